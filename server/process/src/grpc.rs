@@ -117,16 +117,20 @@ impl GrpcServer {
         let stop = shutdown.clone().cancelled_owned();
         let serving = self.server.serve_with_incoming_shutdown(services, incoming, stop);
         let report = |is_ready| report_health(&self.health, self.health_names, is_ready);
-        let follow_readiness = async {
-            loop {
-                let is_ready = self.readiness.is_ready();
-                report(is_ready).await;
-                self.readiness.wait_until(!is_ready).await;
-            }
-        };
+        // Watchers get each report, so the same status is never reported twice in a row.
         let report_until_stopped = async {
-            let _: Option<()> = shutdown.run_until_cancelled(follow_readiness).await;
-            report(false).await;
+            let mut is_ready = self.readiness.is_ready();
+            loop {
+                report(is_ready).await;
+                let change = self.readiness.wait_until(!is_ready);
+                if shutdown.run_until_cancelled(change).await.is_none() {
+                    break;
+                }
+                is_ready = !is_ready;
+            }
+            if is_ready {
+                report(false).await;
+            }
             self.end_streams.cancel();
             std::future::pending().await
         };
