@@ -53,6 +53,10 @@ pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 pub(crate) const AUTH_KEYS_MAX: usize = 64;
 /// Keys that are tried for one token, if the token does not say which key signed it.
 pub(crate) const AUTH_KEYS_TRIED_MAX: usize = 4;
+/// Tokens in the queue of the threads that verify signatures. Further logins wait.
+pub(crate) const SIGNATURES_QUEUED_MAX: usize = 1_024;
+/// Signatures that a thread verifies before it reports the results: 1 to 2 ms of work.
+pub(crate) const SIGNATURES_PER_BATCH_MAX: usize = 32;
 /// Minimum length of a shared secret: RFC 7518 requires the length of an HS256 signature.
 pub(crate) const AUTH_SECRET_BYTES_MIN: usize = 32;
 /// Bytes of the response of a URL that serves keys.

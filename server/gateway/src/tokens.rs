@@ -15,6 +15,7 @@ mod key_ring;
 mod login_keys;
 mod mint;
 mod refusal;
+mod signature_threads;
 #[cfg(test)]
 mod tests;
 mod token_checker;

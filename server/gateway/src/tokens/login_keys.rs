@@ -21,16 +21,14 @@ use hyper::{Request, Uri, header};
 use parking_lot::RwLock;
 use switchboard_api::device::v1::Hello;
 use switchboard_process::{FileChanges, http_client::HttpClient};
-use tokio::{
-    sync::Semaphore,
-    time::{Instant, timeout},
-};
+use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 use super::{
     claims::{ExpectedClaims, TokenGrant, may_be_issued_after},
     key_ring::{KeyRing, LoginKeyFault, VerificationKey},
     refusal::TokenRefusal,
+    signature_threads::SignatureThreads,
 };
 use crate::{
     clock::unix_ms,
@@ -64,6 +62,9 @@ pub enum LoginKeyError {
         /// What is wrong with the file.
         source: LoginKeyFault,
     },
+    /// The system has refused to start a thread.
+    #[error("cannot start the threads that verify login tokens: {0}")]
+    Threads(#[source] io::Error),
 }
 
 /// Where keys come from.
@@ -112,8 +113,7 @@ pub(super) struct LoginKeys {
     /// Read by each login, replaced when keys change.
     ring: RwLock<Arc<KeyRing>>,
     http: Arc<HttpClient>,
-    /// Limits how many signatures are verified at the same time: one less than there are cores.
-    verification_permits: Semaphore,
+    signature_threads: SignatureThreads,
     /// When a token that no key had signed last caused requests to the URLs. Locked during these
     /// requests, so that other logins wait for the same answer.
     requested_at: tokio::sync::Mutex<Option<Instant>>,
@@ -130,12 +130,14 @@ impl LoginKeys {
         let keys = sources.iter().map(|source| source.read().map(Arc::new));
         let ring = RwLock::new(Arc::new(KeyRing::new(keys.collect::<Result<_, _>>()?)));
         let cores = thread::available_parallelism().map_or(1, usize::from);
-        let verification_permits = Semaphore::new(cores.saturating_sub(1).max(1));
+        // One core remains for everything else, even when thousands of devices log in.
+        let threads = cores.saturating_sub(1).max(1);
+        let signature_threads = SignatureThreads::start(threads).map_err(LoginKeyError::Threads)?;
         Ok(Self {
             sources,
             ring,
             http,
-            verification_permits,
+            signature_threads,
             requested_at: tokio::sync::Mutex::default(),
             refreshed_at_ms: AtomicU64::new(0),
         })
@@ -177,23 +179,17 @@ impl LoginKeys {
     }
 
     /// Checks the token with the keys of `ring`.
-    ///
-    /// Signatures are verified on the event loop, because on other threads they take about 50 %
-    /// more CPU time (ADR 0033). If there are several cores, one of them verifies no signatures. So
-    /// it has time for the messages of other devices, even when thousands of devices log in.
     async fn check_with(
         &self,
-        ring: &KeyRing,
+        ring: &Arc<KeyRing>,
         hello: &Hello,
         expected: &ExpectedClaims,
     ) -> Result<TokenGrant, TokenRefusal> {
         if let Some(checked) = ring.check_known(hello, unix_ms()) {
             return checked;
         }
-        let Ok(_permit) = self.verification_permits.acquire().await else {
-            return Err(TokenRefusal::Unavailable);
-        };
-        ring.check_new(hello, expected, unix_ms())
+        let (ring, hello, expected) = (ring.clone(), hello.clone(), expected.clone());
+        self.signature_threads.run(move || ring.check_new(&hello, &expected, unix_ms())).await
     }
 
     /// Asks the URLs for new keys, unless another token has caused such requests a moment ago.

@@ -33,7 +33,9 @@ impl TokenCheckerError {
     pub(crate) fn is_configuration_error(&self) -> bool {
         match self {
             Self::Keys(LoginKeyError::Keys { .. }) | Self::Url(_) => true,
-            Self::Keys(LoginKeyError::Read { .. }) | Self::Tls(_) => false,
+            Self::Keys(LoginKeyError::Read { .. } | LoginKeyError::Threads(_)) | Self::Tls(_) => {
+                false
+            }
         }
     }
 }

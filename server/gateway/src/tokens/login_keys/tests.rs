@@ -1,4 +1,4 @@
-//! Only a limited number of new tokens is verified at the same time.
+//! Signatures are verified on other threads than the event loop.
 
 use std::task::Poll;
 
@@ -26,18 +26,22 @@ fn hello(key: &SigningKey, user: String) -> Hello {
 }
 
 #[tokio::test]
-async fn new_tokens_take_turns_and_known_ones_do_not_wait() {
+async fn new_tokens_wait_for_a_thread_and_known_ones_do_not() {
     let dir = tempfile::tempdir().unwrap();
-    let (keys, key) = login_keys(&dir);
+    let (mut keys, key) = login_keys(&dir);
+    keys.signature_threads = SignatureThreads::start(1).unwrap();
     let (known, new) = (hello(&key, "alice".to_owned()), hello(&key, "bob".to_owned()));
     let expected = ExpectedClaims::default();
     keys.check(&known, &expected).await.unwrap();
 
-    let all = u32::try_from(keys.verification_permits.available_permits()).unwrap();
-    let permits = keys.verification_permits.acquire_many(all).await.unwrap();
+    let (release, released) = std::sync::mpsc::channel();
+    let mut busy = Box::pin(keys.signature_threads.run(move || released.recv().unwrap()));
+    assert!(poll!(&mut busy).is_pending());
+    let abandoned = keys.signature_threads.run(|| panic!("no login waits for this check"));
+    assert!(poll!(Box::pin(abandoned)).is_pending());
     let mut waiting = Box::pin(keys.check(&new, &expected));
     assert!(poll!(&mut waiting).is_pending());
     assert!(matches!(poll!(Box::pin(keys.check(&known, &expected))), Poll::Ready(Ok(_))));
-    drop(permits);
+    release.send(Ok(TokenGrant::UNLIMITED)).unwrap();
     waiting.await.unwrap();
 }
