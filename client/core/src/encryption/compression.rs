@@ -3,6 +3,8 @@
 //! The format is DEFLATE (RFC 1951) with a dictionary of frequent phrases in several languages.
 //! With it, most short messages get shorter. The padding hides the exact length afterwards.
 
+use std::cell::RefCell;
+
 use zlib_rs::{Deflate, DeflateFlush, Inflate, InflateFlush, Status};
 
 use crate::limits::MESSAGE_BYTES_MAX;
@@ -16,29 +18,42 @@ const LEVEL: i32 = 9;
 /// Base-2 logarithm of the distance at which repetitions are found. It covers the dictionary.
 const WINDOW_BITS: u8 = 13;
 
+/// The first size of the buffer for a decompressed text. Most texts are shorter.
+const TEXT_BYTES_USUAL: usize = 1_024;
+
+thread_local! {
+    /// Used for all messages, because allocating its tables takes longer than compressing a text.
+    static DEFLATE: RefCell<Deflate> = RefCell::new(Deflate::new(LEVEL, false, WINDOW_BITS));
+}
+
 /// Returns `None` if the text would not get shorter.
 pub(crate) fn compress(text: &str) -> Option<Vec<u8>> {
     if text.len() > MESSAGE_BYTES_MAX {
         return None;
     }
-    let mut deflate = Deflate::new(LEVEL, false, WINDOW_BITS);
-    deflate.set_dictionary(DICTIONARY).ok()?;
-    // The output must fit into a space that is shorter than the text.
-    let mut output = vec![0; text.len().saturating_sub(1)];
-    let status = deflate.compress(text.as_bytes(), &mut output, DeflateFlush::Finish).ok()?;
-    output.truncate(usize::try_from(deflate.total_out()).ok()?);
-    (status == Status::StreamEnd).then_some(output)
+    DEFLATE.with_borrow_mut(|deflate| {
+        deflate.reset();
+        deflate.set_dictionary(DICTIONARY).ok()?;
+        let mut output = vec![0; zlib_rs::compress_bound(text.len())];
+        let status = deflate.compress(text.as_bytes(), &mut output, DeflateFlush::Finish).ok()?;
+        output.truncate(usize::try_from(deflate.total_out()).ok()?);
+        (status == Status::StreamEnd && output.len() < text.len()).then_some(output)
+    })
 }
 
 /// Returns `None` if the bytes are not a compressed text, or if the text is too long.
 pub(crate) fn decompress(compressed: &[u8]) -> Option<String> {
+    let text = inflate(compressed, TEXT_BYTES_USUAL);
+    String::from_utf8(text.or_else(|| inflate(compressed, MESSAGE_BYTES_MAX))?).ok()
+}
+
+fn inflate(compressed: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
     let mut inflate = Inflate::new(false, WINDOW_BITS);
     inflate.set_dictionary(DICTIONARY).ok()?;
-    let mut output = vec![0; MESSAGE_BYTES_MAX];
+    let mut output = vec![0; bytes_max];
     let status = inflate.decompress(compressed, &mut output, InflateFlush::Finish).ok()?;
-    let length = usize::try_from(inflate.total_out()).ok()?;
-    let text = std::str::from_utf8(output.get(..length)?).ok()?;
-    (status == Status::StreamEnd).then(|| text.to_owned())
+    let text = output.get(..usize::try_from(inflate.total_out()).ok()?)?;
+    (status == Status::StreamEnd).then(|| text.to_vec())
 }
 
 #[cfg(test)]
@@ -55,6 +70,17 @@ mod tests {
                 prop_assert!(compressed.len() < text.len());
                 prop_assert_eq!(decompress(&compressed), Some(text));
             }
+        }
+
+        /// Otherwise the length of a message would reveal something about the one before it.
+        #[test]
+        fn a_compressed_text_does_not_depend_on_earlier_ones(
+            text in "[a-d ]{0,300}",
+            earlier in "[a-d ]{0,600}",
+        ) {
+            let alone = std::thread::scope(|scope| scope.spawn(|| compress(&text)).join());
+            compress(&earlier);
+            prop_assert_eq!(compress(&text), alone.expect("no panic"));
         }
 
         #[test]
