@@ -9,7 +9,7 @@
 
 mod cipher;
 
-use std::path::Path;
+use std::{collections::BTreeMap, path::Path};
 
 use rusqlite::{
     Connection, ErrorCode, OptionalExtension as _, Row, Transaction, TransactionBehavior, params,
@@ -391,35 +391,44 @@ impl Database {
     /// # Errors
     /// See [`DatabaseError`].
     pub fn conversations(&self) -> Result<Vec<Conversation>, DatabaseError> {
-        let sql = "SELECT *, max(id) AS id, sum(state = 16) AS unread FROM messages
-            WHERE state NOT IN (0, 15) GROUP BY conversation ORDER BY id DESC";
+        // Each step of the recursion jumps to the next conversation in the index. `GROUP BY` would
+        // read every message.
+        let sql = "WITH RECURSIVE conversations (hash) AS (
+                SELECT min(conversation) FROM messages
+                UNION ALL
+                SELECT (SELECT min(conversation) FROM messages WHERE conversation > hash)
+                FROM conversations WHERE hash IS NOT NULL
+            ), unread (hash, messages) AS (
+                SELECT conversation, count(*) FROM messages INDEXED BY unfinished_messages
+                WHERE state IN (0, 1, 15, 16, 17) AND +state = 16 GROUP BY conversation
+            )
+            SELECT hash, ifnull(messages, 0) AS unread
+            FROM conversations LEFT JOIN unread USING (hash) WHERE hash IS NOT NULL";
         let mut statement = self.connection.prepare_cached(sql)?;
         let mut rows = statement.query([])?;
-        let mut conversations = Vec::new();
+        let mut by_newest_id = BTreeMap::new();
         while let Some(row) = rows.next()? {
             let unread: i64 = row.get("unread")?;
             let unread = u64::try_from(unread).unwrap_or(0);
-            let newest = match self.message(row)? {
-                Some(newest) => Some(newest),
-                None => self.newest_readable(row.get("conversation")?)?,
-            };
-            conversations.extend(newest.map(|newest| Conversation { newest, unread }));
+            if let Some((id, newest)) = self.newest_readable(row.get("hash")?)? {
+                by_newest_id.insert(id, Conversation { newest, unread });
+            }
         }
-        Ok(conversations)
+        Ok(by_newest_id.into_values().rev().collect())
     }
 
-    /// The newest message of a conversation that is not damaged.
+    /// The newest message of a conversation that is not damaged, with its id.
     fn newest_readable(
         &self,
         conversation: KeyedHash,
-    ) -> Result<Option<StoredMessage>, DatabaseError> {
+    ) -> Result<Option<(i64, StoredMessage)>, DatabaseError> {
         let sql = "SELECT * FROM messages WHERE conversation = ? AND state NOT IN (0, 15)
             ORDER BY id DESC";
         let mut statement = self.connection.prepare_cached(sql)?;
         let mut rows = statement.query([conversation])?;
         while let Some(row) = rows.next()? {
             if let Some(message) = self.message(row)? {
-                return Ok(Some(message));
+                return Ok(Some((row.get("id")?, message)));
             }
         }
         Ok(None)

@@ -225,3 +225,32 @@ fn a_file_that_cannot_be_used_is_refused_with_the_reason() {
     let other_file = Database::open(&path, &DatabaseKey::from_bytes(KEY));
     assert!(matches!(other_file, Err(DatabaseError::Damaged { .. })), "{other_file:?}");
 }
+
+/// Also prints the times in `docs/benchmarks`, with `SWITCHBOARD_TEST_MESSAGES=100000`.
+#[test]
+#[cfg(target_os = "linux")]
+fn a_device_starts_without_reading_its_whole_history() {
+    let bytes_read = || -> u64 {
+        let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+        counters.split_whitespace().nth(1).unwrap().parse().unwrap()
+    };
+    let count = std::env::var("SWITCHBOARD_TEST_MESSAGES").map_or(5_000, |it| it.parse().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("messages.db");
+    let history = (0..count).map(|number: u128| {
+        let mut message = message(0, "alice", &format!("user-{}", number % 5), "See you at eight.");
+        (message.key.message_id, message.state) = (number.to_be_bytes(), MessageState::Delivered);
+        Change::AddMessage(message)
+    });
+    apply(&mut open(&path), &history.collect::<Vec<_>>());
+
+    let (read_before, started) = (bytes_read(), std::time::Instant::now());
+    let database = open(&path);
+    assert!(database.records().unwrap().is_empty() && database.unfinished().unwrap().is_empty());
+    assert_eq!(database.conversations().unwrap().len(), 5);
+    let opening = started.elapsed();
+    assert_eq!(database.page(b"user-0", None, 50).unwrap().messages.len(), 50);
+    println!("{count} messages: open {opening:?}, newest page {:?}", started.elapsed() - opening);
+    let (read, size) = (bytes_read() - read_before, path.metadata().unwrap().len());
+    assert!(read < size / 5, "read {read} of {size} bytes");
+}
