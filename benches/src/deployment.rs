@@ -22,7 +22,7 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// An address with a port chosen by the system.
 const ANY_PORT: &str = "127.0.0.1:0";
 /// Environment variable that names the Switchboard binary if it is not beside this program.
-const BINARY_VARIABLE: &str = "BINARY";
+pub const BINARY_VARIABLE: &str = "BINARY";
 
 /// The JSON report of `switchboard bench`.
 #[derive(Clone, Debug, Deserialize)]

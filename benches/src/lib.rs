@@ -11,6 +11,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod compare;
 pub mod counting_files;
 pub mod deployment;
 pub mod entry;

@@ -7,7 +7,7 @@ use std::{path::PathBuf, process::ExitCode};
 use anyhow::{Context as _, Result};
 use clap::{Parser, Subcommand};
 use switchboard_benches::run::{BenchRun, write_file};
-use switchboard_benches::{plot, report, rows, soak};
+use switchboard_benches::{compare, plot, report, rows, soak};
 
 /// The same allocator as in the Switchboard binary, so that figures of memory are comparable.
 #[global_allocator]
@@ -24,6 +24,8 @@ struct BenchesCli {
 enum BenchesCommand {
     /// Measure everything and print a table
     Report(ReportArgs),
+    /// Run the same loads with two binaries of Switchboard, in turns
+    Compare(compare::CompareArgs),
     /// Run mixed traffic on a store of constant size and check whether memory, files or latency
     /// grow
     Soak(SoakArgs),
@@ -99,6 +101,7 @@ fn run(command: BenchesCommand) -> Result<()> {
             let run = BenchRun::new(dir, quick)?;
             report::run_report(&run, &only, json.as_deref(), plots.as_deref())
         }
+        BenchesCommand::Compare(args) => compare::run_comparison(&args),
         BenchesCommand::Soak(SoakArgs { minutes, json, plot, quick, dir }) => {
             let run = BenchRun::new(dir, quick)?;
             soak::run_soak(&run, minutes, json.as_deref(), plot.as_deref())

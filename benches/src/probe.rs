@@ -12,9 +12,18 @@ use serde::{Serialize, de::DeserializeOwned};
 
 /// Runs a probe in a new process and returns its figures.
 pub fn run<A: Serialize, F: DeserializeOwned>(name: &str, arguments: &A) -> Result<F> {
-    let mut command = command(name, arguments)?;
+    read_figures(name, &mut command(name, arguments)?)
+}
+
+/// Runs the [`command`] of a probe and returns its figures.
+pub fn read_figures<F: DeserializeOwned>(name: &str, command: &mut Command) -> Result<F> {
     let output = command.stdin(Stdio::null()).stdout(Stdio::piped()).output()?;
-    ensure!(output.status.success(), "probe {name} failed with {}", output.status);
+    ensure!(
+        output.status.success(),
+        "probe {name} failed with {}: {}",
+        output.status,
+        String::from_utf8_lossy(&output.stderr).trim()
+    );
     let figures = serde_json::from_slice(&output.stdout);
     figures.with_context(|| format!("probe {name} printed no figures"))
 }

@@ -13,6 +13,7 @@ mod locate;
 mod log;
 mod logins;
 mod mailbox_memory;
+mod misbehaving_clients;
 mod rebalance;
 mod recovery;
 mod security;
@@ -22,7 +23,7 @@ mod write_amplification;
 use anyhow::{Result, anyhow};
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{entry::ReportEntry, run::BenchRun};
+use crate::{compare, entry::ReportEntry, run::BenchRun};
 
 /// A group of figures about one property.
 #[derive(Clone, Copy, Debug)]
@@ -64,6 +65,8 @@ pub fn run_probe(name: &str, arguments: &str) -> Result<()> {
         "store-prepare" => print_figures(arguments, recovery::prepare_store),
         "store-start" => print_figures(arguments, recovery::start_store),
         "mailbox-memory" => print_figures(arguments, mailbox_memory::measure_shard),
+        "key-memory" => print_figures(arguments, mailbox_memory::measure_keys),
+        compare::PROBE => print_figures(arguments, compare::run_load),
         "drain" => print_figures(arguments, drain::drain_store),
         "write-amplification" => print_figures(arguments, write_amplification::measure_store),
         _ => Err(anyhow!("unknown probe `{name}`")),

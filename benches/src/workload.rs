@@ -19,6 +19,13 @@ pub const GROUP: GroupId = group_of_shard(0);
 pub const STAMP_MS: u64 = 1_790_000_000_000;
 /// The size of message bodies, unless a row of the report uses another one.
 pub const BODY_BYTES: usize = 256;
+/// The size of a public key with its signature.
+pub const PUBLIC_KEY_BYTES: usize = 96;
+/// One-time keys of each device. Devices publish ten times as many, but the number changes only
+/// the size of the files.
+pub const ONE_TIME_KEYS: u16 = 10;
+/// The size of the signed list of a user with one device.
+pub const DEVICE_LIST_BYTES: usize = 200;
 const TERM: u64 = 1;
 /// The cache of recent payloads is small, so that it adds little to the measured memory.
 const RECENT_BYTES: usize = 1 << 20;

@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use switchboard_loadgen::process::SwitchboardProcess;
 
 use super::security::{MessengerSecurity, SecurityFiles};
-use super::{ANY_PORT, BenchReport, READY_TIMEOUT, StoreCluster, bench, start_server};
+use super::{ANY_PORT, BenchReport, READY_TIMEOUT, StoreCluster, bench, pid_list, start_server};
 use crate::run::BenchRun;
 
 const SHARDS: u32 = 16;
@@ -88,6 +88,14 @@ impl MessengerDeployment {
         pids.push(self.chat.process().pid());
         pids.extend(self.store.pids());
         pids
+    }
+
+    /// Runs `switchboard bench message` with these arguments.
+    pub fn bench_messages(&self, arguments: &[&str]) -> Result<BenchReport> {
+        let (store, gateways) = (self.store_addresses(), self.gateway_addresses()?);
+        let pids = pid_list(&self.pids());
+        let servers = ["--store", &store, "--gateway", &gateways, "--pid", &pids];
+        self.bench(&[&["message", "--quiet"], &servers[..], arguments].concat())
     }
 
     /// Runs `switchboard bench` with these arguments.

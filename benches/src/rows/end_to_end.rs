@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 
+use super::misbehaving_clients;
 use super::security::{SecurityComparison, WITHOUT_SECURITY};
-use crate::deployment::{BenchReport, MessengerDeployment, MessengerSecurity, pid_list};
+use crate::deployment::{BenchReport, MessengerDeployment, MessengerSecurity};
 use crate::entry::{ReportEntry, cost, rate};
 use crate::measure::Throughput;
 use crate::peers::messenger_clients::measure_messages;
@@ -57,7 +58,10 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let mosquitto = measure_messages::<Mosquitto>(run, clients, in_flight, duration)?;
     run.print_progress("C11: ejabberd");
     let ejabberd = measure_messages::<Ejabberd>(run, clients, in_flight, duration)?;
-    Ok(entries(&closed_loops, &open_loop, &security, mosquitto, ejabberd))
+    let mut entries = entries(&closed_loops, &open_loop, &security, mosquitto, ejabberd);
+    run.print_progress("C11: misbehaving clients");
+    entries.extend(misbehaving_clients::measure(run)?);
+    Ok(entries)
 }
 
 /// Runs a closed loop. The number of messages in flight does not depend on the number of devices.
@@ -80,13 +84,9 @@ fn bench_messages(
     arguments: &[&str],
 ) -> Result<BenchReport> {
     let messenger = MessengerDeployment::start(run, 1, security)?;
-    let (store, gateways) = (messenger.store_addresses(), messenger.gateway_addresses()?);
     let (devices, seconds) = (devices.to_string(), seconds.to_string());
-    let pids = pid_list(&messenger.pids());
-    let load =
-        ["message", "--quiet", "--warmup", "3", "--devices", &devices, "--seconds", &seconds];
-    let servers = ["--store", &store, "--gateway", &gateways, "--pid", &pids];
-    messenger.bench(&[&load[..], &servers, arguments].concat())
+    let load = ["--warmup", "3", "--devices", &devices, "--seconds", &seconds];
+    messenger.bench_messages(&[&load[..], arguments].concat())
 }
 
 fn entries(

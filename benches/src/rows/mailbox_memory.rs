@@ -13,22 +13,28 @@
 //! number of queued messages and has its own entry, *dedup*; the other entries are measured without
 //! it. *idle* is the number of records that remain for users without a session and without
 //! messages. The peer is Redis with a stream per user, in memory.
+//!
+//! *keys* is measured in the same way, for users who have published public keys and a list with one
+//! device.
 
 use std::{ops::Range, path::PathBuf, time::Duration};
 
 use anyhow::Result;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use switchboard_engine::{Ack, Command, Rules, limits::DEDUP_SLICES};
+use switchboard_engine::{Ack, Command, PublishKeys, Rules, SetDeviceList, limits::DEDUP_SLICES};
 
 use crate::entry::{ReportEntry, cost};
 use crate::measure::{anonymous_bytes, own_anonymous_bytes};
 use crate::peers::redis::{IN_MEMORY, RedisServer};
 use crate::probe;
 use crate::run::{BenchRun, create_scratch_dir};
-use crate::workload::{BODY_BYTES, ShardDriver, device, message};
+use crate::workload::{
+    BODY_BYTES, DEVICE_LIST_BYTES, ONE_TIME_KEYS, PUBLIC_KEY_BYTES, ShardDriver, device, message,
+};
 
 const MESSAGES: u64 = 1_000_000;
+const USERS_WITH_KEYS: u64 = 1_000_000;
 /// Messages per call.
 const BATCH_MESSAGES: u64 = 2_000;
 /// Messages that are enqueued and acknowledged before the baseline is read.
@@ -77,6 +83,9 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let (quarter, fourfold) =
         (measure(messages / 4, 10, false)?, measure(messages * 4, 10, false)?);
     let with_ids = measure(messages, 10, true)?;
+    run.print_progress("C4: public keys");
+    let users = run.scaled(USERS_WITH_KEYS);
+    let key_bytes = probe::run("key-memory", &KeyArguments { dir: run.dir().to_owned(), users })?;
     run.print_progress("C4: Redis");
     let redis = measure_redis(run, messages)?;
     let sizes = [quarter, ten, fourfold].map(|figures| figures.bytes_per_message);
@@ -95,6 +104,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
         cost("C4.fixed", "memory of a process with an emptied shard", ten.fixed_bytes as f64, "B"),
         cost("C4.idle", "records of users without data", records_left, "").target(0.0),
         cost("C4.dedup", "memory per remembered message id", id_bytes, "B"),
+        cost("C4.keys", format!("memory per user with public keys, {users} users"), key_bytes, "B"),
         ReportEntry::growth("C4.growth", growth, sizes),
     ])
 }
@@ -125,6 +135,37 @@ pub(super) fn measure_shard(arguments: &MailboxArguments) -> Result<MailboxFigur
         fixed_bytes,
         records_left: driver.shard().stats().users,
     })
+}
+
+#[derive(Serialize, Deserialize)]
+pub(super) struct KeyArguments {
+    dir: PathBuf,
+    users: u64,
+}
+
+/// Returns the memory per user.
+pub(super) fn measure_keys(arguments: &KeyArguments) -> Result<f64> {
+    let scratch = create_scratch_dir(&arguments.dir)?;
+    let mut driver = ShardDriver::new(scratch.path(), Rules::default(), true)?;
+    let keys = Bytes::from(vec![7; usize::from(ONE_TIME_KEYS + 1) * PUBLIC_KEY_BYTES]);
+    let list = Bytes::from(vec![7; DEVICE_LIST_BYTES]);
+    let publish = |n: u64| {
+        let (device, keys, list) = (device(n), keys.clone(), list.clone());
+        let user = device.user.clone();
+        [
+            Command::PublishKeys(PublishKeys { device, one_time_keys: ONE_TIME_KEYS, keys }),
+            Command::SetDeviceList(SetDeviceList { user, previous_version: 0, version: 1, list }),
+        ]
+    };
+    let mut memory_after = |users: Range<u64>| {
+        driver.apply(users.flat_map(publish))?;
+        driver.checkpoint()?;
+        run_light_load(&mut driver)?;
+        own_anonymous_bytes()
+    };
+    let fixed_bytes = memory_after(arguments.users..arguments.users + WARM_UP_MESSAGES)?;
+    let bytes = memory_after(0..arguments.users)?.saturating_sub(fixed_bytes);
+    Ok(bytes as f64 / arguments.users as f64)
 }
 
 /// Enqueues one message to each mailbox in turn, again and again, so that the messages of a mailbox

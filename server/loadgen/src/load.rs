@@ -21,7 +21,7 @@ pub(crate) mod users;
 
 pub use report::{LoadReport, LoadSettings};
 pub use runner::LoadPlan;
-pub use users::mix;
+pub use users::{mix, user_name};
 
 pub(crate) use report::LatencySummary;
 pub(crate) use runner::{LoadResult, LoadTarget, run_load};

@@ -1,6 +1,9 @@
 //! Tests servers over real connections, with and without certificates, and with clients that
 //! misbehave.
 
+#[path = "../../../benches/src/rows/misbehaving_clients/bad_requests.rs"]
+mod bad_requests;
+
 use std::{
     fs::{self, File},
     net::SocketAddr,
@@ -32,7 +35,11 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 use tonic::{Code, Status, service::Routes, transport::Channel};
-use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
+use tonic_health::pb::{
+    HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
+};
+
+use self::bad_requests::{header_flood, oversized_handshake, rapid_resets, tls12_handshake};
 
 /// Longest wait for any condition.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -215,64 +222,18 @@ async fn new_connections_use_replaced_certificates_and_authorities() {
     call(address, &chat).await.expect("the last valid certificate stays in use");
 }
 
-/// A TLS record with a part of a handshake.
-fn handshake_record(part: &[u8]) -> Vec<u8> {
-    let length = u16::try_from(part.len()).unwrap().to_be_bytes();
-    [&[0x16, 3, 1], &length[..], part].concat()
-}
-
-/// The beginning of a ClientHello that claims to have 16 MiB, longer than the server accepts.
-fn oversized_handshake() -> Vec<u8> {
-    let rest = handshake_record(&[0; 16_000]).repeat(5);
-    [handshake_record(&[1, 0xff, 0xff, 0xff]), rest].concat()
-}
-
 #[tokio::test]
 async fn clients_with_old_tls_or_oversized_handshakes_are_refused_at_once() {
     metrics::recorder();
     let authority = TestAuthority::new();
     let address = start(authority.credentials("store-1", CertificateRole::Node)).await;
-    // Version, random, no session, one cipher suite, no compression, and one extension: the
-    // signature schemes.
-    let random = [7; 32];
-    let extensions = [0, 8, 0, 13, 0, 4, 0, 2, 4, 3];
-    let tls12 = [&[3, 3][..], &random, &[0, 0, 2, 0xc0, 0x2b, 1, 0], &extensions].concat();
-    let hello = [&[1, 0, 0, u8::try_from(tls12.len()).unwrap()], &tls12[..]].concat();
-    let response = send_raw(address, &handshake_record(&hello)).await;
+    let response = send_raw(address, &tls12_handshake()).await;
     let protocol_version_alert = [0x15, 3, 3, 0, 2, 2, 70];
     assert_eq!(response, protocol_version_alert);
     wait_for_refusal("tls_version").await;
     let started = Instant::now();
     send_raw(address, &oversized_handshake()).await;
     assert!(started.elapsed() < HANDSHAKE_MAX, "{:?}", started.elapsed());
-}
-
-/// An HTTP/2 frame.
-fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
-    let length = &u32::try_from(payload.len()).unwrap().to_be_bytes()[1..];
-    [length, &[kind, flags], &stream.to_be_bytes(), payload].concat()
-}
-
-/// The beginning of an HTTP/2 connection.
-fn preface() -> Vec<u8> {
-    [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(4, 0, 0, &[])[..]].concat()
-}
-
-/// `POST http:/`, as entries of the static table (RFC 7541, appendix A).
-const REQUEST: [u8; 3] = [0x83, 0x86, 0x84];
-
-/// Requests that are cancelled at once (CVE-2023-44487).
-fn rapid_resets() -> Vec<u8> {
-    let cancel = 8_u32.to_be_bytes();
-    let request =
-        |n: u32| [frame(1, 4, 2 * n + 1, &REQUEST), frame(3, 0, 2 * n + 1, &cancel)].concat();
-    preface().into_iter().chain((0..2_000).flat_map(request)).collect()
-}
-
-/// A request whose headers never end (CVE-2024-27316).
-fn header_flood() -> Vec<u8> {
-    let headers = [frame(1, 0, 1, &REQUEST), frame(9, 0, 1, &[0x90; 16_384]).repeat(50)].concat();
-    [preface(), headers].concat()
 }
 
 #[tokio::test]
@@ -283,39 +244,34 @@ async fn connections_that_flood_the_server_are_closed() {
     call(address, &Credentials::default()).await.unwrap();
 }
 
-/// The median time of a call on an open connection.
-async fn median_latency(channel: &Channel) -> Duration {
-    let mut latencies = Vec::new();
-    for _ in 0..50 {
-        let started = Instant::now();
-        check_health(channel.clone()).await.unwrap();
-        latencies.push(started.elapsed());
-    }
-    latencies.sort_unstable();
-    latencies[latencies.len() / 2]
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn misbehaving_clients_do_not_slow_down_others() {
+/// The row `C11.disturbed` of the benchmarks measures the latency of such calls.
+#[tokio::test]
+async fn others_are_served_while_clients_stall_in_their_handshakes() {
     let authority = TestAuthority::new();
     let credentials = authority.credentials("store-1", CertificateRole::Node);
-    let (tls, plain) = (start(credentials.clone()).await, start(Credentials::default()).await);
-    let channel = endpoint_at(tls, &credentials).connect().await.unwrap();
-    median_latency(&channel).await;
-    let undisturbed = median_latency(&channel).await;
-    let attacks = tokio::spawn(async move {
-        loop {
-            let _silent = TcpStream::connect(tls).await.unwrap();
-            send_raw(tls, &oversized_handshake()).await;
-            send_raw(plain, &rapid_resets()).await;
-            send_raw(plain, &header_flood()).await;
-        }
-    });
-    // Other tests use the same cores, so only the best of several attempts counts.
-    let mut disturbed = Vec::new();
-    while disturbed.iter().all(|latency| *latency > 2 * undisturbed) {
-        disturbed.push(median_latency(&channel).await);
-        assert!(disturbed.len() < 100, "{undisturbed:?} before, then {disturbed:?}");
+    let address = start(credentials.clone()).await;
+    let mut stalled = Vec::new();
+    for _ in 0..100 {
+        let mut client = TcpStream::connect(address).await.unwrap();
+        client.write_all(&tls12_handshake()[..10]).await.unwrap();
+        stalled.push(client);
     }
-    attacks.abort();
+    // One after the other, the handshakes would time out only after 500 s.
+    timeout(TIMEOUT, call(address, &credentials)).await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn a_watcher_of_health_gets_each_status_once() {
+    let (readiness, shutdown) = (Readiness::new(), Shutdown::new());
+    let accepted = AcceptedCallers::default();
+    let server = GrpcServer::new(Routes::default(), OPTIONS, &readiness, accepted).unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = endpoint_at(listener.local_addr().unwrap(), &Credentials::default());
+    let stop = shutdown.token();
+    tokio::spawn(server.serve(listener, stop.clone()));
+    let mut health = HealthClient::new(endpoint.connect_lazy());
+    let mut watch = health.watch(HealthCheckRequest::default()).await.unwrap().into_inner();
+    assert_eq!(watch.message().await.unwrap().unwrap().status(), ServingStatus::NotServing);
+    stop.cancel();
+    assert_eq!(watch.message().await.unwrap_err().code(), Code::Unavailable);
 }

@@ -52,7 +52,7 @@ impl UserPool {
 }
 
 /// The name of the user with this number.
-pub(crate) fn user_name(number: u64) -> Bytes {
+pub fn user_name(number: u64) -> Bytes {
     user_names(Bytes::from_static(BENCH_PREFIX), std::iter::once(number)).next().unwrap_or_default()
 }
 

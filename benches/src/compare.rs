@@ -1,0 +1,185 @@
+//! Compares two binaries of Switchboard, with the closed loops of the rows C6, C7, C8 and C11.
+//!
+//! Each run starts new processes, and each binary uses its own load generator. The order of the
+//! binaries changes in each round, so that a machine that gets slower or faster affects all alike.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use bytes::Bytes;
+use clap::ValueEnum;
+use comfy_table::{Table, presets};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
+use serde::{Deserialize, Serialize};
+use switchboard_api::v1::{DeviceKeys, DeviceList, DeviceRef, ItemStatus, PublishKeysRequest};
+use switchboard_loadgen::load::user_name;
+use switchboard_sdk::{Client, ClientOptions};
+
+use crate::deployment::{BINARY_VARIABLE, MessengerDeployment, MessengerSecurity, StoreCluster};
+use crate::entry::format_number;
+use crate::measure::{Throughput, median};
+use crate::probe;
+use crate::run::BenchRun;
+use crate::workload::{DEVICE_LIST_BYTES, ONE_TIME_KEYS, PUBLIC_KEY_BYTES};
+
+/// The name of the probe that runs one load.
+pub const PROBE: &str = "compared-load";
+const SHARDS: u32 = 16;
+const USERS: u64 = 10_000;
+const DEVICES: u64 = 2_000;
+const TIMES: [&str; 4] = ["--warmup", "3", "--seconds", "4"];
+const PUBLISHES_IN_FLIGHT: usize = 256;
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Arguments of `switchboard-benches compare`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example: switchboard-benches compare old/switchboard new/switchboard")]
+pub struct CompareArgs {
+    /// Binary to compare with
+    baseline: PathBuf,
+    /// Binary to judge
+    candidate: PathBuf,
+    /// Rows to measure
+    #[arg(long, value_delimiter = ',', ignore_case = true, default_value = "C6,C7,C8,C11")]
+    only: Vec<ComparedRow>,
+    /// Runs of each binary in each row
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u8).range(1..))]
+    rounds: u8,
+    /// Also run the candidate after all users have published public keys
+    #[arg(long)]
+    keys: bool,
+    /// Directory for data; must be on the disk to measure
+    #[arg(long, default_value_os_t = std::env::temp_dir())]
+    dir: PathBuf,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, ValueEnum)]
+#[value(rename_all = "UPPER")]
+enum ComparedRow {
+    /// Messages to one node
+    C6,
+    /// Messages to three nodes
+    C7,
+    /// Claims on three nodes
+    C8,
+    /// Messages from device to device
+    C11,
+}
+
+/// Arguments of the probe.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct ComparedLoad {
+    dir: PathBuf,
+    row: ComparedRow,
+    has_keys: bool,
+}
+
+/// Prints the median and the range of each figure.
+pub fn run_comparison(args: &CompareArgs) -> Result<()> {
+    let run = BenchRun::new(args.dir.clone(), false)?;
+    let mut variants =
+        vec![("baseline", &args.baseline, false), ("candidate", &args.candidate, false)];
+    variants.extend(args.keys.then_some(("candidate with keys", &args.candidate, true)));
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING);
+    table.set_header(["row", "binary", "per second", "ratio", "server CPU, us", "ratio"]);
+    for &row in &args.only {
+        let mut results: Vec<Vec<Throughput>> = vec![Vec::new(); variants.len()];
+        for round in 0..usize::from(args.rounds) {
+            run.print_progress(format_args!("{row:?}: round {}", round + 1));
+            for index in (0..variants.len()).cycle().skip(round).take(variants.len()) {
+                let (_, binary, has_keys) = variants[index];
+                let load = ComparedLoad { dir: args.dir.clone(), row, has_keys };
+                let mut command = probe::command(PROBE, &load)?;
+                command.env(BINARY_VARIABLE, binary);
+                results[index].push(probe::read_figures(PROBE, &mut command)?);
+            }
+        }
+        for ((name, ..), runs) in variants.iter().zip(&results) {
+            let rate = format_figure(runs, &results[0], |run| run.per_second);
+            let cpu = format_figure(runs, &results[0], |run| run.cpu_us);
+            table.add_row([[format!("{row:?}"), (*name).to_owned()], rate, cpu].concat());
+        }
+    }
+    println!("{table}");
+    Ok(())
+}
+
+/// Returns two cells: the median with the range, and its ratio to the median of the baseline.
+fn format_figure(
+    runs: &[Throughput],
+    baseline: &[Throughput],
+    figure: fn(&Throughput) -> f64,
+) -> [String; 2] {
+    let values = |runs: &[Throughput]| -> Vec<f64> { runs.iter().map(figure).collect() };
+    let middle = median(&mut values(runs));
+    let ratio = middle / median(&mut values(baseline));
+    let lowest = runs.iter().map(figure).fold(middle, f64::min);
+    let highest = runs.iter().map(figure).fold(middle, f64::max);
+    let [middle, lowest, highest] = [middle, lowest, highest].map(format_number);
+    [format!("{middle} ({lowest} to {highest})"), format!("{ratio:.2} x")]
+}
+
+/// Starts the processes of a row and runs its load once.
+pub fn run_load(load: &ComparedLoad) -> Result<Throughput> {
+    let run = BenchRun::new(load.dir.clone(), false)?;
+    let prepare = |addresses: &str, users: u64| match load.has_keys {
+        true => tokio::runtime::Runtime::new()?.block_on(publish_keys(addresses, users)),
+        false => Ok(()),
+    };
+    let bench_store = |cluster: StoreCluster, arguments: &[&str]| {
+        prepare(&cluster.addresses(), USERS)?;
+        cluster.bench(&[arguments, &TIMES, &["--users", &USERS.to_string()]].concat())
+    };
+    let report = match load.row {
+        ComparedRow::C6 => bench_store(StoreCluster::start::<1>(&run, SHARDS)?, &["enqueue"])?,
+        ComparedRow::C7 => bench_store(StoreCluster::start::<3>(&run, SHARDS)?, &["enqueue"])?,
+        ComparedRow::C8 => {
+            bench_store(StoreCluster::start::<3>(&run, SHARDS)?, &["claim", "--in-flight", "32"])?
+        }
+        ComparedRow::C11 => {
+            let messenger = MessengerDeployment::start(&run, 1, MessengerSecurity::Open)?;
+            prepare(&messenger.store_addresses(), DEVICES)?;
+            let devices = ["--devices", &DEVICES.to_string(), "--in-flight", "16"];
+            messenger.bench_messages(&[TIMES, devices].concat())?
+        }
+    };
+    let per_second = report.number("items_per_s");
+    Ok(Throughput { per_second, cpu_us: report.number("server_cpu_us_per_item") })
+}
+
+/// Publishes keys and a list of devices for the users of `switchboard bench`.
+async fn publish_keys(addresses: &str, users: u64) -> Result<()> {
+    let addresses: Vec<String> = addresses.split(',').map(str::to_owned).collect();
+    let client = Client::connect(&addresses, ClientOptions::default())?;
+    client.ready(CONNECT_TIMEOUT).await?;
+    let publish = async |number: u64| {
+        let fallback_key = Bytes::from_static(&[7; PUBLIC_KEY_BYTES]);
+        let one_time_keys = vec![fallback_key.clone(); ONE_TIME_KEYS.into()];
+        let signed = Bytes::from_static(&[7; DEVICE_LIST_BYTES]);
+        let request = PublishKeysRequest {
+            device: Some(DeviceRef { user: user_name(number), device: 1 }),
+            keys: Some(DeviceKeys { one_time_keys, fallback_key }),
+            device_list: Some(DeviceList { version: 1, signed, previous_version: 0 }),
+        };
+        let status = client.publish_keys(request).await?.status();
+        ensure!(status == ItemStatus::Ok, "the keys of user {number} were refused: {status:?}");
+        Ok(())
+    };
+    let publishes = stream::iter(0..users).map(|number| publish(number));
+    publishes.buffer_unordered(PUBLISHES_IN_FLIGHT).try_collect().await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_figure_has_its_median_its_range_and_its_ratio_to_the_baseline() {
+        let runs = |rates: [f64; 3]| rates.map(|per_second| Throughput { per_second, cpu_us: 1.0 });
+        let (candidate, baseline) = (runs([9e3, 1e3, 3e3]), runs([2e3, 8e3, 1e3]));
+        let cells = format_figure(&candidate, &baseline, |run| run.per_second);
+        assert_eq!(cells, ["3 000 (1 000 to 9 000)", "1.50 x"]);
+    }
+}
