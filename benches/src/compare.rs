@@ -16,7 +16,7 @@ use switchboard_api::v1::{DeviceKeys, DeviceList, DeviceRef, ItemStatus, Publish
 use switchboard_loadgen::load::user_name;
 use switchboard_sdk::{Client, ClientOptions};
 
-use crate::deployment::{BINARY_VARIABLE, MessengerDeployment, MessengerSecurity, StoreCluster};
+use crate::deployment::{BINARY_VARIABLE, DeploymentSecurity, FullDeployment, StoreCluster};
 use crate::entry::format_number;
 use crate::measure::{Throughput, median};
 use crate::probe;
@@ -139,10 +139,10 @@ pub fn run_load(load: &ComparedLoad) -> Result<Throughput> {
             bench_store(StoreCluster::start::<3>(&run, SHARDS)?, &["claim", "--in-flight", "32"])?
         }
         ComparedRow::C11 => {
-            let messenger = MessengerDeployment::start(&run, 1, MessengerSecurity::Open)?;
-            prepare(&messenger.store_addresses(), DEVICES)?;
+            let deployment = FullDeployment::start(&run, 1, DeploymentSecurity::Open)?;
+            prepare(&deployment.store_addresses(), DEVICES)?;
             let devices = ["--devices", &DEVICES.to_string(), "--in-flight", "16"];
-            messenger.bench_messages(&[TIMES, devices].concat())?
+            deployment.bench_messages(&[TIMES, devices].concat())?
         }
     };
     let per_second = report.number("items_per_s");

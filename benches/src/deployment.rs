@@ -1,6 +1,6 @@
 //! Starts the processes of Switchboard on this machine, and runs its load generator.
 
-mod messenger;
+mod full;
 mod security;
 mod store_cluster;
 
@@ -13,8 +13,8 @@ use serde::Deserialize;
 use serde_json::Value;
 use switchboard_loadgen::process::SwitchboardProcess;
 
-pub use messenger::MessengerDeployment;
-pub use security::MessengerSecurity;
+pub use full::FullDeployment;
+pub use security::DeploymentSecurity;
 pub use store_cluster::StoreCluster;
 
 /// How long a server may take until it is ready.

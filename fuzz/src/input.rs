@@ -2,11 +2,11 @@
 //! is valid.
 
 /// The unread bytes of an input.
-pub struct Input<'a> {
+pub struct FuzzInput<'a> {
     bytes: &'a [u8],
 }
 
-impl<'a> Input<'a> {
+impl<'a> FuzzInput<'a> {
     /// Starts at the first byte.
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { bytes }

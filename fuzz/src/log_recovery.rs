@@ -26,7 +26,7 @@ use crate::{
     SeedInput, frames,
     frames::{BLOCK_BYTES, StoredEntry},
     fuzz_replica::{DIR, create_file, log_options},
-    input::Input,
+    input::FuzzInput,
 };
 
 const GROUPS: u8 = 3;
@@ -55,7 +55,7 @@ pub fn seeds() -> Vec<SeedInput> {
 /// # Panics
 /// If a check fails.
 pub fn run(data: &[u8]) {
-    let mut input = Input::new(data);
+    let mut input = FuzzInput::new(data);
     let files = SimFiles::new(1);
     let mut history = append_records(&files, &mut input);
     files.kill();
@@ -98,7 +98,7 @@ fn open(files: &SimFiles) -> Result<Log, LogOpenError> {
 }
 
 /// Appends records chosen by the input. Returns the content of the log after each append.
-fn append_records(files: &SimFiles, input: &mut Input<'_>) -> Vec<LogContents> {
+fn append_records(files: &SimFiles, input: &mut FuzzInput<'_>) -> Vec<LogContents> {
     let log = open(files).expect("an empty disk");
     let mut history = vec![read_contents(&log).expect("an intact log")];
     for _ in 0..input.below(APPENDS_MAX) {
@@ -119,7 +119,7 @@ fn append_records(files: &SimFiles, input: &mut Input<'_>) -> Vec<LogContents> {
     history
 }
 
-fn choose_records(log: &Log, kind: u8, group: GroupId, input: &mut Input<'_>) -> Vec<Record> {
+fn choose_records(log: &Log, kind: u8, group: GroupId, input: &mut FuzzInput<'_>) -> Vec<Record> {
     let state = log.group_state(group);
     let last = state.last.unwrap_or_default();
     let term = last.term + u64::from(input.u8() % 3 == 2);
@@ -203,7 +203,7 @@ enum Damage {
     Repaired,
 }
 
-fn change_files(files: &SimFiles, input: &mut Input<'_>) -> Damage {
+fn change_files(files: &SimFiles, input: &mut FuzzInput<'_>) -> Damage {
     let mut segments = read_segments(files);
     let before = segments.clone();
     let mut damage = Damage::None;
@@ -237,7 +237,7 @@ fn change_files(files: &SimFiles, input: &mut Input<'_>) -> Damage {
 }
 
 /// Makes one change to one file.
-fn change_file(segments: &mut BTreeMap<PathBuf, Vec<u8>>, kind: u8, input: &mut Input<'_>) {
+fn change_file(segments: &mut BTreeMap<PathBuf, Vec<u8>>, kind: u8, input: &mut FuzzInput<'_>) {
     let count = u8::try_from(segments.len()).unwrap_or(u8::MAX);
     let which = usize::from(input.below(count));
     let Some((path, bytes)) = segments.iter_mut().nth(which) else { return };
@@ -266,7 +266,7 @@ fn change_file(segments: &mut BTreeMap<PathBuf, Vec<u8>>, kind: u8, input: &mut 
 }
 
 /// Overwrites a part of the file with bytes of the input.
-fn overwrite(bytes: &mut [u8], at: usize, input: &mut Input<'_>) {
+fn overwrite(bytes: &mut [u8], at: usize, input: &mut FuzzInput<'_>) {
     let len = usize::from(input.u8());
     let new = input.take(len);
     if let Some(old) = bytes.get_mut(at..at + new.len()) {

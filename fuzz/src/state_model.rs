@@ -10,7 +10,7 @@ use switchboard_engine::{
 use crate::{
     SeedInput,
     fuzz_replica::{FuzzReplica, START_MS, ack, enqueue},
-    input::Input,
+    input::FuzzInput,
     shard_model::{ShardModel, check_reply, check_totals, check_users},
 };
 
@@ -45,7 +45,7 @@ pub fn seeds() -> Vec<SeedInput> {
 /// # Panics
 /// If a check fails.
 pub fn run(data: &[u8]) {
-    let mut input = Input::new(data);
+    let mut input = FuzzInput::new(data);
     let mut replica = FuzzReplica::new_initialized(rules(false, false));
     let mut model = ShardModel::new(rules(false, false), START_MS);
     let mut now_ms = START_MS;
@@ -95,7 +95,7 @@ fn propose_commands(
     replica: &mut FuzzReplica,
     model: &mut ShardModel,
     kind: u8,
-    input: &mut Input<'_>,
+    input: &mut FuzzInput<'_>,
 ) {
     let count = 1 + usize::from(kind % 3);
     let commands: Vec<Command> = (0..count).map(|_| choose_command(model, kind, input)).collect();
@@ -110,7 +110,7 @@ fn propose_commands(
     }
 }
 
-fn choose_command(model: &ShardModel, kind: u8, input: &mut Input<'_>) -> Command {
+fn choose_command(model: &ShardModel, kind: u8, input: &mut FuzzInput<'_>) -> Command {
     let user = USERS[usize::from(input.below(3))];
     let device = DeviceId::new(user, 1 + u16::from(input.below(DEVICES)));
     let known = model.device(&device);

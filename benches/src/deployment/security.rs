@@ -8,7 +8,7 @@ use crate::run::BenchRun;
 
 /// The security checks of gateways and other servers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MessengerSecurity {
+pub enum DeploymentSecurity {
     /// No checks: all connections are plain text, and every login is accepted.
     Open,
     /// Devices connect with TLS 1.3.
@@ -29,7 +29,7 @@ pub(super) struct SecurityFiles {
 }
 
 impl SecurityFiles {
-    pub(super) fn create(run: &BenchRun, security: MessengerSecurity) -> Result<Self> {
+    pub(super) fn create(run: &BenchRun, security: DeploymentSecurity) -> Result<Self> {
         let dir = run.scratch_dir()?;
         let dir_path = dir.path().display().to_string();
         let path = |name: &str| format!("{dir_path}/{name}");
@@ -39,8 +39,8 @@ impl SecurityFiles {
         };
         let (mut environment, mut gateway_arguments, mut bench_arguments) = Default::default();
         match security {
-            MessengerSecurity::Open => {}
-            MessengerSecurity::DeviceTls => {
+            DeploymentSecurity::Open => {}
+            DeploymentSecurity::DeviceTls => {
                 issue(&["gateway"])?;
                 let (certificate, key) = (path("gateway.pem"), path("gateway.key"));
                 gateway_arguments = vec!["--tls-cert".to_owned(), certificate];
@@ -50,7 +50,7 @@ impl SecurityFiles {
                 }
                 bench_arguments = vec!["--ca".to_owned(), path("ca.pem")];
             }
-            MessengerSecurity::TokensAndRoles => {
+            DeploymentSecurity::TokensAndRoles => {
                 issue(&["all", "--role", "node,gateway,chat,operator"])?;
                 run_operator_command(&["token", "key", &path("login-key")])?;
                 environment = vec![

@@ -8,7 +8,7 @@
 
 use anyhow::Result;
 
-use crate::deployment::{BenchReport, MessengerDeployment, MessengerSecurity, pid_list};
+use crate::deployment::{BenchReport, DeploymentSecurity, FullDeployment, pid_list};
 use crate::entry::{ReportEntry, cost, count};
 use crate::peers::messenger_clients::measure_idle;
 use crate::peers::mqtt::Mosquitto;
@@ -29,9 +29,9 @@ const EJABBERD_CONNECTIONS: u64 = 3_000;
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     run.print_progress("C12: without TLS");
     let count = run.scaled(CONNECTIONS);
-    let plain = open_connections(run, 1, count, MessengerSecurity::Open, &[])?;
+    let plain = open_connections(run, 1, count, DeploymentSecurity::Open, &[])?;
     run.print_progress("C12: with TLS");
-    let tls = open_connections(run, 1, count, MessengerSecurity::DeviceTls, &[])?;
+    let tls = open_connections(run, 1, count, DeploymentSecurity::DeviceTls, &[])?;
     run.print_progress("C12: mosquitto");
     let mosquitto = measure_idle::<Mosquitto>(run, count as usize)?;
     run.print_progress("C12: ejabberd");
@@ -59,7 +59,7 @@ fn open_many_connections(run: &BenchRun) -> Result<BenchReport> {
     run.print_progress(format_args!("C12: {count} connections to {gateways} gateways"));
     let messages = MESSAGES.to_string();
     let checks = ["--locate", "--talk", &messages];
-    open_connections(run, gateways, count, MessengerSecurity::Open, &checks)
+    open_connections(run, gateways, count, DeploymentSecurity::Open, &checks)
 }
 
 fn many_entries(report: &BenchReport, expected: u64) -> [ReportEntry; 5] {
@@ -84,16 +84,16 @@ pub(super) fn open_connections(
     run: &BenchRun,
     gateways: u64,
     count: u64,
-    security: MessengerSecurity,
+    security: DeploymentSecurity,
     arguments: &[&str],
 ) -> Result<BenchReport> {
-    let messenger = MessengerDeployment::start(run, gateways as usize, security)?;
-    let (store, gateways) = (messenger.store_addresses(), messenger.gateway_addresses()?);
-    let (count, pids) = (count.to_string(), pid_list(&messenger.gateway_pids()));
+    let deployment = FullDeployment::start(run, gateways as usize, security)?;
+    let (store, gateways) = (deployment.store_addresses(), deployment.gateway_addresses()?);
+    let (count, pids) = (count.to_string(), pid_list(&deployment.gateway_pids()));
     let servers = ["--store", &store, "--gateway", &gateways, "--pid", &pids];
     // The first connections cause allocations that happen only once.
     let warm_up = ["connections", "--count", "200", "--prefix", "warm", "--hold", "1"];
-    messenger.bench(&[&warm_up[..], &servers].concat())?;
+    deployment.bench(&[&warm_up[..], &servers].concat())?;
     let load = ["connections", "--count", &count];
-    messenger.bench(&[&load[..], &servers, arguments].concat())
+    deployment.bench(&[&load[..], &servers, arguments].concat())
 }

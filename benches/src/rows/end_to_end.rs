@@ -15,7 +15,7 @@ use anyhow::Result;
 
 use super::misbehaving_clients;
 use super::security::{SecurityComparison, WITHOUT_SECURITY};
-use crate::deployment::{BenchReport, MessengerDeployment, MessengerSecurity};
+use crate::deployment::{BenchReport, DeploymentSecurity, FullDeployment};
 use crate::entry::{ReportEntry, cost, rate};
 use crate::measure::Throughput;
 use crate::peers::messenger_clients::measure_messages;
@@ -40,13 +40,13 @@ const EJABBERD: &str = "ejabberd with receipts, not durable";
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let seconds = run.scaled_seconds(SECONDS);
     let closed_loops = [
-        run_closed_loop(run, DEVICES / 4, seconds, MessengerSecurity::Open)?,
-        run_closed_loop(run, DEVICES, seconds, MessengerSecurity::Open)?,
-        run_closed_loop(run, DEVICES * 4, seconds, MessengerSecurity::Open)?,
+        run_closed_loop(run, DEVICES / 4, seconds, DeploymentSecurity::Open)?,
+        run_closed_loop(run, DEVICES, seconds, DeploymentSecurity::Open)?,
+        run_closed_loop(run, DEVICES * 4, seconds, DeploymentSecurity::Open)?,
     ];
     run.print_progress("C11: open loop");
     let open_loop = ["--in-flight", "4", "--rate", OPEN_LOOP_RATE];
-    let open_loop = bench_messages(run, DEVICES, seconds, MessengerSecurity::Open, &open_loop)?;
+    let open_loop = bench_messages(run, DEVICES, seconds, DeploymentSecurity::Open, &open_loop)?;
     run.print_progress("C11: without and with security");
     let security = SecurityComparison::measure(run, |security| {
         let seconds = run.scaled_seconds(SECURITY_SECONDS);
@@ -69,7 +69,7 @@ fn run_closed_loop(
     run: &BenchRun,
     devices: u64,
     seconds: u64,
-    security: MessengerSecurity,
+    security: DeploymentSecurity,
 ) -> Result<BenchReport> {
     run.print_progress(format_args!("C11: {devices} devices"));
     let in_flight = (IN_FLIGHT / devices).to_string();
@@ -80,13 +80,13 @@ fn bench_messages(
     run: &BenchRun,
     devices: u64,
     seconds: u64,
-    security: MessengerSecurity,
+    security: DeploymentSecurity,
     arguments: &[&str],
 ) -> Result<BenchReport> {
-    let messenger = MessengerDeployment::start(run, 1, security)?;
+    let deployment = FullDeployment::start(run, 1, security)?;
     let (devices, seconds) = (devices.to_string(), seconds.to_string());
     let load = ["--warmup", "3", "--devices", &devices, "--seconds", &seconds];
-    messenger.bench_messages(&[&load[..], arguments].concat())
+    deployment.bench_messages(&[&load[..], arguments].concat())
 }
 
 fn entries(

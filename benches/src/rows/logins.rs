@@ -12,7 +12,7 @@ use anyhow::Result;
 
 use super::connections::open_connections;
 use super::security::{SecurityComparison, WITHOUT_SECURITY};
-use crate::deployment::{BenchReport, MessengerDeployment, MessengerSecurity};
+use crate::deployment::{BenchReport, DeploymentSecurity, FullDeployment};
 use crate::entry::{ReportEntry, cost, rate};
 use crate::peers::messenger_clients::measure_idle;
 use crate::peers::mqtt::Mosquitto;
@@ -34,9 +34,9 @@ const EJABBERD_LOGINS: u64 = 3_000;
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let count = run.scaled(LOGINS);
     run.print_progress("C13: logins without TLS");
-    let plain = open_connections(run, 1, count, MessengerSecurity::Open, &LOGIN_ARGUMENTS)?;
+    let plain = open_connections(run, 1, count, DeploymentSecurity::Open, &LOGIN_ARGUMENTS)?;
     run.print_progress("C13: logins with TLS");
-    let tls = open_connections(run, 1, count, MessengerSecurity::DeviceTls, &LOGIN_ARGUMENTS)?;
+    let tls = open_connections(run, 1, count, DeploymentSecurity::DeviceTls, &LOGIN_ARGUMENTS)?;
     run.print_progress("C13: without and with security");
     let security = SecurityComparison::measure(run, |security| {
         let report = open_connections(run, 1, count, security, &LOGIN_ARGUMENTS)?;
@@ -65,10 +65,10 @@ fn run_storm(run: &BenchRun) -> Result<BenchReport> {
     let devices = run.scaled(STORM_DEVICES).to_string();
     run.print_progress(format_args!("C13: storm of {devices} devices"));
     // `bench storm` starts the gateways that it kills.
-    let messenger = MessengerDeployment::start(run, 0, MessengerSecurity::Open)?;
-    let store = messenger.store_addresses();
+    let deployment = FullDeployment::start(run, 0, DeploymentSecurity::Open)?;
+    let store = deployment.store_addresses();
     let storm = ["storm", "--quiet", "--devices", &devices, "--gateways", STORM_GATEWAYS];
-    messenger.bench(&[&storm[..], &["--calm", STORM_CALM_SECONDS, "--store", &store]].concat())
+    deployment.bench(&[&storm[..], &["--calm", STORM_CALM_SECONDS, "--store", &store]].concat())
 }
 
 fn storm_entries(storm: &BenchReport) -> [ReportEntry; 7] {

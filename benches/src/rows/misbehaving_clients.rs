@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, anyhow};
 
 use self::bad_requests::{header_flood, oversized_handshake, rapid_resets, tls12_handshake};
-use crate::deployment::{BenchReport, MessengerDeployment, MessengerSecurity};
+use crate::deployment::{BenchReport, DeploymentSecurity, FullDeployment};
 use crate::entry::{ReportEntry, cost};
 use crate::measure::median;
 use crate::run::BenchRun;
@@ -29,15 +29,15 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const LATENCY_RATIO_MAX: f64 = 2.0;
 
 pub(super) fn measure(run: &BenchRun) -> Result<[ReportEntry; 2]> {
-    let messenger = MessengerDeployment::start(run, 1, MessengerSecurity::DeviceTls)?;
+    let deployment = FullDeployment::start(run, 1, DeploymentSecurity::DeviceTls)?;
     let seconds = run.scaled_seconds(SECONDS).to_string();
     let load = ["--devices", "200", "--rate", "2000", "--warmup", "1", "--seconds", &seconds];
-    let (gateway, store) = (messenger.gateway_addresses()?, messenger.store_addresses());
+    let (gateway, store) = (deployment.gateway_addresses()?, deployment.store_addresses());
     let (mut calm, mut disturbed) = (Vec::new(), Vec::new());
     for _ in 0..run.scaled(ROUNDS).max(1) {
-        calm.push(messenger.bench_messages(&load)?);
+        calm.push(deployment.bench_messages(&load)?);
         disturbed.push(thread::scope(|scope| {
-            let messages = scope.spawn(|| messenger.bench_messages(&load));
+            let messages = scope.spawn(|| deployment.bench_messages(&load));
             misbehave(gateway.trim_start_matches("tls://"), &store, || messages.is_finished())?;
             messages.join().map_err(|_| anyhow!("the thread of the load generator panicked"))?
         })?);

@@ -3,7 +3,7 @@
 
 use anyhow::Result;
 
-use crate::{deployment::MessengerSecurity, measure::median, run::BenchRun};
+use crate::{deployment::DeploymentSecurity, measure::median, run::BenchRun};
 
 /// The name of the figure without security, in the column of peers.
 pub(super) const WITHOUT_SECURITY: &str = "the same without security";
@@ -22,14 +22,14 @@ impl SecurityComparison {
     /// figures are affected alike if the machine gets slower or faster.
     pub(super) fn measure(
         run: &BenchRun,
-        measure: impl Fn(MessengerSecurity) -> Result<f64>,
+        measure: impl Fn(DeploymentSecurity) -> Result<f64>,
     ) -> Result<Self> {
         let (mut open, mut secured) = (Vec::new(), Vec::new());
         let rounds = if run.is_quick() { 1 } else { ROUNDS };
         for round in 0..rounds {
             let mut runs = [
-                (MessengerSecurity::Open, &mut open),
-                (MessengerSecurity::TokensAndRoles, &mut secured),
+                (DeploymentSecurity::Open, &mut open),
+                (DeploymentSecurity::TokensAndRoles, &mut secured),
             ];
             if round % 2 == 1 {
                 runs.reverse();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::{
     ReplicatedState,
     apply::ApplyContext,
-    users::{DeviceKeys, DeviceList, KeyClaim, QueuedMessage, UserRecord},
+    users::{DeviceKeys, KeyClaim, QueuedMessage, StoredDeviceList, UserRecord},
 };
 use crate::{
     DeviceId, MessageKind,
@@ -63,7 +63,8 @@ impl ReplicatedState {
 
     pub(super) fn set_device_list(&self, command: &SetDeviceList) -> CommandStatus {
         self.users.write(&command.user, |user| {
-            let list = DeviceList { version: command.version, signed: command.list[..].into() };
+            let list =
+                StoredDeviceList { version: command.version, signed: command.list[..].into() };
             match user.device_list() {
                 // The client retries, because the first reply was lost.
                 Some(current) if *current == list => CommandStatus::Ok,

@@ -18,4 +18,4 @@ pub(crate) use encode::{
 pub(crate) use mailbox::{Mailbox, MailboxUsage, MessageQueue};
 pub(crate) use queued_message::{MessageLocation, QueuedMessage};
 pub(crate) use totals::UserTotals;
-pub(crate) use user_record::{DeviceList, UserRecord};
+pub(crate) use user_record::{StoredDeviceList, UserRecord};

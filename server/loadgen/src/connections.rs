@@ -107,7 +107,7 @@ struct WorkerReport {
     delivered_us: Vec<u64>,
 }
 
-type Worker = WorkerProcess<WorkerReport>;
+type ConnectionWorker = WorkerProcess<WorkerReport>;
 
 /// Opens connections from worker processes and measures them. `worker_arguments` returns the
 /// arguments with which this program calls [`run_worker`]. With a store, all users are looked up at
@@ -122,7 +122,7 @@ pub async fn measure_connections(
     let rss_before_bytes = resident_bytes(&measurement.gateway_pids)?;
     let slabs_before = kernel::slab_caches();
     let available_before_bytes = kernel::available_bytes();
-    let start = |share| Worker::start(&worker_arguments(share), tokens.shared_token());
+    let start = |share| ConnectionWorker::start(&worker_arguments(share), tokens.shared_token());
     let shares = worker_shares(options, measurement.worker_processes);
     let mut workers = shares.into_iter().map(start).collect::<Result<Vec<_>, _>>()?;
     for worker in &mut workers {
@@ -200,7 +200,7 @@ fn resident_bytes(pids: &[u32]) -> Result<Option<u64>, LoadError> {
 
 /// Makes random devices send one message each, to the next device in a ring.
 async fn exchange_messages(
-    workers: &mut [Worker],
+    workers: &mut [ConnectionWorker],
     devices: usize,
     messages: usize,
 ) -> Result<RingReport, LoadError> {
@@ -252,9 +252,9 @@ async fn count_located(store: &Client, options: &ConnectionOptions) -> Result<us
 }
 
 /// Ends the workers and counts the connections that were open until then.
-async fn finish_workers(mut workers: Vec<Worker>) -> Result<usize, LoadError> {
+async fn finish_workers(mut workers: Vec<ConnectionWorker>) -> Result<usize, LoadError> {
     // All workers close their connections at the same time.
-    workers.iter_mut().for_each(Worker::finish);
+    workers.iter_mut().for_each(ConnectionWorker::finish);
     let mut open = 0;
     for worker in &mut workers {
         open += worker.next().await?.open;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! request ─▶ key and scope ─▶ body ─▶ handler ─┬─ JSON
-//!                                              └─ Problem: application/problem+json
+//!                                              └─ ProblemDetails: application/problem+json
 //! ```
 //! `openapi.json` describes the API. A test compares this description with [`ROUTES`].
 
@@ -32,7 +32,8 @@ use serde_json::Value;
 use tokio::{sync::Semaphore, time::timeout};
 
 use self::{
-    chat_processes::ChatProcesses, problem::Problem, request::ApiRequest, wrong_keys::WrongKeys,
+    chat_processes::ChatProcesses, problem::ProblemDetails, request::ApiRequest,
+    wrong_keys::WrongKeys,
 };
 use crate::{
     api_keys::{Scope, ValidApiKey},
@@ -43,7 +44,7 @@ use crate::{
 /// The description of all routes.
 const OPENAPI: &str = include_str!("http_api/openapi.json");
 
-type ApiResult = Result<Value, Problem>;
+type ApiResult = Result<Value, ProblemDetails>;
 
 /// A route of the API.
 struct Route {
@@ -103,7 +104,7 @@ pub(crate) fn router(store: Arc<StoreNode>) -> Router {
         permits: Semaphore::new(limits::API_REQUESTS_MAX),
     });
     let openapi = async || ([(header::CONTENT_TYPE, "application/json")], OPENAPI);
-    let unknown_route = async || Problem::unknown_route();
+    let unknown_route = async || ProblemDetails::unknown_route();
     let mut router = Router::new()
         .route("/v1/openapi.json", on(MethodFilter::GET, openapi))
         .route("/v1/{*path}", axum::routing::any(unknown_route));
@@ -113,7 +114,7 @@ pub(crate) fn router(store: Arc<StoreNode>) -> Router {
         let method = MethodFilter::try_from(route.method.clone()).unwrap_or(MethodFilter::GET);
         router = router.route(route.path, on(method, serve));
     }
-    router.method_not_allowed_fallback(async || Problem::method_not_allowed())
+    router.method_not_allowed_fallback(async || ProblemDetails::method_not_allowed())
 }
 
 impl HttpApi {
@@ -136,19 +137,19 @@ impl HttpApi {
     async fn answer(self: Arc<Self>, route: &'static Route, request: Request) -> ApiResult {
         let (head, body) = request.into_parts();
         let key = self.authenticate(&head.headers, route.scope).and_then(|key| {
-            let permit = self.permits.try_acquire().map_err(|_| Problem::overloaded())?;
+            let permit = self.permits.try_acquire().map_err(|_| ProblemDetails::overloaded())?;
             Ok((key, permit))
         });
         let bytes_max = if key.is_ok() { limits::API_REQUEST_BYTES_MAX } else { 0 };
         let body = timeout(limits::API_BODY_TIMEOUT, read_body(body, bytes_max)).await;
         let (key, _permit) = key?;
-        let body = body.unwrap_or_else(|_| Err(Problem::slow_body()))?;
+        let body = body.unwrap_or_else(|_| Err(ProblemDetails::slow_body()))?;
         tracing::debug!(route = route.path, key = key.id(), "request of a back end");
         let request = ApiRequest::new(&head.uri, body);
         let answer = (route.answer)(self.clone(), request);
         timeout(limits::API_ANSWER_TIMEOUT, answer)
             .await
-            .unwrap_or_else(|_| Err(Problem::timeout()))
+            .unwrap_or_else(|_| Err(ProblemDetails::timeout()))
     }
 
     /// Checks the key of a request.
@@ -156,14 +157,14 @@ impl HttpApi {
         &self,
         headers: &axum::http::HeaderMap,
         scope: Scope,
-    ) -> Result<ValidApiKey, Problem> {
-        let value = headers.get(header::AUTHORIZATION).ok_or_else(Problem::missing_key)?;
+    ) -> Result<ValidApiKey, ProblemDetails> {
+        let value = headers.get(header::AUTHORIZATION).ok_or_else(ProblemDetails::missing_key)?;
         let credentials = value.to_str().ok().and_then(|value| value.split_once(' '));
         let key = credentials.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
         let key = key.and_then(|(_, key)| self.store.check_api_key(key.trim()));
         match key {
             Some(key) if key.allows(scope) => Ok(key),
-            Some(_) => Err(Problem::missing_scope(scope.name())),
+            Some(_) => Err(ProblemDetails::missing_scope(scope.name())),
             None => Err(self.wrong_keys.count()),
         }
     }
@@ -171,16 +172,16 @@ impl HttpApi {
 
 /// Reads a body to its end, even if it is too large. Otherwise a client that is still sending might
 /// not see the answer.
-async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, Problem> {
+async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, ProblemDetails> {
     let mut chunks = body.into_data_stream();
     let mut bytes = BytesMut::new();
     let mut is_too_large = false;
     while let Some(chunk) = chunks.next().await {
-        let chunk = chunk.map_err(|_| Problem::incomplete_body())?;
+        let chunk = chunk.map_err(|_| ProblemDetails::incomplete_body())?;
         is_too_large |= bytes.len() + chunk.len() > bytes_max;
         if !is_too_large {
             bytes.extend_from_slice(&chunk);
         }
     }
-    if is_too_large { Err(Problem::request_too_large()) } else { Ok(bytes.freeze()) }
+    if is_too_large { Err(ProblemDetails::request_too_large()) } else { Ok(bytes.freeze()) }
 }

@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_list_of_nodes_has_no_details_that_each_node_returns() {
+    fn an_oversized_node_list_omits_the_details_of_each_node() {
         let list = |nodes: usize, shards: usize| {
             let info = v1::NodeInfo { node_id: 1, address: "a".repeat(ADDRESS_BYTES_MAX) };
             let shard = v1::ShardStatus { shard: 1, log_time_ms: 1 << 40, ..Default::default() };

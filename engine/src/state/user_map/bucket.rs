@@ -20,7 +20,7 @@ use foldhash::fast::FixedState;
 use super::{
     session_index::SessionIndex,
     side_table::{LongNameRecords, MailboxTable},
-    slot::{SlotWords, UserKey, UserSlot, load_words},
+    slot::{SlotKey, SlotWords, UserSlot, load_words},
     slot_table::{SlotPosition, SlotTable},
 };
 use crate::state::users::{UserRecord, UserTotals};
@@ -176,7 +176,7 @@ impl LockedBucket<'_> {
         self.contents.next_expiry_ms = next_expiry_ms;
     }
 
-    fn find_slot(&self, key: &UserKey) -> Option<(usize, &SlotWords)> {
+    fn find_slot(&self, key: &SlotKey) -> Option<(usize, &SlotWords)> {
         let SlotPosition::Occupied(index) = self.table.find(key) else { return None };
         Some((index, self.table.slot(index)?))
     }
@@ -194,7 +194,7 @@ impl LockedBucket<'_> {
         index: usize,
         old: &UserSlot,
         name: &[u8],
-        key: &UserKey,
+        key: &SlotKey,
         user: UserRecord,
     ) {
         match self.pack_user(Some(old), name, key, user) {
@@ -209,7 +209,7 @@ impl LockedBucket<'_> {
     }
 
     /// Stores a user who was in no slot.
-    fn insert(&mut self, name: &[u8], key: &UserKey, user: UserRecord) {
+    fn insert(&mut self, name: &[u8], key: &SlotKey, user: UserRecord) {
         let slot = match self.pack_user(None, name, key, user) {
             Ok(slot) => slot,
             Err(user) => return self.insert_overflow(name, user),

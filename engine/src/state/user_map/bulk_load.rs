@@ -15,7 +15,7 @@ use super::{
     bucket::LockedBucket,
     gateway_table::GatewayIncarnation,
     slot::{
-        HASH_AND_LENGTH_MASK, LAST_SEEN_MS_MAX, SLOT_WORDS, SlotSession, UserKey, UserSlot,
+        HASH_AND_LENGTH_MASK, LAST_SEEN_MS_MAX, SLOT_WORDS, SlotKey, SlotSession, UserSlot,
         sort_hash_of,
     },
 };
@@ -70,7 +70,7 @@ impl BulkLoader<'_> {
         };
         let SessionRecord { epoch, connection_id, .. } = record;
         let session = Some(SlotSession { gateway_number, epoch, connection_id });
-        let UserKey { hash_and_length, name, .. } = key;
+        let SlotKey { hash_and_length, name, .. } = key;
         let slot = UserSlot { hash_and_length, name, session, last_seen_ms, side_index: None };
         self.slots.push(slot.pack());
     }

@@ -19,7 +19,7 @@ use super::{
     gateway_table::GatewayTable,
     mapped_words::MappedWords,
     seqlock::try_read,
-    slot::{UserKey, UserSlot, load_words},
+    slot::{SlotKey, UserSlot, load_words},
     slot_table::{HEAD_WORDS, SlotTable},
 };
 use crate::{SessionRecord, limits::USER_BUCKETS};
@@ -71,8 +71,8 @@ impl SessionIndex {
     }
 
     #[inline]
-    pub(super) fn key(&self, name: &[u8]) -> UserKey {
-        UserKey::new(name, || self.secret())
+    pub(super) fn key(&self, name: &[u8]) -> SlotKey {
+        SlotKey::new(name, || self.secret())
     }
 
     #[inline]
@@ -90,7 +90,7 @@ impl SessionIndex {
     }
 
     #[inline]
-    fn look_up_key(&self, key: &UserKey) -> SessionLookup {
+    fn look_up_key(&self, key: &SlotKey) -> SessionLookup {
         let table = self.table(key.bucket);
         for _ in 0..ATTEMPTS_MAX {
             if let Some(result) = try_read(table.version(), || self.read_session(table, key)) {
@@ -103,7 +103,7 @@ impl SessionIndex {
 
     /// The result is valid only if the version of the table has not changed.
     #[inline]
-    fn read_session(&self, table: SlotTable<'_>, key: &UserKey) -> SessionLookup {
+    fn read_session(&self, table: SlotTable<'_>, key: &SlotKey) -> SessionLookup {
         let Some(words) = table.find_for_reader(key) else {
             // The user may be in the overflow, which only the holder of the lock can read.
             let needs_lock = table.has_overflow();
@@ -132,12 +132,12 @@ impl SessionIndex {
         mut on_result: impl FnMut(&[u8], SessionLookup),
     ) {
         for names in names.chunks(PREFETCH_USERS) {
-            let mut keys = [UserKey::NONE; PREFETCH_USERS];
+            let mut keys = [SlotKey::NONE; PREFETCH_USERS];
             for (key, name) in keys.iter_mut().zip(names) {
                 *key = self.key(name);
             }
             let keys = &keys[..names.len()];
-            let prefetch = |sum: u64, key: &UserKey| sum ^ self.table(key.bucket).prefetch(key);
+            let prefetch = |sum: u64, key: &SlotKey| sum ^ self.table(key.bucket).prefetch(key);
             // If the loaded values were not used, the compiler would remove the loads.
             std::hint::black_box(keys.iter().fold(0, prefetch));
             for (key, name) in keys.iter().zip(names) {

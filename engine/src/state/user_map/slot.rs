@@ -57,7 +57,7 @@ pub(super) type SlotWords = [AtomicU64; SLOT_WORDS];
 
 /// A user's name in the form in which slots contain it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct UserKey {
+pub(super) struct SlotKey {
     pub(super) bucket: usize,
     /// Sort hash and length, at their positions in the first word.
     pub(super) hash_and_length: u64,
@@ -65,7 +65,7 @@ pub(super) struct UserKey {
     pub(super) name: [u64; 2],
 }
 
-impl UserKey {
+impl SlotKey {
     /// A key that matches no user, because its length is 0.
     pub(super) const NONE: Self = Self { bucket: 0, hash_and_length: 0, name: [0; 2] };
 
@@ -131,9 +131,9 @@ pub(super) struct SlotSession {
 /// An unpacked slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct UserSlot {
-    /// See [`UserKey::hash_and_length`].
+    /// See [`SlotKey::hash_and_length`].
     pub(super) hash_and_length: u64,
-    /// See [`UserKey::name`].
+    /// See [`SlotKey::name`].
     pub(super) name: [u64; 2],
     pub(super) session: Option<SlotSession>,
     pub(super) last_seen_ms: u64,
@@ -206,7 +206,7 @@ mod tests {
             last_seen_ms in 0..=LAST_SEEN_MS_MAX,
             side_index in proptest::option::of(0..SIDE_INDEX_MAX),
         ) {
-            let UserKey { hash_and_length, name: name_words, .. } = UserKey::new(&name, || [1, 2]);
+            let SlotKey { hash_and_length, name: name_words, .. } = SlotKey::new(&name, || [1, 2]);
             let session = session.map(|(gateway_number, epoch, connection_id)| {
                 SlotSession { gateway_number, epoch, connection_id }
             });
@@ -226,7 +226,7 @@ mod tests {
 
     #[test]
     fn names_that_differ_only_in_trailing_zeros_have_different_keys() {
-        let key = |name: &[u8]| UserKey::new(name, || [1, 2]);
+        let key = |name: &[u8]| SlotKey::new(name, || [1, 2]);
         assert_ne!(
             key(b"a").hash_and_length & LENGTH_MASK,
             key(b"a\0").hash_and_length & LENGTH_MASK

@@ -27,7 +27,7 @@ use layout::{BLOCK_NUMBERS, TableLayout};
 
 use super::{
     arena::{Arena, BlockSize, LARGE_BLOCK_SLOTS, SMALL_BLOCK_SLOTS},
-    slot::{HASH_AND_LENGTH_MASK, SLOT_WORDS, SlotWords, UserKey, sort_hash_of},
+    slot::{HASH_AND_LENGTH_MASK, SLOT_WORDS, SlotKey, SlotWords, sort_hash_of},
 };
 
 /// Number of slots that a reader compares without a branch.
@@ -118,7 +118,7 @@ impl<'a> SlotTable<'a> {
     /// Prefetches the memory that a search for this key accesses first. The returned value has no
     /// meaning.
     #[inline]
-    pub(super) fn prefetch(self, key: &UserKey) -> u64 {
+    pub(super) fn prefetch(self, key: &SlotKey) -> u64 {
         let layout = self.layout();
         let words = self.words_from(layout, layout.home_of(key.sort_hash())).unwrap_or_default();
         let window = words.iter().take(WINDOW_SLOTS * SLOT_WORDS).step_by(CACHE_LINE_WORDS);
@@ -132,7 +132,7 @@ impl<'a> SlotTable<'a> {
     /// without a branch. The processor then has no branch to mispredict, and can begin the next
     /// look-up of a batch while it waits for the memory of the current look-up.
     #[inline]
-    pub(super) fn find_for_reader(self, key: &UserKey) -> Option<&'a SlotWords> {
+    pub(super) fn find_for_reader(self, key: &SlotKey) -> Option<&'a SlotWords> {
         let layout = self.layout();
         let home = layout.home_of(key.sort_hash());
         if let Some(words) = self.words_from(layout, home)
@@ -162,7 +162,7 @@ impl<'a> SlotTable<'a> {
         self,
         layout: TableLayout,
         home: usize,
-        key: &UserKey,
+        key: &SlotKey,
     ) -> Option<&'a SlotWords> {
         match self.find_from(layout, home, key) {
             SlotPosition::Occupied(index) => self.slot_in(layout, index),
@@ -170,12 +170,12 @@ impl<'a> SlotTable<'a> {
         }
     }
 
-    pub(super) fn find(self, key: &UserKey) -> SlotPosition {
+    pub(super) fn find(self, key: &SlotKey) -> SlotPosition {
         let layout = self.layout();
         self.find_from(layout, layout.home_of(key.sort_hash()), key)
     }
 
-    fn find_from(self, layout: TableLayout, home: usize, key: &UserKey) -> SlotPosition {
+    fn find_from(self, layout: TableLayout, home: usize, key: &SlotKey) -> SlotPosition {
         let mut index = home;
         while let Some(words) = self.slot_in(layout, index) {
             let first = words[0].load(Relaxed);
@@ -208,7 +208,7 @@ impl<'a> SlotTable<'a> {
 }
 
 #[inline]
-fn is_slot_of(words: &SlotWords, key: &UserKey) -> bool {
+fn is_slot_of(words: &SlotWords, key: &SlotKey) -> bool {
     (words[0].load(Relaxed) ^ key.hash_and_length) & HASH_AND_LENGTH_MASK == 0
         && (words[1].load(Relaxed) ^ key.name[0]) | (words[2].load(Relaxed) ^ key.name[1]) == 0
 }

@@ -9,8 +9,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use smallvec::SmallVec;
 
 use super::{
-    DeviceKeys, DeviceList, DeviceRecord, Mailbox, MessageLocation, QueuedMessage, SessionRecord,
-    UserRecord, queued_message::MessageFields,
+    DeviceKeys, DeviceRecord, Mailbox, MessageLocation, QueuedMessage, SessionRecord,
+    StoredDeviceList, UserRecord, queued_message::MessageFields,
 };
 use crate::{
     PRIMARY_DEVICE,
@@ -224,7 +224,7 @@ fn decode_user(
     if flags == HAS_DEVICE_LIST {
         let version = reader.u64()?;
         let signed = reader.bytes_with_u16_len("list of devices", DEVICE_LIST_BYTES_MAX)?;
-        device_list = Some(DeviceList { version, signed: signed.as_ref().into() });
+        device_list = Some(StoredDeviceList { version, signed: signed.as_ref().into() });
         flags = reader.u8()?;
     }
     let mut devices = SmallVec::new();

@@ -14,12 +14,12 @@ use crate::PRIMARY_DEVICE;
 pub(crate) struct UserRecord {
     devices: SmallVec<[DeviceRecord; 1]>,
     /// Exists only while a device has published keys.
-    device_list: Option<Box<DeviceList>>,
+    device_list: Option<Box<StoredDeviceList>>,
 }
 
 /// The list of a user's devices, signed with the user's key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct DeviceList {
+pub(crate) struct StoredDeviceList {
     /// 1 or higher.
     pub(crate) version: u64,
     pub(crate) signed: Box<[u8]>,
@@ -30,7 +30,7 @@ impl UserRecord {
     /// if the list of devices has version 0.
     pub(super) fn from_devices(
         devices: SmallVec<[DeviceRecord; 1]>,
-        device_list: Option<DeviceList>,
+        device_list: Option<StoredDeviceList>,
     ) -> Option<Self> {
         let is_ascending = devices.is_sorted_by(|a, b| a.number < b.number);
         let are_valid = devices.iter().all(|device| device.number != 0);
@@ -114,7 +114,7 @@ impl UserRecord {
         self.devices.iter().any(|device| device.keys.is_some())
     }
 
-    pub(crate) fn device_list(&self) -> Option<&DeviceList> {
+    pub(crate) fn device_list(&self) -> Option<&StoredDeviceList> {
         self.device_list.as_deref()
     }
 
@@ -123,7 +123,7 @@ impl UserRecord {
         self.device_list.as_ref().map_or(0, |list| list.version)
     }
 
-    pub(crate) fn set_device_list(&mut self, list: DeviceList) {
+    pub(crate) fn set_device_list(&mut self, list: StoredDeviceList) {
         self.device_list = Some(Box::new(list));
     }
 

@@ -37,7 +37,7 @@ use crate::{
 
 /// Queues events for the webhook without blocking.
 pub(crate) struct EventWebhook {
-    queue: mpsc::Sender<Event>,
+    queue: mpsc::Sender<BackEndEvent>,
     dropped: Counter,
     /// Limits the warnings about dropped events.
     throttle: LogThrottle,
@@ -45,7 +45,7 @@ pub(crate) struct EventWebhook {
     tasks: TaskTracker,
 }
 
-struct Event {
+struct BackEndEvent {
     kind: &'static str,
     device: DeviceRef,
     at_ms: u64,
@@ -94,7 +94,7 @@ impl EventWebhook {
         Ok(Some(Arc::new(Self { queue, dropped, throttle, shutdown, tasks })))
     }
 
-    fn push(&self, event: Event) {
+    fn push(&self, event: BackEndEvent) {
         if let Err(error) = self.queue.try_send(event) {
             self.dropped.increment(1);
             // The queue closes when the process shuts down.
@@ -109,7 +109,7 @@ impl EventWebhook {
         for ConnectionChange { device, connected, at_ms } in changes {
             let kind = if connected { "connected" } else { "disconnected" };
             let device = device.unwrap_or_default();
-            self.push(Event { kind, device, at_ms, message_id: Bytes::new() });
+            self.push(BackEndEvent { kind, device, at_ms, message_id: Bytes::new() });
         }
     }
 
@@ -121,7 +121,7 @@ impl EventWebhook {
         for (item, result) in stored.filter(|(_, result)| result.status() == ItemStatus::Ok) {
             for device in offline_devices(item, result) {
                 let (at_ms, message_id) = (result.enqueued_at_ms, item.message_id.clone());
-                self.push(Event { kind: "message_stored", device, at_ms, message_id });
+                self.push(BackEndEvent { kind: "message_stored", device, at_ms, message_id });
             }
         }
     }
@@ -167,7 +167,7 @@ fn open_sender(
 }
 
 async fn send_events(
-    mut events: mpsc::Receiver<Event>,
+    mut events: mpsc::Receiver<BackEndEvent>,
     sender: WebhookSender,
     shutdown: CancellationToken,
 ) {
@@ -193,7 +193,7 @@ async fn send_events(
     }
 }
 
-fn body(id: &str, batch: &[Event]) -> Option<Bytes> {
+fn body(id: &str, batch: &[BackEndEvent]) -> Option<Bytes> {
     let events = batch.iter().map(|event| EventJson {
         kind: event.kind,
         device: DeviceJson::from(&event.device),

@@ -181,7 +181,7 @@ impl SendQueue {
         if self.recipients.is_empty() {
             self.refused.forget_stored(now);
         }
-        if !self.overload.resume(now) {
+        if !self.overload.try_resume(now) {
             return;
         }
         while self.retries.first().is_some_and(|(at, _)| *at <= now) {

@@ -50,7 +50,7 @@ struct HandshakeLimits {
 }
 
 /// An accepted connection.
-pub(super) struct Connection {
+pub(super) struct AcceptedConnection {
     stream: Either<TcpStream, TlsStream<BufReader<TcpStream>>>,
     caller: Caller,
 }
@@ -72,7 +72,7 @@ enum RefusedConnection {
 pub(super) fn accept_connections(
     listener: TcpListener,
     accepted: AcceptedCallers,
-) -> impl Stream<Item = Result<Connection, Infallible>> + Send {
+) -> impl Stream<Item = Result<AcceptedConnection, Infallible>> + Send {
     let limits = HandshakeLimits { at_once: HANDSHAKES_MAX, duration: HANDSHAKE_MAX };
     accept_with_limits(listener, accepted, limits)
 }
@@ -81,7 +81,7 @@ fn accept_with_limits(
     listener: TcpListener,
     accepted: AcceptedCallers,
     limits: HandshakeLimits,
-) -> impl Stream<Item = Result<Connection, Infallible>> + Send {
+) -> impl Stream<Item = Result<AcceptedConnection, Infallible>> + Send {
     let throttle = Arc::new(LogThrottle::new(LOG_THROTTLE_INTERVAL));
     stream::unfold(listener, async |mut listener| {
         // `accept` waits after an error, for example when too many files are open.
@@ -108,7 +108,7 @@ async fn accept(
     address: SocketAddr,
     accepted: &AcceptedCallers,
     handshake_max: Duration,
-) -> Result<Connection, RefusedConnection> {
+) -> Result<AcceptedConnection, RefusedConnection> {
     // Without `TCP_NODELAY`, a small response waits until the client acknowledges the previous
     // response.
     tcp.set_nodelay(true)?;
@@ -116,7 +116,7 @@ async fn accept(
         if !accepted.insecure && !address.ip().to_canonical().is_loopback() {
             return Err(RefusedConnection::PlainText);
         }
-        return Ok(Connection { stream: Either::Left(tcp), caller: Caller::Trusted });
+        return Ok(AcceptedConnection { stream: Either::Left(tcp), caller: Caller::Trusted });
     };
     // Each handshake runs in its own task, so that handshakes use all cores.
     let handshake = timeout(handshake_max, handshake(tcp, config));
@@ -130,13 +130,13 @@ async fn accept(
 async fn handshake(
     tcp: TcpStream,
     config: Arc<ServerConfig>,
-) -> Result<Connection, RefusedConnection> {
+) -> Result<AcceptedConnection, RefusedConnection> {
     let tcp = BufReader::with_capacity(TLS_READ_BUFFER_BYTES, tcp);
     let stream = TlsAcceptor::from(config).accept(tcp).await?;
     let certificates = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let caller = certificates.first().and_then(|certificate| ProcessCertificate::read(certificate));
     let caller = Caller::Certified(Arc::new(caller.ok_or(RefusedConnection::Certificate)?));
-    Ok(Connection { stream: Either::Right(stream), caller })
+    Ok(AcceptedConnection { stream: Either::Right(stream), caller })
 }
 
 impl RefusedConnection {
@@ -172,7 +172,7 @@ impl RefusedConnection {
     }
 }
 
-impl Connected for Connection {
+impl Connected for AcceptedConnection {
     type ConnectInfo = Caller;
 
     fn connect_info(&self) -> Caller {
@@ -180,7 +180,7 @@ impl Connected for Connection {
     }
 }
 
-impl AsyncRead for Connection {
+impl AsyncRead for AcceptedConnection {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -190,7 +190,7 @@ impl AsyncRead for Connection {
     }
 }
 
-impl AsyncWrite for Connection {
+impl AsyncWrite for AcceptedConnection {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

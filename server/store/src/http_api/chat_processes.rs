@@ -17,7 +17,7 @@ use switchboard_transport::{KeepAlive, endpoint};
 use tokio::time::timeout;
 use tonic::{Status, transport::Channel};
 
-use super::problem::Problem;
+use super::problem::ProblemDetails;
 use crate::{limits, store_node::StoreNode};
 
 /// Connections to the chat processes, which are opened when they are needed.
@@ -36,7 +36,7 @@ impl ChatProcesses {
         &self,
         store: &std::sync::Arc<StoreNode>,
         message: route_request::Send,
-    ) -> Result<ItemStatus, Problem> {
+    ) -> Result<ItemStatus, ProblemDetails> {
         let mut is_repeated = false;
         for address in self.choose(store) {
             let result =
@@ -119,12 +119,15 @@ impl ChatProcesses {
 
 /// Returns OK or DUPLICATE, or the reason why the message was refused. If the message was sent
 /// twice, the first attempt may have stored it, so DUPLICATE becomes OK.
-fn check_result(result: &route_response::Result, is_repeated: bool) -> Result<ItemStatus, Problem> {
+fn check_result(
+    result: &route_response::Result,
+    is_repeated: bool,
+) -> Result<ItemStatus, ProblemDetails> {
     match result.status() {
         ItemStatus::Duplicate if is_repeated => Ok(ItemStatus::Ok),
         durable @ (ItemStatus::Ok | ItemStatus::Duplicate) => Ok(durable),
         refused => {
-            let problem = Problem::item(refused);
+            let problem = ProblemDetails::item(refused);
             let wait = std::time::Duration::from_millis(result.retry_after_ms);
             Err(if wait.is_zero() { problem } else { problem.retry_after(wait) })
         }

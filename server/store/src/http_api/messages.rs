@@ -16,7 +16,7 @@ use uuid::Uuid;
 
 use super::{
     ApiResult, HttpApi,
-    problem::Problem,
+    problem::ProblemDetails,
     request::{ApiRequest, text_or_base64},
 };
 use crate::limits::REQUEST_ID_BYTES_MAX;
@@ -39,11 +39,11 @@ pub(super) async fn send(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
     let SendMessage { to, to_base64, from, from_base64, text, body_base64, id, ttl_ms } =
         request.json()?;
     let to = text_or_base64("to", to, "to_base64", to_base64)?
-        .ok_or_else(|| Problem::missing_field("to", "to_base64"))?;
+        .ok_or_else(|| ProblemDetails::missing_field("to", "to_base64"))?;
     let from = text_or_base64("from", from, "from_base64", from_base64)?
         .unwrap_or(Bytes::from_static(SYSTEM_USER));
     let body = text_or_base64("text", text, "body_base64", body_base64)?
-        .ok_or_else(|| Problem::missing_field("text", "body_base64"))?;
+        .ok_or_else(|| ProblemDetails::missing_field("text", "body_base64"))?;
     let message_id = message_id(id, &to, api.store.active_format())?;
     let message = route_request::Send {
         id: 1,
@@ -55,7 +55,7 @@ pub(super) async fn send(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
         to_own_devices: false,
         device_list_version: None,
     };
-    validate::route_send(&message).map_err(|fault| Problem::invalid(&fault))?;
+    validate::route_send(&message).map_err(|fault| ProblemDetails::invalid(&fault))?;
     let locate = v1::LocateRequest { users: vec![to], read: v1::Read::Lease.into() };
     let (status, located) =
         tokio::join!(api.chats.send(&api.store, message), api.store.locate_users(locate));
@@ -76,12 +76,12 @@ pub(super) async fn send(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
 ///
 /// Nodes that cannot read [`FORMAT_DEVICE_KEYS`] hash the text alone. While the cluster may have
 /// such nodes, all nodes do the same, because a request may be repeated at any node.
-fn message_id(id: Option<String>, to: &[u8], active_format: u32) -> Result<Uuid, Problem> {
+fn message_id(id: Option<String>, to: &[u8], active_format: u32) -> Result<Uuid, ProblemDetails> {
     let Some(id) = id else { return Ok(Uuid::now_v7()) };
     let (field, length, min, max) = ("id", id.len(), 1, REQUEST_ID_BYTES_MAX);
     if !(min..=max).contains(&length) {
         let fault = ValidationError::TextLength { field, length, min, max };
-        return Err(Problem::invalid(&fault));
+        return Err(ProblemDetails::invalid(&fault));
     }
     Ok(Uuid::parse_str(&id).unwrap_or_else(|_| {
         let mut sha256 = digest::Context::new(&digest::SHA256);

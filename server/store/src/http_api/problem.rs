@@ -19,14 +19,14 @@ use crate::limits;
 
 /// Why a request failed.
 #[derive(Debug)]
-pub(super) struct Problem {
+pub(super) struct ProblemDetails {
     status: StatusCode,
     reason: String,
     detail: String,
     retry_after: Option<Duration>,
 }
 
-impl Problem {
+impl ProblemDetails {
     fn new(status: StatusCode, reason: &str, detail: impl Into<String>) -> Self {
         let is_temporary =
             matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
@@ -167,7 +167,7 @@ impl Problem {
     }
 }
 
-impl From<Status> for Problem {
+impl From<Status> for ProblemDetails {
     fn from(status: Status) -> Self {
         let code = match status.code() {
             Code::InvalidArgument => StatusCode::BAD_REQUEST,
@@ -190,7 +190,7 @@ impl From<Status> for Problem {
     }
 }
 
-impl IntoResponse for Problem {
+impl IntoResponse for ProblemDetails {
     fn into_response(self) -> Response {
         let Self { status, reason, detail, retry_after } = self;
         let body = json!({

@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use switchboard_api::validate;
 
-use super::problem::Problem;
+use super::problem::ProblemDetails;
 
 /// The parts of a request that a handler needs.
 pub(super) struct ApiRequest {
@@ -29,8 +29,8 @@ impl ApiRequest {
     }
 
     /// The user in the path.
-    pub(super) fn user(&self) -> Result<Bytes, Problem> {
-        validate::user(&self.user).map_err(|fault| Problem::invalid(&fault))?;
+    pub(super) fn user(&self) -> Result<Bytes, ProblemDetails> {
+        validate::user(&self.user).map_err(|fault| ProblemDetails::invalid(&fault))?;
         Ok(self.user.clone())
     }
 
@@ -39,8 +39,8 @@ impl ApiRequest {
     }
 
     /// The JSON in the body.
-    pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, Problem> {
-        serde_json::from_slice(&self.body).map_err(|error| Problem::json(&error))
+    pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, ProblemDetails> {
+        serde_json::from_slice(&self.body).map_err(|error| ProblemDetails::json(&error))
     }
 }
 
@@ -58,13 +58,13 @@ pub(super) fn text_or_base64(
     text: Option<String>,
     base64_field: &'static str,
     base64: Option<String>,
-) -> Result<Option<Bytes>, Problem> {
+) -> Result<Option<Bytes>, ProblemDetails> {
     match (text, base64) {
-        (Some(_), Some(_)) => Err(Problem::both_fields(field, base64_field)),
+        (Some(_), Some(_)) => Err(ProblemDetails::both_fields(field, base64_field)),
         (Some(text), None) => Ok(Some(text.into())),
         (None, Some(encoded)) => match STANDARD.decode(encoded) {
             Ok(bytes) => Ok(Some(bytes.into())),
-            Err(error) => Err(Problem::base64(base64_field, &error)),
+            Err(error) => Err(ProblemDetails::base64(base64_field, &error)),
         },
         (None, None) => Ok(None),
     }

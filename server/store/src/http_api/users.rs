@@ -13,7 +13,7 @@ use tonic::Code;
 
 use super::{
     ApiResult, HttpApi,
-    problem::Problem,
+    problem::ProblemDetails,
     request::{ApiRequest, insert_user},
 };
 use crate::{forwarding::batches::BatchRequest, limits, store_node::StoreNode};
@@ -26,7 +26,7 @@ pub(super) async fn describe(api: Arc<HttpApi>, request: ApiRequest) -> ApiResul
     let located = api.store.locate_users(locate).await.into_response().results;
     let located = located.into_iter().next().unwrap_or_default();
     if located.status() != ItemStatus::Ok {
-        return Err(Problem::item(located.status()));
+        return Err(ProblemDetails::item(located.status()));
     }
     let item = |device: &u32| stat_request::Item {
         device: Some(DeviceRef { user: user.clone(), device: *device }),
@@ -37,7 +37,7 @@ pub(super) async fn describe(api: Arc<HttpApi>, request: ApiRequest) -> ApiResul
     let mut devices = Vec::with_capacity(mailboxes.len());
     for (device, mailbox) in located.devices.iter().zip(&mailboxes) {
         if mailbox.status() != ItemStatus::Ok {
-            return Err(Problem::item(mailbox.status()));
+            return Err(ProblemDetails::item(mailbox.status()));
         }
         let seen = (mailbox.last_seen_ms > 0).then_some(mailbox.last_seen_ms);
         devices.push(json!({
@@ -70,7 +70,8 @@ pub(super) async fn revoke(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult 
         if request.has_body() { request.json()? } else { RevokeUser::default() };
     let to_revoke = DeviceRef { user: request.user()?, device: device.unwrap_or(0) };
     if device.is_some() {
-        validate::device("device", Some(&to_revoke)).map_err(|fault| Problem::invalid(&fault))?;
+        validate::device("device", Some(&to_revoke))
+            .map_err(|fault| ProblemDetails::invalid(&fault))?;
     }
     api.store.check_revocations_possible()?;
     let request = v1::RevokeRequest { devices: vec![to_revoke] };
@@ -84,8 +85,8 @@ pub(super) async fn revoke(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult 
             "sessions": result.sessions,
             "revoked_at_ms": result.revoked_at_ms,
         })),
-        ItemStatus::Unavailable if is_answer(&result) => Err(Problem::still_connected()),
-        status => Err(Problem::item(status)),
+        ItemStatus::Unavailable if is_answer(&result) => Err(ProblemDetails::still_connected()),
+        status => Err(ProblemDetails::item(status)),
     }
 }
 
@@ -101,8 +102,8 @@ pub(super) async fn erase(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
     let result = ask_leader(&api.store, request, is_answer).await?;
     match result.status() {
         ItemStatus::Ok => Ok(json!({ "devices": result.devices, "messages": result.messages })),
-        ItemStatus::Unavailable if is_answer(&result) => Err(Problem::still_connected()),
-        status => Err(Problem::item(status)),
+        ItemStatus::Unavailable if is_answer(&result) => Err(ProblemDetails::still_connected()),
+        status => Err(ProblemDetails::item(status)),
     }
 }
 
@@ -113,7 +114,7 @@ async fn ask_leader<R: BatchRequest>(
     store: &StoreNode,
     request: R,
     is_answer: impl Fn(&R::ItemResult) -> bool,
-) -> Result<R::ItemResult, Problem> {
+) -> Result<R::ItemResult, ProblemDetails> {
     let deadline = Instant::now() + limits::API_REPEAT_MAX;
     loop {
         let response = store.answer_by_leaders(request.clone()).await;

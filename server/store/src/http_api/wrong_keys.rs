@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use super::problem::Problem;
+use super::problem::ProblemDetails;
 use crate::limits::WRONG_KEYS_PER_S;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -20,12 +20,12 @@ pub(super) struct WrongKeys {
 
 impl WrongKeys {
     /// Counts a wrong key and returns the answer to it.
-    pub(super) fn count(&self) -> Problem {
+    pub(super) fn count(&self) -> ProblemDetails {
         metrics::counter!("switchboard_store_http_api_wrong_keys_total").increment(1);
         if self.exceeds_limit(Instant::now()) {
-            Problem::too_many_wrong_keys()
+            ProblemDetails::too_many_wrong_keys()
         } else {
-            Problem::wrong_key()
+            ProblemDetails::wrong_key()
         }
     }
 

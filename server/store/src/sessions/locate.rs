@@ -17,7 +17,7 @@ use switchboard_api::{
 use switchboard_engine::{CompactUserPresence, MetaState, UserPresence};
 use switchboard_raft::{Consistency, Group, NodeId, shard_of};
 
-use super::located_users::{LocatedUsers, UserSessions};
+use super::located_users::{LocateResults, UserSessions};
 use crate::{convert, store_node::StoreNode};
 
 /// For each shard, the positions of its users in the request.
@@ -32,7 +32,7 @@ type LocalPart = (Arc<Group>, Vec<usize>);
 impl StoreNode {
     /// Locates users in the replicas on this node and, if needed, through other nodes. `LOCAL`
     /// reads use any replica; other reads go to the leader of each shard.
-    pub(crate) async fn locate_users(&self, request: v1::LocateRequest) -> LocatedUsers {
+    pub(crate) async fn locate_users(&self, request: v1::LocateRequest) -> LocateResults {
         let mut located = vec![UserSessions::default(); request.users.len()];
         let by_shard = self.group_by_shard(&request.users, &mut located);
         let (local, remote) = self.divide_by_node(by_shard, request.read());
@@ -52,7 +52,7 @@ impl StoreNode {
                 located[position] = UserSessions::Response(result);
             }
         }
-        LocatedUsers { users: request.users, located, staleness_ms }
+        LocateResults { users: request.users, located, staleness_ms }
     }
 
     /// Answers a request of another node. Uses only the replicas on this node.
@@ -65,7 +65,7 @@ impl StoreNode {
             Some((group, positions))
         });
         let staleness_ms = self.look_up(&request, local.collect(), &mut located).await;
-        LocatedUsers { users: request.users, located, staleness_ms }.into_response()
+        LocateResults { users: request.users, located, staleness_ms }.into_response()
     }
 
     /// Looks up users in replicas on this node. Returns how stale the results may be, in ms.

@@ -10,7 +10,7 @@ use switchboard_api::{
 };
 use tonic::Streaming;
 
-use super::located_users::LocatedUsers;
+use super::located_users::LocateResults;
 use crate::{
     errors,
     store_node::StoreNode,
@@ -42,7 +42,7 @@ impl StoreNode {
                 self.locate_users(request).await
             } else {
                 // The stream carries requests of many callers, so only this request fails.
-                LocatedUsers::refused(request.users, ItemStatus::Invalid)
+                LocateResults::refused(request.users, ItemStatus::Invalid)
             };
             let response = Some(PreEncoded::Encoded(located.encode()));
             if responses.send(Ok(LocateStreamResponse { id, response })).await.is_err() {

@@ -81,13 +81,13 @@ impl UserSessions {
 }
 
 /// The results for all users of a request, in their order.
-pub(crate) struct LocatedUsers {
+pub(crate) struct LocateResults {
     pub(super) users: Vec<Bytes>,
     pub(super) located: Vec<UserSessions>,
     pub(super) staleness_ms: u64,
 }
 
-impl LocatedUsers {
+impl LocateResults {
     /// The result of a request that was refused as a whole.
     pub(super) fn refused(users: Vec<Bytes>, status: ItemStatus) -> Self {
         let located = vec![UserSessions::Refused(status); users.len()];
@@ -203,7 +203,7 @@ mod tests {
         locate_response::Result { status: 0, sessions, devices: vec![1, 7, 300] }
     }
 
-    fn located_users(staleness_ms: u64) -> LocatedUsers {
+    fn located_users(staleness_ms: u64) -> LocateResults {
         let numbers = [0, 1, 127, 128, 16_383, 16_384, u64::from(u32::MAX), u64::MAX];
         let mut located: Vec<UserSessions> =
             numbers.map(|number| UserSessions::PrimaryOnly(Some(session(number)))).to_vec();
@@ -215,7 +215,7 @@ mod tests {
         // The users have from 1 byte to the maximum length, so that nested messages have many
         // lengths.
         let users = (0..located.len()).map(|n| Bytes::from(vec![b'u'; 1 + n * 63 / 12])).collect();
-        LocatedUsers { users, located, staleness_ms }
+        LocateResults { users, located, staleness_ms }
     }
 
     #[test]
@@ -224,7 +224,7 @@ mod tests {
             let encoded = located_users(staleness_ms).encode();
             assert_eq!(encoded, located_users(staleness_ms).into_response().encode_to_vec());
         }
-        let empty = LocatedUsers { users: Vec::new(), located: Vec::new(), staleness_ms: 0 };
+        let empty = LocateResults { users: Vec::new(), located: Vec::new(), staleness_ms: 0 };
         assert!(empty.encode().is_empty());
     }
 
@@ -232,7 +232,7 @@ mod tests {
     fn a_thousand_sessions_are_decoded_as_they_were_encoded() {
         let users: Vec<Bytes> = (0..1_024).map(|n| Bytes::from(format!("user-{n}"))).collect();
         let located = (0..1_024).map(|n| UserSessions::PrimaryOnly(Some(session(n)))).collect();
-        let located_users = LocatedUsers { users, located, staleness_ms: 3 };
+        let located_users = LocateResults { users, located, staleness_ms: 3 };
         let read = LocateResponse::decode(located_users.encode()).unwrap();
         assert_eq!(read, located_users.into_response());
     }

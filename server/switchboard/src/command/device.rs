@@ -71,7 +71,7 @@ pub(crate) struct DeviceCommand {
 
 #[derive(Debug, Subcommand)]
 enum DeviceSubcommand {
-    Send(send::SendMessage),
+    Send(send::SendFromDevice),
     Recv(recv::ReceiveMessages),
     Chat(chat::ChatWithUser),
     Link(account::LinkDevice),

@@ -19,7 +19,7 @@ use crate::output::{CommandError, ErrorContext, OutputFormat, object, row};
   switchboard user revoke alice/2
   switchboard user erase alice")]
 pub(crate) enum UserCommand {
-    Revoke(RevokeUser),
+    Revoke(RevokeLogins),
     Erase(EraseUser),
 }
 
@@ -32,7 +32,7 @@ pub(crate) enum UserCommand {
 #[command(after_help = "Examples:
   switchboard user revoke alice              all devices
   switchboard user revoke alice/2 --output json")]
-pub(crate) struct RevokeUser {
+pub(crate) struct RevokeLogins {
     /// User, or a single device of the user [default: all devices]
     #[arg(value_name = "USER[/DEV]")]
     device: DeviceName,
@@ -67,7 +67,7 @@ impl UserCommand {
     }
 }
 
-impl RevokeUser {
+impl RevokeLogins {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let DeviceName { user, device } = self.device;
         let client = self.store.connect_with_timeout(REVOCATION_TIMEOUT).await?;

@@ -9,7 +9,7 @@ use crate::{
     state::{
         user_map::{
             side_table::LongNameRecord,
-            slot::{LAST_SEEN_MS_MAX, SIDE_INDEX_MAX, SlotSession, UserKey, UserSlot},
+            slot::{LAST_SEEN_MS_MAX, SIDE_INDEX_MAX, SlotKey, SlotSession, UserSlot},
         },
         users::{DeviceRecord, UserRecord},
     },
@@ -106,7 +106,7 @@ impl LockedBucket<'_> {
         &mut self,
         old: Option<&UserSlot>,
         name: &[u8],
-        key: &UserKey,
+        key: &SlotKey,
         user: UserRecord,
     ) -> Result<UserSlot, UserRecord> {
         if !fits_slot(&user) {
@@ -164,7 +164,7 @@ impl LockedBucket<'_> {
         &mut self,
         old_side_index: Option<usize>,
         name: &[u8],
-        key: &UserKey,
+        key: &SlotKey,
         user: UserRecord,
     ) -> Result<Option<usize>, UserRecord> {
         let Some(mut device) = user.into_only_device() else { return Ok(None) };

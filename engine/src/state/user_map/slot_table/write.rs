@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use super::{BLOCK_NUMBERS, OVERFLOW_BIT, SlotPosition, SlotTable, TableLayout};
 use crate::state::user_map::{
     seqlock,
-    slot::{SLOT_WORDS, SlotWords, UserKey, load_words, sort_hash_of, store_words},
+    slot::{SLOT_WORDS, SlotKey, SlotWords, load_words, sort_hash_of, store_words},
 };
 
 /// A table grows by its number of slots divided by this number.
@@ -39,7 +39,7 @@ impl SlotTable<'_> {
     /// Inserts a user who is not in the table. `occupied` is the number of occupied slots.
     pub(in crate::state::user_map) fn insert(
         self,
-        key: &UserKey,
+        key: &SlotKey,
         values: [u64; SLOT_WORDS],
         occupied: usize,
     ) -> Result<(), TableFull> {
@@ -61,7 +61,7 @@ impl SlotTable<'_> {
 
     /// Moves the slots between the user's position and the next free slot up by one, and stores the
     /// user.
-    fn try_insert(self, key: &UserKey, values: [u64; SLOT_WORDS]) -> bool {
+    fn try_insert(self, key: &SlotKey, values: [u64; SLOT_WORDS]) -> bool {
         let layout = self.layout();
         let SlotPosition::Vacant(index) = self.find(key) else { return false };
         if index - layout.home_of(key.sort_hash()) > DISTANCE_MAX {

@@ -52,7 +52,7 @@ impl OverloadControl {
     }
 
     /// Ends the pause if its time has passed. Returns whether sends may go to chats.
-    pub(super) fn resume(&mut self, now: Instant) -> bool {
+    pub(super) fn try_resume(&mut self, now: Instant) -> bool {
         self.paused_until.take_if(|until| *until <= now);
         self.paused_until.is_none()
     }

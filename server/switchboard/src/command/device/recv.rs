@@ -29,7 +29,7 @@ pub(super) struct ReceiveMessages {
 
 /// A line of output. Field names are JSON keys.
 #[derive(Debug, Serialize)]
-pub(super) struct ReceivedMessage {
+pub(super) struct PrintedMessage {
     message_id: String,
     from: String,
     from_device: u16,
@@ -45,11 +45,11 @@ pub(super) struct ReceivedMessage {
     encrypted: bool,
 }
 
-impl ReceivedMessage {
+impl PrintedMessage {
     /// A message that is not encrypted.
-    fn new(message: &Incoming) -> ReceivedMessage {
+    fn new(message: &Incoming) -> PrintedMessage {
         let text = std::str::from_utf8(&message.body).ok();
-        ReceivedMessage {
+        PrintedMessage {
             message_id: format_id(&message.message_id),
             from: format_user(&message.from_user),
             from_device: message.from_device,
@@ -63,12 +63,12 @@ impl ReceivedMessage {
     }
 
     /// A message from the database of the device. The database does not store the seq.
-    pub(super) fn from_stored(message: &StoredMessage) -> ReceivedMessage {
+    pub(super) fn from_stored(message: &StoredMessage) -> PrintedMessage {
         let (text, data) = match &message.body {
             MessageBody::Text(text) => (Some(text.clone()), None),
             MessageBody::Data(data) | MessageBody::Unreadable(data) => (None, Some(data)),
         };
-        ReceivedMessage {
+        PrintedMessage {
             message_id: format_id(&message.key.message_id),
             from: format_user(&message.key.from_user),
             from_device: message.from_device,
@@ -100,7 +100,7 @@ impl ReceiveMessages {
                     }
                 }
                 Some(Event::Message(message)) => {
-                    if let Err(error) = print_json_line(&ReceivedMessage::new(&message)) {
+                    if let Err(error) = print_json_line(&PrintedMessage::new(&message)) {
                         break Err(error);
                     }
                     device.acknowledge(message.seq);
@@ -140,12 +140,12 @@ mod tests {
 
     #[test]
     fn bodies_are_text_if_possible_and_otherwise_base64() {
-        let line = serde_json::to_value(ReceivedMessage::new(&incoming("é".as_bytes()))).unwrap();
+        let line = serde_json::to_value(PrintedMessage::new(&incoming("é".as_bytes()))).unwrap();
         assert_eq!(line["text"], "é");
         assert_eq!(line["from"], "alice");
         assert_eq!(line["message_id"], "01010101-0101-0101-0101-010101010101");
         assert!(line.get("body_base64").is_none());
-        let line = serde_json::to_value(ReceivedMessage::new(&incoming(&[0xff]))).unwrap();
+        let line = serde_json::to_value(PrintedMessage::new(&incoming(&[0xff]))).unwrap();
         assert_eq!(line["body_base64"], "/w==");
         assert!(line.get("text").is_none());
     }

@@ -20,7 +20,7 @@ use crate::output::{CommandError, OutputFormat, object, row};
 
 Device 1 always exists. Other devices exist after their first login, for example with
 `switchboard device --as bob/2 recv`.")]
-pub(super) struct SendMessage {
+pub(super) struct SendFromDevice {
     /// Recipient [default device: all devices of the user]
     #[arg(value_name = "TO")]
     pub(super) to: DeviceName,
@@ -35,7 +35,7 @@ pub(super) struct SendMessage {
     pub(super) timeout: u32,
 }
 
-impl SendMessage {
+impl SendFromDevice {
     pub(super) async fn run(
         self,
         login: DeviceLogin,

@@ -10,8 +10,8 @@ use tokio::time::timeout;
 use super::{
     super::{
         account::SearchMessages,
-        recv::{ReceiveMessages, ReceivedMessage},
-        send::SendMessage,
+        recv::{PrintedMessage, ReceiveMessages},
+        send::SendFromDevice,
     },
     EncryptedDevice,
 };
@@ -26,7 +26,7 @@ pub(super) const WAITING_ADVICE: &str = "do not write it again: the text is stor
 #[derive(Serialize)]
 struct FoundMessage {
     #[serde(flatten)]
-    message: ReceivedMessage,
+    message: PrintedMessage,
     to: String,
     state: &'static str,
 }
@@ -34,7 +34,7 @@ struct FoundMessage {
 impl EncryptedDevice {
     pub(in super::super) async fn send(
         mut self,
-        send: SendMessage,
+        send: SendFromDevice,
         output: OutputFormat,
     ) -> Result<(), CommandError> {
         if send.to.device.is_some() || send.ttl != 0 {
@@ -112,7 +112,7 @@ impl EncryptedDevice {
 
     async fn print_unread(&self) -> Result<(), CommandError> {
         for message in self.messenger.unread().await? {
-            print_json_line(&ReceivedMessage::from_stored(&message))?;
+            print_json_line(&PrintedMessage::from_stored(&message))?;
             self.messenger.show(message.key.from_user, vec![message.key.message_id]).await?;
         }
         Ok(())
@@ -123,7 +123,7 @@ impl EncryptedDevice {
         for message in self.messenger.search(search.text, search.limit).await? {
             let is_own = message.key.from_user == own_user;
             print_json_line(&FoundMessage {
-                message: ReceivedMessage::from_stored(&message),
+                message: PrintedMessage::from_stored(&message),
                 to: format_user(if is_own { &message.conversation } else { &own_user }),
                 state: state_name(message.state),
             })?;

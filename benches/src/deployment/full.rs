@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use switchboard_loadgen::process::SwitchboardProcess;
 
-use super::security::{MessengerSecurity, SecurityFiles};
+use super::security::{DeploymentSecurity, SecurityFiles};
 use super::{ANY_PORT, BenchReport, READY_TIMEOUT, StoreCluster, bench, pid_list, start_server};
 use crate::run::BenchRun;
 
@@ -20,18 +20,18 @@ const LONG_LEASE: (&str, &str) = ("SWITCHBOARD_LEASE_MS", "60000");
 const UNLIMITED_LOGINS: (&str, &str) = ("SWITCHBOARD_LOGINS_PER_SECOND", "1000000");
 
 /// Running processes of a complete system.
-pub struct MessengerDeployment {
+pub struct FullDeployment {
     // Dropped in this order: the store ends last.
     gateways: Vec<SwitchboardProcess>,
     chat: SwitchboardProcess,
     store: StoreCluster,
     files: SecurityFiles,
-    security: MessengerSecurity,
+    security: DeploymentSecurity,
 }
 
-impl MessengerDeployment {
+impl FullDeployment {
     /// Starts all processes and waits until they are ready.
-    pub fn start(run: &BenchRun, gateways: usize, security: MessengerSecurity) -> Result<Self> {
+    pub fn start(run: &BenchRun, gateways: usize, security: DeploymentSecurity) -> Result<Self> {
         let files = SecurityFiles::create(run, security)?;
         let environment = files.environment();
         let limits = match gateways {
@@ -61,8 +61,8 @@ impl MessengerDeployment {
     /// The value of `--gateway`.
     pub fn gateway_addresses(&self) -> Result<String> {
         let (listener, scheme) = match self.security {
-            MessengerSecurity::DeviceTls => ("gateway-tls", "tls"),
-            MessengerSecurity::Open | MessengerSecurity::TokensAndRoles => ("gateway-tcp", "tcp"),
+            DeploymentSecurity::DeviceTls => ("gateway-tls", "tls"),
+            DeploymentSecurity::Open | DeploymentSecurity::TokensAndRoles => ("gateway-tcp", "tcp"),
         };
         let url = |gateway: &SwitchboardProcess| {
             let address = gateway.addresses().get(listener);
