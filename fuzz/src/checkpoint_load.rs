@@ -33,13 +33,13 @@ fn checkpoint_files() -> Vec<(PathBuf, Vec<u8>)> {
     paths.map(read).collect()
 }
 
-/// A valid checkpoint.
+/// Returns the seed corpus: a valid checkpoint.
 pub fn seeds() -> Vec<SeedInput> {
     let files = checkpoint_files().into_iter();
     files.filter(|(path, _)| is_checkpoint(path)).map(|(_, bytes)| ("valid", bytes)).collect()
 }
 
-/// Loads a checkpoint together with the body and id files of the valid checkpoint.
+/// Loads `data` as a checkpoint, with the body and id files of the seed checkpoint.
 ///
 /// # Panics
 /// If a check fails.

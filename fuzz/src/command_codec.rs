@@ -15,7 +15,8 @@ use crate::{
     fuzz_replica::{ack, claim, enqueue},
 };
 
-/// An entry with all commands of a shard, and an entry with all commands of the meta group.
+/// Returns the seed corpus: an entry with all commands of a shard, and an entry with all commands
+/// of the meta group.
 pub fn seeds() -> Vec<SeedInput> {
     vec![("shard", shard_entry()), ("meta", meta_entry())]
 }
@@ -54,7 +55,7 @@ pub fn run(data: &[u8]) {
     assert_eq!(again, payload, "an entry has only one encoding");
 }
 
-/// Checks offset, length, CRC and content of the message record of a command that has one.
+/// If the command contains a message record, checks the record's offset, length, CRC and content.
 fn check_record(payload: &Bytes, item: &DecodedCommand) {
     let (head, body) = match &item.command {
         Command::Enqueue(enqueue)

@@ -3,7 +3,8 @@
 
 use crate::SeedInput;
 
-/// A connection with acknowledged pushes, and a connection with lost pushes and with sends.
+/// Returns the seed corpus: a connection with acknowledged pushes, and a connection with lost
+/// pushes and with sends.
 pub fn seeds() -> Vec<SeedInput> {
     let quiet = [8, 2, 3, 1, 9, 0, 0, 6, 0, 0, 7, 1].repeat(8);
     let busy: Vec<u8> = (0..200_u8).map(|n| n.wrapping_mul(37)).collect();

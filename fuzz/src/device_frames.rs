@@ -9,7 +9,8 @@ use switchboard_api::{
 
 use crate::SeedInput;
 
-/// Streams of valid frames. The first byte is the size of reads.
+/// Returns the seed corpus: streams of valid frames, each prefixed with a byte that sets the read
+/// size.
 pub fn seeds() -> Vec<SeedInput> {
     let user = bytes::Bytes::from_static(b"alice");
     let hello = Hello { user: user.clone(), device: 1, window: 8, ..Hello::default() };
@@ -30,7 +31,7 @@ pub fn seeds() -> Vec<SeedInput> {
     vec![("frames", stream.to_vec()), ("ping", ping.to_vec())]
 }
 
-/// Checks one stream. Its first byte is the size of reads.
+/// Checks one stream. The first byte of `data` sets how many bytes each read returns.
 ///
 /// # Panics
 /// If a check fails.

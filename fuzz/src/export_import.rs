@@ -11,14 +11,15 @@ use crate::{
 
 const MAGIC: &[u8; 8] = b"SBEXPT01";
 
-/// The export of a shard with all kinds of data, and the export of an empty shard.
+/// Returns the seed corpus: the export of a shard with all kinds of data, and the export of an
+/// empty shard.
 pub fn seeds() -> Vec<SeedInput> {
     let empty = FuzzReplica::new_initialized(Rules::default());
     let export = |replica: FuzzReplica| replica.export().expect("an export");
     vec![("full", export(sample_shard())), ("empty", export(empty))]
 }
 
-/// Imports an export into a shard that has a message already.
+/// Imports `data` into a shard that has a message already.
 ///
 /// # Panics
 /// If a check fails.

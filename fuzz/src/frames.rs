@@ -1,6 +1,6 @@
 //! Corrects the CRCs of log frames after the fuzzer has changed them, and lists their entries. The
-//! frames form a chain: each frame contains the CRC of the previous frame. This copy is corrected
-//! too.
+//! frames form a chain: each frame contains the CRC of the previous frame. That chained CRC is
+//! corrected too.
 //!
 //! This module follows `docs/file-format.md`, "Log bytes", and not the code of the engine. So it
 //! also tests that document.

@@ -145,8 +145,8 @@ pub(crate) fn ack(device: &DeviceId, epoch: u64, up_to_seq: u64, seqs: Vec<u64>)
     Command::Ack(Ack { device: device.clone(), epoch, up_to_seq, seqs })
 }
 
-/// A replica with sessions, messages in the log and in body files, and an expired message, for
-/// seeds.
+/// Builds the replica from which seed inputs are made. It has sessions, messages in the log and in
+/// body files, and an expired message.
 pub(crate) fn sample_shard() -> FuzzReplica {
     let rules = Rules { dedup_horizon_ms: 1_000, ..Rules::default() };
     let mut replica = FuzzReplica::new_initialized(rules);

@@ -29,7 +29,7 @@ impl<'a> FuzzInput<'a> {
         u16::from_le_bytes([self.u8(), self.u8()])
     }
 
-    /// A number below `end`, from one byte.
+    /// Consumes one byte and maps it to `0..end`.
     pub fn below(&mut self, end: u8) -> u8 {
         self.u8() % end.max(1)
     }

@@ -4,9 +4,9 @@
 //! corrected afterwards, so that the changes look like valid data. Three rules must hold:
 //! - After any change, the log is refused or returns only entries that are in its files. It never
 //!   panics.
-//! - If the CRCs are not corrected, the log does not open, or its content is the same as directly
-//!   after one of the appends. A single changed byte can lose only the last append, because each
-//!   frame confirms that all previous frames are durable.
+//! - If the CRCs are not corrected, the log either fails to open, or has the content that it had
+//!   right after one of the appends. A single changed byte can lose only the last append, because
+//!   each frame confirms that all previous frames are durable.
 //! - A log that opens works: another entry can be appended and survives a power cut.
 
 use std::{
@@ -36,7 +36,8 @@ const FILE_CHANGES_MAX: u8 = 4;
 /// The state and the entries of each group.
 type LogContents = BTreeMap<GroupId, (GroupState, Vec<(LogId, EntryPayload)>)>;
 
-/// Appends of every kind over several segments, with and without changes to the files.
+/// Returns the seed corpus: appends of every kind over several segments, with and without changes
+/// to the files.
 pub fn seeds() -> Vec<SeedInput> {
     let appends: Vec<u8> =
         (0..40_u8).flat_map(|n| [n, n % 3, 1 + n % 3, 40 * (n % 4), n]).collect();
@@ -143,7 +144,7 @@ fn choose_records(log: &Log, kind: u8, group: GroupId, input: &mut FuzzInput<'_>
             (0..=count).map(entry).collect()
         }
         9 => vec![Record::Vote { group, bytes: Bytes::copy_from_slice(input.take(5)) }],
-        // The log delays a committed record that is appended alone, so a checkpoint record is
+        // The log delays a `Record::Committed` that is appended alone, so a checkpoint record is
         // appended with it.
         10 => vec![Record::Committed { group, log_id: at }, Record::Checkpoint { group, at }],
         11 => vec![Record::Truncate { group, after: (back < 15).then_some(at) }],
@@ -164,8 +165,8 @@ fn read_contents(log: &Log) -> Option<LogContents> {
             while next <= last.index {
                 let read = log.read(group, next..last.index.saturating_add(1), 1 << 20).ok()?;
                 next = read.last().expect("entries up to the last").0.index.checked_add(1)?;
-                // The payloads are copied, because the original ones keep a memory map of their
-                // file.
+                // The payloads are copied, because the originals would keep their segment file
+                // memory-mapped.
                 entries
                     .extend(read.iter().map(|(log_id, payload)| (*log_id, copy_payload(payload))));
             }

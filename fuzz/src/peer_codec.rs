@@ -2,14 +2,15 @@
 //! vote.
 //!
 //! A message can have several encodings, for example with the voters of a membership in another
-//! order. So the check compares the first encoding with the second, not with the input.
+//! order. So the check decodes and re-encodes twice, and compares the two outputs with each other
+//! instead of with the input.
 
 use bytes::{BufMut, Bytes};
 use switchboard_raft::{PeerRequest, PeerResponse, decode_vote, encode_vote};
 
 use crate::SeedInput;
 
-/// A message of each kind, laid out as `raft/src/openraft/wire.rs` says.
+/// Returns the seed corpus: a message of each kind, laid out as `raft/src/openraft/wire.rs` says.
 pub fn seeds() -> Vec<SeedInput> {
     let log_id = |out: &mut Vec<u8>, index: u64| {
         out.put_u8(1);

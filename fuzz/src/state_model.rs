@@ -33,7 +33,7 @@ fn rules(is_tight: bool, drop_oldest: bool) -> Rules {
     }
 }
 
-/// Inputs with all kinds of steps, and an input with many claims.
+/// Returns the seed corpus: inputs with all kinds of steps, and an input with many claims.
 pub fn seeds() -> Vec<SeedInput> {
     let every = |steps: u8| (0..steps).flat_map(|n| [n, n, n / 3, n / 2, n, n % 7]).collect();
     let claims = (0..120_u8).flat_map(|n| [4, n % 3, n % 4, n]).collect();

@@ -49,7 +49,7 @@ pub enum ClientOutcome {
     },
     /// An earlier attempt had stored the message.
     Duplicate,
-    /// The client has the session.
+    /// The claim succeeded.
     Claimed {
         /// Epoch of the session.
         epoch: u64,

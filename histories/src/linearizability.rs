@@ -8,8 +8,9 @@
 //! - An operation with an unknown outcome may be left out, or placed anywhere after its invocation.
 //!   Its effect is known from the outcomes of other operations, because each message id and
 //!   connection id is used once.
-//! - If a read fits the current state, it is placed next, and no alternative is tried. This loses
-//!   no valid order: a read changes nothing, so it can always be moved to this earlier place.
+//! - If a read's outcome matches the current state, it is placed next, and no alternative is tried.
+//!   This loses no valid order: a read changes nothing, so it can always be moved to this earlier
+//!   place.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -26,8 +27,8 @@ const CONFIGURATIONS_MAX: u64 = 400_000;
 pub enum Linearizability {
     /// There is a valid order.
     Linearizable,
-    /// There is no valid order. The text describes the longest valid beginning of an order, and the
-    /// operations that do not fit after it.
+    /// There is no valid order. The text describes the longest linearizable prefix, and the
+    /// operations that cannot follow it.
     Violated(String),
     /// The search reached its limit.
     Undecided,
@@ -98,7 +99,7 @@ fn prepare_operation<'a>(
         _ => None,
     };
     let returned = operation.returned.unwrap_or(u64::MAX);
-    // The totals may show any earlier state, so this read may be placed anywhere before its return.
+    // `Stat` may return any earlier state, so it may be placed anywhere before its return.
     let invoked = if operation.action == ClientAction::Stat { 0 } else { operation.invoked };
     Some(SearchedOperation { operation, invoked, returned, position })
 }
@@ -111,11 +112,11 @@ struct Search<'a> {
     /// Configurations that need not be visited again.
     visited: HashSet<(PlacedOperations, UserModel)>,
     configurations: u64,
-    /// Length and description of the longest valid beginning of an order.
+    /// Length and description of the longest linearizable prefix.
     longest_valid_order: (usize, String),
 }
 
-/// A valid beginning of the order, and the operations that may come next.
+/// A linearizable prefix, and the operations that may come next.
 struct SearchNode {
     placed: PlacedOperations,
     placed_count: usize,
@@ -161,7 +162,7 @@ impl Search<'_> {
     }
 
     /// Creates a search node. Its candidates are the operations that were invoked before any other
-    /// open operation returned.
+    /// unplaced operation returned.
     fn create_node(
         &mut self,
         placed: PlacedOperations,

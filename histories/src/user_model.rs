@@ -101,7 +101,7 @@ impl UserModel {
         (self.messages.len() as u64, self.tail())
     }
 
-    /// Returns `None` if the position is not higher than all earlier ones.
+    /// Records `position` as assigned. Returns `None` unless it is higher than `last_position`.
     fn assign_position(&mut self, position: u64) -> Option<u64> {
         let is_higher = position > self.last_position;
         self.last_position = self.last_position.max(position);

@@ -1,8 +1,8 @@
 //! Runs blocking work, such as file I/O.
 //!
-//! The work runs on one of the runtime's threads for blocking work. A simulation has only one
-//! thread, because a run with several threads could not be repeated exactly. So it runs the work on
-//! this thread. That does not block for long, because the simulated disk is in memory.
+//! The work runs on Tokio's blocking thread pool. A simulation has only one thread, because a run
+//! with several threads could not be repeated exactly. A simulation therefore runs the work on its
+//! only thread. The work is short, because the simulated disk is in memory.
 
 use tokio::task::JoinError;
 

@@ -26,19 +26,19 @@ struct LocalCluster {
 }
 
 impl LocalCluster {
-    /// Three nodes whose meta group is initialized and has no shards.
+    /// Starts three nodes with an initialized meta group and no shards.
     async fn with_meta_group() -> Self {
         let cluster = Self::start_nodes(3).await;
         let voters = BTreeSet::from([1, 2, 3]);
         for node in &cluster.nodes {
-            // This fails on a node that a leader has already contacted. That leader then sends the
-            // members.
+            // This fails on a node that a leader has already contacted. That leader then replicates
+            // the membership to the node.
             let _ = node.meta().initialize(voters.clone()).await;
         }
         cluster
     }
 
-    /// Three nodes that form a cluster with two shards.
+    /// Starts three nodes that form a cluster with two shards.
     async fn with_two_shards() -> Self {
         Self::start_nodes(3).await.bootstrap(3).await
     }
@@ -51,7 +51,7 @@ impl LocalCluster {
         self
     }
 
-    /// Nodes that do not belong to a cluster yet.
+    /// Starts `count` nodes that do not belong to a cluster yet.
     async fn start_nodes(count: u64) -> Self {
         let network = LocalNetwork::default();
         let mut nodes = Vec::new();

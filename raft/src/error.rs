@@ -40,7 +40,7 @@ pub enum OverloadReason {
     DiskReserve,
 }
 
-/// Why a queued proposal has no replies.
+/// Why a proposal failed after it was queued.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// This node does not lead the group. Nothing was applied, and nothing will be.
@@ -52,7 +52,7 @@ pub enum ProposeError {
     /// Leadership changed, or the group stopped, while the entry was in flight.
     ///
     /// The commands may have been applied already, may be applied later, or may never be applied. A
-    /// retry has to use the same ids, so that it is recognised as a repetition.
+    /// retry has to use the same ids, so that it is recognised as a duplicate.
     #[error("outcome unknown: the leader changed or stopped while the entry was in flight")]
     OutcomeUnknown,
     /// The group was shut down before the commands were submitted. Nothing was applied.
@@ -151,8 +151,8 @@ pub enum NodeOpenError {
     /// The directory for snapshot files could not be created or emptied.
     #[error("snapshot directory cannot be created or emptied")]
     Snapshots(#[source] io::Error),
-    /// Files of an earlier replica could not be deleted, or the mark of a new replica could not be
-    /// read or written.
+    /// Files of an earlier replica could not be deleted, or the marker file of a new replica could
+    /// not be read or written.
     #[error("replica of group {group} cannot be created")]
     NewReplica {
         /// The group.
@@ -185,7 +185,8 @@ impl NodeOpenError {
                 matches!(error, LogOpenError::Corrupt { .. } | LogOpenError::Missing { .. })
             }
             Self::Shard { source, .. } => source.is_damage(),
-            // `Group` proves no damage: a failed read or the vote of a later build causes it too.
+            // A `Group` error does not prove damage: it can also come from a failed read, or from a
+            // vote written by a newer build.
             _ => false,
         }
     }
@@ -236,7 +237,7 @@ pub enum BootstrapError {
 /// where it stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterBootstrapError {
-    /// The groups could not be created on this node alone.
+    /// A local step failed: creating a group with this node as its only voter.
     #[error(transparent)]
     Node(#[from] BootstrapError),
     /// The meta group on this node belongs to no cluster, or to another cluster.

@@ -8,8 +8,9 @@
 //!                       StateMachine ─▶ Shard ◀─ reads, after a barrier if required
 //!                            └─▶ ApplyNotifier ─▶ waiters and subscribers
 //! ```
-//! Order invariant: `purged ≤ checkpoint ≤ applied ≤ committed`, and on the leader of a group with
-//! one voter `committed ≤ flushed`.
+//! Order invariant: `purged ≤ checkpoint ≤ applied ≤ committed`. `committed ≤ flushed` is
+//! guaranteed only on the leader of a group with one voter. In a larger group, other replicas can
+//! form the majority, so an entry may be committed and applied before this node has flushed it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -78,7 +79,7 @@ pub struct Group {
     shard: Arc<Shard>,
     notifier: Arc<ApplyNotifier>,
     proposer: Arc<Proposer>,
-    /// The proposer's task. The shutdown takes it and waits for its end.
+    /// The proposer's task. `shutdown` takes the handle and joins the task.
     proposer_task: Mutex<Option<JoinHandle<()>>>,
     admission: Arc<DiskAdmission>,
     freshness: FollowerFreshness,
@@ -89,7 +90,8 @@ pub struct Group {
     pub(crate) membership_lock: tokio::sync::Mutex<()>,
     lease_barrier: Arc<ReadBarrier>,
     read_index_barrier: Arc<ReadBarrier>,
-    /// Set before this replica is dropped, so that its end does not count as a failure.
+    /// Set before this replica is dropped, so that the failure watch does not report the stopped
+    /// group.
     is_leaving: AtomicBool,
     /// After a restart, this replica grants no vote before this time. Before the restart, it may
     /// have promised a leader not to vote during the leader's lease.
@@ -179,15 +181,15 @@ impl Group {
         self.proposer.propose(commands)
     }
 
-    /// Proposes a tick if this replica leads and something in its shard is due.
+    /// Proposes a tick if this replica leads and messages in its shard are due to expire.
     pub(crate) fn tick_if_due(&self) {
-        // Only the leader makes this check, because the check reads a number for every bucket.
+        // Only the leader calls `next_due_ms`, because it scans every bucket of the shard.
         let is_due = || {
             let due_ms = self.shard.next_due_ms();
             due_ms.is_some_and(|due_ms| due_ms <= self.log_time_now_ms())
         };
         if self.is_leader() && is_due() {
-            // The result does not matter: the tick is repeated while something is due.
+            // The result does not matter: the tick is repeated while expired messages remain.
             let _ = self.propose(vec![Command::Tick]);
         }
     }
@@ -211,7 +213,7 @@ impl Group {
         Staleness::of_replica(&self.raft.metrics().borrow_watched(), applied, follower_age)
     }
 
-    /// Notes the commit index of a leader's append that arrived at `arrived_at`.
+    /// Records the leader's commit index, received at `arrived_at`, for computing staleness.
     fn observe_commit(&self, committed: Option<u64>, arrived_at: Instant) {
         let applied = self.shard.applied().map_or(0, |at| at.index);
         self.freshness.observe(committed.unwrap_or(0), applied, arrived_at);
@@ -237,7 +239,7 @@ impl Group {
         self.notifier.watch_applied()
     }
 
-    /// Returns a receiver for the entries of commands that are applied on this node from now on.
+    /// Subscribes to the command entries that this node applies from now on.
     ///
     /// A receiver that falls behind by more than [`crate::limits::APPLIED_EVENTS_MAX`] entries gets
     /// an error that says how many entries it missed.
@@ -309,7 +311,7 @@ impl Group {
         self.node_id
     }
 
-    /// The stamp that this node would write on an entry now, in Unix milliseconds.
+    /// The timestamp that this node would write on an entry now, in Unix milliseconds.
     #[must_use]
     pub fn log_time_now_ms(&self) -> u64 {
         self.log_time().now_ms()
@@ -337,8 +339,8 @@ impl Group {
         &self.raft
     }
 
-    /// The voters. They come from openraft's state, because its metrics are empty for a moment
-    /// after a start.
+    /// Returns the voters. Reads openraft's state, because its metrics are empty for a moment after
+    /// a start.
     pub(crate) async fn voters(&self) -> Result<Vec<NodeId>, Fatal<TypeConfig>> {
         let voters = |state: &RaftState<TypeConfig>| {
             state.membership_state.effective().voter_ids().collect()
@@ -358,7 +360,7 @@ impl Group {
         &self.log
     }
 
-    /// Whether the disk has no room for entries of a leader.
+    /// Whether the disk has no room for entries replicated from the leader.
     fn is_disk_full(&self) -> bool {
         self.admission.is_disk_full()
     }

@@ -1,7 +1,7 @@
 //! Every bound of this crate, with assertions for the relations between them.
 //!
-//! The name of a number contains its unit. Bounds that an operator can change have their default
-//! here and a field in [`crate::NodeOptions`].
+//! Each numeric constant has its unit in its name. Bounds that an operator can change have their
+//! default here and a field in [`crate::NodeOptions`].
 
 use std::time::Duration;
 
@@ -16,9 +16,9 @@ pub const WAITING_BYTES_MAX: usize = 32 << 20;
 /// Memory that the queue uses for a command in addition to its variable fields.
 pub const COMMAND_OVERHEAD_BYTES: usize = 64;
 
-/// The shortest time after which an overloaded caller is told to retry.
+/// Minimum `retry_after` in an `Overloaded` error.
 pub const OVERLOADED_RETRY_MIN: Duration = Duration::from_millis(5);
-/// The longest time after which an overloaded caller is told to retry.
+/// Maximum `retry_after` in an `Overloaded` error.
 pub const OVERLOADED_RETRY_MAX: Duration = Duration::from_millis(1_000);
 
 /// How long the proposer retries an entry that a new leader refuses because its lease is not
@@ -28,19 +28,19 @@ pub const LEASE_WAIT_MAX: Duration = Duration::from_secs(2);
 /// confirm the lease within about this time.
 pub const LEASE_RETRY_PAUSE: Duration = Duration::from_millis(2);
 
-/// How long an entry may wait for its commit. After this time, its callers get the error that the
-/// outcome is unknown. This happens only if there is no quorum, or if the disks of the quorum hang.
-/// Callers wait longer than this for a reply, so they receive the error.
+/// How long an entry may wait for its commit. After this time, its callers get
+/// `ProposeError::OutcomeUnknown`. This happens only if there is no quorum, or if the disks of the
+/// quorum hang. Callers' own timeouts are longer, so the error reaches them.
 pub const COMMIT_WAIT_MAX: Duration = Duration::from_secs(5);
-/// After [`COMMIT_WAIT_MAX`], queued proposals fail at this interval, until the entry is committed
-/// or discarded.
+/// How often the proposer fails all queued proposals once the entry in flight has exceeded
+/// [`COMMIT_WAIT_MAX`]. It stops when that entry is committed or discarded.
 pub const FAIL_QUEUED_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A commit that takes longer counts as slow. The next entries are then smaller, because the disks
 /// or the links of a majority are overloaded.
 pub const SLOW_COMMIT: Duration = Duration::from_secs(1);
-/// The lowest bound on the bytes of an entry, which applies after several slow commits. While
-/// commits are fast, the bound is `ENTRY_BYTES_MAX`.
+/// The entry size limit shrinks to this minimum after several slow commits. While commits are fast,
+/// the limit is `ENTRY_BYTES_MAX`.
 pub const ENTRY_BYTES_SLOW: usize = 128 << 10;
 
 // Replication
@@ -49,7 +49,8 @@ pub const ENTRY_BYTES_SLOW: usize = 128 << 10;
 pub const APPEND_BYTES_MAX: usize = 2 << 20;
 /// Bytes of entries that are read from the log at once to be applied.
 pub const APPLY_READ_BYTES_MAX: usize = 4 << 20;
-/// Entries in one append. The bound on bytes is reached first, except for tiny entries.
+/// Maximum number of entries in one append. `APPEND_BYTES_MAX` is reached first, except for tiny
+/// entries.
 pub const APPEND_ENTRIES_MAX: u64 = 1_024;
 /// Appends in flight to one follower, for each group.
 pub const APPENDS_IN_FLIGHT_MAX: usize = 4;
@@ -67,15 +68,16 @@ pub const SNAPSHOT_BUFFER_BYTES: usize = 256 << 10;
 
 /// Bytes of log that a group writes before it is checkpointed (configurable).
 pub const CHECKPOINT_BYTES: u64 = 64 << 20;
-/// Bytes of the node's whole log beyond which a group with entries in the oldest segment is
+/// When the node's whole log reaches this size, a group with entries in the oldest segment is
 /// checkpointed, even if it wrote little (configurable).
 pub const LOG_BYTES_MAX: u64 = 1 << 30;
 /// How often the checkpointer looks for a group to checkpoint.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(500);
-/// How long the checkpointer waits for openraft to note a checkpoint, and to purge the log.
+/// How long the checkpointer waits for openraft to register a checkpoint as a snapshot, and to
+/// purge the log.
 pub const CHECKPOINT_NOTE_WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// The smallest log segment: an entry may take up to a quarter of one.
+/// Minimum size of a log segment. An entry may fill at most a quarter of a segment.
 pub const SEGMENT_BYTES_MIN: u64 = 4 << 20;
 /// How often the free space of the disk is measured. The log's reserve must be larger than what the
 /// fastest disk can write within this interval.
@@ -86,23 +88,24 @@ pub const FAILURE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 // Time
 
-/// How often a leader checks whether something is due. Two ticks of a group are at least this far
-/// apart.
+/// How often a leader checks whether messages are due to expire. Two ticks of a group are at least
+/// this far apart.
 pub const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How far the clock may be ahead of monotonic time before the difference counts as a leap.
+/// How much the wall clock may gain on monotonic time before the gain counts as a leap.
 pub const CLOCK_JUMP_MAX_MS: u64 = 500;
-/// The drift that a correct clock may have: the elapsed time divided by this number. Oscillators
-/// are off by up to 1 in 10,000, and NTP speeds a clock up by at most 1 in 2,000.
+/// A correct clock drifts by at most the elapsed time divided by this number. Oscillators are off
+/// by up to 1 in 10,000, and NTP speeds a clock up by at most 1 in 2,000.
 pub const CLOCK_DRIFT_MAX_PART: u64 = 1_000;
 /// How long the clock must keep pace with monotonic time after a leap before log time follows it. A
 /// clock that was set wrong by mistake may be corrected meanwhile.
 pub const CLOCK_STEADY_MIN: Duration = Duration::from_secs(20);
 /// If the clock leaps ahead by more than this, log time does not jump to it, but catches up slowly.
-/// Machines are paused for a night or a weekend; a clock that leaps further is more likely to be
-/// wrong, and would expire most messages.
+/// A machine may be paused for a night or a weekend. A larger leap more likely means a wrong clock,
+/// and following it would expire most messages.
 pub const LEAP_FOLLOWED_MS_MAX: u64 = 7 * 24 * 60 * 60 * 1_000;
-/// How long received stamps must keep pace with monotonic time before they count as current.
+/// How long the timestamps of received entries must advance at the rate of monotonic time before a
+/// replica trusts them as the current time.
 pub const STAMP_PACE_MIN_MS: u64 = 10 * CLOCK_JUMP_MAX_MS;
 
 /// How often a node reads the clocks of its peers.
@@ -141,8 +144,9 @@ pub const TRANSFER_WAIT_MAX: Duration = Duration::from_secs(2);
 pub const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How often a node checks whether it leads a group that another node should lead.
 pub const BALANCE_INTERVAL: Duration = Duration::from_secs(5);
-/// How many entries a replica may lack and still get leadership: a few are always in flight. The
-/// group accepts no writes until the replica has them. Under load, 64 entries took half a second.
+/// Maximum lag, in entries, of a replica to which the balancer transfers leadership. A few entries
+/// are always in flight. The group accepts no writes until the replica has caught up. Under load,
+/// catching up on 64 entries took half a second.
 pub const BALANCE_ENTRIES_BEHIND_MAX: u64 = 4;
 
 const _: () = assert!(ENTRY_BYTES_SLOW < ENTRY_BYTES_MAX);
@@ -152,7 +156,7 @@ const _: () = assert!(APPLY_READ_BYTES_MAX >= ENTRY_BYTES_MAX, "a read can hold 
 const _: () = assert!(WAITING_BYTES_MAX >= ENTRY_BYTES_MAX, "the queue can fill an entry");
 const _: () = assert!(LOG_BYTES_MAX >= CHECKPOINT_BYTES, "the log can hold one group's entries");
 const _: () = assert!(CLOCK_ANSWER_WAIT_MAX.as_millis() as u64 / 2 < CLOCK_JUMP_MAX_MS);
-// When log time follows a leap, no clock reading from before the leap is used any more.
+// All clock readings from before a leap have expired by the time log time follows the leap.
 const _: () = assert!(CLOCK_STEADY_MIN.as_millis() > CLOCK_READING_AGE_MAX.as_millis());
 const _: () = assert!(CLOCK_READING_AGE_MAX.as_millis() > 4 * CLOCK_EXCHANGE_INTERVAL.as_millis());
 const _: () = assert!(SEGMENT_BYTES_MIN as usize >= 4 * ENTRY_BYTES_MAX);

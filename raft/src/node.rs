@@ -133,7 +133,7 @@ impl Node {
         &self.inner.meta
     }
 
-    /// This node as the meta group should record it.
+    /// Returns the `NodeInfo` that the meta group should store for this node.
     #[must_use]
     pub fn node_info(&self) -> NodeInfo {
         let address = self.options().address.clone();
@@ -293,7 +293,7 @@ impl Node {
         groups.by_shard = groups.by_shard.iter().map(other).collect();
     }
 
-    /// Rebuilds the tables by shard, once the meta group knows the number of shards.
+    /// Rebuilds `by_shard` and `all_shards`, once the meta group knows the number of shards.
     pub(crate) fn update_shard_table(&self) {
         let Some(count) = self.shard_count() else { return };
         let mut groups = self.inner.groups.write();

@@ -1,4 +1,5 @@
-//! Operations that, in a real cluster, an operator or the store's balancer starts.
+//! Cluster operations for tests. In a real cluster, an operator or the store's balancer starts
+//! them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::openraft::convert::to_engine;
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// After this many checks, the operation is given up.
 const CATCH_UP_POLLS_MAX: u32 = 20;
-/// How many entries a replica may lack and still count as caught up.
+/// Maximum lag, in entries, at which a replica counts as caught up.
 const CATCH_UP_ENTRIES_MAX: u64 = 16;
 
 /// Opens a group, and creates a replica of it if the node has none.
@@ -57,8 +58,8 @@ pub async fn add_learner(group: &Group, id: NodeId) -> bool {
     false
 }
 
-/// Changes the voters through a joint step, and waits until the change is complete. Voters that are
-/// not in `voters` leave the group.
+/// Changes the voters through joint consensus, and waits until the change is complete. Voters that
+/// are not in `voters` leave the group.
 pub async fn change_voters(group: &Group, voters: BTreeSet<NodeId>) -> bool {
     for _ in 0..CATCH_UP_POLLS_MAX {
         match group.change_voters(&voters).await {
@@ -79,7 +80,8 @@ pub struct GroupMembers {
     pub learners: BTreeSet<NodeId>,
 }
 
-/// The members of a group, unless a change of them is in progress or not committed.
+/// Returns the group's members, or `None` while a membership change is in progress or not
+/// committed.
 pub fn settled_members(group: &Group) -> Option<GroupMembers> {
     let committed = group.status().committed;
     let metrics = group.raft().metrics();

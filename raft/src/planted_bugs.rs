@@ -14,12 +14,12 @@ pub const LEADER_RESTORE: PlantedBug = PlantedBug("leader-restore");
 pub const PURGE_BEFORE_CHECKPOINT: PlantedBug = PlantedBug("purge-before-checkpoint");
 /// Reads are served without a check of leadership.
 pub const STALE_READ: PlantedBug = PlantedBug("stale-read");
-/// Stamps follow the leader's own clock instead of the median of all clocks.
+/// Entry timestamps follow the leader's own clock instead of the median of all clocks.
 pub const OWN_CLOCK: PlantedBug = PlantedBug("own-clock");
 /// A node that lost its disk stays a voter. The test itself plants this bug: it does not remove the
 /// node.
 pub const LOST_DISK_VOTES: PlantedBug = PlantedBug("lost-disk-votes");
-/// Voters change at once, without the joint step in which old and new voters decide together.
+/// Voters change at once, without joint consensus.
 pub const SKIPPED_JOINT_STEP: PlantedBug = PlantedBug("skipped-joint-step");
 /// An append without entries overtakes entries that were sent before it.
 pub const OVERTAKING_APPEND: PlantedBug = PlantedBug("overtaking-append");

@@ -6,7 +6,8 @@
 //! ```
 //! Each restored group has one voter, which is the node that will be started on the directory. The
 //! cluster gets a new id, and positions (epochs and seqs) get a higher generation. Log ids continue
-//! from the backup: the vote ensures that no later entry has a lower term.
+//! from the backup: each group gets a stored vote for the term of its last entry, so that no later
+//! entry has a lower term.
 //!
 //! The directory gets its final name when everything is durable, so a node never starts on an
 //! incomplete directory.
@@ -43,7 +44,7 @@ pub enum VerifyError {
         /// The reason.
         source: Box<ImportError>,
     },
-    /// A group's state ends at another entry, or has another generation, than the backup says.
+    /// A group's last entry or generation differs from what the backup declares.
     #[error("state of group {group} does not match the backup's description of it")]
     StateMismatch {
         /// The group.
@@ -107,7 +108,7 @@ pub struct VerifiedGroup {
 /// A restored cluster.
 #[derive(Clone, Debug)]
 pub struct RestoredCluster {
-    /// The backup's description of itself.
+    /// The backup's manifest.
     pub manifest: Manifest,
     /// The id of the new cluster.
     pub cluster_id: [u8; 16],
@@ -196,7 +197,7 @@ fn check_empty(dir: &Path) -> Result<(), RestoreError> {
     }
 }
 
-/// The name of the directory while it is incomplete.
+/// Returns the temporary path that is used until the restore into `dir` is complete.
 fn staging_dir(dir: &Path) -> PathBuf {
     let mut name = dir.file_name().unwrap_or_default().to_owned();
     name.push(".restoring");

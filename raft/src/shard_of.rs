@@ -6,7 +6,7 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The shard, counted from 0, of `user` among `shards`, which must be a power of two.
+/// Returns the zero-based shard of `user`. The shard count `shards` must be a power of two.
 ///
 /// Shard `s` is group `s + 1`.
 ///
@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_64;
 pub fn shard_of(user: &[u8], shards: u32) -> u32 {
     debug_assert!(shards.is_power_of_two(), "the number of shards is a power of two");
     let bits = shards.trailing_zeros();
-    // A shift by 64 is an overflow, and a single shard has all users.
+    // A single shard is a special case, because shifting by 64 would overflow.
     if bits == 0 { 0 } else { (xxh3_64(user) >> (64 - bits)) as u32 }
 }
 

@@ -22,7 +22,7 @@ thread_local! {
     static RANDOM: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// Makes this thread a simulation until the guard is dropped.
+/// Puts this thread into simulation mode until the guard is dropped.
 #[must_use]
 pub fn enter(seed: u64) -> SimulationGuard {
     RANDOM.set(Some(seed));

@@ -44,7 +44,7 @@ impl Node {
             meta.shutdown().await;
             return Err(NodeOpenError::Format { active, formats });
         }
-        // Loading keeps a processor busy, so as many groups load at a time as there are processors.
+        // Loading is CPU-bound, so load one group per CPU at a time.
         let groups: BTreeMap<_, _> = stream::iter(opener.stored_groups())
             .map(|id| opener.open(id).map_ok(move |group| (id, group)))
             .buffer_unordered(blocking::parallelism())

@@ -105,7 +105,8 @@ async fn run_workload(node: &Node, client: &mut RecordingClient, workload: Workl
     }
 }
 
-/// Cuts the power at an operation of the disk, restarts the node, and checks its mailboxes.
+/// Cuts the power at disk operation number `operation`, restarts the node, and checks its
+/// mailboxes.
 async fn crash_and_restart(seed: u64, operation: u64, workload: Workload) {
     let disk = sim_disk(seed);
     disk.crash_at(operation);

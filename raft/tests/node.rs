@@ -155,7 +155,8 @@ async fn a_data_directory_in_use_is_refused() {
     node.shutdown().await;
 }
 
-/// The operator replaces a damaged data directory, and must not replace an intact one.
+/// Operators replace a data directory that is reported as damaged, so an intact directory must
+/// never be reported as damaged.
 #[tokio::test]
 async fn a_failed_file_operation_does_not_count_as_damage() {
     let disk = sim_disk(1);

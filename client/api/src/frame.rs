@@ -8,7 +8,7 @@
 //!
 //! Invariants:
 //! - A length is checked before memory is allocated for it.
-//! - The decoded frames are the same, however the stream is split into reads.
+//! - The decoded frames do not depend on how the stream is split into reads.
 //! - After an error the next frame cannot be found, and the stream must be closed.
 
 use bytes::{Buf, Bytes, BytesMut};
@@ -85,19 +85,22 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// A decoder with the limit of the device protocol, [`DEVICE_FRAME_BYTES_MAX`].
+    /// Creates a decoder with the frame size limit of the device protocol,
+    /// [`DEVICE_FRAME_BYTES_MAX`].
     #[must_use]
     pub const fn new() -> Self {
         Self { frame_bytes_max: DEVICE_FRAME_BYTES_MAX }
     }
 
-    /// A decoder with a smaller limit, for a client that is not authenticated yet.
+    /// Creates a decoder with a smaller frame size limit, for a client that is not authenticated
+    /// yet.
     #[must_use]
     pub const fn with_limit(frame_bytes_max: usize) -> Self {
         Self { frame_bytes_max }
     }
 
-    /// Takes the bytes of the next frame, without its length. `None` if the frame is incomplete.
+    /// Removes the next frame from `buffer` and returns it without its length prefix. Returns
+    /// `None` if the frame is incomplete.
     pub fn next_bytes(&self, buffer: &mut BytesMut) -> Result<Option<Bytes>, FrameError> {
         let Some((length, prefix)) = self.length_and_prefix(buffer)? else { return Ok(None) };
         if buffer.len() - prefix < length {
@@ -107,8 +110,8 @@ impl Decoder {
         Ok(Some(buffer.split_to(length).freeze()))
     }
 
-    /// Takes the next message. `None` if the frame is incomplete. `bytes` fields of the message
-    /// share the memory of the buffer.
+    /// Removes the next frame from `buffer` and decodes it. Returns `None` if the frame is
+    /// incomplete. `bytes` fields of the message share the memory of the buffer.
     pub fn next<M: Message + Default>(
         &self,
         buffer: &mut BytesMut,
@@ -119,8 +122,8 @@ impl Decoder {
         }
     }
 
-    /// How many bytes the first frame in the buffer lacks: 0 if it is complete, 1 while its length
-    /// is unknown. A reader may reserve that much memory.
+    /// Returns how many more bytes are needed to complete the first frame in `buffer`: 0 if the
+    /// frame is complete, 1 while its length is unknown. A reader may reserve that much memory.
     pub fn missing(&self, buffer: &[u8]) -> Result<usize, FrameError> {
         match self.length_and_prefix(buffer)? {
             Some((length, prefix)) => Ok((prefix + length).saturating_sub(buffer.len())),

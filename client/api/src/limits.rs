@@ -5,7 +5,7 @@
 
 /// Bytes of a user id; at least 1.
 pub const USER_BYTES_MAX: usize = 64;
-/// The highest device number. 1 is the primary device. 0 means all devices of a user. It is valid
+/// The highest device number. 1 is the primary device. 0 means all devices of a user, and is valid
 /// only as a recipient and for `Revoke`.
 pub const DEVICE_MAX: u32 = 65_535;
 /// Bytes of a message id, exactly.
@@ -17,7 +17,7 @@ pub const BODY_BYTES_MAX: usize = 64 * 1024;
 pub const PUSH_TOKEN_BYTES_MAX: usize = 4_096;
 /// Bytes of the bearer token in a device's `Hello`.
 pub const TOKEN_BYTES_MAX: usize = 8 * 1024;
-/// The longest time from the issue of a login token to its expiry, ms. The store may delete a
+/// Maximum lifetime of a login token, from issue to expiry, in ms. The store may delete a
 /// revocation after this time, because all tokens that it revokes have expired.
 pub const TOKEN_LIFE_MAX_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 /// Bytes of the name of a gateway or chat process, in UTF-8; at least 1.
@@ -33,16 +33,16 @@ pub const TTL_MS_MAX: u64 = 30 * 24 * 60 * 60 * 1000;
 pub const MAILBOX_MESSAGES_MAX: u64 = 10_000;
 /// Bytes of bodies in one mailbox (default).
 pub const MAILBOX_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// Receipts in a mailbox have separate limits. In storage format 1, these are the limits for
-/// messages divided by this number. Since format 2, they are equal to the limits for messages.
+/// Receipts in a mailbox have separate limits. In storage format 1, the receipt limits are the
+/// message limits divided by this number. Since format 2, they equal the message limits.
 pub const MAILBOX_RECEIPTS_DIVISOR: u64 = 10;
 /// Registered devices of one user, the primary included (default).
 pub const DEVICES_PER_USER_MAX: usize = 16;
 
 /// One-time keys that a device can publish.
 pub const ONE_TIME_KEYS_MAX: usize = 100;
-/// Bytes of one published key with its signature. One key for each device of a user fits into one
-/// frame.
+/// Bytes of one published key with its signature. The limit is small enough that a single frame can
+/// carry one key for every device of a user.
 pub const KEY_BYTES_MAX: usize = 1024;
 /// A device is notified when it has this number of one-time keys left.
 pub const KEYS_LOW: u16 = 10;
@@ -67,22 +67,24 @@ pub const FETCH_MESSAGES_DEFAULT: u32 = 64;
 pub const FETCH_MESSAGES_MAX: u32 = 1_024;
 /// Body bytes in a page if the request sets no limit.
 pub const FETCH_BYTES_DEFAULT: u32 = 1024 * 1024;
-/// Body bytes in a page. They fit into a response together with the other fields of the messages.
+/// Maximum total size of the bodies in a page, in bytes. Leaves room in the response for the other
+/// fields of the messages.
 pub const FETCH_BYTES_MAX: u32 = RESPONSE_BYTES_MAX as u32 - FETCH_MESSAGES_MAX * 256;
 /// Users in one `Watch`.
 pub const WATCH_USERS_MAX: usize = 1_024;
 /// Message ids in one `Receipts` of a Route stream.
 pub const RECEIPT_IDS_MAX: usize = 1_024;
-/// Sends in one `RouteRequest`. The same limit applies to its receipts.
+/// Maximum number of sends, and separately of receipts, in one `RouteRequest`.
 pub const ROUTE_ITEMS_MAX: usize = 1_024;
 
 /// Bytes of a frame of the device protocol, without its length prefix.
 pub const DEVICE_FRAME_BYTES_MAX: usize = 128 * 1024;
 /// Message ids in a `Read` frame.
 pub const READ_IDS_MAX: usize = 256;
-/// Unacknowledged deliveries on a connection if the device requests no window.
+/// The window (the limit on unacknowledged deliveries per connection) if the device does not
+/// request a size.
 pub const WINDOW_DEFAULT: u32 = 64;
-/// Unacknowledged deliveries on a connection.
+/// The largest window that a device can request.
 pub const WINDOW_MAX: u32 = 1_024;
 /// Time from accepting a connection to its `Hello`, ms (default).
 pub const HELLO_TIMEOUT_MS: u64 = 10_000;
@@ -152,7 +154,7 @@ mod tests {
 
     /// The highest seq, epoch or incarnation.
     const POSITION_MAX: u64 = i64::MAX as u64;
-    /// The latest time, in the year 6429.
+    /// The largest timestamp, in the year 6429.
     const TIME_MS_MAX: u64 = (1 << 47) - 1;
 
     fn assert_fits(what: &str, response: &impl Message) {

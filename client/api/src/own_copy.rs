@@ -16,7 +16,7 @@
 //! assert_eq!(own_copy::original(&id), None);
 //! ```
 
-/// The byte of a UUID whose upper half is the version.
+/// Index of the UUID byte whose high four bits hold the version.
 const VERSION_BYTE: usize = 6;
 const VERSION_7: u8 = 0x70;
 const VERSION_15: u8 = 0xf0;

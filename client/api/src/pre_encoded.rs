@@ -3,8 +3,8 @@
 //! A generated message allocates memory for each list and string. Before prost writes a nested
 //! message, it visits all fields of this message once more to compute its length. At hundreds of
 //! thousands of `Locate` results a second, this costs more than finding the results. The store
-//! therefore writes the encoded bytes directly. They are the same as those of the generated
-//! message.
+//! therefore writes the encoded bytes directly. The bytes are identical to what prost would
+//! produce.
 
 use bytes::{Buf, BufMut, Bytes};
 use prost::{

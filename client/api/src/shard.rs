@@ -1,5 +1,5 @@
-//! The shard of a user. Clients in other languages compute the same function. It must never change,
-//! because users would then be looked up in the wrong shards.
+//! Maps a user to a shard. Clients in other languages implement this mapping too. It must never
+//! change, because users would then be looked up in the wrong shards.
 
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -59,8 +59,8 @@ pub enum ValidationError {
         /// The value in the request.
         length: usize,
     },
-    /// A message with `to_own_devices` has an id that is not a UUIDv7, so its copy cannot get an
-    /// id.
+    /// A message with `to_own_devices` has an id that is not a UUIDv7, so no id can be derived for
+    /// its copy.
     #[error("message id is not a UUIDv7, which `to_own_devices` requires")]
     NoCopyId,
     /// A message from a user to the same user has an id that is reserved for copies.

@@ -31,7 +31,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
             }
             continue;
         };
-        // The end of a gateway ends all its sessions in one event, which names no device.
+        // When a gateway's incarnation ends, a single event without a `device` ends all its
+        // sessions.
         let who = session.device.as_ref().map_or(Bytes::new(), |device| device.user.clone());
         println!("{:?} {} at gateway {}", event.change(), who.escape_ascii(), session.gateway_id);
     }

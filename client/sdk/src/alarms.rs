@@ -1,4 +1,5 @@
-//! Alarms: what an operator has to correct, such as an address that other processes cannot reach.
+//! Alarms: problems that an operator has to fix, such as an address that other processes cannot
+//! reach.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -7,14 +8,15 @@ use tracing::{info, warn};
 
 /// The alarms of this process. Clones share one list.
 ///
-/// An alarm is logged when it is raised and when it is over. A
+/// An alarm is logged when it is raised and when it is cleared. A
 /// [`Registration`](crate::Registration) reports it to the store, and `switchboard cluster status`
 /// shows it.
 #[derive(Clone, Debug, Default)]
 pub struct Alarms(Arc<Mutex<BTreeMap<&'static str, String>>>);
 
 impl Alarms {
-    /// Raises the alarm `name`, or ends it with `None`. `text` says what is wrong and what to do.
+    /// Raises the alarm `name`, or clears it if `text` is `None`. `text` says what is wrong and
+    /// what to do.
     pub fn set(&self, name: &'static str, text: Option<String>) {
         let mut alarms = self.0.lock();
         match text {

@@ -1,4 +1,4 @@
-//! Calls with many items, for users whose shards have their leaders on different nodes.
+//! Batch calls, whose items may belong to shards led by different nodes.
 
 mod enqueue;
 mod locate;

@@ -35,7 +35,7 @@ use crate::{
 /// Calls are retried with jittered exponential backoff until the deadline passes or the retry
 /// budget is spent. `enqueue`, `enqueue_then` and `locate` share one long-lived stream for each
 /// node. Of these three, only `enqueue` is retried. A caller of `enqueue_then` with several batches
-/// in flight has to decide itself which batches wait while another one is sent again.
+/// in flight must do its own retries, and decide which batches to hold back during a retry.
 ///
 /// ```no_run
 /// use switchboard_api::v1::{DeviceRef, Read, enqueue_request::Item};
@@ -136,8 +136,9 @@ impl Client {
             .await
     }
 
-    /// The live gateway or chat processes, kept up to date in the background while the client
-    /// lives. Empty until the store has answered. All receivers of a kind share one stream.
+    /// Subscribes to the list of live gateway or chat processes. The list is kept up to date in the
+    /// background while the client lives. Empty until the store has answered. All receivers of a
+    /// kind share one stream.
     #[must_use]
     pub fn watch_gateways(
         &self,
@@ -163,7 +164,8 @@ impl Client {
     }
 }
 
-/// The user of an item. An item without a device may go to any node, which will refuse it.
+/// Returns the user id by which an item is routed. An item without a device may go to any node,
+/// which will refuse it.
 fn user_of(device: Option<&DeviceRef>) -> &[u8] {
     device.map_or(&[], |device| &device.user)
 }

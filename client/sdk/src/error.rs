@@ -22,7 +22,7 @@ pub enum Error {
         /// The reason in UPPER_SNAKE_CASE, as in `google.rpc.ErrorInfo`. Empty if the server sent
         /// none.
         reason: String,
-        /// The least time to wait.
+        /// Minimum delay before a retry.
         retry_after: Duration,
         /// A description for humans.
         message: String,

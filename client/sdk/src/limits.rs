@@ -8,21 +8,21 @@ use switchboard_api::limits;
 pub(crate) const PIPELINE_ITEMS_MAX: usize = 32 * 1024;
 /// Bytes of the items in one pipeline.
 pub(crate) const PIPELINE_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Requests of one pipeline in flight. At this limit, further items wait in the queue, and later
-/// share requests.
+/// Requests of one pipeline in flight. At this limit, further items wait in the queue, and are
+/// later coalesced into larger requests.
 pub(crate) const REQUESTS_IN_FLIGHT_MAX: usize = 64;
-/// Bytes of a request with the items of several calls. The items of one call always share a
-/// request, even if it is larger.
+/// Maximum size of a request that combines several calls. A single call is never split, even if it
+/// exceeds this size.
 pub(crate) const COALESCED_BYTES_MAX: usize = 1024 * 1024;
 /// Bytes counted for each item in addition to its variable parts.
 pub(crate) const ITEM_OVERHEAD_BYTES: usize = 96;
 
-/// Store addresses that a client starts from.
+/// Maximum number of seeds: the store addresses that a client is configured with.
 pub(crate) const SEEDS_MAX: usize = 64;
-/// A node gets the deadline of a call, divided by this number, to answer. Then another node is
-/// asked.
+/// The timeout of one attempt is the call's deadline divided by this number. After the timeout, the
+/// client tries another node.
 pub(crate) const ATTEMPTS_PER_DEADLINE: u32 = 5;
-/// The least time that a node gets to answer, however short the deadline is.
+/// Minimum timeout of one attempt, however short the deadline is.
 pub(crate) const ATTEMPT_MIN: Duration = Duration::from_secs(1);
 /// Retries that a full retry budget allows in a row.
 pub(crate) const RETRY_TOKENS_MAX: u32 = 100;
@@ -35,7 +35,8 @@ pub(crate) const RESEND_PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// How long a node is avoided after a failure, while there are other nodes.
 pub(crate) const NODE_AVOIDED_FOR: Duration = Duration::from_millis(1000);
-/// Events of a session watch that wait for the caller. At this limit, the stream is not read.
+/// Maximum number of events that a session watch buffers for the caller. At this limit, the stream
+/// is not read.
 pub(crate) const WATCH_EVENTS_MAX: usize = 64;
 /// A deregistration delays the shutdown of the process, so it may take at most this long. If it
 /// fails, the lease expires later.

@@ -10,9 +10,9 @@ use switchboard_transport::Credentials;
 pub struct ClientOptions {
     /// The time for one call with all its retries. Default 10 s. If a node does not answer within a
     /// fifth of this time (at least one second), another node is asked. Calls that must not be
-    /// repeated or that are slow by nature stay with their node.
+    /// repeated or that are slow by nature keep waiting for the same node instead.
     pub deadline: Duration,
-    /// The time to connect to a node, and to open the watch of the shard map. Default 2 s.
+    /// Timeout for connecting to a node, and for opening the shard map watch. Default 2 s.
     pub connect_timeout: Duration,
     /// A stream is closed when a response has been missing for this long. Default 10 s.
     pub stall_timeout: Duration,

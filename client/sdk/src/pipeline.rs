@@ -6,8 +6,8 @@
 //!    └─── on_results ────────┴──────── driver ◀════════┘
 //! ```
 //!
-//! The transport takes a request when it can write, so the items of concurrent callers share
-//! requests under load; see [`RequestSource`].
+//! A request is built only when the transport is ready to write, so under load it combines the
+//! items of concurrent callers; see [`RequestSource`].
 //!
 //! Invariants:
 //! - Items are sent in the order of the `submit` calls, and the items of one call stay together in

@@ -63,7 +63,8 @@ pub enum LeaseState {
 /// The current incarnation and its lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lease {
-    /// The permanent number of the process's name. 0 before the first registration.
+    /// The id that the store has permanently assigned to the process's name. 0 before the first
+    /// registration.
     pub gateway_id: u32,
     /// The incarnation. It is higher after each registration, and 0 before the first one.
     pub incarnation: u64,
@@ -149,7 +150,7 @@ impl Registration {
         Ok(Self { lease, client, stop, task })
     }
 
-    /// The current lease and its changes. Receivers also see each new incarnation.
+    /// Subscribes to the lease. Receivers also see each new incarnation.
     #[must_use]
     pub fn lease(&self) -> watch::Receiver<Lease> {
         self.lease.clone()

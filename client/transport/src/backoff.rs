@@ -28,26 +28,25 @@ impl Backoff {
         Self { base, max, attempt: 0 }
     }
 
-    /// The next wait.
+    /// Returns the delay before the next attempt, and advances the backoff.
     #[allow(clippy::should_implement_trait, reason = "an endless series, not an iterator")]
     pub fn next(&mut self) -> Duration {
         self.next_with_jitter(rand::random_range(0.5..=1.0))
     }
 
-    /// The next wait, but at least `minimum`, which is the time that a server asked for.
+    /// Like `next`, but returns at least `minimum`, the retry delay that a server asked for.
     pub fn next_at_least(&mut self, minimum: Duration) -> Duration {
         self.next().max(minimum)
     }
 
-    /// The next wait, multiplied by `jitter`, which is from 0.5 to 1. Use this with your own random
-    /// numbers.
+    /// Like `next`, but the caller supplies the random factor `jitter`, from 0.5 to 1.
     pub fn next_with_jitter(&mut self, jitter: f64) -> Duration {
         let whole = self.base.saturating_mul(1 << self.attempt.min(20)).min(self.max);
         self.attempt = self.attempt.saturating_add(1);
         whole.mul_f64(jitter)
     }
 
-    /// Starts again with the first wait. Call this after a success.
+    /// Resets the delay to `base`. Call this after a success.
     pub fn reset(&mut self) {
         self.attempt = 0;
     }

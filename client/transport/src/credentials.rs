@@ -1,5 +1,5 @@
-//! With certificates, processes prove to each other who they are (mutual TLS 1.3). On a trusted
-//! network, they can use plain text instead.
+//! Processes authenticate each other with mutual TLS 1.3. On a trusted network, they can use plain
+//! text instead.
 
 mod connector;
 mod key_pair;
@@ -24,8 +24,8 @@ pub const TLS_READ_BUFFER_BYTES: usize = 64 * 1024;
 pub struct Credentials(Option<Arc<TlsFiles>>);
 
 impl Credentials {
-    /// Loads the certificates of the authorities that this process trusts, its own certificate
-    /// (with intermediate certificates), and its private key, all in PEM.
+    /// Loads the CA certificates that this process trusts, its own certificate (with intermediate
+    /// certificates), and its private key, all in PEM.
     ///
     /// Each new connection checks whether the files have changed, and loads them again if
     /// necessary. If the new files are not valid, the previous certificates stay in use.
@@ -40,8 +40,8 @@ impl Credentials {
         Ok(Self(Some(Arc::new(TlsFiles::load(authorities, certificate, key)?))))
     }
 
-    /// The current settings of a server that accepts only processes with a certificate of a trusted
-    /// authority. `None` for plain text.
+    /// Returns the current TLS server configuration, which requires a client certificate from a
+    /// trusted CA. `None` for plain text.
     #[must_use]
     pub fn server_config(&self) -> Option<Arc<ServerConfig>> {
         self.0.as_ref().map(|files| files.current().server.clone())

@@ -1,8 +1,8 @@
 //! Checks whether other processes can reach this process.
 //!
-//! A gateway and a chat process each open a stream to the other process. If this process has opened
-//! a stream to another process but gets none from it, the other process cannot reach the address
-//! that this process advertises.
+//! Gateways and chat processes open streams to each other, one in each direction. An outbound
+//! stream without a matching inbound stream means that the peer cannot reach the address that this
+//! process advertises.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -59,9 +59,8 @@ impl InboundStreams {
             .count()
     }
 
-    /// Reports twice a second how many processes cannot reach this process: the number of streams
-    /// to other processes, which `outbound` returns, minus the number of streams from other
-    /// processes. Does not return.
+    /// Reports twice a second how many processes cannot reach this process: the outbound stream
+    /// count (from `outbound`) minus the inbound stream count. Does not return.
     pub async fn report_missing(
         &self,
         outbound: impl Fn() -> usize,

@@ -6,8 +6,9 @@
 //!                            a lock)           connection)
 //! ```
 //!
-//! A request is made when the transport can write. While the transport is busy, items collect in
-//! the queue and then share one request, so batches grow with the load and no timer is needed.
+//! A request is built only when the transport is ready to write. While the transport is busy, items
+//! collect in the queue and then share one request, so batches grow with the load and no timer is
+//! needed.
 
 use std::{
     future::poll_fn,
@@ -56,12 +57,12 @@ struct SourceState<Q> {
 }
 
 impl<Q: RequestQueue> RequestSource<Q> {
-    /// A source without a stream.
+    /// Creates a source for `queue`. No stream is open until `begin_stream` is called.
     pub fn new(queue: Q) -> Arc<Self> {
         Arc::new(Self { state: Mutex::new(SourceState { queue, stream: 0, waiting_task: None }) })
     }
 
-    /// Reads or changes the queue, and wakes the transport if there is a request to send.
+    /// Runs `access` on the locked queue, then wakes the transport if there is a request to send.
     pub fn with_queue<R>(&self, access: impl FnOnce(&mut Q) -> R) -> R {
         let mut state = self.state.lock();
         let result = access(&mut state.queue);
@@ -111,8 +112,8 @@ impl<Q: RequestQueue> RequestSource<Q> {
         RequestStream { source: self.clone(), stream }
     }
 
-    /// Ends the current stream and changes the queue in one step, so that the ended stream cannot
-    /// take a request from the changed queue.
+    /// Ends the current stream and runs `change` on the queue atomically, so that the ended stream
+    /// cannot take a request from the changed queue.
     pub fn end_stream<R>(&self, change: impl FnOnce(&mut Q) -> R) -> R {
         self.next_stream(change).0
     }

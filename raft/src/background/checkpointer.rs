@@ -9,10 +9,11 @@
 //! disk. A failed checkpoint, on a full disk for example, is logged and retried later. The group
 //! continues in any case.
 //!
-//! A group is checkpointed when it has written more than its bound. If the node's whole log exceeds
-//! another bound, a group with entries in the oldest segment is checkpointed too. Otherwise a group
-//! that writes little would keep that segment, and all later ones, for a long time. While disk
-//! space is short, both bounds are divided by eight, because purges of the log free space.
+//! A group is checkpointed when it has written `group_bytes` since its last checkpoint. If the
+//! node's whole log reaches `log_bytes`, a group with entries in the oldest segment is checkpointed
+//! too. Otherwise a group that writes little would keep that segment, and all later ones, for a
+//! long time. While disk space is short, both bounds are divided by eight, because purges of the
+//! log free space.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -33,15 +34,15 @@ use crate::openraft::convert::to_engine;
 use crate::openraft::types::TypeConfig;
 use crate::planted_bugs;
 
-/// While disk space is short, the bounds are divided by this number.
+/// While disk space is short, the thresholds in `CheckpointPolicy` are divided by this number.
 const LOW_SPACE_DIVISOR: u64 = 8;
 
-/// The bounds of a node's log.
+/// The log sizes that trigger a checkpoint.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CheckpointPolicy {
     /// Bytes that one group may write between checkpoints.
     pub(crate) group_bytes: u64,
-    /// Bytes of the whole log beyond which a group with entries in the oldest segment is
+    /// When the whole log reaches this size, a group with entries in the oldest segment is
     /// checkpointed.
     pub(crate) log_bytes: u64,
 }
@@ -104,7 +105,6 @@ fn choose_candidate(
     Some(CheckpointChoice::HasOldestSegment(most.group))
 }
 
-/// The checkpointer of a node.
 pub(crate) struct Checkpointer<F> {
     policy: CheckpointPolicy,
     groups: F,

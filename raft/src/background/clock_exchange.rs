@@ -44,10 +44,10 @@ pub(crate) async fn run(
     }
 }
 
-/// Sets the nodes whose clocks are used, in `clocks` and in each group's log time. Returns the
+/// Tells `clocks` the current peers, and each group's `LogTime` the group's members. Returns the
 /// peers.
 ///
-/// Peers are the other nodes that have a replica of any of these groups. While no group has
+/// Peers are the other nodes that have a replica of any of this node's groups. While no group has
 /// members, the peers are unknown. This is the case on a node with an empty disk, until the cluster
 /// is bootstrapped or a leader contacts the node.
 pub(crate) async fn update_peers(

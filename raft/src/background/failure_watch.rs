@@ -37,7 +37,8 @@ pub(crate) async fn run(
     }
 }
 
-/// The cluster's active format, if it is not among the `formats` that this node reads.
+/// Returns the cluster's active format if this node cannot read it, that is, if it is outside
+/// `formats`.
 pub(crate) fn unreadable_format(meta: &Group, formats: Formats) -> Option<u32> {
     let active = meta.shard().meta(MetaState::format);
     (!formats.reads(active)).then_some(active)

@@ -2,12 +2,13 @@
 //!
 //! openraft can send heartbeats itself, but its heartbeat interval is also the timeout of a
 //! response. A follower with a longer round trip would never respond in time, and a leader without
-//! responses must not write. In this module, the interval is shorter than the timeout.
+//! responses must not write. Sending heartbeats from this module allows an interval that is shorter
+//! than the timeout.
 //!
-//! A leader that hears no majority for [`QUORUM_SILENCE_MAX`] pauses its heartbeats. Nodes that
-//! still receive heartbeats would elect no other leader. After the pause, the leader sends
-//! heartbeats again for a while, because the followers may be reachable again. It repeats this
-//! until it hears a majority.
+//! A leader that has not heard from a majority for [`QUORUM_SILENCE_MAX`] pauses its heartbeats.
+//! Otherwise followers that still receive them would never elect another leader. After the pause,
+//! the leader sends heartbeats again for a while, because the followers may be reachable again. It
+//! repeats this until a majority responds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -81,7 +82,8 @@ pub(crate) async fn run(groups: impl Fn() -> Vec<Arc<Group>> + Send, stop: Cance
     }
 }
 
-/// Whether a leader sends heartbeats after it has heard no majority for this long.
+/// Whether a leader should send a heartbeat. `silence` is the time since it last heard from a
+/// majority.
 fn is_heartbeat_due(silence: Duration) -> bool {
     let Some(excess) = silence.checked_sub(QUORUM_SILENCE_MAX) else { return true };
     (excess.as_millis() / QUORUM_LOSS_PAUSE.as_millis()) % 2 == 1

@@ -1,8 +1,8 @@
-//! Proposes ticks: entries that carry only a stamp. They advance log time, so that messages expire
-//! even if no client writes.
+//! Proposes ticks: entries that carry only a timestamp. They advance log time, so that messages
+//! expire even if no client writes.
 //!
-//! A leader proposes at most one tick a second, and only while something in its shard is due. An
-//! idle cluster writes nothing.
+//! A leader proposes at most one tick a second, and only while messages in its shard are due to
+//! expire. An idle cluster writes nothing.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ pub(crate) async fn run(groups: impl Fn() -> Vec<Arc<Group>> + Send, stop: Cance
         }
         for group in groups() {
             group.tick_if_due();
-            // The check of a large shard takes a while, so other tasks run between two checks.
+            // `tick_if_due` takes a while on a large shard, so yield between groups.
             tokio::task::yield_now().await;
         }
     }

@@ -53,7 +53,7 @@ impl LocalCluster {
         timeout(Duration::from_secs(60), restored).await.expect("a voter");
     }
 
-    /// Carries out the moves that return a node's replicas.
+    /// Carries out the shard moves that give `node` its replicas back.
     async fn restore_replicas(&self, node: NodeId) {
         self.restore_voter(node, META_GROUP).await;
         for shard in 0..2 {
@@ -238,8 +238,8 @@ async fn a_node_that_returns_with_its_old_disk_gets_its_replicas_back() {
     };
     assert!(!placement().is_returning(2));
     assert_returning(placement());
-    // If the disk is lost again before the replica is back, the move is the only record of the
-    // replica.
+    // If the disk is lost again before the replica is back, only the pending move records that the
+    // node should have a replica.
     apply(readmit(9)).await;
     assert_returning(placement());
     cluster.shutdown().await;

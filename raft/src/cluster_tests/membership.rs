@@ -19,8 +19,8 @@ use crate::node::Node;
 const SHARD: u32 = 1;
 const GROUP: GroupId = group_of_shard(SHARD);
 
-/// Four nodes. The first three are a cluster of two shards, and the fourth has joined without
-/// replicas of shards.
+/// Starts four nodes. The first three form a cluster with two shards. The fourth has joined but
+/// holds no shard replicas.
 async fn cluster_with_spare_node() -> LocalCluster {
     let cluster = LocalCluster::start_nodes(4).await.bootstrap(3).await;
     let spare = cluster.node(4).node_info();
@@ -140,7 +140,7 @@ async fn the_replica_of_a_member_is_not_dropped() {
     move_replica(&cluster, 1, 4).await;
     move_replica(&cluster, 4, 1).await;
     assert!(!cluster.nodes[0].drop_replica_if_unneeded(GROUP).await, "it is a voter again");
-    // A learner is needed too, because it is about to become a voter.
+    // A learner's replica must be kept too, because it is about to become a voter.
     let replica = ReplicaMove { shard: SHARD, from: 0, to: 4 };
     cluster
         .propose_to_meta(Command::BeginMoves(BeginMoves {

@@ -53,7 +53,7 @@ struct LocalNetworkState {
     cut_off: BTreeSet<NodeId>,
     /// Requests to this node are delayed, except requests that may overtake others.
     delayed: Option<NodeId>,
-    /// The highest `prev_log_id` index in the appends without entries to the delayed node.
+    /// The highest `prev_log_id` index among the empty appends sent to the `delayed` node.
     empty_append_index: u64,
     /// The numbers of the snapshot files that were sent.
     snapshots_sent: Vec<u64>,
@@ -69,7 +69,7 @@ fn trusts_disk_of(node: &Node, other: &Node) -> bool {
 }
 
 impl LocalNetwork {
-    /// Starts a node with the simulated disk of number `disk`.
+    /// Starts a node on the simulated disk identified by `disk`.
     pub(super) async fn start_node(&self, id: NodeId, disk: u64) -> Node {
         let mut options = NodeOptions::new("/data", id, format!("node-{id}"));
         let disk = SimFiles::new(disk);
@@ -139,7 +139,7 @@ impl LocalNetwork {
         self.0.lock().delayed = None;
     }
 
-    /// The highest `prev_log_id` index in the appends without entries since the delay began.
+    /// The highest `prev_log_id` index among the empty appends sent since the delay began.
     pub(super) fn empty_append_index(&self) -> u64 {
         self.0.lock().empty_append_index
     }
@@ -168,7 +168,7 @@ impl LocalNetwork {
         response.ok_or(TransportError::Unreachable(to))
     }
 
-    /// Whether requests to the node `to` are delayed and `request` may overtake them.
+    /// Whether requests to the node `to` are delayed and `request` may bypass the delayed requests.
     fn overtakes(&self, to: NodeId, request: &PeerRequest) -> bool {
         let mut state = self.0.lock();
         let is_delayed = state.delayed == Some(to);

@@ -159,8 +159,8 @@ async fn a_node_creates_a_cluster_and_hands_leadership_over() {
     cluster.shutdown().await;
 }
 
-/// How often [`LocalCluster::send_empty_append_after_entries`] is tried. On a slow machine a
-/// request may time out, or the leader may change, during an attempt.
+/// Maximum number of attempts at [`LocalCluster::send_empty_append_after_entries`]. On a slow
+/// machine a request may time out, or the leader may change, during an attempt.
 const ATTEMPTS_MAX: u64 = 200;
 
 impl LocalCluster {
@@ -221,8 +221,8 @@ async fn an_append_without_entries_does_not_overtake_entries_of_its_group() {
     cluster.shutdown().await;
 }
 
-/// Shows why the order matters. If a follower reports a conflict for entries that have not arrived
-/// yet, openraft concludes that the follower lost its log, and panics.
+/// Shows why appends must arrive in order. If a follower reports a conflict for entries that have
+/// not arrived yet, openraft concludes that the follower lost its log, and panics.
 #[tokio::test]
 async fn an_append_without_entries_that_overtakes_entries_would_stop_the_leader() {
     let _guard = planted_bugs::OVERTAKING_APPEND.plant();

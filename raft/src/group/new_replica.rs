@@ -10,12 +10,12 @@
 //! Another node may have been removed from the group while it was down. When it starts again, it
 //! does not know this and requests votes. An empty replica would grant its vote. So would a replica
 //! that has received only old entries, because the removed node is still a member in these entries.
-//! A new replica therefore votes only when it holds all entries up to the commit index of a leader
-//! that has committed an entry of its own term. It then knows of every earlier change of members,
-//! and its log is ahead of the log of the removed node.
+//! A new replica therefore votes only when it holds all entries up to a leader's commit index. That
+//! leader must have committed an entry in its own term. The replica then knows of every earlier
+//! membership change, and its log is ahead of the log of the removed node.
 //!
-//! The mark is an empty file, `newcomers/GROUP`. The file is created before the replica. It is
-//! removed when the replica has caught up and its entries are durable.
+//! A replica is marked as new by an empty file, `newcomers/GROUP`. The file is created before the
+//! replica. It is removed when the replica has caught up and its entries are durable.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -96,8 +96,8 @@ impl NewReplicaMark {
         self.is_set.load(Ordering::Acquire)
     }
 
-    /// Notes a durable append. Returns whether the replica has caught up, so that the mark can be
-    /// removed.
+    /// Records that an append is durable. Returns whether the replica has caught up, so that the
+    /// mark can be removed.
     pub(crate) fn observe_append(&self, append: AppendProgress) -> bool {
         if !self.is_set() {
             return false;

@@ -99,9 +99,9 @@ impl Group {
 
     /// Whether this replica may grant a vote at this moment.
     ///
-    /// After a restart, it does not know which leader's lease it promised to respect, so it grants
-    /// no vote for a while. In a leadership transfer, the leader has given up its lease, so the
-    /// vote is allowed.
+    /// A follower promises not to vote during its leader's lease. A restart loses this promise, so
+    /// a restarted replica grants no vote until `no_votes_until`. In a leadership transfer, the
+    /// leader has given up its lease, so the vote is allowed.
     fn may_vote(&self, request: &VoteRequest<TypeConfig>) -> bool {
         if self.is_new() {
             return false;
@@ -121,7 +121,7 @@ impl Group {
         }
         match self.admit_to_vote().await {
             Ok(()) => tracing::info!(group = self.id(), "new replica has caught up and may vote"),
-            // The removal is retried after the next append.
+            // Removing the `NewReplicaMark` is retried after the next append.
             Err(error) => tracing::error!(
                 group = self.id(), %error, "mark of a new replica could not be removed"
             ),

@@ -1,4 +1,4 @@
-//! What an operator can ask about a replica.
+//! The status of a replica, as reported to operators.
 
 use openraft::{RaftMetrics, ServerState};
 use switchboard_engine::{GroupId, LogId};
@@ -50,13 +50,12 @@ pub struct GroupStatus {
     pub purged: Option<LogId>,
     /// Bytes of log that the group keeps.
     pub log_bytes: u64,
-    /// Log time: the highest stamp of an applied entry, in Unix milliseconds.
+    /// Log time: the highest timestamp of an applied entry, in Unix milliseconds.
     pub log_time_ms: u64,
-    /// How often, since the start, the median of the nodes' clocks leapt ahead of log time, or this
-    /// node's clock was wrong.
+    /// Number of clock alarms since startup. An alarm is raised when the median of the nodes'
+    /// clocks leaps ahead of log time, or when this node's clock deviates from the median.
     pub clock_alarms: u64,
-    /// Whether, at this moment, the median of the nodes' clocks is ahead of log time, or this
-    /// node's clock is wrong.
+    /// Whether a clock alarm is currently active; see `clock_alarms`.
     pub clock_leaping: bool,
     /// Counters of the proposer.
     pub proposer: ProposerStats,
@@ -65,7 +64,8 @@ pub struct GroupStatus {
 }
 
 impl GroupStatus {
-    /// The fields that openraft's metrics contain. The caller fills in the others.
+    /// Builds a status from openraft's metrics. The caller fills in the fields that the metrics
+    /// lack.
     pub(super) fn from_metrics(group: GroupId, metrics: &RaftMetrics<TypeConfig>) -> Self {
         let role = match (&metrics.running_state, metrics.state) {
             (Err(_), _) | (_, ServerState::Shutdown) => ReplicaRole::Stopped,

@@ -15,7 +15,7 @@ use crate::propose::admission::DiskAdmission;
 use crate::propose::queue_usage::QueueBounds;
 use crate::time::clocks::ClusterClocks;
 
-/// Opens groups, and contains what all groups of a node share.
+/// Opens groups, and holds the resources that all groups of a node share.
 pub(crate) struct GroupOpener {
     pub(crate) options: NodeOptions,
     pub(crate) log: Log,

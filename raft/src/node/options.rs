@@ -41,7 +41,8 @@ pub struct NodeOptions {
     pub waiting_bytes_max: usize,
     /// Bytes of log that a group writes between checkpoints.
     pub checkpoint_bytes: u64,
-    /// Bytes of log beyond which a group with entries in the oldest segment is checkpointed.
+    /// When the whole log reaches this size, a group with entries in the oldest segment is
+    /// checkpointed.
     pub log_bytes_max: u64,
     /// The data formats that this node reads. Default: the formats of this build.
     pub formats: Formats,

@@ -11,8 +11,8 @@
 //! append gets no response, because the response to an append also covers the appends before it.
 //!
 //! Appends of the meta group are never delayed, because all nodes wait for the entries of this
-//! group, for example for the end of a gateway. The last append of a stream is not delayed either,
-//! because it may look for the last entry that both replicas have.
+//! group, for example to learn that a gateway's incarnation has ended. The last append of a stream
+//! is not delayed either, because it may be a probe for the last matching log entry.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};

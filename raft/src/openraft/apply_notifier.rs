@@ -34,11 +34,11 @@ impl AppliedEntry {
     }
 }
 
-/// Publishes each applied entry to log time, to waiters for an index, and to subscribers.
+/// Publishes each applied entry to `LogTime`, to waiters for an index, and to subscribers.
 pub(crate) struct ApplyNotifier {
     pub(crate) log_time: Arc<LogTime>,
-    /// The last entry in the log when the group was opened. The stamps of entries up to this one
-    /// may be old, so they do not show the current time.
+    /// The last entry in the log when the group was opened. Entries up to this log id may have old
+    /// timestamps, so they do not show the current time.
     last_at_open: Option<LogId>,
     applied: watch::Sender<Option<LogId>>,
     entries: broadcast::Sender<Arc<AppliedEntry>>,
@@ -63,7 +63,7 @@ impl ApplyNotifier {
         self.applied.subscribe()
     }
 
-    /// Returns a receiver for the entries of commands that are applied from now on.
+    /// Subscribes to the command entries that are applied from now on.
     pub(crate) fn subscribe(&self) -> broadcast::Receiver<Arc<AppliedEntry>> {
         self.entries.subscribe()
     }

@@ -1,13 +1,13 @@
-//! Votes and memberships as bytes, in the log and in messages.
+//! The encoding of votes and memberships, used in the log and on the wire.
 //!
 //! ```text
 //! vote        version 1 | term u64 | node u64 | committed u8                           18 bytes
 //! membership  version 1 | configs u8 | configs × (voters u16 | voters × id u64)
 //!                       | nodes u16 | nodes × id u64
 //! ```
-//! Integers are little-endian. A membership has two configurations during the joint step of a
-//! change, and otherwise one. `nodes` are voters and learners. Ids are in ascending order, so equal
-//! memberships have equal bytes.
+//! Integers are little-endian. A membership has two configurations during joint consensus, and
+//! otherwise one. `nodes` are voters and learners. Ids are in ascending order, so equal memberships
+//! have equal bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,7 +53,7 @@ pub fn decode_vote(bytes: &[u8]) -> Result<RaftVote, RaftCodecError> {
     Ok(vote)
 }
 
-/// Appends a vote without a version.
+/// Encodes a vote into `out`, without the version byte.
 pub(super) fn put_vote(out: &mut BytesMut, vote: &RaftVote) {
     let (term, node) = vote_parts(vote);
     out.put_u64_le(term);

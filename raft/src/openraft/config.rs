@@ -20,15 +20,15 @@ const HEARTBEAT_ANSWER_MAX: Duration = Duration::from_millis(240);
 /// The shortest election timeout.
 ///
 /// The timeout starts when the leader's lease has expired, so a follower asks for votes 650 to 800
-/// ms after it last heard from a leader. This wait is nearly all of a failover.
+/// ms after it last heard from a leader. This wait accounts for nearly all of the failover time.
 const ELECTION_TIMEOUT_MIN: Duration = Duration::from_millis(250);
 /// The longest election timeout, which is also the length of a leader's lease.
 pub(crate) const ELECTION_TIMEOUT_MAX: Duration = Duration::from_millis(400);
-/// How long a leader that hears no majority continues its heartbeats. On a slow and overloaded
-/// link, responses may take this long.
+/// How long a leader keeps sending heartbeats without hearing from a majority. On a slow and
+/// overloaded link, responses may take this long.
 pub(crate) const QUORUM_SILENCE_MAX: Duration = Duration::from_millis(1_000);
-/// How long a leader that hears no majority pauses its heartbeats. During the pause, a majority
-/// that it cannot hear can elect another leader. This takes a lease and an election timeout.
+/// How long a leader pauses its heartbeats after `QUORUM_SILENCE_MAX`. The pause lets the other
+/// nodes elect a new leader, which takes one lease plus one election timeout.
 pub(crate) const QUORUM_LOSS_PAUSE: Duration = Duration::from_millis(800);
 /// How long a restarted voter grants no vote.
 ///
@@ -69,8 +69,8 @@ pub(crate) fn raft_config(cluster_name: String) -> Result<Arc<Config>, ConfigErr
         // up to 1 MiB. A low count would only slow down a follower that catches up on small
         // entries.
         max_payload_entries: limits::APPEND_ENTRIES_MAX,
-        // The engine's checkpoint is the snapshot. The checkpointer decides by the number of
-        // written bytes when to take one.
+        // The engine's checkpoint is the snapshot. The checkpointer schedules checkpoints by the
+        // number of bytes written.
         snapshot_policy: SnapshotPolicy::Never,
         // No automatic purge: the checkpointer chooses the index, because it knows how many bytes
         // are in the log. openraft only counts entries, and an entry may hold one command or

@@ -8,12 +8,10 @@ use super::types::{
     CommittedLeaderId, EntryData, RaftEntry, RaftLogId, RaftPayload, StoredMembership,
 };
 
-/// Converts a log id of openraft into one of the engine.
 pub(crate) fn to_engine(log_id: &RaftLogId) -> LogId {
     LogId { term: log_id.leader_id.term, index: log_id.index }
 }
 
-/// Converts a log id of the engine into one of openraft.
 pub(crate) fn to_raft(log_id: LogId) -> RaftLogId {
     RaftLogId::new(CommittedLeaderId::new(log_id.term), log_id.index)
 }
@@ -42,7 +40,7 @@ pub(crate) fn entry_to_raft(
     Ok(RaftEntry { log_id: to_raft(log_id), payload })
 }
 
-/// Converts the membership that a shard keeps in its state for openraft.
+/// Decodes the membership stored in a shard's state into openraft's type.
 pub(crate) fn stored_membership(
     membership: Option<(LogId, Bytes)>,
 ) -> Result<StoredMembership, RaftCodecError> {

@@ -50,8 +50,8 @@ impl LogStore {
         Ok(Self { log, group, vote: Arc::new(Mutex::new(vote)) })
     }
 
-    /// Whether this replica ever voted. If so, it may have made a promise to a leader before it
-    /// restarted.
+    /// Whether this replica ever voted. If so, it may have promised, before it restarted, not to
+    /// vote during a leader's lease.
     pub(crate) fn has_voted(&self) -> bool {
         self.vote.lock().is_some()
     }

@@ -1,7 +1,7 @@
 //! openraft's network: one [`PeerNetwork`] for each group and peer, on the node's [`Transport`].
 //!
-//! Heartbeats have a network of their own. A heartbeat refers only to the last entry that the
-//! follower has confirmed, so it may overtake the appends of the other network.
+//! Heartbeats use a separate `PeerNetwork`. A heartbeat refers only to the last entry that the
+//! follower has confirmed, so it may overtake appends.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -112,8 +112,8 @@ impl PeerNetwork {
         self.rpc_error(error, action, timeout)
     }
 
-    /// The file of the last transfer, if that transfer failed and the file contains all entries up
-    /// to `meta`.
+    /// Takes the snapshot file of the last transfer, if that transfer failed and the file contains
+    /// all entries up to `meta`.
     ///
     /// With this file, the transfer resumes where it was cut off, and the shard is not exported
     /// again.
@@ -173,8 +173,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             .map(move |rpc| {
                 let prev = rpc.prev_log_id;
                 let last = rpc.entries.last().map(|entry| entry.log_id).or(prev);
-                // Call here and not in the future below: requests arrive in the order of the calls,
-                // and the futures may be polled in any order.
+                // Call `append` here, not inside the future below: requests arrive in the order of
+                // the calls, and the futures may be polled in any order.
                 let response = this.append(rpc, &option);
                 let timeout = option.hard_ttl();
                 async move {

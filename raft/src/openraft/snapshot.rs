@@ -1,4 +1,5 @@
-//! A shard as a file, for a replica that needs entries which the leader has purged.
+//! Snapshot files: exports of a shard, for a replica that needs entries which the leader has
+//! purged.
 //!
 //! openraft's snapshot is the engine's checkpoint, so no file is written when openraft takes a
 //! snapshot. The shard is exported to a file only when a follower needs it. The export streams the
@@ -75,7 +76,7 @@ impl SnapshotDir {
     }
 }
 
-/// The beginning of a snapshot file that is still being written. Dropping it deletes the file.
+/// A snapshot file that is still being written. Dropping it deletes the file.
 pub struct PartialSnapshot {
     file: SnapshotFile,
     writer: FileStream,
@@ -173,7 +174,8 @@ pub(crate) enum SnapshotData {
 }
 
 impl SnapshotData {
-    /// The snapshot as a file, which can be sent or imported.
+    /// Returns a file that can be sent or imported. Exports the shard first if the snapshot is
+    /// `Live`.
     pub(crate) async fn into_file(self) -> io::Result<SnapshotFile> {
         match self {
             Self::File(file) => Ok(file),

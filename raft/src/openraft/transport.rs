@@ -25,17 +25,17 @@ use crate::planted_bugs;
 /// A request from one replica to another.
 #[derive(Clone, Debug)]
 pub enum PeerRequest {
-    /// Append entries. Without entries it announces a commit, or looks for the last entry that both
-    /// replicas have.
+    /// Append entries. Without entries it announces a commit, or probes for the last matching log
+    /// entry.
     Append(AppendEntriesRequest<TypeConfig>),
     /// An append without entries. Its `prev_log_id` is an entry that the peer has already
     /// confirmed. The peer receives it as [`PeerRequest::Append`].
     Heartbeat(AppendEntriesRequest<TypeConfig>),
-    /// Vote for the sender.
+    /// Asks the peer to vote for the sender.
     Vote(VoteRequest<TypeConfig>),
-    /// Say whether you would vote for the sender.
+    /// Asks whether the peer would vote for the sender.
     PreVote(VoteRequest<TypeConfig>),
-    /// Take over leadership.
+    /// Asks the target of a transfer to take over leadership.
     TransferLeader(TransferLeaderRequest<TypeConfig>),
     /// Read the peer's clock.
     ///
@@ -43,12 +43,12 @@ pub enum PeerRequest {
     /// has a replica of this group. If the request waits behind appends, the reading becomes less
     /// accurate.
     Clock,
-    /// Say whether a node may delete its replica of the group.
+    /// Asks whether `node` may delete its replica of the group.
     MayDropReplica {
         /// The node that has the replica.
         node: NodeId,
     },
-    /// Say whether the replica is too new to vote.
+    /// Asks whether the peer's replica still has to catch up before it may vote.
     IsNewReplica,
 }
 
@@ -85,7 +85,7 @@ pub enum PeerResponse {
     /// To [`PeerRequest::MayDropReplica`].
     MayDropReplica {
         /// True only if the responding replica leads the group and knows for certain that no voter
-        /// depends on the replica.
+        /// depends on the replica to be dropped.
         is_certain: bool,
     },
     /// To [`PeerRequest::IsNewReplica`].

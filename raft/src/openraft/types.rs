@@ -74,7 +74,7 @@ impl Replies {
         Self(Arc::new(replies))
     }
 
-    /// The replies. They are copied only if a subscriber holds them too.
+    /// Unwraps the replies. Clones them only if a subscriber still holds a reference.
     pub(crate) fn into_vec(self) -> Vec<Reply> {
         Arc::try_unwrap(self.0).unwrap_or_else(|shared| shared.as_ref().clone())
     }

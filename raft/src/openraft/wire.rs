@@ -1,4 +1,4 @@
-//! The requests between replicas, and their responses, as bytes.
+//! The wire format of requests and responses between replicas.
 //!
 //! ```text
 //! request    version 1 | kind u8 | body
@@ -36,7 +36,7 @@ mod request;
 mod response;
 
 const VERSION: u8 = 1;
-/// The longest message without entries.
+/// Maximum encoded size of a message, not counting its entries.
 const HEADER_BYTES_MAX: usize = 64;
 
 fn put_log_id(out: &mut BytesMut, log_id: Option<RaftLogId>) {

@@ -1,8 +1,9 @@
 //! Decides which commands a node accepts while its disk is almost full.
 //!
-//! The log reports when only its reserve is left. From then on, a leader refuses commands that
-//! store more data: messages and sessions. Commands that free space, such as acks, purges and the
-//! end of sessions, still fit into the reserve, and so does a checkpoint.
+//! The log keeps a reserve of disk space, and reports when all other space is used up. From then
+//! on, a leader refuses commands that store more data: messages and sessions. Commands that free
+//! space, such as acks, purges and the end of sessions, still fit into the reserve, and so does a
+//! checkpoint.
 //!
 //! Once the disk has no room for another segment, a leader refuses every command, and a follower
 //! refuses entries, which its leader then sends again. A full node therefore delays its callers and

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::limits::{ENTRY_BYTES_MAX, ENTRY_BYTES_SLOW, SLOW_COMMIT};
 
-/// The bytes after which no further command is added to an entry.
+/// The current entry size limit, in bytes. An entry that has reached it accepts no more commands.
 pub(super) struct EntrySize(AtomicUsize);
 
 impl EntrySize {

@@ -185,9 +185,9 @@ impl Proposer {
             self.wait_for_proposals().await;
         }
         // Callers that just received replies get the chance to propose again before this entry is
-        // filled. With a fast disk, entries become large because of this line, and not because of
-        // the wait for the commit. Measured without a disk, with 4 shards and 1,000 callers: 108
-        // commands per entry with this line, 1.5 without it.
+        // filled. With a fast disk, entries become large because of this yield, not because
+        // commands queue up during the commit. Measured without a disk, with 4 shards and 1,000
+        // callers: 108 commands per entry with the yield, 1.5 without it.
         tokio::task::yield_now().await;
         let mut queue = self.queue.lock();
         taken.append(&mut queue.proposals);
@@ -202,13 +202,14 @@ impl Proposer {
                     return;
                 }
             }
-            // A proposal that arrives before this line leaves a permit, so it is not missed.
+            // A proposal that arrives before this line stores a permit in `wake`, so it is not
+            // missed.
             self.wake.notified().await;
         }
     }
 
-    /// Waits until entries can be stamped. Returns false after `LEASE_WAIT_MAX`: a node that does
-    /// not know the clocks of a majority cannot lead.
+    /// Waits until the current time is known well enough to timestamp entries. Returns false after
+    /// `LEASE_WAIT_MAX`: a node that does not know the clocks of a majority cannot lead.
     async fn wait_for_clocks(&self) -> bool {
         let deadline = Instant::now() + limits::LEASE_WAIT_MAX;
         while !self.log_time.can_stamp() {
@@ -223,7 +224,7 @@ impl Proposer {
     /// Submits one entry and waits until it is committed. Retries while a new leader has no lease.
     ///
     /// If the commit takes too long, the entry's callers get [`ProposeError::OutcomeUnknown`], and
-    /// the future that waits for the commit is returned as the error.
+    /// this method returns `Err` with the pending `CommitFuture`.
     async fn submit<S: EntrySink>(&self, sink: &S, entry: FilledEntry) -> Result<(), CommitFuture> {
         let started = Instant::now();
         loop {
@@ -251,7 +252,7 @@ impl Proposer {
         }
     }
 
-    /// Fails queued proposals until the entry before them is committed or discarded.
+    /// Fails queued proposals until the overdue entry in flight is committed or discarded.
     ///
     /// None of them was submitted, so their callers can safely try another node. If the callers had
     /// to wait for a quorum that may never return, their requests to other shards would be delayed

@@ -20,11 +20,11 @@ pub(super) struct QueuedProposal {
     slot: ReplySlot,
 }
 
-/// The commands that one proposal has in one entry.
+/// The part of a proposal that went into one entry.
 pub(super) struct ProposalPart {
     slot: ReplySlot,
     commands: usize,
-    /// The number of earlier parts.
+    /// Zero-based index of this part within the proposal.
     number: usize,
     is_last: bool,
 }
@@ -51,8 +51,8 @@ enum FillResult {
 /// Fills one entry with as many queued commands as fit, in order. No command is added once the
 /// entry has `bytes_max` bytes.
 ///
-/// Also returns the usage of the commands that left the queue. There is no entry if all queued
-/// proposals had failed.
+/// Also returns the `QueueUsage` of the commands that left the queue. The entry is `None` if all
+/// queued proposals had failed.
 pub(super) fn fill_entry(
     queued: &mut VecDeque<QueuedProposal>,
     mut builder: EntryBuilder,
@@ -138,8 +138,9 @@ impl QueuedProposal {
         }
     }
 
-    /// Ends a proposal at a command that no entry accepts. The `commands` before it are in the
-    /// entry already and will be applied; their replies are discarded.
+    /// Fails a proposal whose next command cannot be added to any entry. `commands` counts its
+    /// earlier commands that are already in the entry. They will be applied, but their replies are
+    /// discarded.
     fn abandon(&mut self, commands: usize, removed: &mut QueueUsage) -> FillResult {
         self.drop_commands(removed);
         self.slot.take().fail(ProposeError::OutcomeUnknown, true);

@@ -1,4 +1,4 @@
-//! The replies of a proposal, from the entries that hold its commands to the caller.
+//! Collects a proposal's replies from one or more entries, and delivers them to the caller.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -75,7 +75,7 @@ impl ReplySlot {
         }
     }
 
-    /// Returns the slot, and leaves a slot that counts as failed in its place.
+    /// Moves the slot out of `self`. Afterwards, `self.has_failed()` is true.
     pub(super) fn take(&mut self) -> Self {
         std::mem::replace(self, Self::Split(SplitReplies::new(None)))
     }

@@ -49,12 +49,13 @@ struct BarrierQueue {
 }
 
 impl ReadBarrier {
-    /// Checks the leader's lease. If the lease has expired, the check waits for its renewal.
+    /// Creates a barrier that checks the leader's lease. If the lease has expired, the check waits
+    /// for its renewal.
     pub(crate) fn by_lease(raft: GroupRaft) -> Arc<Self> {
         Self::new(raft, LinearizerOption::new(None, true))
     }
 
-    /// Asks a majority at each check.
+    /// Creates a barrier that confirms leadership with a majority on every check (ReadIndex).
     pub(crate) fn by_read_index(raft: GroupRaft) -> Arc<Self> {
         Self::new(raft, LinearizerOption::new(Some(Duration::ZERO), true))
     }

@@ -1,8 +1,8 @@
 //! How old the state of a follower is, for reads that accept a stale replica.
 //!
-//! Each append of the leader names the commit index. Once the follower has applied up to that
-//! index, its state contains everything that was committed when the leader sent the append. The age
-//! is counted from the arrival of the append, before its entries are written.
+//! Each append carries the leader's commit index. Once the follower has applied up to that index,
+//! its state contains everything that was committed when the leader sent the append. The age is
+//! counted from the arrival of the append, before its entries are written.
 //!
 //! The travel time of the append is unknown and not included. It is bounded, because the transport
 //! closes a connection that is silent for a few seconds.
@@ -23,7 +23,7 @@ pub(crate) struct FollowerFreshness {
 struct FreshnessState {
     /// The oldest commit index that is not applied yet, with its time of arrival.
     pending: Option<(Instant, u64)>,
-    /// When the newest applied commit index arrived.
+    /// Arrival time of the latest append whose commit index is known to be applied.
     fresh_at: Option<Instant>,
 }
 
@@ -52,8 +52,8 @@ impl FollowerFreshness {
         }
     }
 
-    /// How old the applied state may be, or `None` if no append of a leader has arrived since the
-    /// start.
+    /// How old the applied state may be, or `None` until the follower has applied up to a commit
+    /// index that it received since startup.
     pub(crate) fn age(&self, applied: u64) -> Option<Duration> {
         let mut state = self.state.lock();
         state.note_applied(applied);

@@ -18,7 +18,7 @@ pub struct Staleness {
 }
 
 impl Staleness {
-    /// The read sees everything that was committed when it began.
+    /// Returns zero staleness: the read sees everything that was committed when it began.
     pub(crate) fn fresh(applied: Option<LogId>) -> Self {
         Self { applied, ms: Some(0) }
     }

@@ -23,7 +23,8 @@ mod cluster;
 mod single_node;
 
 impl Node {
-    /// Random bytes from the node's file system, which are repeatable in a simulation.
+    /// Returns random bytes. They come from the node's `Files` implementation, so they are
+    /// deterministic in a simulation.
     pub fn random_bytes(&self) -> Result<[u8; 16], BootstrapError> {
         let mut bytes = [0; 16];
         self.options().files.fill_random(&mut bytes).map_err(BootstrapError::Random)?;
@@ -31,7 +32,7 @@ impl Node {
     }
 
     /// Records the cluster's id and number of shards in the meta group, unless they are recorded
-    /// already. A new cluster begins in `format`.
+    /// already. A new cluster starts with data format `format`.
     async fn init_cluster(
         &self,
         shards: u32,

@@ -26,7 +26,8 @@ use crate::group::Group;
 use crate::limits::DISK_REPLACEMENT_INTERVAL;
 use crate::node::{Node, WeakNode};
 
-/// Takes the steps above in the groups that this node leads, until the node shuts down.
+/// Runs the readmission steps (see the module documentation) in the groups that this node leads,
+/// until the node shuts down.
 pub(crate) async fn run(node: WeakNode, stop: CancellationToken) {
     loop {
         tokio::select! {
@@ -49,8 +50,8 @@ pub(crate) async fn run(node: WeakNode, stop: CancellationToken) {
     }
 }
 
-/// Completes a change of voters that an earlier leader left unfinished. Does nothing while this
-/// node itself makes a change, which holds the membership lock.
+/// Completes a change of voters that an earlier leader left unfinished. Does nothing while
+/// `membership_lock` is held, because this node is then making a change itself.
 async fn finish_abandoned_voter_change(group: &Group) {
     if group.membership_lock.try_lock().is_err() || !group.is_changing_voters().await {
         return;

@@ -59,8 +59,8 @@ impl Group {
 }
 
 impl Node {
-    /// Transfers every group that this node leads to the voter that has caught up furthest. If a
-    /// transfer fails, an election follows when this node stops.
+    /// Transfers every group that this node leads to the most up-to-date voter. If a transfer
+    /// fails, an election follows when this node stops.
     pub async fn hand_over_leadership(&self) {
         let node_id = self.node_id();
         let transfers = self.groups().into_iter().map(|group| async move {
@@ -88,7 +88,7 @@ fn choose_successor(node_id: NodeId, status: &GroupStatus) -> Option<NodeId> {
     others.max_by_key(|voter| (matched(*voter), Reverse(*voter)))
 }
 
-/// The leader of a group if other groups are not considered. The voters take turns by group id.
+/// Picks a leader round-robin by group id, ignoring how many other groups each voter leads.
 fn default_leader(group: GroupId, voters: &[NodeId]) -> Option<NodeId> {
     let mut voters = voters.to_vec();
     voters.sort_unstable();
@@ -98,9 +98,9 @@ fn default_leader(group: GroupId, voters: &[NodeId]) -> Option<NodeId> {
 
 /// Chooses a leader for each group, so that every node leads about the same number of groups.
 ///
-/// If two nodes have replicas of a group and one of them leads it, that node leads at most one
-/// group more than the other. The result starts from [`default_leader`] and differs from it as
-/// little as possible, because each difference costs a transfer of leadership.
+/// A group's leader leads at most one more group than any other node with a replica of that group.
+/// The result starts from [`default_leader`] and differs from it as little as possible, because
+/// each difference costs a transfer of leadership.
 fn distribute_leaders(replicas: &BTreeMap<GroupId, Vec<NodeId>>) -> BTreeMap<GroupId, NodeId> {
     let first = |(group, voters): (&GroupId, &Vec<NodeId>)| {
         default_leader(*group, voters).map(|leader| (*group, leader))
@@ -140,7 +140,7 @@ fn desired_leaders(meta: &Group) -> BTreeMap<GroupId, NodeId> {
     distribute_leaders(&replicas)
 }
 
-/// The groups that this node leads but another node should lead, each with the id of that node.
+/// Returns the groups whose leadership this node should transfer, each with its target node.
 ///
 /// Only replicas that have almost caught up are considered, because the group is unavailable until
 /// its new leader has all entries. A group without a placement gets its [`default_leader`].

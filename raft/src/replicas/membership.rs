@@ -28,7 +28,7 @@ use crate::openraft::types::TypeConfig;
 use crate::planted_bugs;
 use crate::read::barrier::Consistency;
 
-/// How far a replica has caught up, as its leader knows.
+/// A replica's replication progress, as seen by its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicationProgress {
     /// Index of the last entry that the replica is known to hold, or `None` if it never responded.
@@ -38,13 +38,13 @@ pub struct ReplicationProgress {
 }
 
 impl ReplicationProgress {
-    /// How many entries the replica lacks.
+    /// The replica's lag behind the leader, in entries.
     #[must_use]
     pub fn behind(&self) -> u64 {
         self.last.saturating_sub(self.matched.unwrap_or(0))
     }
 
-    /// Whether the replica has responded and lacks at most `entries_max` entries.
+    /// Whether the replica has responded and lags by at most `entries_max` entries.
     #[must_use]
     pub fn is_near(&self, entries_max: u64) -> bool {
         self.matched.is_some() && self.behind() <= entries_max
@@ -97,8 +97,8 @@ impl Group {
             return Err(MembershipError::Refused { reason: "no voters given".to_owned() });
         }
         let members = self.read_members().await?;
-        // The planted bug has an effect only if the voters may change while one of them does not
-        // respond.
+        // With `SKIPPED_JOINT_STEP` planted, current voters are not probed: that bug shows only if
+        // the change can proceed while a voter is unreachable.
         let is_asked = |node: &NodeId| {
             !members.voters.contains(node) || !planted_bugs::SKIPPED_JOINT_STEP.is_planted()
         };
@@ -128,13 +128,13 @@ impl Group {
         matches!(response.await, Ok(PeerResponse::IsNewReplica { is_new: false }))
     }
 
-    /// Whether a change of the voters is in its joint step. Also true if the group is stopped,
-    /// because the answer is unknown then.
+    /// Whether the group is in joint consensus. Also true if the group is stopped, because the
+    /// answer is unknown then.
     pub async fn is_changing_voters(&self) -> bool {
         self.read_members().await.map_or(true, |members| members.is_joint)
     }
 
-    /// Completes a change of the voters that an earlier leader left in its joint step.
+    /// Completes a change of the voters that an earlier leader left in joint consensus.
     pub async fn finish_voter_change(&self) -> Result<(), MembershipError> {
         self.change_members(|members| {
             let next_voters = || ChangeMembers::ReplaceAllVoters(members.next_voters.clone());
@@ -236,13 +236,13 @@ impl Group {
 /// The latest membership in this replica's log, committed or not.
 struct LatestMembership {
     voters: BTreeSet<NodeId>,
-    /// During the joint step, the voters that will decide alone afterwards.
+    /// During joint consensus, the voters of the new configuration.
     next_voters: BTreeSet<NodeId>,
     /// Voters and learners.
     nodes: BTreeSet<NodeId>,
     is_joint: bool,
     is_committed: bool,
-    /// The index of the entry with this membership.
+    /// Log index of the membership entry.
     changed_at: Option<u64>,
 }
 

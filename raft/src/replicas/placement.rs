@@ -33,7 +33,7 @@ struct PlacementDiff {
     to_drop: Vec<u32>,
 }
 
-/// Follows the placement until the node shuts down.
+/// Keeps this node's replicas in line with the placement until the node shuts down.
 pub(crate) async fn follow(node: WeakNode, stop: CancellationToken) {
     let mut applied = match node.upgrade() {
         Some(node) => node.meta().watch_applied(),
@@ -132,8 +132,8 @@ impl Node {
         self.is_drop_confirmed(id, node, &others).await
     }
 
-    /// The other nodes that may lead the group: all known nodes of the cluster, and all members
-    /// that are known to the group's replica on this node.
+    /// Returns the other nodes that might lead the group: all known cluster nodes, plus the members
+    /// listed by the local replica.
     async fn possible_leaders(&self, group: Option<&Arc<Group>>) -> BTreeSet<NodeId> {
         let mut others: BTreeSet<_> = self.known_nodes().iter().map(|node| node.node_id).collect();
         if let Some(group) = group {

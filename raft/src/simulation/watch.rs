@@ -109,7 +109,8 @@ impl<T: OptionalSend + OptionalSync> WatchReceiver<OrderedWatch, T> for OrderedR
             let next_change = self.changes.notified();
             tokio::pin!(next_change);
             next_change.as_mut().enable();
-            // Without `unconstrained`, a task that has used up its budget would see "no change".
+            // Without `unconstrained`, a task that has used up its Tokio coop budget would see "no
+            // change".
             if let Some(changed) = unconstrained(self.inner.changed()).now_or_never() {
                 return changed.map_err(|_| RecvError(()));
             }

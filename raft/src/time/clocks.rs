@@ -35,7 +35,7 @@ pub(crate) struct ClockReading {
 }
 
 impl ClockReading {
-    /// What the clock shows at `now`, unless the reading is too old.
+    /// Extrapolates the reading to `now`. Returns `None` if the reading is too old.
     fn unix_ms_at(self, now: Duration) -> Option<u64> {
         let age = now.saturating_sub(self.read_at);
         (age <= CLOCK_READING_AGE_MAX).then(|| self.unix_ms.saturating_add(whole_millis(age)))
@@ -57,7 +57,7 @@ pub(crate) struct ClusterClocks {
 }
 
 impl ClusterClocks {
-    /// The clocks of a node that knows no peers yet. There is no median until
+    /// Creates the clocks for a node whose peers are not known yet. There is no median until
     /// [`Self::set_peers`] is called.
     pub(crate) fn new(own: Arc<dyn Clock>) -> Self {
         let (is_own_clock_wrong, alarms) = (AtomicBool::new(false), AtomicU64::new(0));
@@ -149,8 +149,9 @@ impl ClusterClocks {
         }
     }
 
-    /// Compares this node's clock with the median, and raises or ends the alarm. Also notes the
-    /// pace of the median, so that a leap is noticed even while nothing is stamped.
+    /// Compares this node's clock with the median, and raises or ends the alarm. Also tracks
+    /// whether the median advances steadily, so that a leap is detected even while no entries are
+    /// written.
     pub(crate) fn check_own_clock(&self) {
         let Some(median_ms) = self.median_ms() else { return };
         self.observe_median(median_ms);

@@ -1,4 +1,5 @@
-//! Log time: the stamps that a leader writes on its entries, and the only clock that `apply` reads.
+//! Log time: the timestamps ("stamps") that a leader writes on its entries, and the only clock that
+//! `apply` reads.
 //!
 //! In this module, "the clock" means the median of the nodes' [clocks](super::clocks). If fewer
 //! than a majority of all clocks are known, it means the median of the clocks of the group's
@@ -13,8 +14,8 @@
 //! - A leap raises an alarm. At first, log time advances 1/8 faster than monotonic time. If the
 //!   clock is wrong, little harm is done until it is corrected.
 //! - When the clock has kept pace with monotonic time for [`CLOCK_STEADY_MIN`] after the leap, log
-//!   time follows the clock at once. This happens, for example, after a virtual machine was paused
-//!   for a night. Leaps of more than [`LEAP_FOLLOWED_MS_MAX`] are followed slowly until the node
+//!   time jumps to the clock. This happens, for example, after a virtual machine was paused for a
+//!   night. Leaps of more than [`LEAP_FOLLOWED_MS_MAX`] are followed slowly until the node
 //!   restarts.
 //!
 //! ```text
@@ -35,8 +36,10 @@
 //!
 //! Stamps that a replica receives while it catches up are only lower bounds too, because they may
 //! be a day old. A received stamp counts as current if it is near the clock, or if stamps have kept
-//! pace with monotonic time for some seconds. A stamp that is further ahead than the pace allows
-//! shows that the monotonic clock stood still for a while, so the confirmed log time is discarded.
+//! pace with monotonic time for some seconds. Such a stamp becomes the *confirmed* log time, from
+//! which leaps are measured. If a later stamp is further ahead than the elapsed monotonic time can
+//! explain, this node's monotonic clock must have stood still. The confirmed log time is then
+//! discarded.
 //!
 //! # Without a majority of clocks
 //!
@@ -64,7 +67,7 @@ use crate::planted_bugs;
 #[cfg(test)]
 mod tests;
 
-/// The timestamps of the log entries of one group, which only grow.
+/// Generates the timestamps for one group's log entries. They never decrease.
 pub(crate) struct LogTime {
     clocks: Arc<ClusterClocks>,
     /// The group's members, as far as they are known. The lock is held only to compute a median.
@@ -87,7 +90,8 @@ struct LogTimeState {
 }
 
 impl LogTimeState {
-    /// Trusts a steady clock that has leapt ahead, in the same way as after a restart.
+    /// Clears `confirmed` if the clock has leapt ahead by at most `LEAP_FOLLOWED_MS_MAX`. The next
+    /// stamp then trusts the clock, as after a restart. Called once the clock is steady.
     fn follow_leap(self, clock_ms: u64, now: Duration) -> Self {
         let is_followed = |confirmed: ObservedLogTime| {
             let ahead_ms = clock_ms.saturating_sub(confirmed.expected_ms(now));
@@ -96,7 +100,7 @@ impl LogTimeState {
         Self { confirmed: self.confirmed.filter(|confirmed| !is_followed(*confirmed)), ..self }
     }
 
-    /// Notes that the last stamp is the current time.
+    /// Records `last_stamp_ms` as the confirmed log time at `now`.
     fn confirm(&mut self, now: Duration) {
         self.confirmed = Some(ObservedLogTime { ms: self.last_stamp_ms, at: now });
         self.unconfirmed = None;
@@ -111,7 +115,7 @@ struct ObservedLogTime {
 }
 
 impl ObservedLogTime {
-    /// The log time at `now`, at the pace of monotonic time.
+    /// Extrapolates this log time to `now` by adding the elapsed monotonic time.
     fn expected_ms(self, now: Duration) -> u64 {
         self.ms.saturating_add(self.elapsed_ms(now))
     }
@@ -129,8 +133,8 @@ impl ObservedLogTime {
         clock_ms > latest_ms.saturating_add(CLOCK_JUMP_MAX_MS)
     }
 
-    /// Whether a stamp that is received at `now` is neither too early nor too late, compared with
-    /// this log time.
+    /// Whether `stamp_ms`, received at `now`, lies between `expected_ms` and `latest_ms`, with a
+    /// tolerance of `CLOCK_JUMP_MAX_MS`.
     fn keeps_pace(self, stamp_ms: u64, now: Duration) -> bool {
         let earliest_ms = self.expected_ms(now).saturating_sub(CLOCK_JUMP_MAX_MS);
         stamp_ms >= earliest_ms && !self.is_too_late(stamp_ms, now)
@@ -165,7 +169,7 @@ impl LogTime {
         Self { clocks, members, state: Mutex::new(state), alarms: AtomicU64::new(0) }
     }
 
-    /// The stamp for the next entry.
+    /// Returns the stamp for the next entry, and advances log time to it.
     pub(crate) fn stamp(&self) -> u64 {
         let mut state = self.state.lock();
         let next = self.next_stamp(*state);
@@ -252,8 +256,8 @@ impl LogTime {
 
     /// The median of all clocks. If it is unknown, the median of the clocks of the group's members.
     ///
-    /// The members are used when half of all nodes are down, because a leader always reaches a
-    /// majority of the members.
+    /// The fallback is needed when half of all nodes are down. It works because a leader can always
+    /// reach a majority of its own group.
     fn median_ms(&self) -> Option<u64> {
         self.clocks.median_ms().or_else(|| self.clocks.median_among(&self.members.lock()))
     }
@@ -288,7 +292,7 @@ fn stamp_by_clock(mut state: LogTimeState, clock_ms: u64, monotonic: Duration) -
         }
     }
     state.leap_began = None;
-    // A clock that is behind confirms nothing, so the last confirmed point stays. When the clock is
+    // If the clock is behind the last stamp, keep the old `confirmed` point. When the clock is
     // corrected, the time that passed since that point does not count as a leap.
     if clock_ms >= state.last_stamp_ms || state.confirmed.is_none() {
         state.last_stamp_ms = state.last_stamp_ms.max(clock_ms);

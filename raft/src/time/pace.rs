@@ -18,7 +18,8 @@ struct FirstReading {
 }
 
 impl ClockPace {
-    /// Notes what the clock shows at `now`. Returns the time since the last step of the clock.
+    /// Records the reading `clock_ms`, taken at monotonic time `now`. Returns the time since the
+    /// clock last stepped.
     pub(crate) fn observe(&self, clock_ms: u64, now: Duration) -> Duration {
         let mut first = self.0.lock();
         let keeps_pace = |first: &FirstReading| {

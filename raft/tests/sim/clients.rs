@@ -22,7 +22,7 @@ const OPERATION_TIMEOUT_MS: u64 = 3_000;
 #[derive(Clone, Debug)]
 pub struct ClientRequest {
     pub client: u64,
-    /// The number of the request, counted by its client.
+    /// The client's sequence number for this request.
     pub number: u64,
     pub group: GroupId,
     pub user: usize,

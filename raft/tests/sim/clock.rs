@@ -28,7 +28,8 @@ impl SimTime {
     }
 }
 
-/// A node's clock, which may be wrong by a constant. The error survives restarts of the process.
+/// A node's clock, which may be wrong by a constant offset. The offset survives restarts of the
+/// process.
 #[derive(Clone, Debug)]
 pub struct SimClock {
     time: SimTime,

@@ -64,7 +64,7 @@ impl RunSummary {
         total.recreated_replicas += run.recreated_replicas;
         total.urgent_requests += run.urgent_requests;
         let with = &mut self.runs_with;
-        // Each of the three groups has a first leader in every run.
+        // Do not count the initial election of each of the three groups.
         with.elections += u64::from(run.elections > 3);
         with.truncations += u64::from(run.truncations > 0);
         with.snapshots += u64::from(run.snapshots > 0);

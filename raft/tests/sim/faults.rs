@@ -12,7 +12,7 @@ pub enum SimFault {
     /// Cuts a node off from the others in both directions. If a neighbour is given, both are cut
     /// off together.
     Isolate { node: usize, prefer_leader: bool, neighbour: Option<usize> },
-    /// Cuts off what a node receives. Its own messages still arrive.
+    /// Drops all messages to a node. Its outgoing messages still arrive.
     CutIncoming { node: usize, prefer_leader: bool },
     /// Delays, loses and repeats messages in the whole network.
     DegradeNetwork,
@@ -26,7 +26,7 @@ pub enum SimFault {
     Blackout,
     /// Sets how long the syncs of a disk take.
     SetSyncTime { node: usize, sync_ms_max: u64 },
-    /// Sets a node's clock wrong, unless another clock was wrong a moment ago.
+    /// Skews a node's clock, unless another clock was skewed a moment ago.
     SetClockError { node: usize, error_ms: i64 },
     /// Transfers leadership.
     TransferLeader { group: GroupId, to: usize },
@@ -104,8 +104,8 @@ impl FaultSchedule {
         }
     }
 
-    /// A node that is cut off together with another one. With three nodes there is no such
-    /// neighbour, because two nodes would be the majority.
+    /// Randomly picks a second node to isolate along with the first, or none. Always `None` with
+    /// three nodes, because two nodes would be the majority.
     fn draw_neighbour(&mut self) -> Option<usize> {
         let has_neighbour = self.nodes > 3 && self.random.one_in(2);
         has_neighbour.then(|| self.random.below(self.nodes) as usize)

@@ -49,7 +49,7 @@ pub struct ReplicaView<'a> {
     pub node: &'a Node,
     pub node_id: NodeId,
     pub group: GroupId,
-    /// How often the node's process was started.
+    /// How many times the node's process was started.
     pub process_start: u64,
     pub status: GroupStatus,
     /// Entries that are new or changed since the last check, with a fingerprint of their content.

@@ -132,7 +132,7 @@ pub const GOOD_NETWORK: NetworkQuality =
 pub const POOR_NETWORK: NetworkQuality =
     NetworkQuality { delay_ms_max: 60, lost_one_in: 12, repeated_one_in: 12 };
 
-/// How long after the loss of a message its call fails.
+/// Delay between losing a message and failing its call.
 const BROKEN_AFTER_MS: u64 = 300;
 
 struct SimNetworkState {
@@ -223,7 +223,7 @@ impl SimNetwork {
         self.state.lock().excluded.insert((node, group));
     }
 
-    /// Ends [`Self::exclude`].
+    /// Undoes [`Self::exclude`].
     pub fn include(&self, node: NodeId, group: GroupId) {
         self.state.lock().excluded.remove(&(node, group));
     }
@@ -309,8 +309,8 @@ impl ResponseSender {
 }
 
 impl SimNetworkState {
-    /// Whether a request is to or from a node that its group does not communicate with. Responses
-    /// always pass, because their requests did.
+    /// Whether a request is to or from a node that is `excluded` from the request's group.
+    /// Responses always pass, because their requests did.
     fn is_excluded(&self, message: &SimMessage) -> bool {
         let (SimMessage::PeerRequest { from, to, group, .. }
         | SimMessage::Snapshot { from, to, group, .. }) = message

@@ -17,7 +17,7 @@ type EntryTerms = BTreeMap<u64, u64>;
 #[derive(Default)]
 pub struct ReplicaObserver {
     pub invariants: Invariants,
-    /// The logs at the last inspection, by node, start of the process, and group.
+    /// The logs at the last inspection, by node, process start count, and group.
     logs: BTreeMap<(NodeId, u64, GroupId), EntryTerms>,
     /// How often a replica truncated its log.
     pub truncations: u64,

@@ -93,7 +93,8 @@ impl NodeProcess {
         self.running.as_ref()?.opened.lock().as_ref()?.as_ref().ok().cloned()
     }
 
-    /// Why the node could not be opened, if the disk works.
+    /// Returns the error from opening the node. Errors are ignored if the simulated disk has
+    /// crashed.
     pub fn open_error(&self) -> Option<String> {
         let error = self.running.as_ref()?.opened.lock().as_ref()?.as_ref().err().cloned();
         error.filter(|_| !self.disk.is_down())

@@ -77,7 +77,7 @@ pub fn run(config: SimConfig) -> RunResult {
     RunResult { violation, counters, trace: simulation.trace }
 }
 
-/// An event that the invariant of vote durability has to know.
+/// An input to the vote durability check.
 enum VoteEvent {
     Granted {
         by: (NodeId, GroupId),
@@ -106,8 +106,8 @@ struct Simulation {
     /// Whether events are printed: `SWITCHBOARD_SIM_TRACE`.
     prints_events: bool,
     membership_change: Option<MembershipChange>,
-    /// The node whose clock was wrong last, and the time until which peers may use a reading of
-    /// that clock.
+    /// The node whose clock was most recently skewed, and the time until which peers may use a
+    /// reading of that clock.
     last_wrong_clock: Option<(usize, u64)>,
     lost_disk: Option<DiskReplacement>,
     recreated_replicas: Arc<AtomicU64>,
@@ -217,7 +217,7 @@ impl Simulation {
         }
     }
 
-    /// Crashes the processes whose disks have reached their point of failure.
+    /// Crashes the processes whose disks have hit their injected crash.
     fn crash_processes_without_disk(&mut self, now_ms: u64) {
         for index in 0..self.processes.len() {
             if self.processes[index].is_up() && self.processes[index].disk.is_down() {

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-/// An FNV-1a hash over a text for each event.
+/// An FNV-1a hash over the description of each event.
 #[derive(Clone, Debug)]
 pub struct EventTrace {
     hash: u64,

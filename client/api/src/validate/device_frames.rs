@@ -1,5 +1,4 @@
-//! Checks of the frames of devices, and of the items of a Route stream, which carries them to chat
-//! processes.
+//! Validates device frames, and the Route stream items that carry their content to chat processes.
 
 use super::{
     ValidationError, at_most, body, check_length, destination, device, message_id,
@@ -75,13 +74,13 @@ pub const fn window(requested: u32) -> u32 {
     or_default_up_to(requested, limits::WINDOW_DEFAULT, limits::WINDOW_MAX)
 }
 
-/// Checks the id of a user that can have devices. [`SYSTEM_USER`] has none.
+/// Checks a user id and rejects [`SYSTEM_USER`], which has no devices.
 fn check_client_user(id: &[u8]) -> Result<(), ValidationError> {
     if id == SYSTEM_USER { Err(ValidationError::ReservedUser) } else { user(id) }
 }
 
-/// Checks that the copy of a message can get an id, and that a message to oneself does not have the
-/// id of a copy.
+/// Checks that an id can be derived for the message's copy (see `own_copy`), and that a message to
+/// oneself does not use an id reserved for copies.
 fn check_copy_id(
     to_self: bool,
     to_own_devices: bool,

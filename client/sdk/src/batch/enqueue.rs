@@ -19,8 +19,8 @@ use tokio::{
 use super::split::{replace_results, unavailable_positions};
 use crate::{ClientOptions, Error, core::RetryBudget, limits::RESEND_PAUSE_MAX};
 
-/// Sends items, and sends items with the result UNAVAILABLE again until the deadline passes or the
-/// retry budget is spent. A change of `shard_map` means that leaders may have changed.
+/// Sends items, and retries those that come back UNAVAILABLE until the deadline passes or the retry
+/// budget is spent. A change of `shard_map` means that leaders may have changed.
 pub(crate) async fn enqueue_with_retries<F, M>(
     items: Vec<Item>,
     options: &ClientOptions,

@@ -17,8 +17,9 @@ use crate::{
     pipeline::{BatchResults, LocateCall},
 };
 
-/// Locates the users of a batch, and returns their positions with the results. A LOCAL read may be
-/// answered by any replica, so users without an answer are looked up once at every other node.
+/// Locates the users of a batch, and returns `batch.positions` with the results. A LOCAL read may
+/// be answered by any replica, so users that come back UNAVAILABLE are retried on each other node
+/// in turn.
 pub(crate) async fn locate_at_node(
     core: &ClientCore,
     routes: &ShardRoutes,

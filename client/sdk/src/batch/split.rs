@@ -79,7 +79,7 @@ pub(super) fn unavailable_positions(statuses: impl Iterator<Item = ItemStatus>) 
     statuses.enumerate().filter_map(unavailable).collect()
 }
 
-/// Stores the results of items that were sent again.
+/// Overwrites `results` at `positions` with the results of a retry.
 pub(super) fn replace_results<R>(results: &mut [R], positions: Vec<usize>, new_results: Vec<R>) {
     for (position, result) in positions.into_iter().zip(new_results) {
         if let Some(entry) = results.get_mut(position) {

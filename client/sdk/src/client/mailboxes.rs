@@ -54,9 +54,8 @@ impl Client {
         receiver.await.map_err(dropped)
     }
 
-    /// Like [`Client::enqueue`], for callers with many batches in flight. Nothing is sent again.
-    /// The items are queued before this returns, so the order of calls is the order on the stream
-    /// to a node.
+    /// Like [`Client::enqueue`], for callers with many batches in flight. Does not retry. The items
+    /// are queued before this method returns, so each node receives them in call order.
     ///
     /// `done` is called exactly once, with one result for each item. It runs on a task of the
     /// client, in the order in which the node answers, and must not block. If the items are refused
@@ -104,9 +103,9 @@ impl Client {
         Ok(())
     }
 
-    /// Groups items by the node that currently receives them, for callers that want the results of
-    /// each node without waiting for the other nodes. The items of one user stay together and in
-    /// order.
+    /// Groups items by the node to which they are currently routed, for callers that want the
+    /// results of each node without waiting for the other nodes. The items of one user stay
+    /// together and in order.
     pub fn by_node<T>(&self, items: Vec<T>, user: impl Fn(&T) -> &[u8]) -> Vec<Vec<T>> {
         let batches = split_by_node(&self.core.routes(), items, 0, user);
         batches.into_iter().map(|batch| batch.items).collect()

@@ -90,7 +90,7 @@ impl Client {
         .await
     }
 
-    /// Removes a node without replicas permanently. Returns the new placement version.
+    /// Permanently removes a node that holds no replicas. Returns the new placement version.
     pub async fn remove_node(&self, node_id: u64) -> Result<u64, Error> {
         let request = v1::RemoveNodeRequest { node_id };
         self.core
@@ -127,7 +127,8 @@ impl Client {
         self.core
             .call_any_node(RetryPolicy::IfNotExecuted, move |node| {
                 let request = request.clone();
-                // The moves have started when the stream opens, and continue without the stream.
+                // The moves have started by the time the response stream opens. Dropping the stream
+                // does not cancel them.
                 async move { node.cluster().apply_plan(request).await.map(drop) }
             })
             .await

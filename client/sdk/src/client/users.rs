@@ -1,4 +1,4 @@
-//! Calls for operators about users; see `UserService`.
+//! Calls with which operators manage users; see `UserService`.
 
 use bytes::Bytes;
 use switchboard_api::v1::{self, DeviceRef, erase_response, revoke_response};

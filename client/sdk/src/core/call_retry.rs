@@ -12,8 +12,7 @@ use crate::{Error, error, nodes::NodeClient};
 /// When to repeat a call whose first attempt may have been executed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RetryPolicy {
-    /// Repeat the call as soon as a node is slow to answer. For calls whose second execution
-    /// changes nothing.
+    /// Repeat the call as soon as a node is slow to answer. For idempotent calls.
     WhenSlow,
     /// Repeat the call only after a failure. For calls that are harmless to repeat but always take
     /// long.
@@ -23,7 +22,7 @@ pub(crate) enum RetryPolicy {
 }
 
 impl ClientCore {
-    /// Makes a call that concerns no user, at one node after another.
+    /// Makes a call that is not routed by user. Each retry goes to the next node.
     pub(crate) async fn call_any_node<R, F>(
         &self,
         policy: RetryPolicy,
@@ -39,7 +38,7 @@ impl ClientCore {
         .await
     }
 
-    /// Makes a call at the leader of the user's shard, and after a failure at the next node.
+    /// Calls the leader of the user's shard. Each retry goes to the next node.
     pub(crate) async fn call_node_of<R, F>(
         &self,
         user: &[u8],
@@ -60,8 +59,8 @@ impl ClientCore {
     /// allows no further attempt. `call` gets the number of the attempt, so that it can choose
     /// another node.
     ///
-    /// With [`RetryPolicy::WhenSlow`], a slow answer is also a reason to ask another node. Each
-    /// further attempt gets twice the time of the previous one, in case the whole store is slow.
+    /// With [`RetryPolicy::WhenSlow`], a slow answer is also a reason to ask another node. The
+    /// attempt timeout then doubles, in case the whole store is slow.
     pub(crate) async fn call_with_retries<R, F>(
         &self,
         policy: RetryPolicy,

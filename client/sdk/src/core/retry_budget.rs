@@ -8,7 +8,7 @@ use crate::limits::{RETRY_SUCCESSES_PER_TOKEN, RETRY_TOKENS_MAX};
 /// returned to the caller at once, so a store in trouble gets each call about once.
 #[derive(Debug)]
 pub(crate) struct RetryBudget {
-    /// Tokens times `RETRY_SUCCESSES_PER_TOKEN`, so that one success is a whole number.
+    /// The token count scaled by `RETRY_SUCCESSES_PER_TOKEN`, so that each success adds exactly 1.
     parts: AtomicU32,
 }
 

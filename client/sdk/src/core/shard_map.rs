@@ -11,7 +11,8 @@ use super::ClientCore;
 use crate::nodes::{NodeClient, ShardRoutes};
 
 impl ClientCore {
-    /// Watches the shard map on one node after another. Does not return.
+    /// Watches the shard map on one node, and moves to the next node when the watch ends. Never
+    /// returns.
     pub(super) async fn keep_shard_map_current(&self) {
         let mut backoff = self.backoff();
         for attempt in 0.. {

@@ -1,4 +1,4 @@
-//! Finds the node for the requests of a user, by the shard map.
+//! Routes a user's requests to a node, using the shard map.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -33,8 +33,8 @@ impl ShardRoutes {
         let mut nodes: Vec<Arc<NodeClient>> = Vec::new();
         let mut index_by_id: Vec<(u64, usize)> = Vec::new();
         for info in &map.nodes {
-            // Clients cannot connect to 0.0.0.0. If a node advertises this address, they use the
-            // address of the node in their own configuration.
+            // Clients cannot connect to 0.0.0.0. If a node advertises this address, clients reach
+            // it through a seed address instead.
             let address = info.address.parse::<SocketAddr>();
             if address.is_ok_and(|address| address.ip().is_unspecified()) {
                 continue;
@@ -67,18 +67,18 @@ impl ShardRoutes {
         self.nodes.len() == 1
     }
 
-    /// The node for a user: the leader of the user's shard, or another node while the leader is
-    /// avoided. Each `attempt` starts at the next node.
+    /// Returns the leader of the user's shard, or another node if the leader failed recently. Each
+    /// increment of `attempt` starts the search one node further on.
     pub(crate) fn for_user(&self, user: &[u8], attempt: usize) -> &Arc<NodeClient> {
         self.first_available(self.leader(user), attempt)
     }
 
-    /// A node for a request that concerns no user.
+    /// Picks a node for a request that is not routed by user.
     pub(crate) fn any(&self, attempt: usize) -> &Arc<NodeClient> {
         self.first_available(0, attempt)
     }
 
-    /// All nodes except one. Avoided nodes come last.
+    /// Returns all nodes except `node`. Avoided nodes come last.
     pub(crate) fn others(&self, node: &Arc<NodeClient>) -> Vec<&Arc<NodeClient>> {
         let mut others: Vec<_> =
             self.nodes.iter().filter(|other| !Arc::ptr_eq(other, node)).collect();

@@ -1,4 +1,4 @@
-//! The calls of a pipeline that wait, and the calls in flight. Does no I/O.
+//! Tracks a pipeline's queued and in-flight calls. Does no I/O.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -24,7 +24,7 @@ struct RequestInFlight<C: PipelinedCall> {
     sent_at: Instant,
     items: usize,
     bytes: usize,
-    /// For each call in the request, the number of its items and the receiver of its results.
+    /// For each call in the request, the number of its items and its result callback.
     calls: Vec<(usize, OnResults<C::ItemResult>)>,
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct PipelineQueue<C: PipelinedCall> {
     is_closed: bool,
 }
 
-/// Results for one call, and their receiver. They are passed on after the queue's lock is released.
+/// A call's results and its callback. The callback runs after the queue's lock is released.
 pub(super) type CompletedCall<C> =
     (OnResults<<C as PipelinedCall>::ItemResult>, BatchResults<<C as PipelinedCall>::ItemResult>);
 
@@ -128,7 +128,7 @@ impl<C: PipelinedCall> RequestQueue for PipelineQueue<C> {
         !self.waiting.is_empty() && self.in_flight.len() < REQUESTS_IN_FLIGHT_MAX
     }
 
-    /// Makes a request of the first waiting call, and adds the following calls that fit.
+    /// Builds a request from the first waiting call, and adds the following calls that fit.
     fn next_request(&mut self) -> Option<C::Request> {
         if !self.has_request() {
             return None;

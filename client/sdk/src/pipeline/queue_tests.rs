@@ -7,7 +7,8 @@ use tonic::{Response, Status, Streaming, transport::Channel};
 
 use super::{super::PipelineRequests, *};
 
-/// The result of an item is its number. A number above 1,000,000 stands for a large item.
+/// A call whose items are numbers, each echoed back as its result. A number above 1,000,000 stands
+/// for a large item.
 struct EchoCall;
 
 #[derive(Debug, PartialEq)]
@@ -61,8 +62,8 @@ impl TestPipeline {
         let (done, answered) = mpsc::channel();
         Self { queue: PipelineQueue::new(), done, answered, calls: 0 }
     }
-    /// Returns whether the pipeline accepted the call. The results of the call arrive together with
-    /// the number of the call.
+    /// Returns whether the pipeline accepted the call. Its results are tagged with the call's
+    /// number.
     fn push(&mut self, parameters: u8, items: Vec<usize>) -> bool {
         let (call, done) = (self.calls, self.done.clone());
         self.calls += 1;

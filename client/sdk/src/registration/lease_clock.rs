@@ -7,8 +7,8 @@ use tokio::time::Instant;
 /// Renewals sent during one lease.
 const RENEWALS_PER_LEASE: u32 = 5;
 
-/// Records when each renewal was sent. The store may have granted it at any time between the
-/// sending and the answer, so the lease counts from the sending.
+/// Records when each renewal was sent. The store may have granted a renewal at any time between
+/// request and response, so the lease is measured from the send time.
 ///
 /// Invariant: `fence_at` never moves back.
 pub(super) struct LeaseClock {
@@ -77,7 +77,7 @@ mod tests {
         assert_eq!(clock.fence_at(), start + FENCE);
         clock.record_sent(start + second);
         clock.record_sent(start + 2 * second);
-        // The lease counts from the sending, however late the answer arrives.
+        // The lease is measured from the send time, however late the answer arrives.
         clock.record_answer(LEASE);
         assert_eq!(clock.fence_at(), start + second + FENCE);
         clock.record_answer(LEASE);

@@ -19,8 +19,8 @@ impl ProcessName {
         Self { configured: configured.to_owned(), address: address.to_owned(), conflicts: 0 }
     }
 
-    /// The name to register. The end of the name is unique, so a name that is too long is cut at
-    /// its beginning.
+    /// The name to register. A name that is too long is truncated at the front, because the suffix
+    /// makes it unique.
     pub(super) fn current(&self) -> String {
         let name = match self.conflicts {
             0 => return self.configured.clone(),

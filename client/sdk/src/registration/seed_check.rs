@@ -21,7 +21,7 @@ pub(super) async fn run(core: &ClientCore) {
     }
 }
 
-/// Describes what is wrong with the address of a node. `None` if it is right.
+/// Describes what is wrong with the address of `seed`. Returns `None` if the address is valid.
 async fn find_fault(
     core: &ClientCore,
     seed: &NodeClient,

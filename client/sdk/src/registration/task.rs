@@ -169,7 +169,7 @@ impl RegistrationTask {
     }
 
     /// Renews at one node until the stream ends or an answer is overdue. Another node may still
-    /// renew the lease before the fence.
+    /// renew the lease before `fence_at`.
     async fn renew_at(
         &self,
         node: &NodeClient,
@@ -229,7 +229,7 @@ impl RegistrationTask {
         self.core.alarms.set("clock", is_wrong.then(alarm));
     }
 
-    /// When to try another node. If there is only one node, this is the time of the fence.
+    /// When to try another node. If there is only one node, returns `fence_at`.
     fn give_up_at(&self, clock: &LeaseClock) -> Instant {
         if self.core.routes().is_single() { clock.fence_at() } else { clock.give_up_at() }
     }
@@ -269,7 +269,7 @@ enum StreamEnd {
     Closed,
 }
 
-/// Avoids a node that does not answer, and returns the error for it.
+/// Marks an unresponsive node as avoided, and returns the error to report.
 fn give_up_node(node: &NodeClient) -> Status {
     node.health.avoid_and_refresh_shard_map();
     Status::deadline_exceeded("no answer to KeepAlive")

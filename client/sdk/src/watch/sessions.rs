@@ -30,7 +30,7 @@ impl SessionWatch {
         Self { events, _stop: stop.drop_guard() }
     }
 
-    /// The next event. `None` after an error or when the client was dropped.
+    /// Waits for the next event. Returns `None` after an error or when the client was dropped.
     ///
     /// # Errors
     /// `Rejected` if the store refuses the watch.

@@ -32,7 +32,7 @@ use tonic::transport::{Server, server::TcpIncoming};
 /// The data, which survives a kill.
 #[derive(Default)]
 pub(crate) struct StoreData {
-    /// The mailbox of each user, who has only device 1.
+    /// Mailboxes by user. Every user has only device 1.
     pub(crate) mailboxes: HashMap<Bytes, Vec<Message>>,
     /// The seq of each message, by sender and message id.
     pub(crate) seen: HashMap<(Bytes, Bytes), u64>,
@@ -138,7 +138,7 @@ impl StoreState {
     }
 }
 
-/// A node that accepts connections and never answers, and its address.
+/// Opens a listener that accepts connections but never answers. Returns it with its address.
 pub(crate) fn silent_node() -> (std::net::TcpListener, String) {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -225,7 +225,7 @@ impl FakeStore {
         }
     }
 
-    /// Lets the store fall silent after this many further items.
+    /// Makes the store stop responding after `items` more items.
     pub(crate) fn fall_silent_after(&self, items: usize) {
         self.shared.items_left.store(items, Ordering::Relaxed);
     }

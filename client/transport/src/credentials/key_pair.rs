@@ -21,7 +21,7 @@ pub enum CertificateFileError {
     Read {
         /// The file.
         path: PathBuf,
-        /// The error of the system.
+        /// The I/O error.
         source: io::Error,
     },
     /// A file is not PEM, or does not contain what is expected.
@@ -31,7 +31,7 @@ pub enum CertificateFileError {
         path: PathBuf,
         /// `certificate` or `private key`.
         what: &'static str,
-        /// The error in the file.
+        /// The PEM parser's error.
         source: pem::Error,
     },
     /// Certificate and key do not match, or cannot be used for TLS 1.3.
@@ -44,7 +44,7 @@ pub enum CertificateFileError {
         /// Why TLS cannot use them.
         source: rustls::Error,
     },
-    /// A certificate of an authority cannot be used.
+    /// A CA certificate cannot be used.
     #[error("the certificates of authorities in {path} cannot be used: {reason}")]
     Authority {
         /// The file.
@@ -57,7 +57,7 @@ pub enum CertificateFileError {
     Refused {
         /// The file of the certificate.
         certificate: PathBuf,
-        /// The file of the authorities.
+        /// Path of the CA file.
         authorities: PathBuf,
         /// What is wrong with the certificate.
         source: rustls::Error,

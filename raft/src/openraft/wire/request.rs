@@ -1,4 +1,4 @@
-//! Requests as bytes.
+//! Encodes and decodes `PeerRequest`.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};

@@ -1,4 +1,4 @@
-//! Responses as bytes.
+//! Encodes and decodes `PeerResponse`.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use openraft::raft::{AppendEntriesResponse, TransferLeaderError, VoteResponse};

@@ -317,8 +317,8 @@ async fn a_single_wrong_clock_stamps_no_entry_of_a_new_group() {
     assert_eq!(*sink.stamps.lock(), [NOON]);
 }
 
-/// If a message got the last stamp from before the downtime, it would count as eight hours old as
-/// soon as the time is known.
+/// A message that reused the last timestamp from before the downtime would appear eight hours old
+/// as soon as the node learns the current time.
 #[tokio::test(start_paused = true)]
 async fn after_a_night_of_downtime_no_entry_is_stamped_before_the_time_is_known() {
     const MORNING: u64 = 1_700_000_000_000;

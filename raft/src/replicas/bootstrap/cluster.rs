@@ -5,8 +5,8 @@
 //!  then:   meta group: learners ─▶ voters
 //!          shard groups, concurrently: one voter ─▶ learners ─▶ voters
 //! ```
-//! So the meta group knows every disk before another node may vote. This is how it later recognises
-//! a node that returns with another disk.
+//! The meta group thus records every node's disk id before any other node may vote. The id later
+//! reveals a node that returns with a different disk.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -51,8 +51,8 @@ impl Node {
         if found == Some(cluster_id) { Ok(()) } else { Err(ClusterBootstrapError::NoCluster) }
     }
 
-    /// Adds all nodes of the cluster to the meta group. Adds to the group of each shard the nodes
-    /// that the shard's placement names. Creates the groups that do not exist yet.
+    /// Adds all nodes of the cluster to the meta group. Adds the nodes in each shard's placement to
+    /// that shard's group. Creates the groups that do not exist yet.
     ///
     /// Shards that are being moved, or that have no replica on this node, are left alone. Every
     /// node must respond on the transport; this call waits for nodes that do not respond yet.

@@ -1,5 +1,5 @@
 //! No lost message: a message whose enqueue was acknowledged is in the mailbox at the end, unless a
-//! client has acknowledged it.
+//! client has removed it with an `Ack`.
 
 use switchboard_histories::{ClientAction, ClientOutcome, History};
 

@@ -13,7 +13,7 @@ use super::{CheckResult, ReplicaView, violation};
 struct GrantedVote {
     term: u64,
     candidate: NodeId,
-    /// How often the voter's process had been started when it voted.
+    /// The start count of the voter's process at the time of the vote.
     process_start: u64,
 }
 

@@ -59,7 +59,7 @@ impl Simulation {
         self.lost_disk = Some(DiskReplacement { node: index, voter_in });
     }
 
-    /// The voters of a group, unless a change of them is in progress.
+    /// Returns the group's voters, or `None` during a membership change.
     ///
     /// Also returns `None` if a replica has a higher term than the leader. There may be a newer
     /// leader then, and the old leader may not know the latest voters.

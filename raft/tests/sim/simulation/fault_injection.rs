@@ -17,7 +17,7 @@ use crate::process::NodeCrash;
 
 /// A change of members in progress.
 pub(super) struct MembershipChange {
-    /// The node that makes the change, with its number of starts. A crash ends the change.
+    /// The node that makes the change, with its process start count. A crash ends the change.
     node: usize,
     process_start: u64,
     is_finished: Arc<AtomicBool>,
@@ -69,7 +69,7 @@ impl Simulation {
         leader.unwrap_or(node)
     }
 
-    /// Sets one node's clock wrong, and corrects all others.
+    /// Skews one node's clock by `error_ms`, and corrects all others.
     ///
     /// After a clock was corrected, peers may use an old reading of it for some time. No other
     /// clock may be wrong during this time, because a majority of the clocks has to be right.

@@ -44,7 +44,7 @@ impl Simulation {
             SimMessage::PeerResponse { response, call, .. } => {
                 network.complete_call(call, response);
             }
-            // The file is read from the sender's disk, so the transfer ends with the sender.
+            // The file is read from the sender's disk, so the transfer fails if the sender is down.
             SimMessage::Snapshot { from, call, .. }
                 if !self.processes[from as usize - 1].is_up() =>
             {

@@ -100,7 +100,7 @@ impl Simulation {
         let operation = self.history.invoke(user, ClientAction::Fetch);
         // `None` while a request is in flight, and `Some(None)` after a failed request.
         let outcome = Arc::new(Mutex::new(None::<Option<ClientOutcome>>));
-        // The last process that was asked, with its number of starts. A crash ends the request.
+        // The last process that was asked, with its start count. A crash ends the request.
         let mut asked = None;
         let shared_outcome = outcome.clone();
         self.run_until("a mailbox is fetched", move |simulation| {

@@ -26,8 +26,8 @@ const OFFERED_PER_MS: u64 = 2;
 /// How many messages of a group may wait for their commit. No further messages are offered
 /// meanwhile.
 const IN_FLIGHT_MAX: u64 = 1_000;
-/// The part of a link's capacity that a group has to use for commits. A group has only one entry in
-/// flight, so the link is idle for a part of each round trip.
+/// Minimum commit throughput that the test requires, as a percentage of link capacity. A group has
+/// only one entry in flight, so the link is idle for a part of each round trip.
 const LINK_USE_MIN_PERCENT: u64 = 60;
 
 /// The outcomes of the writes to one group.
