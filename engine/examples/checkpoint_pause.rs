@@ -3,7 +3,7 @@
 //! ```text
 //! cargo run --profile dist -p switchboard-engine --example checkpoint_pause -- [SESSIONS] [DIR]
 //! ```
-//! The program measures entries with one claim of a random user each: first while nothing else
+//! The program times entries that each claim a session for a random user: first while nothing else
 //! runs, then while another thread takes a checkpoint of all sessions. It does not write to the
 //! log, so that it measures `apply` only. Then it loads the checkpoint, as a restart does.
 
@@ -105,7 +105,7 @@ impl EntryApplier {
         Ok(since(started))
     }
 
-    /// Applies a new claim of a random user who has a session.
+    /// Applies a new claim for a random, already connected user, and returns how long that took.
     fn claim_again(&mut self, sessions: u64) -> Result<Duration, Box<dyn Error>> {
         self.apply(&[claim(scatter(self.next_index) % sessions)])
     }

@@ -92,8 +92,8 @@ fn fill_disk(store: &Store, mut next: u64) -> Result<u64, Box<dyn Error>> {
 }
 
 /// Takes the two checkpoints that free the space of removed messages: the first counts how much of
-/// each body file is in use, the second rewrites the files that are mostly unused. A store takes
-/// them by itself as acks arrive.
+/// each body file is in use, the second rewrites the files that are mostly unused. A store also
+/// takes these checkpoints automatically as acks arrive.
 fn free_space(store: &Store) -> Result<(), StoreError> {
     for _ in 0..2 {
         store.ack(&device(0), u64::MAX)?;

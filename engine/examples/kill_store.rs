@@ -132,7 +132,7 @@ struct ExpectedUser {
     sending: Option<u64>,
     /// The seq in an `ack` that has not returned.
     acking: Option<u64>,
-    /// Whether a `claim` has not returned.
+    /// Whether a `claim` call is in flight.
     is_claiming: bool,
 }
 
@@ -208,8 +208,8 @@ fn record_line(expected: &mut [ExpectedUser], line: &str) -> Option<()> {
     Some(())
 }
 
-/// Compares the store with `expected`. A call that had not returned may have changed the store or
-/// not, so `expected` takes over its actual outcome. Returns the number of such calls.
+/// Compares the store with `expected`. A call that the kill interrupted may or may not have taken
+/// effect, so `expected` is updated to match the store. Returns the number of such calls.
 fn check_user(store: &Store, thread: u64, expected: &mut ExpectedUser) -> Result<u64> {
     let device = device(thread);
     let mut found = BTreeMap::new();

@@ -66,7 +66,7 @@ pub struct ByteReader {
 }
 
 impl ByteReader {
-    /// Starts at the first byte.
+    /// Creates a reader positioned at the start of `bytes`.
     pub fn new(bytes: Bytes) -> Self {
         Self { bytes, offset: 0 }
     }
@@ -135,8 +135,8 @@ impl ByteReader {
         }
     }
 
-    /// Reads a `u32`: the number of items that follow. Each item has at least `item_bytes_min`
-    /// bytes.
+    /// Reads an item count, encoded as a `u32`. Each item that follows takes at least
+    /// `item_bytes_min` bytes.
     ///
     /// Fails if the remaining bytes cannot hold this many items. So it is safe to allocate memory
     /// for all items.
@@ -146,7 +146,7 @@ impl ByteReader {
         self.check_count(at, count, item_bytes_min)
     }
 
-    /// Reads a varint: the number of items that follow. Checks this number like [`Self::count`].
+    /// Like [`Self::count`], but for a count that is encoded as a varint.
     pub fn varint_count(&mut self, item_bytes_min: usize) -> Result<usize, DecodeError> {
         let at = self.offset;
         let count = self.varint()?;
@@ -200,20 +200,19 @@ impl ByteReader {
         Ok(self.bytes.slice(range))
     }
 
-    /// Reads a length as a `u8`, and then that number of bytes.
+    /// Reads a byte string with a `u8` length prefix.
     pub fn bytes_with_u8_len(&mut self) -> Result<Bytes, DecodeError> {
         let range = self.range_with_u8_len()?;
         Ok(self.bytes.slice(range))
     }
 
-    /// Reads a length as a `u8`, and skips that number of bytes. Returns the offsets of the skipped
-    /// bytes in the input.
+    /// Skips a byte string with a `u8` length prefix, and returns the string's range in the input.
     pub fn range_with_u8_len(&mut self) -> Result<Range<usize>, DecodeError> {
         let len = self.u8()?;
         self.advance(usize::from(len))
     }
 
-    /// Reads a length as a `u16`, and then that number of bytes. Fails if the length exceeds `max`.
+    /// Reads a byte string with a `u16` length prefix. Fails if the length exceeds `max`.
     pub fn bytes_with_u16_len(
         &mut self,
         what: &'static str,
@@ -226,15 +225,14 @@ impl ByteReader {
         self.bytes(len)
     }
 
-    /// Reads a length as a `u16`, and then UTF-8 text with that number of bytes. Fails if the
-    /// length exceeds `max`.
+    /// Reads a UTF-8 string with a `u16` length prefix. Fails if it is longer than `max` bytes.
     pub fn string(&mut self, what: &'static str, max: usize) -> Result<String, DecodeError> {
         let bytes = self.bytes_with_u16_len(what, max)?;
         let text = std::str::from_utf8(&bytes);
         text.map(str::to_owned).map_err(|_| DecodeError::Range { what, at: self.offset })
     }
 
-    /// Fails if any byte has not been read.
+    /// Fails if unread bytes remain.
     pub fn expect_end(&self) -> Result<(), DecodeError> {
         match self.remaining() {
             0 => Ok(()),

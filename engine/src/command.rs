@@ -39,19 +39,19 @@ use crate::codec::{ByteReader, DecodeError};
 /// A change of the state of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Begins the log of a shard, or a new generation of that log.
+    /// Initializes a shard, or starts a new generation of its log.
     Init(Init),
     /// Changes the limits of a shard.
     SetRules(Rules),
-    /// A device has connected to a gateway.
+    /// Starts a session for a device that has connected to a gateway.
     Claim(Claim),
-    /// A device has connected with a login token, which may have been revoked.
+    /// Like `Claim`, but refused if the device's login token has been revoked.
     ClaimWithToken(ClaimWithToken),
-    /// A device's connection has ended.
+    /// Ends the session of a device that has disconnected.
     Release(Release),
     /// Removes a device.
     Unregister(Unregister),
-    /// Forgets a push token that its push service no longer knows.
+    /// Removes a push token that the push service no longer accepts.
     ForgetPushToken(ForgetPushToken),
     /// Revokes the login tokens of a device or of a user.
     Revoke(Revoke),
@@ -67,21 +67,21 @@ pub enum Command {
     SetDeviceList(SetDeviceList),
     /// Stores a message for one device or for all devices of a user.
     Enqueue(Enqueue),
-    /// Stores a message if the sender knows the current devices of the recipient.
+    /// Like `Enqueue`, but refused unless the sender used the recipient's current device list.
     EnqueueForDevices(EnqueueForDevices),
     /// Removes messages that a device has received.
     Ack(Ack),
     /// Empties a mailbox, on request of an operator.
     Purge(Purge),
-    /// Changes nothing. Its entry advances the log time.
+    /// Does nothing itself. Proposed so that the timestamp of its entry advances log time.
     Tick,
-    /// Begins the log of the meta group.
+    /// Initializes the meta group.
     InitCluster(InitCluster),
     /// Adds or changes a node.
     SetNode(SetNode),
-    /// A gateway or chat process begins a new incarnation.
+    /// Starts a new incarnation of a gateway or chat process.
     RegisterGateway(RegisterGateway),
-    /// An incarnation has ended, with all its sessions.
+    /// Ends an incarnation, and with it all its sessions.
     EndIncarnation(EndIncarnation),
     /// Raises the active format of the cluster or of a shard.
     RaiseFormat(RaiseFormat),

@@ -64,7 +64,7 @@ pub trait Files: Send + Sync + 'static {
     /// Removes a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Makes the names in a directory durable.
+    /// Syncs a directory, so that file creations, renames and removals in it become durable.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
     /// Locks a file exclusively until the returned lock is dropped. Creates the file if it is
@@ -93,9 +93,9 @@ pub trait FileHandle: Send + Sync + 'static {
 
     /// Writes all of `bytes` at an offset and makes them durable.
     ///
-    /// A handle of [`OpenMode::WriteDirect`] needs only one request to the disk for this. It fails
-    /// with [`io::ErrorKind::InvalidInput`] if the address of `bytes`, the offset or the length is
-    /// not a multiple of [`DIRECT_ALIGN_BYTES`].
+    /// On a handle opened with [`OpenMode::WriteDirect`], this takes a single disk request, and
+    /// fails with [`io::ErrorKind::InvalidInput`] if the address of `bytes`, the offset or the
+    /// length is not a multiple of [`DIRECT_ALIGN_BYTES`].
     fn write_durable(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.write_at(bytes, offset)?;
         self.sync_data()
@@ -190,7 +190,7 @@ impl Write for FileCursor {
     }
 }
 
-/// Whether a handle of [`OpenMode::WriteDirect`] accepts a write of `bytes` at `offset`.
+/// Whether a handle opened with [`OpenMode::WriteDirect`] accepts a write of `bytes` at `offset`.
 #[must_use]
 pub fn is_direct_aligned(bytes: &[u8], offset: u64) -> bool {
     let align = DIRECT_ALIGN_BYTES;

@@ -14,14 +14,15 @@ pub const MESSAGE_ID_BYTES: usize = 16;
 /// Maximum length of a message body.
 pub const BODY_BYTES_MAX: usize = 64 * 1024;
 /// Maximum length of a push token. Google's registration ids have up to 4,096 bytes. The longest
-/// addresses of Web Push are Microsoft's, with up to 1,024.
+/// Web Push endpoints, Microsoft's, have up to 1,024 bytes.
 pub const PUSH_TOKEN_BYTES_MAX: usize = 4_096;
 /// Maximum length of a push token before [`FORMAT_PUSH_TOKENS`](crate::FORMAT_PUSH_TOKENS).
 pub const SHORT_PUSH_TOKEN_BYTES_MAX: usize = 512;
 /// Maximum number of one-time keys that a device can publish.
 pub const ONE_TIME_KEYS_MAX: usize = 100;
 /// Maximum number of a device's one-time keys that one user can claim: enough for all devices of
-/// this user. Further claims get the fallback key. Changing this number requires a new format.
+/// the claiming user. Further claims get the fallback key. Changing this number requires a new
+/// format.
 pub const KEYS_PER_CLAIMER_MAX: usize = 16;
 /// Maximum length of the signed list of a user's devices.
 pub const DEVICE_LIST_BYTES_MAX: usize = 4 * 1024;
@@ -62,8 +63,7 @@ pub const MAILBOX_BYTES_MAX: u64 = 64 * 1024 * 1024;
 pub const MAILBOX_RECEIPTS_DIVISOR: u32 = 10;
 /// Maximum number of devices of a user, including the primary one.
 pub const DEVICES_MAX: u16 = 16;
-/// After this time, a device without a session may be evicted, to make room for a new device: 60
-/// days.
+/// How long a device must be without a session before a new device may evict it: 60 days.
 pub const DEVICE_IDLE_MS: u64 = 60 * DAY_MS;
 /// Maximum time to live of a message, which is also the default: 30 days.
 pub const TTL_MS_MAX: u64 = 30 * DAY_MS;
@@ -79,8 +79,8 @@ pub const DEDUP_BLOCK_IDS: usize = 4_096;
 /// Before the commands of an entry are applied, at most this many forgotten ids are removed from
 /// the dedup table.
 pub const DEDUP_SWEEP_ENTRY: u64 = 256;
-/// Maximum number of forgotten ids that are removed for each added id. It is more than 1, so that
-/// the removal catches up.
+/// Maximum number of forgotten ids that each insertion removes from the dedup table. It is above 1,
+/// so that removals outpace insertions.
 pub const DEDUP_SWEEP_ID: u64 = 2;
 /// Maximum number of id files of a group. When a group has this many, its next checkpoint replaces
 /// them with one file.
@@ -91,8 +91,8 @@ pub const ID_FILE_SECTION_IDS: usize = 32_768;
 /// Longest time from the issue of a login token to its expiry: 30 days.
 pub const TOKEN_LIFE_MAX_MS: u64 = 30 * DAY_MS;
 /// A revocation is forgotten after this time, when every token that it covers has expired. The
-/// additional hour allows for clocks that differ. All replicas must forget a revocation at the same
-/// log time, so changing this value requires a new format.
+/// additional hour allows for clock skew. All replicas must forget a revocation at the same log
+/// time, so changing this value requires a new format.
 pub const REVOCATION_LIFE_MS: u64 = TOKEN_LIFE_MAX_MS + 60 * 60 * 1000;
 /// Maximum number of revocations that a shard remembers. A further revocation is refused. Changing
 /// this number requires a new format.
@@ -102,16 +102,16 @@ pub const REVOCATIONS_MAX: usize = 100_000;
 /// replicas, so changing this number requires a new format.
 pub const USER_BUCKETS: usize = 1_024;
 /// Maximum number of 24 MiB chunks for the sessions of a shard. They hold about 200 million
-/// sessions. Further users are stored in the overflow of their bucket, which takes more memory.
+/// sessions. Further users are stored in their bucket's overflow map, which takes more memory.
 pub const USER_CHUNKS_MAX: usize = 512;
 /// Maximum number of different gateway incarnations among the sessions of a shard. Sessions of
-/// further incarnations are stored in the overflow of their bucket.
+/// further incarnations are stored in their bucket's overflow map.
 pub const SESSION_GATEWAYS_MAX: usize = 1 << 20;
 /// After this many imports, look-ups in a shard use a lock until the shard is opened again.
 pub const IMPORTS_MAX: usize = 64;
-/// Expiry visits every bucket of users once in this much log time: 32.768 s.
+/// Log time that the expiry scan takes to visit every user bucket once: 32.768 s.
 pub const EXPIRY_ROUND_MS: u64 = USER_BUCKETS as u64 * EXPIRY_SLOT_MS;
-/// Expiry visits the next bucket after this much log time.
+/// Log time after which the expiry scan moves on to the next bucket.
 pub const EXPIRY_SLOT_MS: u64 = 32;
 /// After this many removed sessions, a sweep stops at the end of the current bucket.
 pub const SWEEP_SESSIONS_MAX: u32 = 10_000;
@@ -130,7 +130,7 @@ pub const SHARDS_MAX: u32 = 4_096;
 pub const NODES_MAX: usize = 256;
 /// Maximum length of the name of a zone.
 pub const ZONE_BYTES_MAX: usize = 64;
-/// Maximum length of the reason why a move makes no progress.
+/// Maximum length of the text that explains why a move is stalled.
 pub const STALLED_BYTES_MAX: usize = 256;
 /// Maximum number of gateway and chat processes, including ended ones.
 pub const GATEWAYS_MAX: usize = 16_384;
@@ -148,7 +148,7 @@ pub const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 pub const SECTION_BYTES_MAX: usize = 2 * 1024 * 1024 * 1024;
 /// Data that can be split is written in sections of at most this length.
 pub const SECTION_SPLIT_BYTES: usize = 64 * 1024 * 1024;
-/// Approximate length of a section with users.
+/// Target size of a users section in a checkpoint or export.
 pub const USERS_SECTION_BYTES: usize = 1024 * 1024;
 /// A body file of this size or more receives no further records.
 pub const BODY_FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
@@ -163,7 +163,7 @@ pub const FILE_WRITE_BYTES: usize = 1024 * 1024;
 pub const BODY_FILE_SMALL_BYTES: u64 = 1024 * 1024;
 /// Maximum number of small body files. If there are more, the next checkpoint merges them.
 pub const BODY_FILES_SMALL_MAX: usize = 64;
-/// Total size of the entries that a replay reads at a time.
+/// Bytes of log entries that a replay reads per batch.
 pub const REPLAY_READ_BYTES: usize = 4 * 1024 * 1024;
 
 const _: () = {

@@ -136,8 +136,8 @@ impl Log {
         Ok(Self { handle: Arc::new(handle) })
     }
 
-    /// Whether the log in a directory is closed in all processes. The check locks the directory for
-    /// a moment. If [`Log::open`] is called at that moment, it fails.
+    /// Whether no process has the log in `dir` open. The check briefly locks the directory, so a
+    /// concurrent [`Log::open`] may fail.
     #[must_use]
     pub fn is_closed(files: &dyn Files, dir: &Path) -> bool {
         recovery::is_unlocked(files, dir)
@@ -171,8 +171,8 @@ impl Log {
     /// The entries are readable when the call returns. `callback` is called when all records are
     /// durable, in the order of the appends. It runs on the thread that wrote the records, so it
     /// must not block. If a record is refused, no record of the call is appended, and `callback` is
-    /// called before this function returns. It is also called at once, before the records are
-    /// durable, if all of them are [`Record::Committed`].
+    /// called before this function returns. If all records are [`Record::Committed`], `callback` is
+    /// also called at once, before they are durable.
     ///
     /// The records of one call are written in one frame, so they become durable together. If they
     /// exceed the maximum size of a frame (8 MiB, or half a segment), they are written in several
@@ -197,8 +197,8 @@ impl Log {
         }
     }
 
-    /// Waits until all earlier appends are durable. If there is space, the log then writes a
-    /// further frame to confirm this, so that recovery can distinguish later damage from an
+    /// Waits until all earlier appends are durable. If there is space, the log then writes an extra
+    /// frame that marks them as durable, so that recovery can distinguish later damage from an
     /// interrupted write.
     pub fn flush(&self) -> Result<(), AppendError> {
         let (sender, receiver) = mpsc::sync_channel(1);
@@ -213,7 +213,7 @@ impl Log {
         group_commit::wait_for_append(self.shared(), &self.handle.writer, &receiver)
     }
 
-    /// Writes one frame of queued records in a stepped log. Does nothing in a log with threads.
+    /// In `WriterMode::Stepped`, writes one frame of queued records. Otherwise does nothing.
     pub fn step(&self) -> LogStep {
         match self.shared().options.writer {
             WriterMode::Stepped => self.handle.writer.lock().step(self.shared()),
@@ -221,9 +221,9 @@ impl Log {
         }
     }
 
-    /// Writes a further frame to confirm that the last frame of a stepped log is durable. A log
-    /// with threads does so itself after its idle timeout, [`LogOptions::silence`], and ignores
-    /// this call.
+    /// In `WriterMode::Stepped`, writes an extra frame to confirm that the last frame is durable. A
+    /// log with a writer thread does that automatically after its idle timeout,
+    /// [`LogOptions::silence`], and ignores this call.
     pub fn step_silence(&self) {
         if self.shared().options.writer == WriterMode::Thread {
             return;

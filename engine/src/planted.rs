@@ -1,11 +1,11 @@
 //! Deliberate bugs. A test activates ("plants") a bug to prove that the tests can find it.
 //!
-//! Without the feature `planted-bugs`, [`PlantedBug::is_planted`] is constantly false and the
-//! compiler removes every planted bug. With the feature, a test plants one bug at a time for its
-//! own thread. This is enough, because simulations run on the thread of their test. A separate
-//! process takes the name of its bug from the environment variable `PLANTED_BUG`.
+//! Without the feature `planted-bugs`, [`PlantedBug::is_planted`] is always false and the compiler
+//! removes every planted bug. With the feature, a test plants one bug at a time for its own thread.
+//! This is enough, because simulations run on the thread of their test. A spawned process reads the
+//! name of the bug to plant from the environment variable `PLANTED_BUG`.
 
-/// A bug that tests can plant, by its name. Each crate has a list of its own.
+/// A named bug that tests can plant. Each crate defines its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PlantedBug(pub &'static str);
 
@@ -46,7 +46,7 @@ mod active_bug {
         }
     }
 
-    /// Removes the bug of [`PlantedBug::plant`] when dropped.
+    /// Guard returned by [`PlantedBug::plant`]. Dropping it deactivates the bug.
     #[derive(Debug)]
     pub struct PlantGuard(());
 

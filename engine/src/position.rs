@@ -1,8 +1,8 @@
 //! Positions order all commands of a shard.
 //!
 //! The `epoch` of a session and the `seq` of a message are the position of the command that created
-//! them. A position follows from the place of the command in the log. So no counter is stored, and
-//! all replicas compute the same value.
+//! them. A position is derived from the entry's log index and the command's index within the entry
+//! (its *place*). So no counter is stored, and all replicas compute the same value.
 //!
 //! ```text
 //!  63   62        56 55                               16 15            0
@@ -70,7 +70,7 @@ impl Position {
         (self.0 >> Self::PLACE_BITS) & LOG_INDEX_MAX
     }
 
-    /// The place of the command in its entry, beginning at 0.
+    /// The zero-based index of the command within its entry.
     pub const fn place(self) -> u16 {
         self.0 as u16
     }

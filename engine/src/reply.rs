@@ -16,7 +16,7 @@ pub enum CommandStatus {
     /// The message is a repeat: its sender has used this message id within the dedup horizon.
     /// Nothing was stored.
     Duplicate,
-    /// The command has an outdated epoch or version. Nothing changed.
+    /// The command is based on outdated state, such as an old epoch or version. Nothing changed.
     Fenced,
     /// The mailbox has reached its limit.
     MailboxFull,
@@ -126,7 +126,7 @@ pub struct RevokeReply {
     pub status: CommandStatus,
     /// Tokens that were issued at this time (Unix milliseconds) or earlier are revoked.
     pub revoked_at_ms: u64,
-    /// The sessions that have to end.
+    /// The revoked sessions, which remain until they are closed and released.
     pub sessions: SmallVec<[Session; 1]>,
 }
 
@@ -145,7 +145,7 @@ pub struct EraseReply {
     pub devices: u32,
     /// Number of messages that were removed.
     pub messages: u64,
-    /// The sessions that have to end.
+    /// The revoked sessions, which remain until they are closed and released.
     pub sessions: SmallVec<[Session; 1]>,
 }
 
@@ -175,13 +175,13 @@ pub struct KeyClaimReply {
     pub key: Option<ClaimedKey>,
 }
 
-/// A key among those that [`Shard::published_keys`](crate::Shard::published_keys) returns.
+/// Identifies one of the keys that [`Shard::published_keys`](crate::Shard::published_keys) returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClaimedKey {
     /// The position at which the keys were published. If the device has published new keys since
     /// then, this key is gone.
     pub published_at: u64,
-    /// The number of the one-time key, from 0. `None` if no one-time key is left for this claimer.
+    /// Zero-based index of the one-time key. `None` if no one-time key is left for this claimer.
     pub one_time_key: Option<u16>,
     /// Number of one-time keys that are left.
     pub one_time_keys_left: u16,
@@ -192,8 +192,8 @@ pub struct ClaimedKey {
 /// The reply to `Enqueue` and `EnqueueForDevices`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EnqueueReply {
-    /// `Ok` if the message was stored for at least one device. `Fenced` if the recipient's list of
-    /// devices has another version than the command.
+    /// `Ok` if the message was stored for at least one device. `Fenced` if the recipient's device
+    /// list is not at the version given in the command.
     pub status: CommandStatus,
     /// The result for each device. For a duplicate, the list has only the devices whose mailboxes
     /// still contain the original message.
@@ -243,7 +243,7 @@ pub struct DeviceEnqueueReply {
 pub struct AckReply {
     /// `Ok`, or `Fenced`.
     pub status: CommandStatus,
-    /// The mailbox contains only messages with a higher seq.
+    /// All messages that remain in the mailbox have a seq above this value.
     pub ack_floor: u64,
     /// Number of messages removed.
     pub removed: u32,

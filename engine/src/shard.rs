@@ -7,8 +7,8 @@
 //! ```
 //! A shard is opened from its newest checkpoint and the committed log entries after it. A message
 //! body is read from the log until a checkpoint has copied it to a body file. A reader first pins
-//! the location of the body, under the lock of the user, and then reads the body. So a checkpoint
-//! never removes a body that is being read.
+//! the location of the body, while it holds the lock of the user's bucket, and then reads the body.
+//! So a checkpoint never removes a body that is being read.
 //!
 //! Invariants:
 //! - `purged ≤ checkpoint ≤ applied`.
@@ -70,7 +70,7 @@ pub struct Shard {
     options: ShardOptions,
     /// The lock is held only to clone the `Arc`, or to replace the state after an import.
     state: RwLock<Arc<ReplicatedState>>,
-    /// Session look-ups read this index, so they need no lock of `state`.
+    /// Session look-ups read this index, so they do not have to lock `state`.
     session_index: CurrentSessionIndex,
     body_files: BodyFiles,
     id_files: IdFiles,
@@ -137,15 +137,15 @@ impl Shard {
         self.state().rules()
     }
 
-    /// The format that the shard applies, raised by [`Command::RaiseFormat`](crate::Command).
+    /// The shard's active format, raised by [`Command::RaiseFormat`](crate::Command).
     #[must_use]
     pub fn format(&self) -> u32 {
         self.state().header().format.into()
     }
 
-    /// The sessions that were claimed before the login of their device was revoked. `after` is 0,
-    /// or the value of `settled` from an earlier result. The caller closes the connections and
-    /// releases the sessions.
+    /// Returns the sessions that still exist although their device's login tokens were revoked
+    /// after the claim. `after` is 0, or the value of `settled` from an earlier result. The caller
+    /// closes the connections and releases the sessions.
     #[must_use]
     pub fn revoked_sessions(&self, after: u64) -> RevokedSessions {
         self.state().revoked_sessions(after)
@@ -256,8 +256,8 @@ impl Shard {
         self.state().expired_messages()
     }
 
-    /// No message expires before this log time. After it, the leader proposes ticks, which remove
-    /// the expired messages.
+    /// A lower bound on the log time at which the next message expires. Once that time has passed,
+    /// the leader proposes `Tick` commands to remove expired messages.
     #[must_use]
     pub fn next_due_ms(&self) -> Option<u64> {
         self.state().next_expiry_ms()

@@ -78,23 +78,24 @@ use user_map::UserMap;
 /// The replicated state of one group.
 #[derive(Debug)]
 pub(crate) struct ReplicatedState {
-    /// One lock guards the whole header, because readers need several values from the same log
+    /// One lock guards the whole header, because readers need several fields as of the same log
     /// entry.
     header: RwLock<GroupHeader>,
     users: UserMap,
     /// Only `apply` and new snapshots take this lock, so look-ups never wait for it.
     dedup: Mutex<Dedup>,
-    /// A snapshot shares this value. A change during the snapshot therefore copies the value first.
+    /// Shared with snapshots, and copied on write while a snapshot exists.
     revocations: RwLock<Arc<Revocations>>,
     /// Changes are rare, so each change replaces the whole value. Readers continue to use the value
     /// that they have loaded.
     meta: RwLock<Arc<MetaState>>,
-    /// Messages that expired since this value was created. Only for metrics: not replicated.
+    /// Number of messages that have expired since this state was created or loaded. Only for
+    /// metrics: not replicated.
     expired_messages: AtomicU64,
 }
 
 impl ReplicatedState {
-    /// The state before the first entry.
+    /// Creates an empty state with the given header.
     pub(crate) fn new(header: GroupHeader) -> Self {
         Self {
             users: UserMap::new(&header.dedup_key),

@@ -44,7 +44,7 @@ pub struct Options {
     /// Options of the log. An entry takes at most a quarter of a segment, so large batches are
     /// refused if segments are smaller than 8 MiB.
     pub log: LogOptions,
-    /// The size of the log at which a checkpoint is taken. Default 64 MiB.
+    /// A checkpoint is taken when the log reaches this many bytes. Default 64 MiB.
     pub checkpoint_bytes: u64,
     /// The clock that timestamps log entries. Default: the system's clock.
     pub clock: Arc<dyn Clock>,
@@ -138,7 +138,7 @@ impl Store {
         Ok(store)
     }
 
-    /// Commits the first command of a new store.
+    /// Initializes a new store by committing `Init`.
     fn initialize(&self, files: &dyn Files, rules: Rules) -> Result<(), StoreOpenError> {
         let mut dedup_key = [0; 16];
         files.fill_random(&mut dedup_key).map_err(StoreOpenError::Random)?;
@@ -307,14 +307,14 @@ impl Store {
     }
 
     /// Makes the state durable outside the log and purges the log. The store also takes checkpoints
-    /// by itself, as the log grows. If one of these fails, the log keeps its entries, and the
-    /// store tries again after a pause. [`Store::checkpoint_error`] returns the reason.
+    /// automatically as the log grows. If an automatic checkpoint fails, the log keeps its entries,
+    /// and the store tries again after a pause. [`Store::checkpoint_error`] returns the reason.
     pub fn checkpoint(&self) -> Result<(), StoreError> {
         Ok(self.committer.checkpoint(&self.shard)?)
     }
 
-    /// Why the last checkpoint that the store took by itself has failed. `None` if it has
-    /// succeeded, or [`Store::checkpoint`] has succeeded since.
+    /// The error of the last automatic checkpoint. `None` if that checkpoint succeeded, or if a
+    /// call to [`Store::checkpoint`] has succeeded since.
     pub fn checkpoint_error(&self) -> Option<Arc<CheckpointError>> {
         self.committer.checkpoint_error()
     }
@@ -349,8 +349,8 @@ impl Store {
         self.committer.commit(&self.shard, commands)
     }
 
-    /// Messages expire by log time, which only log entries advance. So if a message has to expire,
-    /// a read first commits a tick, but at most once a second.
+    /// Commits a `Tick` if a message is due to expire, at most once a second. Reads call this
+    /// first, because expiry follows log time, and only new entries advance log time.
     fn expire_due_messages(&self) -> Result<(), StoreError> {
         let now_ms = self.clock.unix_ms();
         let since_last_entry =
@@ -365,8 +365,8 @@ impl Store {
 }
 
 /// Records in the log that its last entry is committed. After a crash, the entry may be durable
-/// while this record is missing. Every durable entry is committed, because no other process writes
-/// this log.
+/// while its `Committed` record is missing. Every durable entry is committed, because no other
+/// process writes this log.
 fn commit_last_entry(log: &Log) -> Result<(), AppendError> {
     let state = log.group_state(GROUP);
     match state.last.filter(|last| state.committed < Some(*last)) {

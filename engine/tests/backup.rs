@@ -1,5 +1,4 @@
-//! Tests of the backup format: a backup can be read again, and damaged or incomplete ones are
-//! refused.
+//! Tests of the backup format: backups round-trip, and damaged or incomplete ones are refused.
 
 use std::io::Read;
 

@@ -227,9 +227,8 @@ fn rules_out_of_range_are_refused() {
     assert!(store.claim(&DeviceId::new("bob", 3), 1, 1).is_err(), "a third device");
 }
 
-/// Repeats the test, and cuts the power one operation later each time. After the restart, all
-/// stored messages must be there, no acknowledged message may return, and the store must accept new
-/// messages.
+/// Cuts the power at each disk operation in turn. After the restart, all stored messages must be
+/// there, no acknowledged message may reappear, and the store must accept new messages.
 #[test]
 fn successful_calls_are_durable_across_a_power_cut_at_any_operation() {
     let to = DeviceId::new("bob", 1);
@@ -246,7 +245,8 @@ fn successful_calls_are_durable_across_a_power_cut_at_any_operation() {
         files.crash_at(operation);
         let (mut sent, mut acked) = (BTreeSet::new(), BTreeSet::new());
         let mut ack_attempted = BTreeSet::new();
-        // A crash during the checkpoint after the last call does not fail this call.
+        // The last call succeeds even if the disk crashes in the checkpoint that it triggers, so
+        // `is_down` is checked too.
         let finished = store_and_ack(stepped(), &to, &mut sent, &mut ack_attempted, &mut acked)
             && !files.is_down();
         files.power_cut();

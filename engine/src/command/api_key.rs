@@ -1,4 +1,4 @@
-//! Commands of the meta group about the keys with which back ends call the HTTP API.
+//! Meta group commands that manage API keys. Back ends use these keys to call the HTTP API.
 
 use bytes::{BufMut, BytesMut};
 
@@ -17,7 +17,7 @@ pub struct AddApiKey {
     pub sha256: [u8; 32],
     /// What the key allows, one bit for each scope. The engine does not interpret the scopes.
     pub scopes: u32,
-    /// Chosen by the operator.
+    /// A name for the key, chosen by the operator.
     pub name: String,
 }
 

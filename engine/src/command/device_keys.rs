@@ -49,18 +49,19 @@ pub struct SetDeviceList {
     pub list: Bytes,
 }
 
-/// An [`Enqueue`] that is refused with `Fenced` if the version of the recipient's list of devices
-/// is not `device_list_version`. So the sender notices new devices of the recipient.
+/// An [`Enqueue`] that is refused with `Fenced` unless the recipient's device list is at version
+/// `device_list_version`. The refusal tells the sender that the recipient's devices have changed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EnqueueForDevices {
-    /// The version for which the message was encrypted; 0 if the recipient has no list.
+    /// The device list version for which the message was encrypted; 0 if the recipient has no list.
     pub device_list_version: u64,
     /// The message.
     pub enqueue: Enqueue,
 }
 
 impl PublishKeys {
-    /// The keys are stored like the body of a message that the device has sent to itself.
+    /// Builds the record head for the keys, which are stored as if they were the body of a message
+    /// from the device to itself.
     fn record_head(&self) -> RecordHead {
         let message_id = [0; MESSAGE_ID_BYTES];
         RecordHead { kind: MessageKind::Content, message_id, from: self.device.clone() }

@@ -6,8 +6,8 @@
 //! bytes 9-10  number of commands
 //! then        the commands, each a tag and its fields
 //! ```
-//! All numbers are little-endian. A command is stored without its length, which follows from its
-//! fields.
+//! All numbers are little-endian. Commands have no length prefix: the decoder finds the end of a
+//! command by reading its fields.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use thiserror::Error;
@@ -67,8 +67,7 @@ impl EntryBuilder {
         Self { bytes, count: 0 }
     }
 
-    /// Adds a command. The body of the command is copied into the entry, and never again after
-    /// that.
+    /// Adds a command. Its body is copied once, into the entry.
     ///
     /// Fails if the entry would have more than 65,535 commands or 1 MiB. Every command that passes
     /// [`Command::check`] fits into an empty entry.
@@ -132,7 +131,8 @@ pub struct EntryReader {
 }
 
 impl EntryReader {
-    /// Decodes the head of an entry.
+    /// Creates a reader for `payload`, and decodes the entry's version, timestamp and command
+    /// count.
     pub fn new(payload: Bytes) -> Result<Self, DecodeError> {
         let mut reader = ByteReader::new(payload);
         reader.version("entry", VERSION)?;

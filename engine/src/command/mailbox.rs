@@ -139,7 +139,7 @@ pub(super) fn encode_record(out: &mut BytesMut, head: &RecordHead, body: &[u8]) 
     out.put_slice(body);
 }
 
-/// Decodes the output of [`encode_record`] to the head, the body, and the location of the record.
+/// Decodes the output of [`encode_record`]. Returns the record's head, body and location.
 pub(super) fn decode_record(
     reader: &mut ByteReader,
 ) -> Result<(RecordHead, Bytes, RecordRef), DecodeError> {

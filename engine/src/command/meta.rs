@@ -8,7 +8,7 @@ use crate::{
     limits::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX},
 };
 
-/// Begins the log of the meta group. A second `InitCluster` can only raise the generation.
+/// Initializes the meta group. A second `InitCluster` can only raise the generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InitCluster {
     /// A random id, chosen by the caller.
@@ -44,7 +44,7 @@ pub enum GatewayKind {
 
 byte_tag!(GatewayKind, "process kind", Gateway = 0, Chat = 1);
 
-/// A process begins a new incarnation. This ends its previous incarnation.
+/// Starts a new incarnation of a gateway or chat process, and ends its previous incarnation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegisterGateway {
     /// Chosen by the operator; unique among processes of the same kind. The process keeps its id as
@@ -56,7 +56,7 @@ pub struct RegisterGateway {
     pub kind: GatewayKind,
 }
 
-/// An incarnation has ended: its lease has expired, or the process has shut down.
+/// Ends an incarnation because its lease has expired or its process has shut down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EndIncarnation {
     /// The process.
@@ -65,9 +65,9 @@ pub struct EndIncarnation {
     pub incarnation: u64,
 }
 
-/// Raises the active format. In the meta group this is the format of the cluster, and in a shard
-/// the format that the shard applies. The proposer has checked that every node can read the new
-/// format.
+/// Raises the active format. In the meta group, it raises the cluster's format. In a shard, it
+/// raises the format whose rules the shard follows when it applies commands. The proposer has
+/// checked that every node can read the new format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaiseFormat {
     /// The new format. A format below the active format is refused.

@@ -12,10 +12,10 @@ use crate::{
     limits::{NODES_MAX, SHARDS_MAX, STALLED_BYTES_MAX, ZONE_BYTES_MAX},
 };
 
-/// Whether a node receives replicas.
+/// The state of a node, which determines whether replicas may be placed on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum NodeState {
-    /// The node receives replicas.
+    /// Replicas may be placed on the node.
     #[default]
     Active,
     /// The node's replicas are moved to other nodes.
@@ -37,8 +37,8 @@ pub struct SetNodeState {
 
 /// Readmits a node that has lost its disk and returns with another disk.
 ///
-/// The votes and entries that the node had confirmed are lost. So it must not take part in any
-/// group until every group has removed it.
+/// The votes and entries that the node had confirmed are lost. So the node must not take part in
+/// any group until every group has removed it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadmitNode {
     /// The node.
@@ -71,7 +71,7 @@ pub struct ReplicaMove {
     pub to: u64,
 }
 
-/// Begins several moves, or none of them if one is invalid.
+/// Begins several moves atomically: if any move is invalid, none begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BeginMoves {
     /// The placement version that the moves were planned for; 0 for any.
@@ -80,11 +80,11 @@ pub struct BeginMoves {
     pub moves: Vec<ReplicaMove>,
 }
 
-/// The progress of a move. Each step except the first one checks the state of the group, so a step
-/// can be repeated.
+/// The step that a move has reached. Steps are safe to repeat, because every step after `Waiting`
+/// checks the actual state of the group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum MoveStep {
-    /// The move waits for other moves.
+    /// The move is queued behind other moves.
     #[default]
     Waiting,
     /// The new replica receives the state and the log.
@@ -97,7 +97,7 @@ pub enum MoveStep {
     Removing,
 }
 
-/// Records the progress of a move, or why the move makes no progress.
+/// Records the step that a move has reached, or why the move is stalled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NoteMove {
     /// The move's shard.
@@ -106,7 +106,7 @@ pub struct NoteMove {
     pub id: u64,
     /// The current step.
     pub step: MoveStep,
-    /// Why the move makes no progress. Empty if it makes progress.
+    /// Why the move is stalled. Empty if it is not.
     pub stalled: String,
 }
 

@@ -7,7 +7,7 @@ use crate::reply::{
 };
 
 impl Command {
-    /// The reply to this command if it is refused. Only the status of the reply is set.
+    /// Builds the reply that refuses this command. Only its `status` is set.
     pub(crate) fn refusal(&self, status: CommandStatus) -> Reply {
         match self {
             Self::Claim(_) | Self::ClaimWithToken(_) => Reply::Claimed(ClaimReply::refused(status)),

@@ -8,7 +8,8 @@ use crate::{
     limits::{PUSH_TOKEN_BYTES_MAX, USER_BYTES_MAX},
 };
 
-/// A device has connected to a gateway. This ends the device's previous session.
+/// Starts a session for a device that has connected to a gateway, and ends the device's previous
+/// session.
 ///
 /// The epoch of the new session is the position of this command. The first claim of a device
 /// registers the device.
@@ -28,10 +29,10 @@ pub struct Claim {
 }
 
 /// The push token in a [`Claim`] of a device that wants no wake-ups. It is stored like any other
-/// token, so that replicas with different releases have the same state.
+/// token, so that replicas that run different software versions have the same state.
 pub const NO_PUSH_TOKEN: &[u8] = &[0];
 
-/// The push service no longer knows the push token of a device. See
+/// Removes a device's push token because the push service no longer accepts it. See
 /// [`FORMAT_PUSH_TOKENS`](crate::FORMAT_PUSH_TOKENS).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForgetPushToken {
@@ -42,7 +43,7 @@ pub struct ForgetPushToken {
     pub push_token: Bytes,
 }
 
-/// A device's connection has ended. This ends the device's session if the session still has the
+/// Ends the session of a device that has disconnected, provided that the session still has the
 /// given epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Release {

@@ -16,7 +16,7 @@ pub struct Rules {
     /// for receipts is a tenth of this value.
     pub mailbox_messages_max: u32,
     /// Maximum total size of the bodies of the content messages in a mailbox. Receipts have a
-    /// separate limit, as above.
+    /// separate limit, derived in the same way as for `mailbox_messages_max`.
     pub mailbox_bytes_max: u64,
     /// Maximum number of devices of a user, including the primary one.
     pub devices_max: u16,
@@ -35,8 +35,7 @@ pub struct Rules {
     pub drop_oldest: bool,
 }
 
-/// The bit of the encoded `devices_max` that contains `drop_oldest`. The number of devices needs
-/// far fewer than 16 bits.
+/// `drop_oldest` is encoded in the top bit of `devices_max`, which needs far fewer than 16 bits.
 const DROP_OLDEST: u16 = 1 << 15;
 const _: () = assert!(limits::DEVICES_MAX < DROP_OLDEST);
 
@@ -94,7 +93,7 @@ impl Rules {
     }
 }
 
-/// Begins the log of a shard. A second `Init` with the same or a lower generation changes nothing.
+/// Initializes a shard. A second `Init` with the same or a lower generation changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Init {
     /// The generation of all later positions, 0 to 127.

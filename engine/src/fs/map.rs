@@ -1,8 +1,8 @@
 //! Maps files into memory, read-only.
 //!
 //! The first access to a part of a map reads it from the disk. If the disk cannot read a sector,
-//! that access ends the process with SIGBUS. So the pages are read beforehand, with a call that
-//! returns an error instead.
+//! that access ends the process with SIGBUS. So the pages are first loaded with `madvise`, which
+//! returns an error instead of raising the signal.
 
 use std::fs::File;
 use std::io;
@@ -33,8 +33,8 @@ pub(super) fn map_read_only(file: &File) -> io::Result<Bytes> {
     Ok(Bytes::from_owner(map))
 }
 
-/// Reads the pages of `bytes`, a part of a map, from the disk. Linux before 5.14 does not support
-/// this: the bytes are then read at the first access.
+/// Loads the pages behind `bytes`, a slice of a memory map, with `MADV_POPULATE_READ`. Linux before
+/// 5.14 lacks this advice, so there the pages are loaded on first access.
 #[allow(unsafe_code)]
 pub(crate) fn read_pages(bytes: &[u8]) -> io::Result<()> {
     let before = bytes.as_ptr().addr() % rustix::param::page_size();
@@ -49,13 +49,13 @@ pub(crate) fn read_pages(bytes: &[u8]) -> io::Result<()> {
     }
 }
 
-/// The number of parts of a [`FileMap`].
+/// Number of parts into which a [`FileMap`] is divided. Each part is loaded as a whole.
 const PARTS: usize = 64;
 
-/// A map whose parts are read from the disk before their first use.
+/// A memory map that loads each part from disk before its first use, to avoid SIGBUS.
 pub(crate) struct FileMap {
     bytes: Bytes,
-    /// One bit for each part that was read.
+    /// Bitmap of the parts that have been loaded.
     parts_read: AtomicU64,
 }
 
@@ -64,7 +64,8 @@ impl FileMap {
         Self { bytes, parts_read: AtomicU64::new(0) }
     }
 
-    /// The bytes in a range, or `None` if the file is shorter.
+    /// Loads and returns the bytes in `range`. Returns `None` if `range` extends past the end of
+    /// the file.
     pub(crate) fn slice(&self, range: Range<usize>) -> io::Result<Option<Bytes>> {
         let Some(bytes) = self.bytes.get(range.clone()) else { return Ok(None) };
         let part_bytes = self.bytes.len().div_ceil(PARTS).max(1);
@@ -75,7 +76,7 @@ impl FileMap {
             }
             let end = self.bytes.len().min(start + part_bytes);
             if read_pages(&self.bytes[start..end]).is_err() {
-                // The damaged sector may be outside the requested range. So this reads only the
+                // The damaged sector may lie elsewhere in this part, so retry with only the
                 // requested range.
                 read_pages(bytes)?;
                 break;

@@ -5,8 +5,8 @@
 //! - *Power cut* at any operation: choose the operation by its number ([`SimFiles::crash_at`]) or
 //!   with a function ([`SimFiles::watch`]), then call [`SimFiles::power_cut`]. For each 512-byte
 //!   sector with unsynced writes, one version survives at random: the durable content, or any
-//!   content that was written later. So writes are lost, torn and reordered. A random number of the
-//!   unsynced name changes survives, always the oldest ones, as on a journaling file system.
+//!   content that was written later. So writes are lost, torn and reordered. Of the unsynced
+//!   directory changes, a prefix of random length survives, as on a journaling file system.
 //! - *Kill* of the process ([`SimFiles::kill`]): the page cache survives, locks and handles do not.
 //! - *Failed sync* ([`SimFiles::fail_sync_at`]): only one sync returns the error. After that, the
 //!   data counts as written, although a part of it never reached the disk. Linux does the same.
@@ -70,7 +70,7 @@ impl SimFiles {
         Self { disk: Arc::new(Mutex::new(SimDisk::new(seed))) }
     }
 
-    /// Returns how many operations have changed the disk: writes, syncs and changes of names.
+    /// Returns how many operations have changed the disk: writes, syncs and directory changes.
     #[must_use]
     pub fn operations(&self) -> u64 {
         self.disk.lock().operations
@@ -116,8 +116,8 @@ impl SimFiles {
         self.disk.lock().is_down
     }
 
-    /// Cuts the power and restarts the machine. Data that was not synced survives at random. Old
-    /// handles and locks are invalid.
+    /// Cuts the power and restarts the machine. A random subset of the unsynced data survives.
+    /// Existing handles and locks become invalid.
     pub fn power_cut(&self) {
         self.disk.lock().power_cut();
     }

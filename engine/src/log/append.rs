@@ -13,8 +13,9 @@ use super::segment_pool::NextSegmentStatus;
 use super::shared::LogShared;
 use crate::GroupId;
 
-/// Queues records. If the append has already succeeded or failed, returns the callback and the
-/// result for it. Otherwise returns `None`, and the caller must wake or run the writer.
+/// Queues `records`. If the result is known at once (a refusal, or only lazy records), returns
+/// `callback` with the result to pass to it. Otherwise returns `None`, and the caller must wake or
+/// run the writer.
 pub(super) fn append(
     shared: &LogShared,
     records: Vec<Record>,
@@ -75,8 +76,8 @@ fn check_append(
         records.iter().any(|record| matches!(record.change, GroupChange::Entry { .. }));
     if has_entries && queue.next_segment != NextSegmentStatus::Ready {
         // An eighth of the segment is reserved for other records, such as the purges that free
-        // space. If the disk has no space for another segment, entries that need this part are
-        // refused. Otherwise they would wait in the queue, and block a later purge.
+        // space. If the disk has no space for another segment, entries that would use this reserve
+        // are refused. Otherwise they would wait in the queue, and block a later purge.
         let left_for_entries =
             queue.active_bytes_left.saturating_sub(shared.options.segment_bytes / 8);
         if frame_bytes(queued_bytes) > left_for_entries

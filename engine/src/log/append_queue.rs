@@ -22,7 +22,7 @@ pub(super) struct QueuedRecord {
     pub(super) change: GroupChange,
     pub(super) header: [u8; RECORD_HEADER_BYTES],
     pub(super) payload: Bytes,
-    /// The number that the index gave to the entry; 0 for other records.
+    /// The entry's serial number across all groups, assigned by `LogIndex`; 0 for other records.
     pub(super) entry_number: u64,
 }
 
@@ -71,8 +71,8 @@ pub(super) struct AppendQueue {
     appends: VecDeque<QueuedAppend>,
     /// Bytes of the records in `appends`.
     bytes: u64,
-    /// The newest lazy record of each group. A lazy record causes no write of its own: a later
-    /// frame includes it.
+    /// The newest lazy (`Committed`) record of each group. A lazy record does not trigger a write;
+    /// it is included in a later frame.
     lazy_records: BTreeMap<GroupId, QueuedRecord>,
     /// Unused bytes of the active segment.
     pub(super) active_bytes_left: u64,
@@ -83,8 +83,8 @@ pub(super) struct AppendQueue {
     pub(super) is_stopping: bool,
     /// Whether a later frame must still confirm that the last frame is durable.
     pub(super) has_unconfirmed_frame: bool,
-    /// Number of frames with records that were written so far. If the number stays the same, the
-    /// log is idle.
+    /// Number of non-empty frames written so far. The writer's thread watches this counter to
+    /// detect that the log is idle.
     pub(super) frames_written: u64,
     /// Whether the writer's thread sleeps without a timeout.
     pub(super) is_writer_asleep: bool,
@@ -150,7 +150,7 @@ impl AppendQueue {
         NextBatch::Appends(batch)
     }
 
-    /// Takes the lazy records if no append waits and they fit into `bytes_max`.
+    /// Takes the lazy records if no append is queued and the records fit into `bytes_max`.
     pub(super) fn take_lazy(&mut self, bytes_max: u64) -> Option<QueuedAppend> {
         let bytes: u64 = self.lazy_records.values().map(QueuedRecord::bytes).sum();
         if !self.appends.is_empty() || self.lazy_records.is_empty() || bytes > bytes_max {

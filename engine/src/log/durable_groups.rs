@@ -39,13 +39,13 @@ impl DurableGroups {
         self.groups.iter().map(|(id, group)| (*id, &group.state))
     }
 
-    /// Adds a group with the state in the segment header at which recovery starts. The records
-    /// after the header add the ranges of its entries.
+    /// Adds a group with its initial state, taken from the oldest segment header. Replaying the
+    /// records after that header then fills in `entry_ranges`.
     pub(super) fn insert(&mut self, id: GroupId, state: GroupState) {
         self.groups.insert(id, DurableGroup::new(state));
     }
 
-    /// Applies a record of `segment`.
+    /// Applies a record that is stored in `segment`.
     pub(super) fn apply(
         &mut self,
         id: GroupId,
@@ -73,7 +73,7 @@ impl DurableGroups {
         Ok(())
     }
 
-    /// Applies the consecutive entries of `segment` from index `first` to `last`.
+    /// Applies the consecutive entries from `first` to `last`, all stored in `segment`.
     pub(super) fn apply_entries(
         &mut self,
         id: GroupId,

@@ -70,7 +70,7 @@ pub enum LogOpenError {
         dir: PathBuf,
         /// The file, or a pattern such as `*.log`.
         file: PathBuf,
-        /// What proves that the file existed.
+        /// The evidence that the file once existed.
         what: String,
     },
     /// A newer build wrote the log.
@@ -101,8 +101,8 @@ pub enum LogOpenError {
 /// Why an append failed.
 #[derive(Clone, Debug, Error)]
 pub enum AppendError {
-    /// A write or sync failed. The log accepts no appends until it is opened again. After that,
-    /// reads show whether the records of this append are on the disk.
+    /// A write or sync failed. The log accepts no appends until it is opened again. The records of
+    /// this append may or may not be on disk: reopen the log and read them to find out.
     #[error("log is closed after a failed write or sync, restart to recover it: {0}")]
     Poisoned(FileError),
     /// The log was shut down.
@@ -155,7 +155,7 @@ pub enum AppendError {
     /// records stay queued.
     #[error("disk is full: the records stay queued until there is space for another segment")]
     Stalled,
-    /// Too many bytes wait to be written. Nothing was appended.
+    /// The write queue has reached its byte limit. Nothing was appended.
     #[error("log queue is full: {bytes} bytes wait to be written, the maximum is {bytes_max}")]
     QueueFull {
         /// Bytes in the queue.

@@ -88,7 +88,7 @@ fn encode_header_frame(groups: &[(GroupId, GroupState)]) -> Vec<u8> {
     out.bytes().to_vec()
 }
 
-/// Hexadecimal lines of 32 bytes, without the zeros at the end.
+/// Formats `bytes` as hex, 32 bytes per line, omitting trailing zeros.
 fn to_hex(bytes: &[u8]) -> String {
     let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     let line =

@@ -20,10 +20,11 @@
 //!     64       records, then zeros up to a multiple of 4096
 //! ```
 //!
-//! The CRCs bind a frame to its disk, to its place, to the previous frame and to every byte of its
-//! records. The header has a CRC of its own, because the header of a torn frame can still be valid.
-//! Such a header proves which older frames were durable. The disk id, which clients never see,
-//! seeds the CRC. So no client can send a message body that looks like a frame header.
+//! The CRCs bind a frame to its disk, to its segment and offset, to the previous frame and to every
+//! byte of its records. The header has a CRC of its own, so that it can be validated even if the
+//! rest of the frame is torn. A valid header proves which older frames were durable. The disk id,
+//! which clients never see, seeds the CRC. So no client can send a message body that looks like a
+//! frame header.
 
 pub(super) mod buffer;
 pub(super) mod scanner;
@@ -33,7 +34,7 @@ use buffer::FrameBuffer;
 use super::limits::BLOCK_BYTES;
 use super::record::field;
 
-/// Bytes of a frame before its records.
+/// Size of the frame header in bytes.
 pub(super) const FRAME_HEADER_BYTES: usize = 64;
 /// The version of the format that this build writes, and the newest that it reads.
 pub(super) const FRAME_VERSION: u8 = 1;
@@ -69,16 +70,16 @@ pub(super) struct FrameHeader {
     pub(super) records_crc: u32,
 }
 
-/// What is found at a place where a frame header could be.
+/// The result of probing an offset for a frame header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HeaderProbe {
-    /// A header and its CRC, which is correct.
+    /// A valid header, and its CRC.
     Valid(FrameHeader, u32),
     /// A header with a correct CRC, of a version that this build cannot read.
     NewerVersion(u8),
     /// The magic number and the segment match, but the CRC or the kind is invalid.
     Torn,
-    /// No header of this segment.
+    /// The bytes are not a frame header of this segment.
     Absent,
 }
 
@@ -88,7 +89,7 @@ impl FrameHeader {
         frame_bytes(u64::from(self.records_bytes))
     }
 
-    /// The encoded header and its CRC.
+    /// Encodes the header, and returns its bytes and its CRC.
     pub(super) fn encode(&self, crc_seed: u32) -> ([u8; FRAME_HEADER_BYTES], u32) {
         let mut out = [0; FRAME_HEADER_BYTES];
         let mut put = |at: usize, bytes: &[u8]| out[at..at + bytes.len()].copy_from_slice(bytes);
@@ -148,7 +149,7 @@ pub(super) fn frame_bytes(records_bytes: u64) -> u64 {
     (FRAME_HEADER_BYTES as u64).saturating_add(records_bytes).next_multiple_of(BLOCK_BYTES)
 }
 
-/// The seed of the CRC of every frame header on a disk.
+/// Derives the CRC seed for frame headers from the disk id.
 pub(super) fn crc_seed(disk_id: &[u8; 16]) -> u32 {
     crc32fast::hash(disk_id)
 }

@@ -8,8 +8,8 @@
 //! ```
 //!
 //! A caller that waits for its append therefore usually writes the records itself, which avoids a
-//! switch between threads. No append is missed: a caller queues its records before it tries to lock
-//! the writer, and a thread that unlocks the writer checks the queue again.
+//! context switch. No append is missed: a caller queues its records before it tries to lock the
+//! writer, and a thread that unlocks the writer checks the queue again.
 
 use std::sync::mpsc;
 
@@ -83,7 +83,8 @@ impl Drop for PoisonOnPanic<'_> {
     }
 }
 
-/// The writer's thread. It ends when the last handle was dropped and every append is written.
+/// Main loop of the writer's thread. Returns once the last `Log` handle is dropped and every append
+/// is written.
 pub(super) fn run_writer_thread(shared: &LogShared, writer: &Mutex<FrameWriter>) {
     let _guard = PoisonOnPanic(shared);
     loop {
@@ -97,7 +98,7 @@ pub(super) fn run_writer_thread(shared: &LogShared, writer: &Mutex<FrameWriter>)
                     drop(queue);
                     return shared.close(&AppendError::Closed, Vec::new());
                 }
-                // The segment may have become ready since the step.
+                // The next segment may have become ready since `step` returned.
                 if queue.next_segment != NextSegmentStatus::Ready {
                     shared.queue_changed.wait(&mut queue);
                 }
@@ -175,8 +176,8 @@ mod tests {
                 shared.update_segment_status();
             });
             has_started.recv().unwrap();
-            // Gives the other thread time to reach the lock. Without this pause, the test would
-            // often not cover the case in its name.
+            // Give the other thread time to block on the queue lock. Without this pause, the test
+            // would often miss the race.
             let (_sender, never) = mpsc::channel::<()>();
             never.recv_timeout(Duration::from_millis(50)).unwrap_err();
             shared.segment_pool.put_ready(next);

@@ -12,14 +12,14 @@ use bytes::Bytes;
 use super::record::GroupChange;
 use crate::LogId;
 
-/// The life of a group that was never dropped.
+/// Initial value of `GroupState::life`.
 pub(super) const FIRST_LIFE: u32 = 1;
 
 /// The state of a group, including all appended records. The latest records may not be durable yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupState {
-    /// The life of the group: starts at 1 and grows by 1 each time the group is dropped. It is 0 if
-    /// the log does not know the group.
+    /// Distinguishes a re-created group from its predecessors with the same id. It starts at 1 and
+    /// grows by 1 each time the group is dropped. It is 0 if the log does not know the group.
     pub life: u32,
     /// The last vote.
     pub vote: Option<Bytes>,

@@ -1,8 +1,8 @@
 //! The index in memory. It contains the location of every entry.
 //!
 //! The index shows entries as soon as they are appended, before they are on disk. It caches the
-//! payloads of all unwritten entries, and of the newest written ones up to a bound of bytes and
-//! entries. Most reads then need no disk access, because the state machine and the replication to
+//! payloads of all unwritten entries, and of the newest written ones up to a limit on their size
+//! and count. Most reads then need no disk access, because the state machine and the replication to
 //! followers usually read entries that were just appended.
 //!
 //! ```text
@@ -55,13 +55,14 @@ pub(super) struct LogIndex {
     groups: BTreeMap<GroupId, GroupIndex>,
     /// All segments with a header, except retired segments.
     pub(super) segments: BTreeMap<u64, Arc<Segment>>,
-    /// Group and number of the cached entries, in the order of eviction. Entries that are no longer
-    /// in the log may still be listed.
+    /// Group id and entry number of each cached payload, in eviction order. May still list entries
+    /// that have been removed from the log.
     eviction_order: VecDeque<(GroupId, u64)>,
     cached_bytes: usize,
-    /// Counts the appended entries. An entry gets the new count as its number.
+    /// Number of entries appended so far, across all groups. Each new entry takes the incremented
+    /// value as its `entry_number`.
     entries_appended: u64,
-    /// All entries up to this number are written.
+    /// All entries up to this `entry_number` have been written to a segment.
     written_until: u64,
 }
 
@@ -86,12 +87,13 @@ impl LogIndex {
         self.groups.get(&id).map_or(FIRST_LIFE, |group| group.state.life)
     }
 
-    /// Adds a group with the state in the segment header at which recovery starts.
+    /// Adds a group during recovery, with its state from the oldest segment header.
     pub(super) fn insert_group(&mut self, id: GroupId, state: GroupState) {
         self.groups.insert(id, GroupIndex::new(state));
     }
 
-    /// Applies an appended record. Returns the number of its entry, or 0 for other records.
+    /// Applies an appended record. Returns the assigned `entry_number`, or 0 if the record is not
+    /// an entry.
     pub(super) fn append(
         &mut self,
         id: GroupId,
@@ -130,7 +132,7 @@ impl LogIndex {
         }
     }
 
-    /// Sets the place of consecutive entries that were written to a segment. Entries that were
+    /// Records the segment and offsets at which consecutive entries were written. Entries that were
     /// removed or replaced after their append are skipped.
     pub(super) fn set_entry_locations(
         &mut self,

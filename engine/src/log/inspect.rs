@@ -51,7 +51,7 @@ pub struct LogReport {
 /// The content of a segment file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SegmentReport {
-    /// Sequence of the segment.
+    /// Sequence number of the segment.
     pub sequence: u64,
     /// Name of the file.
     pub file: String,
@@ -66,10 +66,9 @@ pub struct SegmentReport {
     pub records: u64,
     /// Offset of the end of the last valid frame.
     pub used_bytes: u64,
-    /// The latest place that a frame confirms: everything before it was durable.
+    /// Everything before this place was durable, according to the frames of this segment.
     pub durable: LogPlace,
-    /// Damaged places. The newest segment may have a torn frame, because a crash interrupted a
-    /// write.
+    /// The damage found. In the newest segment, this may be just a frame that a crash has torn.
     pub problems: Vec<Problem>,
 }
 
@@ -80,7 +79,7 @@ pub struct Problem {
     pub offset: u64,
     /// What is wrong there.
     pub what: String,
-    /// Whether a later frame states that the place was durable.
+    /// Whether a later frame confirms that the damaged data had been synced.
     pub was_durable: bool,
 }
 
@@ -109,7 +108,7 @@ pub struct RecordReport {
     pub kind: &'static str,
     /// The group.
     pub group: GroupId,
-    /// The life of the group.
+    /// The group's `GroupState::life` when the record was appended.
     pub life: u32,
     /// The log id in the record, if its kind has one.
     pub log_id: Option<LogId>,

@@ -19,7 +19,7 @@ pub const PAYLOAD_BYTES_MAX: usize = ENTRY_BYTES_MAX;
 pub const VOTE_BYTES_MAX: usize = 256;
 /// Maximum number of groups in a log. With small segments, the maximum is lower, see `groups_max`.
 pub const GROUPS_MAX: usize = 8_192;
-/// Largest state of a group in a segment header.
+/// Maximum encoded size of one group's state in a segment header.
 pub const GROUP_STATE_BYTES_MAX: usize = RECORD_HEADER_BYTES + 1 + 2 + VOTE_BYTES_MAX + 4 * 16 + 8;
 /// Default idle time in milliseconds, after which the log writes a frame to confirm that the last
 /// one is durable.
@@ -28,20 +28,20 @@ pub const SILENCE_MS: u64 = 10;
 pub const RECENT_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Maximum number of written entries whose payloads stay in memory.
 pub const RECENT_ENTRIES_MAX: usize = 64 * 1024;
-/// Default bytes that may wait to be written. Beyond this, the log refuses appends. Its callers
-/// have far lower bounds on requests in flight.
+/// Default size limit of the write queue, in bytes. Beyond this, the log refuses appends. Its
+/// callers have far lower bounds on requests in flight.
 pub const QUEUE_BYTES_MAX: usize = 512 * 1024 * 1024;
 /// Default free disk space below which callers should refuse new messages and sessions. One half is
 /// for segments with acknowledgements, votes and headers, the other half for a checkpoint.
 pub const RESERVE_BYTES: u64 = 256 * 1024 * 1024;
 /// Maximum number of retired segments that wait for reuse. Surplus segments are removed.
 pub const SPARES_MAX: usize = 2;
-/// Bytes of zeros between two syncs while a segment is prepared. With a single sync at the end, the
-/// syncs of the log would have to wait until the whole segment is written.
+/// While a new segment is filled with zeros, it is synced each time this many bytes are written. A
+/// single sync at the end would stall the log's own syncs until the whole segment is on disk.
 pub const FILL_BYTES: usize = 4 * 1024 * 1024;
 /// Bytes that recovery reads at once.
 pub const SCAN_BYTES: usize = 1024 * 1024;
-/// Threads that check segments during recovery.
+/// Maximum number of threads that check segments during recovery.
 pub const RECOVERY_THREADS_MAX: usize = 8;
 /// Maximum number of checked segments that wait for their replay, in addition to one segment for
 /// each thread. The records of a checked segment take memory: about a thirtieth of the segment size
@@ -52,13 +52,12 @@ pub const FULL_RETRY_MS: u64 = 200;
 /// Opening a log measures which [`WriteMethod`](super::WriteMethod) is faster. This is the size of
 /// each measured write in bytes.
 pub const METHOD_TRIAL_BYTES: usize = 16 * 1024;
-/// Number of measured writes for each write method. An additional write before these writes is not
-/// measured.
+/// Number of timed writes for each write method, not counting one warm-up write.
 pub const METHOD_TRIALS: usize = 7;
-/// The measurement of the write methods ends early after this time, in milliseconds.
+/// Time limit for measuring the write methods, in milliseconds.
 pub const METHOD_TRIAL_MS: u64 = 50;
 
-/// Bytes of a record before its payload.
+/// Size of the record header in bytes.
 pub(super) const RECORD_HEADER_BYTES: usize = 36;
 
 const _: () = {

@@ -11,7 +11,7 @@ use super::limits::{
 /// Which thread writes frames.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriterMode {
-    /// A thread of the log. A second thread prepares segments.
+    /// A dedicated writer thread. A second thread prepares segments.
     Thread,
     /// The caller of [`Log::step`](super::Log::step), for simulations. Blocking calls such as
     /// `append_wait` call `step` themselves. Dropping the log does not write queued records.
@@ -33,7 +33,8 @@ pub enum WriteMethod {
     Buffered,
 }
 
-/// Options of [`Log::open`](super::Log::open). All except `disk_id` may change between openings.
+/// Options of [`Log::open`](super::Log::open). All except `disk_id` may change when the log is
+/// reopened.
 #[derive(Clone, Debug)]
 pub struct LogOptions {
     /// Size of new segments in bytes: 32 KiB to 1 GiB, a multiple of 4 KiB. Default: 64 MiB.
@@ -43,7 +44,7 @@ pub struct LogOptions {
     pub silence: Duration,
     /// Maximum bytes of written payloads that stay cached in memory. Default: 32 MiB.
     pub recent_bytes_max: usize,
-    /// Bytes of records that may wait to be written. Default: 512 MiB.
+    /// Size limit of the write queue, in bytes. Default: 512 MiB.
     pub queue_bytes_max: usize,
     /// Free disk space in bytes below which [`Space`](super::Space) reports
     /// [`SpaceLevel::Reserve`](super::SpaceLevel). A new segment is created only if half of this
@@ -52,7 +53,7 @@ pub struct LogOptions {
     /// The disk id that a new directory gets, and that an existing directory must have. Default: a
     /// random id for a new directory, and any id for an existing one.
     pub disk_id: Option<[u8; 16]>,
-    /// Which thread writes frames. Default: a thread of the log.
+    /// Which thread writes frames. Default: a dedicated writer thread.
     pub writer: WriterMode,
     /// How frames are written. Default: the faster method on this disk.
     pub method: WriteMethod,

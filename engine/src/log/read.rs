@@ -1,5 +1,5 @@
-//! Reads entries. The index is locked only to look up the places of the entries, and not while
-//! their bytes are read.
+//! Reads entries. The index is locked only to look up where the entries are stored, not while their
+//! bytes are read.
 
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -51,7 +51,7 @@ pub(super) fn pin_entry(
 /// A pinned entry can prevent the reuse of a whole segment, so drop it soon.
 pub struct PinnedEntry {
     entry: EntryRef,
-    /// Whether the CRC of the record was checked through this pin.
+    /// Whether an earlier read through this pin has already verified the record's CRC.
     is_crc_checked: AtomicBool,
 }
 

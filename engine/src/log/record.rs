@@ -180,7 +180,7 @@ impl RecordHeader {
     }
 }
 
-/// `N` bytes at a fixed offset, or zeros if they reach past the end.
+/// Copies the `N` bytes at offset `at`. Returns zeros if `bytes` is too short.
 pub(super) fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     let end = at.saturating_add(N);
     bytes.get(at..end).and_then(|part| part.try_into().ok()).unwrap_or([0; N])

@@ -28,18 +28,17 @@ use crate::{EntryPayload, GroupId, LogId};
 pub(super) const UNFINISHED_NAME: &str = "spare.tmp";
 const SUFFIX: &str = ".log";
 
-/// The file name of a segment.
 pub(super) fn file_name(sequence: u64) -> String {
     format!("{sequence:016}{SUFFIX}")
 }
 
-/// The sequence in the file name of a segment; `None` for other files.
+/// Parses the sequence number from a segment's file name. Returns `None` for other files.
 fn parse_sequence(name: &str) -> Option<u64> {
     let sequence = name.strip_suffix(SUFFIX)?.parse().ok()?;
     (file_name(sequence) == name).then_some(sequence)
 }
 
-/// The sequences of all segment files in a directory, ascending.
+/// Lists the sequence numbers of all segment files in `dir`, in ascending order.
 pub(super) fn list_sequences(files: &dyn Files, dir: &Path) -> Result<Vec<u64>, FileError> {
     let names = files.list(dir).map_err(|e| FileError::new("list", dir, e))?;
     let mut sequences: Vec<u64> = names.iter().filter_map(|name| parse_sequence(name)).collect();
@@ -67,7 +66,7 @@ impl SegmentFile {
     }
 }
 
-/// A segment with a header, so that entries can be read from it.
+/// A segment whose header has been written, and from which entries can be read.
 pub(super) struct Segment {
     pub(super) file: Arc<SegmentFile>,
     is_sealed: AtomicBool,
@@ -76,7 +75,7 @@ pub(super) struct Segment {
 
 /// A memory map of a segment file. While it exists, the file is not written again.
 struct SegmentMap {
-    // The first field is dropped first: the file must be unmapped before it is released.
+    // Field order matters: `map` must be dropped (unmapped) before `_file` is released.
     map: Bytes,
     _file: Arc<SegmentFile>,
 }
@@ -87,7 +86,7 @@ impl AsRef<[u8]> for SegmentMap {
     }
 }
 
-/// Where the record of an entry is in its segment, and what it must contain.
+/// The offset of an entry's record in its segment, and the header fields to expect there.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct EntryLocation {
     pub(super) group: GroupId,
@@ -147,7 +146,7 @@ impl Segment {
         Ok(self.map.get_or_init(|| FileMap::new(map)))
     }
 
-    /// Reads an entry, and checks the CRC and the identity of its record.
+    /// Reads an entry. Verifies its CRC, and that its group, log id and length match `location`.
     pub(super) fn read_entry(&self, location: &EntryLocation) -> Result<EntryPayload, ReadError> {
         let offset = u64::from(location.offset);
         let record_bytes = RECORD_HEADER_BYTES.saturating_add(location.payload_bytes as usize);

@@ -34,7 +34,7 @@ use crate::codec::{ByteReader, DecodeError};
 use crate::planted;
 use crate::{GroupId, LogId};
 
-/// What a segment header contains.
+/// A decoded segment header.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
     pub(super) disk_id: [u8; 16],
@@ -74,7 +74,7 @@ pub(super) fn write<'a>(
     Ok(crc)
 }
 
-/// Adds the records of a header to a frame.
+/// Encodes a segment header as records, and adds them to a frame.
 pub(super) fn encode<'a>(
     frame: &mut FrameBuilder<'_>,
     disk_id: &[u8; 16],

@@ -1,13 +1,14 @@
 //! Prepares the next segment and reuses retired ones, on a thread of its own.
 //!
 //! A new file is created as `spare.tmp`, filled with zeros and synced. A retired file is reused
-//! with its old content. In both cases, the file is then renamed to the next sequence, and the
-//! directory is synced. The file becomes part of the log when the writer adds a segment header.
-//! After a crash before this, recovery finds either a file without a valid header after the newest
-//! segment, or the retired file under its old name.
+//! with its old content. In both cases, the file is then renamed to the next sequence number, and
+//! the directory is synced. The file becomes part of the log when the writer adds a segment header.
+//! If a crash comes before the header is written, recovery finds either a file without a valid
+//! header after the newest segment, or the retired file under its old name.
 //!
 //! The pool reuses a retired segment only when no read, pinned entry or map refers to the file. The
-//! writer retires segments oldest first, so the sequences of the remaining segments have no gap.
+//! writer retires segments oldest first, so the sequence numbers of the remaining segments have no
+//! gap.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -25,7 +26,7 @@ use crate::planted;
 
 #[derive(Default)]
 struct PoolState {
-    /// Sequence of the segment to prepare.
+    /// Sequence number of the segment to prepare.
     requested: Option<u64>,
     /// The prepared segment.
     ready: Option<SegmentFile>,
@@ -34,7 +35,7 @@ struct PoolState {
     has_new_retired: bool,
     /// Whether the last attempt to prepare a segment found too little space.
     is_disk_full: bool,
-    /// Why no segment can be prepared until the log is opened again.
+    /// A fatal error. Once it is set, no segment is prepared until the log is reopened.
     error: Option<FileError>,
     is_stopped: bool,
 }
@@ -82,13 +83,13 @@ impl SegmentPool {
         Self { files, dir: dir.to_path_buf(), segment_bytes, reserved_bytes, state, changed }
     }
 
-    /// Requests a file for the segment with this sequence.
+    /// Asks the pool to prepare the file for segment `sequence`.
     pub(super) fn request(&self, sequence: u64) {
         self.state.lock().requested = Some(sequence);
         self.changed.notify_all();
     }
 
-    /// Adds the files of segments whose entries are not needed.
+    /// Hands segments that are no longer needed to the pool, for reuse or removal.
     pub(super) fn retire(&self, files: impl IntoIterator<Item = Arc<SegmentFile>>) {
         let mut state = self.state.lock();
         let len_before = state.retired.len();
@@ -116,8 +117,8 @@ impl SegmentPool {
         }
     }
 
-    /// Checks that the next segment can be prepared, from an unused retired segment or in free disk
-    /// space. The error contains the bytes that must be free and the bytes that are free.
+    /// Checks that the next segment can be prepared: either a retired segment is unreferenced, or
+    /// the disk has enough space. The error is `(needed_bytes, free_bytes)`.
     pub(super) fn check_space(&self) -> Result<(), (u64, u64)> {
         let is_unused = |file: &Arc<SegmentFile>| Arc::strong_count(file) == 1;
         if self.state.lock().retired.iter().any(is_unused) {

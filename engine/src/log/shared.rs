@@ -26,13 +26,13 @@ pub(super) struct LogShared {
     /// Wakes the writer's thread after a change of the queue.
     pub(super) queue_changed: Condvar,
     pub(super) segment_pool: SegmentPool,
-    /// Size of the newest segment file at opening, if it had been truncated.
+    /// Size of the newest segment file, if recovery found it truncated.
     pub(super) truncated_bytes: Option<u64>,
     /// Whether writes of frames bypass the page cache.
     pub(super) writes_direct: bool,
     pub(super) counters: LogCounters,
-    /// If a callback drops the last handle, the directory stays locked until the writer's thread
-    /// ends.
+    /// The directory lock. It is kept here so that it is held until the writer's thread ends, even
+    /// if a callback drops the last `Log` handle.
     pub(super) _lock: FileLock,
 }
 
@@ -66,21 +66,22 @@ impl LogShared {
         self.queue_changed.notify_all();
     }
 
-    /// Requests a segment from the pool. A log without threads prepares it at once.
+    /// Requests a segment from the pool. In `WriterMode::Stepped`, prepares it on the calling
+    /// thread.
     pub(super) fn request_segment(&self, sequence: u64) {
         self.segment_pool.request(sequence);
         self.run_pool_if_stepped();
         self.update_segment_status();
     }
 
-    /// Does the work of the pool's thread in a log that has no threads.
+    /// Runs the segment pool once in `WriterMode::Stepped`, where the pool has no thread.
     pub(super) fn run_pool_if_stepped(&self) {
         if self.options.writer == WriterMode::Stepped {
             self.segment_pool.run_once();
         }
     }
 
-    /// Copies the status of the next segment to the queue.
+    /// Copies the pool's status of the next segment into `AppendQueue::next_segment`.
     pub(super) fn update_segment_status(&self) {
         // The queue is locked first: otherwise an older status could overwrite a newer one, and the
         // writer would wait for a segment that is ready.

@@ -7,7 +7,7 @@ use super::segment_pool::NextSegmentStatus;
 use super::shared::LogShared;
 use crate::GroupId;
 
-/// What the free disk space allows.
+/// How full the disk is, and therefore which writes are allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SpaceLevel {
     /// Anything may be written.
@@ -43,7 +43,7 @@ impl Space {
 /// The oldest segment that still holds entries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OldestSegment {
-    /// Its sequence.
+    /// Sequence number of the segment.
     pub segment: u64,
     /// The groups that have entries in the segment. The segment can be reused after a checkpoint
     /// and a purge of each of these groups.
@@ -61,7 +61,7 @@ pub struct LogStats {
     pub retired: usize,
     /// The oldest segment that still holds entries.
     pub oldest: Option<OldestSegment>,
-    /// Sequence of the newest segment.
+    /// Sequence number of the newest segment.
     pub newest: u64,
     /// Appends that wait to be written.
     pub queued_appends: usize,
@@ -71,9 +71,9 @@ pub struct LogStats {
     pub recent_bytes: usize,
     /// Frames written since the log was opened. Each takes one write and one sync.
     pub frames: u64,
-    /// Bytes of these frames.
+    /// Total size of the frames written since the log was opened.
     pub frame_bytes: u64,
-    /// Records in these frames.
+    /// Records written since the log was opened.
     pub records: u64,
     /// Whether writes of frames bypass the page cache.
     pub writes_direct: bool,
@@ -83,9 +83,9 @@ pub struct LogStats {
     pub space: Space,
     /// Whether the log refuses all appends until it is opened again.
     pub closed: bool,
-    /// Size in bytes to which the newest segment file had been truncated when the log was opened.
-    /// `None` if the file was complete. Durable records after this offset are lost. A crash cannot
-    /// truncate the file.
+    /// Size in bytes of the newest segment file, if recovery found it truncated. `None` if the file
+    /// was complete. Durable records after this offset are lost. Such a truncation has an outside
+    /// cause: a crash cannot shorten the file.
     pub cut_at_open: Option<u64>,
 }
 

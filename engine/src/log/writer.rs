@@ -79,7 +79,7 @@ impl FrameWriter {
         }
     }
 
-    /// Sequence of the active segment.
+    /// Sequence number of the active segment.
     pub(super) fn sequence(&self) -> u64 {
         self.active.file.sequence
     }
@@ -216,7 +216,8 @@ impl FrameWriter {
         index.evict(shared.options.recent_bytes_max);
     }
 
-    /// Updates the values in the queue that callers and the writer's thread read.
+    /// Publishes `active_bytes_left` and `has_unconfirmed_frame` in the shared queue, and returns
+    /// the queue still locked.
     fn update_queue<'a>(&self, shared: &'a LogShared) -> MutexGuard<'a, AppendQueue> {
         let mut queue = shared.queue.lock();
         queue.active_bytes_left = self.bytes_left();
@@ -278,7 +279,7 @@ impl FrameWriter {
         Ok(())
     }
 
-    /// Continues in the next segment of the pool. Returns false if that segment is not ready.
+    /// Switches to the next segment from the pool. Returns false if that segment is not ready.
     fn start_next_segment(&mut self, shared: &LogShared) -> Result<bool, FileError> {
         shared.run_pool_if_stepped();
         match shared.segment_pool.take_next() {

@@ -58,7 +58,7 @@ impl Shard {
         drop(snapshot);
 
         let state = self.state();
-        // The loop consumes the list, so that its memory is freed bucket by bucket.
+        // The loop consumes `relocations`, so that their memory is freed bucket by bucket.
         for relocations in std::mem::take(&mut written.users.relocations) {
             relocations.apply_to(&state);
         }
@@ -105,8 +105,8 @@ impl Shard {
     /// Removes the files of a failed checkpoint or import, to free their space. Errors are ignored,
     /// because the next checkpoint removes the files as well.
     ///
-    /// If the failed checkpoint already has its final name, the next start may load it. In that
-    /// case, failures remove no files until a later checkpoint succeeds.
+    /// If the failed checkpoint already has its final name, the next start may load it. So in that
+    /// case this function removes nothing until a later checkpoint succeeds.
     pub(super) fn remove_failed_checkpoint(&self) {
         let newest = self.checkpoint_meta().map_or(0, |meta| meta.at.index);
         let is_adopted = |index: &u64| *index <= newest;
@@ -132,14 +132,15 @@ impl Shard {
         Ok(self.body_file_usage.lock().iter().filter_map(should_rewrite).collect())
     }
 
-    /// Removes the files that a new, durable checkpoint does not refer to.
+    /// Marks the files of a new, durable checkpoint as in use, and removes the group's other
+    /// checkpoints, id files and body files.
     pub(super) fn adopt_checkpoint_files(
         &self,
         index: u64,
         written: WrittenCheckpoint,
     ) -> Result<(), CheckpointError> {
-        // Both lists are updated before any file is removed. If a removal fails, a later call must
-        // not remove files that this checkpoint uses.
+        // `id_files` and `body_file_usage` are both updated before any file is removed. If a
+        // removal fails, a later call must not remove files that this checkpoint uses.
         self.id_files.set_in_use(written.id_files);
         *self.body_file_usage.lock() = written.users.body_file_usage;
         self.checkpoint_files.remove_below(index)?;

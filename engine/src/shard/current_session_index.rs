@@ -4,11 +4,12 @@
 //!   look-up ──▶ read the current number ──▶ read that index ──▶ number unchanged? result is valid
 //!   import  ──▶ add the new index ──▶ raise the current number ──▶ drop the old state
 //! ```
-//! An import replaces the whole state, while look-ups take no lock and no reference count. So the
-//! index of a replaced state stays allocated until the shard is dropped, but its memory pages are
-//! returned to the system. A look-up that still reads the old index notices that the current number
-//! has changed, and starts again. There is room for [`IMPORTS_MAX`] imports. After further imports,
-//! look-ups take the lock of the state until the shard is opened again.
+//! An import replaces the whole state, and cannot tell whether a look-up is still reading the old
+//! one: look-ups hold no lock and no reference count. So the index of a replaced state stays
+//! allocated until the shard is dropped, but its memory pages are returned to the system. A look-up
+//! that still reads the old index notices that the current number has changed, and starts again.
+//! There is room for [`IMPORTS_MAX`] imports. After further imports, look-ups take the lock of the
+//! state until the shard is opened again.
 
 use std::sync::{
     Arc, OnceLock,

@@ -75,9 +75,9 @@ pub enum ShardOpenError {
 }
 
 impl ShardOpenError {
-    /// Whether data on the disk is damaged or missing. False if a file operation failed, because
-    /// its cause may be temporary, and if intact data cannot be decoded, because a later build may
-    /// have written it.
+    /// Whether data on the disk is damaged or missing. Returns false for an I/O error, which may be
+    /// temporary. Also returns false for intact data that cannot be decoded, which a newer build
+    /// may have written.
     #[must_use]
     pub fn is_damage(&self) -> bool {
         match self {

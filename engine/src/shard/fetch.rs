@@ -65,9 +65,9 @@ pub(super) enum PinnedBody {
 
 impl Shard {
     /// Reads messages with a seq above `after_seq`: at most `messages_max` messages and `bytes_max`
-    /// bytes of bodies, but at least one message if there is any. Higher limits than 1,024 messages
-    /// and 4 MiB have no effect. Bodies that are not in memory are read from the disk, which blocks
-    /// the calling thread.
+    /// bytes of bodies, but at least one message if there is any. The limits are capped at 1,024
+    /// messages and 4 MiB. Bodies that are not in memory are read from the disk, which blocks the
+    /// calling thread.
     ///
     /// # Errors
     /// See [`FetchError`]. If one message cannot be read, the whole call fails.
@@ -130,7 +130,7 @@ impl Shard {
         }
     }
 
-    /// The record of a message, after its CRC has been verified.
+    /// Reads the record of a message and verifies its CRC.
     pub(super) fn read_record(
         &self,
         message: &QueuedMessage,

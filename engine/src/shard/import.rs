@@ -53,7 +53,7 @@ pub struct Restoration {
 }
 
 impl Shard {
-    /// Reads the description of an export without loading the export.
+    /// Reads only the header of an export.
     ///
     /// # Errors
     /// If the input does not begin like an export.
@@ -92,9 +92,10 @@ impl Shard {
         self.import_with(input, |_| Ok(()))
     }
 
-    /// Loads the state of a backup into a group that has applied nothing, with a new generation and
-    /// a new membership, and makes it durable. The names of gateway and chat processes remain
-    /// registered, but all their incarnations have ended. The nodes of the old cluster are removed.
+    /// Restores a backup into a group that has not applied any entry. The restored state gets a new
+    /// generation and membership, and is made durable. The names of gateway and chat processes
+    /// remain registered, but all their incarnations have ended. The nodes of the old cluster are
+    /// removed.
     ///
     /// # Errors
     /// See [`ImportError`], which also says which state is in use after an error.
@@ -155,8 +156,8 @@ impl Shard {
         let state = Arc::new(state);
         let snapshot = StateSnapshot::new(&state);
         let at = snapshot.header.applied.ok_or(CheckpointError::Empty)?;
-        // The lock stops `apply`. An entry applied after this check would be lost with the current
-        // state.
+        // Holding the lock blocks `apply`. Otherwise an entry could be applied after the check
+        // below, and would be lost when the state is replaced.
         let _guard = self.apply_lock.lock();
         self.check_not_behind(Some(at))?;
         // As soon as the checkpoint file has its final name, a restart loads it and applies the log

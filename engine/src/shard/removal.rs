@@ -22,7 +22,7 @@ impl Shard {
         self.is_being_removed.store(true, Ordering::Release);
     }
 
-    /// The caller holds `checkpoint_lock`.
+    /// Fails once `begin_removal` has been called. The caller must hold `checkpoint_lock`.
     pub(super) fn check_not_being_removed(&self) -> Result<(), CheckpointError> {
         let is_being_removed = self.is_being_removed.load(Ordering::Acquire);
         if is_being_removed { Err(CheckpointError::Ended) } else { Ok(()) }
@@ -32,7 +32,8 @@ impl Shard {
     /// dropped from the log durably, because a replica whose log remains cannot be opened without
     /// these files.
     ///
-    /// If a crash interrupts the removal, call it again before the group returns to this node.
+    /// If a crash interrupts the removal, call this function again before the group returns to this
+    /// node.
     ///
     /// # Errors
     /// The system's error for the first file that cannot be removed.

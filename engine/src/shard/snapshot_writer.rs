@@ -59,13 +59,13 @@ pub(super) struct WrittenUsers {
     pub(super) relocations: Vec<BucketRelocations>,
 }
 
-/// A message among the encoded users of a bucket.
+/// A message in the buffer that holds a bucket's encoded users.
 struct EncodedMessage {
-    /// Offset of the message's location in the encoded users.
+    /// Offset of the message's location field in that buffer.
     location_offset: usize,
     message: QueuedMessage,
-    /// Whether the user has several devices. Their mailboxes may hold copies of the message, which
-    /// have the same seq, because a seq belongs to one command.
+    /// Whether the user has several devices, whose mailboxes may each hold a copy of the message.
+    /// All copies have the same seq, because one command created them.
     may_have_copies: bool,
 }
 
@@ -148,7 +148,7 @@ impl<'a> SnapshotWriter<'a> {
         }
         if !relocated.is_empty() {
             relocated.sort_unstable_by_key(|body| body.seq);
-            // Copies have the same body, so any location of a seq serves all of them.
+            // Copies of a message have the same body, so one location per seq is enough.
             relocated.dedup_by_key(|body| body.seq);
             let bodies = relocated.into();
             self.written.relocations.push(BucketRelocations { bucket, bodies });
@@ -169,7 +169,8 @@ impl<'a> SnapshotWriter<'a> {
         }
     }
 
-    /// The location of a message in the checkpoint, after its body has been copied if necessary.
+    /// Copies the message's body to a new body file if necessary, and returns the location to store
+    /// in the checkpoint.
     fn locate_or_copy(
         &mut self,
         message: &QueuedMessage,

@@ -1,4 +1,4 @@
-//! Applies one log entry: calls the function of each command and collects the replies.
+//! Applies one log entry: dispatches each command to its handler and collects the replies.
 //!
 //! A command that is refused gets a reply with a status; that is not an error. An entry that cannot
 //! be decoded or that is out of order is an error, and changes nothing.
@@ -57,7 +57,7 @@ pub(super) struct ApplyContext {
 }
 
 impl ApplyContext {
-    /// Counts expired messages that the command has dropped.
+    /// Adds `messages` to the count of expired messages that the command has dropped.
     pub(super) fn count_expired(&self, messages: u64) {
         self.expired_messages.set(self.expired_messages.get() + messages);
     }
@@ -115,8 +115,8 @@ impl ReplicatedState {
         let (previous_ms, now_ms, rules) = {
             let mut header = self.header.write();
             let previous_ms = header.log_time_ms;
-            // The stamp may be lower than the stamp of an earlier entry. A new leader may have
-            // created this entry before it applied the earlier one.
+            // Timestamps can go backwards: a new leader may have created this entry before it
+            // applied an earlier entry with a higher timestamp.
             header.log_time_ms = previous_ms.max(stamp_ms);
             (previous_ms, header.log_time_ms, header.rules)
         };
@@ -127,8 +127,8 @@ impl ReplicatedState {
         let mut commands = commands.into_iter();
         while commands.len() > 0 {
             let hashes = self.prefetch(commands.as_slice());
-            // `zip` takes the next hash before the next command. So when there are no more hashes,
-            // it stops without taking a command, and no command is lost.
+            // `hashes` must be on the left of `zip`, which advances that side first. Otherwise
+            // `zip` would consume and lose a command when the hashes run out.
             for (hash, decoded) in hashes.into_iter().zip(commands.by_ref()) {
                 let place = u16::try_from(replies.len()).unwrap_or(u16::MAX);
                 replies.push(self.apply_command(at, place, now_ms, decoded, hash));

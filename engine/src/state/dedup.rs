@@ -46,8 +46,7 @@ pub(crate) struct MessageIdHash(pub(crate) u64, pub(crate) u64);
 impl MessageIdHash {
     pub(crate) fn new(key: &[u8; 16], from: &DeviceId, message_id: &[u8; 16]) -> Self {
         let mut hasher = SipHasher24::new_with_key(key);
-        // The length makes the input of the hash unambiguous, so that no two senders can produce
-        // the same input.
+        // The length prefix ensures that two different senders never produce the same hash input.
         hasher.write_u64(from.user.len() as u64);
         hasher.write(&from.user);
         hasher.write(&from.device.to_le_bytes());
@@ -74,9 +73,9 @@ pub(crate) struct DedupWindow {
     pub(crate) slices: VecDeque<TimeSlice>,
     /// Ordinal of the first id in the window. See `id_queue` for ordinals.
     pub(crate) first_ordinal: u64,
-    /// The ids of the window. Some forgotten ids may come before them.
+    /// The ids in the window, possibly preceded by forgotten ids that have not been freed yet.
     pub(crate) ids: IdQueue,
-    /// Log time of the last id that was evicted because of the maximum number of ids; 0 if no id
+    /// Log time of the last id that was evicted early to stay within `dedup_ids_max`; 0 if no id
     /// was evicted.
     pub(crate) last_evicted_ms: u64,
 }
@@ -86,7 +85,7 @@ impl DedupWindow {
         self.ids.next_ordinal() - self.first_ordinal
     }
 
-    /// Returns the log time of the last forgotten id.
+    /// Drops the oldest slice from the window, and returns the log time of the slice's last id.
     fn forget_oldest_slice(&mut self) -> u64 {
         let Some(oldest) = self.slices.pop_front() else { return 0 };
         self.first_ordinal += oldest.ids;
@@ -94,7 +93,7 @@ impl DedupWindow {
     }
 }
 
-/// The message ids that a shard recognises.
+/// A shard's dedup window, with a hash table for looking up its message ids.
 #[derive(Debug, Default)]
 pub(crate) struct Dedup {
     window: DedupWindow,
@@ -154,8 +153,8 @@ impl Dedup {
     /// The seq of the message with this id, if the id is in the window.
     pub(crate) fn seq_of(&self, id: &MessageIdHash) -> Option<u64> {
         let DedupWindow { first_ordinal, ids, .. } = &self.window;
-        // The table stores the lower 32 bits of each ordinal. Its ordinals span less than 2^32, so
-        // the upper bits follow from the lowest ordinal, `removed_below`.
+        // The table stores the lower 32 bits of each ordinal. The stored ordinals span less than
+        // 2^32, so the upper bits can be recovered from the lowest ordinal, `removed_below`.
         let ordinal_of =
             |low: u32| self.removed_below + u64::from(low.wrapping_sub(self.removed_below as u32));
         let entry = |low| ids.get(ordinal_of(low)).filter(|_| ordinal_of(low) >= *first_ordinal);
@@ -191,8 +190,8 @@ impl Dedup {
         self.window.len()
     }
 
-    /// For how long an id currently stays in the window: the horizon, or less if the maximum number
-    /// of ids is reached earlier.
+    /// The effective dedup horizon: `dedup_horizon_ms`, or less if `dedup_ids_max` forces ids out
+    /// earlier.
     pub(crate) fn horizon_ms(&self, now_ms: u64, rules: &Rules) -> u64 {
         match self.window.last_evicted_ms {
             0 => rules.dedup_horizon_ms,

@@ -66,13 +66,13 @@ impl ReplicatedState {
             let list =
                 StoredDeviceList { version: command.version, signed: command.list[..].into() };
             match user.device_list() {
-                // The client retries, because the first reply was lost.
+                // The same list again: the client is retrying after a lost reply.
                 Some(current) if *current == list => CommandStatus::Ok,
                 _ if command.previous_version != user.device_list_version() => {
                     CommandStatus::Fenced
                 }
                 Some(current) if current.version >= list.version => CommandStatus::Fenced,
-                // A list exists only while a device has published keys.
+                // A user may have a device list only while at least one device has published keys.
                 _ if !user.has_keys() => CommandStatus::Invalid,
                 _ => {
                     user.set_device_list(list);
@@ -82,7 +82,8 @@ impl ReplicatedState {
         })
     }
 
-    /// The record with the published keys of a device, and what `pin` returned for it.
+    /// Finds the record that holds a device's published keys, and calls `pin` on it. Returns the
+    /// record and the result of `pin`.
     pub(crate) fn published_keys<P, E>(
         &self,
         device: &DeviceId,

@@ -2,11 +2,11 @@
 //!
 //! - A command drops the expired messages of each mailbox that it accesses. Reads skip expired
 //!   messages. So replies and reads never count an expired message.
-//! - Entries also visit all buckets in turn, and drop the expired messages in mailboxes that no
-//!   command accesses. Each slot of 32 ms of log time stands for one bucket. An entry visits the
-//!   buckets of the slots that have passed since the previous entry.
+//! - To reach mailboxes that no command accesses, `apply` also scans the buckets round-robin. Log
+//!   time is divided into 32 ms slots, and each slot maps to one bucket. Applying an entry scans
+//!   the buckets of the slots that have passed since the previous entry.
 //!
-//! The visited buckets depend only on the stamps of the entries, so all replicas drop the same
+//! The visited buckets depend only on the timestamps of the entries, so all replicas drop the same
 //! messages at the same entry.
 
 use std::sync::atomic::Ordering;
@@ -15,7 +15,8 @@ use super::{ReplicatedState, users::UserRecord};
 use crate::limits::{EXPIRY_SLOT_MS, USER_BUCKETS};
 
 impl ReplicatedState {
-    /// Visits the buckets of the slots after `previous_ms`, up to `now_ms`.
+    /// Drops expired messages from the buckets whose time slots have passed between `previous_ms`
+    /// and `now_ms`.
     pub(super) fn drop_expired(&self, previous_ms: u64, now_ms: u64) {
         let (from, to) = (previous_ms / EXPIRY_SLOT_MS, now_ms / EXPIRY_SLOT_MS);
         let buckets = USER_BUCKETS as u64;

@@ -1,4 +1,4 @@
-//! The values of a group that are not about users, such as the last applied entry and the rules.
+//! Group-wide state, such as the last applied entry and the rules.
 
 use bytes::{BufMut, Bytes, BytesMut};
 
@@ -17,14 +17,14 @@ pub(crate) struct GroupHeader {
     pub(crate) group: GroupId,
     /// The last applied entry.
     pub(crate) applied: Option<LogId>,
-    /// The last applied membership, and its entry.
+    /// The last applied membership, and the log id of the entry that set it.
     pub(crate) membership: Option<(LogId, Bytes)>,
-    /// The highest stamp of an applied entry.
+    /// Log time: the highest timestamp of any applied entry.
     pub(crate) log_time_ms: u64,
     /// Whether `Init`, or `InitCluster` in the meta group, has been applied.
     pub(crate) is_initialized: bool,
-    /// The format that a shard applies. In the meta group this is always the first format, because
-    /// the format of the cluster is stored in the meta state.
+    /// The shard's active format. In the meta group this is always the first format, because the
+    /// format of the cluster is stored in the meta state.
     pub(crate) format: u8,
     pub(crate) generation: u8,
     /// Key for the hashes of message ids.
@@ -33,7 +33,7 @@ pub(crate) struct GroupHeader {
 }
 
 impl GroupHeader {
-    /// The header before the first entry.
+    /// Creates the header of a group that has not applied any entry.
     pub(crate) fn new(group: GroupId) -> Self {
         Self {
             group,
@@ -55,7 +55,7 @@ impl GroupHeader {
         self.applied.and_then(last_place).unwrap_or(Position::NONE).get()
     }
 
-    /// Appends everything except the log ids.
+    /// Encodes the header into `out`, omitting the log ids.
     pub(crate) fn encode_content(&self, out: &mut BytesMut) {
         out.put_u32_le(self.group);
         out.put_u64_le(self.log_time_ms);

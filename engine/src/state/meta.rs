@@ -19,8 +19,8 @@ pub use placement::{ActiveMove, NodeRole, Placement};
 
 use crate::command::ApiKeyId;
 
-/// The format of a cluster before any command raises it. An encoded state that names no format has
-/// this format, so the value must never change.
+/// The format of a cluster before any command raises it. It is also assumed when an encoded state
+/// has no format field, so the value must never change.
 pub(crate) const FORMAT_FIRST: u32 = 1;
 
 /// The values that are fixed when a cluster is created.
@@ -102,7 +102,7 @@ impl MetaState {
     }
 
     /// Resets the values that are not valid after a restore into another cluster. Gateway and chat
-    /// processes keep their ids, but all their incarnations have ended. No node remains.
+    /// processes keep their ids, but all their incarnations have ended. All nodes are removed.
     pub(crate) fn reset_after_restore(&mut self, cluster_id: [u8; 16], version: u64) {
         let Some(cluster) = &mut self.cluster else { return };
         cluster.cluster_id = cluster_id;

@@ -52,7 +52,8 @@ impl ReplicatedState {
         *meta = Arc::new(next);
     }
 
-    /// Gives each message of a bucket the location that `new_location` returns, if any.
+    /// Calls `new_location` for each message in a bucket, and updates the message's location if the
+    /// result is `Some`.
     pub(crate) fn relocate_messages(
         &self,
         bucket: usize,

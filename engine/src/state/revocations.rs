@@ -1,8 +1,8 @@
 //! Which login tokens are revoked. Few users have an entry, and users without an entry take no
 //! memory.
 //!
-//! A token is revoked by its time of issue, so the store need not know the token itself. An entry
-//! is forgotten when every token that it covers has expired.
+//! A revocation covers all tokens issued up to a given time, so the store need not know the tokens
+//! themselves. An entry is forgotten when every token that it covers has expired.
 
 use std::{collections::BTreeMap, ops::Bound};
 

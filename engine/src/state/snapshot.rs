@@ -7,8 +7,8 @@
 //! ```
 //! Beginning a snapshot copies nothing. The writer copies a user just before the user's first
 //! change. If the snapshot has already visited the bucket of the user, no copy is needed. So the
-//! extra memory is proportional to the changes, and the writer never waits longer than the visit of
-//! one bucket takes.
+//! extra memory is proportional to the changes, and the writer is blocked for at most one bucket
+//! visit.
 
 use std::sync::Arc;
 

@@ -20,7 +20,7 @@ pub struct ShardStats {
     pub dedup_ids: u64,
     /// How long an id currently stays in the dedup window, in milliseconds of log time.
     pub dedup_horizon_ms: u64,
-    /// Log time: the highest stamp of an applied entry, Unix milliseconds.
+    /// Log time: the highest timestamp of an applied entry, Unix milliseconds.
     pub log_time_ms: u64,
 }
 

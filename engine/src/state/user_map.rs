@@ -75,8 +75,8 @@ pub(crate) struct UserMap {
 }
 
 impl UserMap {
-    /// An empty map. `key` seeds the hashes inside the buckets, so that clients cannot choose names
-    /// that collide.
+    /// Creates an empty map. `key` seeds the hashes inside the buckets, so that clients cannot
+    /// choose names that collide.
     ///
     /// # Panics
     /// If the process has no address space left. This is treated like a failed allocation.
@@ -108,7 +108,8 @@ impl UserMap {
         &self.snapshots
     }
 
-    /// Calls `access` with a locked bucket, for changes. Allocates the contents of an empty bucket.
+    /// Locks bucket `index` for writing and calls `access` with it. Allocates the `BucketContents`
+    /// if the bucket is empty.
     fn with_bucket<R>(&self, index: usize, access: impl FnOnce(&mut LockedBucket<'_>) -> R) -> R {
         let mut guard = self.buckets[index].lock();
         let contents = guard.get_or_insert_with(|| Box::new(BucketContents::new(self.seed)));

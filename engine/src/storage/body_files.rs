@@ -1,4 +1,4 @@
-//! Message bodies that are needed for longer than their log entries.
+//! Files for message bodies that outlive their log entries.
 //!
 //! Each message body is first written to the log. A checkpoint copies the bodies of messages that
 //! are still queued into *body files*, so that the log can be purged. Messages that expire on
@@ -135,7 +135,7 @@ impl BodyFiles {
         Ok(map)
     }
 
-    /// Returns a record from the map of file `number`, after its CRC has been verified.
+    /// Reads a record from the memory map of file `number`, and verifies its CRC.
     pub(crate) fn read_record(
         &self,
         map: &FileMap,
@@ -197,7 +197,7 @@ impl BodyFiles {
             let mut maps = self.maps.lock();
             let number = maps.next_number;
             let file_count = self.numbers()?.len();
-            // `QueuedMessage` reserves the highest number for expired messages.
+            // `QueuedMessage` reserves file number `u32::MAX` for expired messages.
             if number >= u32::MAX - 1 || file_count >= BODY_FILES_MAX {
                 return Err(BodyError::TooMany { dir: self.dir.clone() });
             }

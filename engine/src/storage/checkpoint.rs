@@ -100,8 +100,8 @@ impl CheckpointFiles {
     }
 
     /// Writes a checkpoint with the sections that `write_content` produces. The checkpoint is
-    /// durable when this returns. `write_content` must make all files durable to which the
-    /// checkpoint refers.
+    /// durable when this returns. `write_content` must sync every file that the checkpoint refers
+    /// to.
     pub(crate) fn write<T, E: From<io::Error>>(
         &self,
         index: u64,
@@ -166,7 +166,7 @@ pub(crate) fn remove_all(files: &dyn Files, data_dir: &Path, group: GroupId) -> 
     remove_files(files, &data_dir.join("checkpoints"), is_of_group)
 }
 
-/// Writes the number of users. With this number, a load detects that a section of users is missing.
+/// Writes the user count, which lets the loader detect a missing users section.
 pub(crate) fn write_user_count(sections: &mut SectionWriter<'_>, users: u64) -> io::Result<()> {
     let mut bytes = BytesMut::new();
     encode_user_count(&mut bytes, users);

@@ -17,8 +17,8 @@ pub(super) fn list_numbers<N: FromStr + Ord>(
     Ok(numbers)
 }
 
-/// Durably removes the files whose names `should_remove` selects. Does nothing if the directory
-/// does not exist.
+/// Durably removes each file for whose name `should_remove` returns true. Does nothing if the
+/// directory does not exist.
 pub(crate) fn remove_files(
     files: &dyn Files,
     dir: &Path,

@@ -1,4 +1,4 @@
-//! The message ids by which a group recognises duplicates, each written to disk once.
+//! Files that store the message ids of a group's dedup window. Each id is written to disk once.
 //!
 //! A group remembers up to a million ids, and only a few of them are new at the next checkpoint. So
 //! a checkpoint does not contain ids. It writes the new ids to an *id file* and refers to this
@@ -151,9 +151,9 @@ impl IdFiles {
         Ok(file)
     }
 
-    /// Writes the ids that are in no file yet, and makes them durable. Returns the files that the
-    /// checkpoint must refer to. With `rewrite_all`, existing files are not reused, because they
-    /// belong to a state that has been replaced.
+    /// Writes the ids that are not yet in any id file, and makes them durable. Returns the files
+    /// that the checkpoint must refer to. With `rewrite_all`, existing files are not reused,
+    /// because they belong to a state that has been replaced.
     pub(crate) fn write(&self, dedup: &DedupWindow, rewrite_all: bool) -> io::Result<Vec<IdFile>> {
         let (mut files, number) = {
             let mut catalog = self.catalog.lock();
@@ -213,7 +213,7 @@ impl IdFiles {
     }
 }
 
-/// Returns the group, the file, and its number of ids.
+/// Decodes the header section of an id file into its group, its `IdFile` and its id count.
 fn decode_header(number: u64, payload: Bytes) -> Result<(GroupId, IdFile, u64), DecodeError> {
     let mut reader = ByteReader::new(payload);
     let (group, first, count) = (reader.u32()?, reader.u64()?, reader.u64()?);

@@ -205,8 +205,8 @@ fn open(files: &dyn Files, path: &Path) -> Result<Arc<dyn FileHandle>, FileError
     files.open(path, OpenMode::Read).map_err(|e| FileError::new("open", path, e))
 }
 
-/// Reads a file from start to end. Returns at most one fault, because the data after a fault cannot
-/// be located.
+/// Reads a file from start to end. Stops at the first fault, because the record or section
+/// boundaries after it are unknown.
 fn verify_stream(
     files: &dyn Files,
     check: &FileCheck,

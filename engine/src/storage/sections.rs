@@ -152,7 +152,8 @@ impl<'a> SectionReader<'a> {
         self.offset
     }
 
-    /// Kind and payload of the next section. `None` after the end section.
+    /// Reads the next section, and returns its kind and payload. Returns `None` after the end
+    /// section.
     pub(crate) fn next(&mut self) -> Result<Option<(u8, Bytes)>, SectionError> {
         let at = self.offset;
         let damaged = |reason| SectionError::Damaged { at, reason };

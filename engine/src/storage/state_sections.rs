@@ -80,8 +80,8 @@ pub(crate) fn write_dedup(sections: &mut SectionWriter<'_>, dedup: &DedupWindow)
     sections.write_split(DEDUP, &bytes)
 }
 
-/// Writes the revocations. If there are none, no section is written, so that the file is the same
-/// as in the first format.
+/// Writes the revocations. If there are none, no section is written, so that the file stays
+/// compatible with format 1.
 pub(crate) fn write_revocations(
     sections: &mut SectionWriter<'_>,
     revocations: &Revocations,

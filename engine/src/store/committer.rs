@@ -25,7 +25,7 @@ use crate::{
 
 /// An embedded store has no elections, so all its entries have the same term.
 const TERM: u64 = 1;
-/// When disk space is low, a checkpoint is taken after this fraction of `checkpoint_bytes`.
+/// When disk space is low, the checkpoint threshold is `checkpoint_bytes` divided by this number.
 const LOW_SPACE_DIVISOR: u64 = 8;
 /// Pause after a failed checkpoint. The cause may be temporary.
 const CHECKPOINT_RETRY_PAUSE: Duration = Duration::from_secs(10);
@@ -45,14 +45,14 @@ pub(super) struct Committer {
 
 struct FailedCheckpoint {
     error: Arc<CheckpointError>,
-    /// When the next attempt is allowed, by the monotonic time of the clock.
+    /// Earliest time of the next attempt, as measured by `Clock::monotonic`.
     retry_at: Duration,
 }
 
 struct CommandQueue {
-    /// Commands that are in no entry yet, each with the number of its call.
+    /// Commands that wait to be put into an entry, each with the id of the call that submitted it.
     commands: VecDeque<(u64, Command)>,
-    /// The results of calls that have not returned yet, by the number of the call.
+    /// The results of calls that have not returned yet, by call id.
     results: HashMap<u64, CallResult, FixedState>,
     next_call: u64,
     has_leader: bool,
@@ -75,7 +75,7 @@ struct CommandBatch {
     log_id: LogId,
     previous: Option<LogId>,
     payload: EntryPayload,
-    /// For each command, in order, the number of the call to which it belongs.
+    /// The call id of each command, in order.
     calls: Vec<u64>,
 }
 
@@ -116,8 +116,8 @@ impl Committer {
     /// Makes commands durable, applies them in order and returns one reply for each. Every command
     /// must have passed [`Command::check`].
     ///
-    /// Commands that exceed one entry may be committed in part, for example if the disk becomes
-    /// full. The replies are then those of the committed commands, which are the first ones.
+    /// If the commands span several entries, it can happen that only a prefix is committed, for
+    /// example if the disk becomes full. Only the replies for that prefix are then returned.
     pub(super) fn commit(
         &self,
         shard: &Shard,
@@ -173,9 +173,9 @@ impl Committer {
     /// Takes a checkpoint if the log is long enough and no other call is taking a checkpoint.
     ///
     /// A failure is not returned, because the commands of this call are durable and their replies
-    /// must reach the caller. The log keeps its entries until a later checkpoint succeeds. The next
-    /// attempt depends on time, not on the growth of the log: while space is low, the log may not
-    /// grow.
+    /// must reach the caller. The log keeps its entries until a later checkpoint succeeds. A retry
+    /// is due after `CHECKPOINT_RETRY_PAUSE` rather than after more log growth, because the log
+    /// might stop growing while space is low.
     fn checkpoint_if_due(&self, shard: &Shard) {
         let log_bytes = self.log.retained_bytes(GROUP);
         // When disk space is low, a checkpoint is taken earlier, to shorten the log.
@@ -206,13 +206,14 @@ impl Committer {
         Ok(())
     }
 
-    /// Why the last checkpoint that was due has failed.
+    /// The error of the last automatic checkpoint, if it failed.
     pub(super) fn checkpoint_error(&self) -> Option<Arc<CheckpointError>> {
         self.failed_checkpoint.lock().as_ref().map(|failed| Arc::clone(&failed.error))
     }
 
-    /// Fails if less than the reserve is free. Before that, takes a checkpoint if one is due, which
-    /// may free space. A refused call commits nothing, so it would not take the checkpoint later.
+    /// Fails if free disk space is below the reserve. Before failing, tries to free space by taking
+    /// a checkpoint, if one is due. That must happen here, because a refused call never reaches the
+    /// checkpoint in `commit`.
     pub(super) fn check_space(&self, shard: &Shard) -> Result<(), AppendError> {
         self.check_reserve().or_else(|_| {
             self.checkpoint_if_due(shard);
@@ -251,7 +252,7 @@ impl CommandQueue {
         CommandBatch { log_id, previous, payload: EntryPayload::Commands(builder.finish()), calls }
     }
 
-    /// The result of a call, once it is complete.
+    /// Removes and returns the result of a call, if the call is complete.
     fn take_result(
         &mut self,
         call: u64,
@@ -266,8 +267,8 @@ impl CommandQueue {
         }
     }
 
-    /// Passes the result of an entry to its calls. Closes the queue and returns the error if it is
-    /// unknown whether the entry is durable.
+    /// Hands the result of an entry to the calls whose commands it contains. Closes the queue and
+    /// returns the error if it is unknown whether the entry is durable.
     fn distribute_replies(
         &mut self,
         batch: &CommandBatch,
@@ -281,7 +282,7 @@ impl CommandQueue {
                 Ok(())
             }
             Err(StoreError::Append(error)) if left_log_unchanged(&error) => {
-                // The next entry takes the same log id.
+                // Nothing was appended, so the next entry reuses this log id.
                 self.last_log_id = batch.previous;
                 for call in &batch.calls {
                     self.results.entry(*call).or_default().refusal = Some(error.clone());

@@ -21,7 +21,7 @@ pub enum StoreOpenError {
     /// The log cannot be written.
     #[error(transparent)]
     Append(#[from] AppendError),
-    /// A new store needs a random key for its message ids, and the system provides none.
+    /// The system could not supply the random key that a new store needs to hash message ids.
     #[error("the operating system provides no random bytes: {0}")]
     Random(#[source] io::Error),
     /// A limit in [`Options::rules`](crate::Options::rules) is out of its range.

@@ -27,7 +27,7 @@ pub(crate) struct CommandGenerator {
 }
 
 impl CommandGenerator {
-    /// The commands of one call: several enqueues, or one other command.
+    /// Generates the commands for one call: several enqueues, or one other command.
     pub(crate) fn generate(
         &mut self,
         shard: &Shard,
@@ -136,7 +136,7 @@ pub(crate) fn all_devices() -> impl Iterator<Item = DeviceId> {
     })
 }
 
-/// The time between two calls: mostly short, sometimes half a day.
+/// Picks the pause between two calls: usually short, sometimes half a day.
 pub(crate) fn pause_ms(random: &mut Random) -> u64 {
     match random.below(40) {
         0 => DAY_MS / 2,

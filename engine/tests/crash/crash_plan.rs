@@ -4,7 +4,7 @@
 //! some of them at the target. After that the run continues until it has crashed at the target.
 //!
 //! Most rare points are removals of files that a crash has left behind. To reach such a point, the
-//! plan first causes a crash after which these files exist.
+//! plan first causes a crash that leaves such files behind.
 
 use switchboard_engine::fs::sim::Random;
 
@@ -19,7 +19,7 @@ const CRASHES_MAX: u64 = 30;
 /// Maximum number of actions of one process. If the process has not reached its crash point by
 /// then, it ends without a crash.
 const ACTIONS_MAX: u64 = 120;
-/// The same maximum for the processes that must crash at the target, after the random crashes.
+/// Replaces `ACTIONS_MAX` after the random crashes, when processes aim for the target.
 const ACTIONS_TO_TARGET: u64 = 400;
 
 /// The plan of one process, from its start to its crash.
@@ -76,8 +76,8 @@ fn setup_for(point: CrashPoint) -> Option<CrashPointSetup> {
     Some(match point {
         (Open, "lock" | "segment header" | "frame of entries", _) => CrashPointSetup::NEW_DISK,
         (Open, "disk id", how) if how != "remove" => CrashPointSetup::NEW_DISK,
-        // An earlier start crashed before it had written the disk id. This start removes the files
-        // that the earlier one left: the first segment, and the temporary file of the disk id.
+        // An earlier process crashed before it had written the disk id. Opening removes its
+        // leftovers: the first segment and the temporary disk id file.
         (Open, "disk id" | "surplus segment", "remove") => CrashPointSetup {
             crash_before_at: &[
                 (Open, "disk id", "create"),
@@ -86,8 +86,8 @@ fn setup_for(point: CrashPoint) -> Option<CrashPointSetup> {
             ],
             ..CrashPointSetup::NEW_DISK
         },
-        // A start recycles a segment only if the next segment is missing. So the crash must undo
-        // the rename that had provided it.
+        // Opening recycles a segment only if no next segment is prepared. So the preceding crash
+        // must undo the rename that prepared one.
         (Open, "recycled segment", _) => CrashPointSetup {
             crash_before_at: &[
                 (Work, "recycled segment", "rename"),
@@ -124,7 +124,7 @@ fn setup_for(point: CrashPoint) -> Option<CrashPointSetup> {
     })
 }
 
-/// The target of a run. Points that are hard to reach are the target of more runs.
+/// Chooses the crash point that a run must hit. Hard-to-reach points are chosen more often.
 fn choose_target(seed: u64, points: &[CrashPoint]) -> Option<CrashPoint> {
     let weighted: Vec<CrashPoint> =
         points.iter().flat_map(|point| std::iter::repeat_n(*point, weight(*point))).collect();
@@ -178,7 +178,7 @@ impl<'a> CrashPlan<'a> {
         let passes =
             if is_at_start { random.below(4) / 2 } else { random.below(4) * random.below(3) };
         let action_count = if random.one_in(4) { random.below(5) } else { ACTIONS_MAX };
-        // A start removes files only if the process before it has crashed during work.
+        // Opening has files to remove only if the previous process crashed in the `Work` phase.
         let crash_point_when_open =
             if is_at_start { random_point_during_work(self.points, random) } else { None };
         ProcessPlan { new_disk: false, crash_point, passes, crash_point_when_open, action_count }
@@ -203,8 +203,8 @@ impl<'a> CrashPlan<'a> {
             return ProcessPlan { new_disk: true, crash_point, ..at_target };
         }
         match (target.0, crash_before) {
-            // This start may reach the target. If not, the crash during work prepares the next
-            // start.
+            // This process may hit the target while opening. If not, it crashes in the `Work`
+            // phase, which sets up the target for the next process.
             (Open, Some(_)) => ProcessPlan { crash_point_when_open: crash_before, ..at_target },
             (Open, None) => {
                 let crash_point_when_open = random_point_during_work(self.points, random);

@@ -35,7 +35,8 @@ impl CrashTrigger {
         Self { state: Arc::new(Mutex::new(state)) }
     }
 
-    /// Lets the next process crash at `crash_point`, after it has passed this point `passes` times.
+    /// Makes the next process crash at `crash_point`, after it has passed this point `passes`
+    /// times.
     pub(crate) fn arm(&self, disk: &SimFiles, crash_point: Option<CrashPoint>, passes: u64) {
         {
             let mut state = self.state.lock();
@@ -60,7 +61,7 @@ impl CrashTrigger {
         });
     }
 
-    /// Notes that the data directory is open and that work begins.
+    /// Switches from the `Open` phase to the `Work` phase.
     pub(crate) fn begin_work(&self) {
         self.state.lock().namer.enter(CrashPhase::Work);
     }

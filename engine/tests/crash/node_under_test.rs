@@ -33,7 +33,7 @@ const SHARDS: [GroupId; 2] = [4, 5];
 const DIR: &str = "/node";
 const START_MS: u64 = 1_700_000_000_000;
 
-/// A group with a shard, and what must be in it.
+/// A group that has a shard, and the shard's expected state.
 struct ShardGroup {
     shard: Option<Shard>,
     /// A shard on a disk that never fails. It has applied all committed entries.
@@ -52,11 +52,11 @@ pub(crate) struct NodeUnderTest {
     commands: CommandGenerator,
     log: Option<Log>,
     groups: BTreeMap<GroupId, ShardGroup>,
-    /// The log with all acknowledged appends.
+    /// Model of the log after all acknowledged appends.
     durable: LogModel,
     /// Appends that are not acknowledged yet, in order.
     pending: VecDeque<Vec<Record>>,
-    /// The log with all appends, including the pending ones.
+    /// Model of the log after all appends, including the pending ones.
     appended: LogModel,
     /// Number of acknowledged appends that are still in `pending`.
     acknowledged: Arc<AtomicUsize>,
@@ -178,8 +178,8 @@ impl NodeUnderTest {
         self.groups.get_mut(&id).expect("one of the groups with a shard")
     }
 
-    /// Checks that the log contains all acknowledged appends. It may also contain pending appends,
-    /// but only the oldest ones, without a gap.
+    /// Checks that the log contains all acknowledged appends, followed by a possibly empty prefix
+    /// of the pending ones.
     fn compare_log(&mut self, log: &Log) -> Result<(), RunFailure> {
         let mut differences = Vec::new();
         while let Some(difference) = self.durable.find_difference(log, &self.commit_records) {
@@ -241,7 +241,8 @@ impl NodeUnderTest {
         let is_commit = |record: &&Record| matches!(record, Record::Committed { .. });
         self.commit_records.extend(records.iter().filter(is_commit).cloned());
         if !records.is_empty() && records.iter().all(|record| is_commit(&record)) {
-            // A commit record alone may be lost, so it does not take part in the order of appends.
+            // An append of only `Committed` records may be lost even if later appends survive, so
+            // it is not tracked in `pending`.
             self.log().append(records, Box::new(|_| {}));
             return;
         }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use switchboard_engine::fs::sim::{DiskOperation, DiskOperationKind};
 
-/// Whether the process opens the data directory or works with it.
+/// Whether the process is still opening the data directory, or is already using it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum CrashPhase {
     Open,
@@ -21,7 +21,7 @@ pub(crate) enum CrashPhase {
 /// A point at which the disk can crash: phase, kind of file, operation.
 pub(crate) type CrashPoint = (CrashPhase, &'static str, &'static str);
 
-/// Names the operations of a disk in order.
+/// Maps each disk operation to its crash point. Must see the operations in order.
 #[derive(Default)]
 pub(crate) struct CrashPointNamer {
     phase: Option<CrashPhase>,
@@ -52,7 +52,7 @@ impl CrashPointNamer {
             DiskOperationKind::Sync => {
                 self.last_written.get(path).copied().unwrap_or("unchanged file")
             }
-            // A start syncs directories that a previous process has changed.
+            // Opening syncs directories that a previous process has changed.
             DiskOperationKind::SyncDir => {
                 self.last_changed.get(path).copied().unwrap_or_else(|| dir_kind(path))
             }
@@ -208,13 +208,13 @@ impl CrashPointHits {
         self.seen.extend(seen);
     }
 
-    /// Points that are missing in the list, formatted as its source code.
+    /// Returns the points that were reached but are not in `points`, formatted as Rust source.
     pub(crate) fn unlisted_points(&self, points: &[CrashPoint]) -> Vec<String> {
         let new = self.seen.iter().filter(|point| !points.contains(point));
         new.map(|(phase, what, how)| format!("({phase:?}, {what:?}, {how:?}),")).collect()
     }
 
-    /// Points of the list that were hit fewer than `hits_min` times.
+    /// Returns those of `points` that were hit fewer than `hits_min` times.
     pub(crate) fn rare_points(
         &self,
         points: &[CrashPoint],

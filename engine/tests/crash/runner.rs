@@ -1,6 +1,6 @@
 //! Runs a system under test through planned crashes. Each run is repeatable by its seed.
 //!
-//! A run repeats these steps: open the data directory, compare the data with what must be there,
+//! A run repeats these steps: open the data directory, check that it holds the expected data, and
 //! work until the disk crashes at the planned point.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -24,7 +24,7 @@ const RUNS_FOR_HITS: u64 = 10_000;
 pub(crate) enum RunFailure {
     /// The disk has crashed, as planned.
     Crashed,
-    /// The data differs from what must be there. This fails the test.
+    /// The data differs from the expected data. This fails the test.
     WrongData(String),
 }
 
@@ -34,13 +34,13 @@ impl RunFailure {
     }
 }
 
-/// A system that keeps data on a simulated disk, and knows which data must be there.
+/// A system that keeps data on a simulated disk, and tracks the data that it expects there.
 pub(crate) trait SystemUnderTest {
     fn new(seed: u64) -> Self;
     fn disk(&self) -> &SimFiles;
     /// The trigger that crashes the disk.
     fn crash_trigger(&self) -> &CrashTrigger;
-    /// Opens the data directory and compares all data with what must be there.
+    /// Opens the data directory and checks that it holds the expected data.
     fn open(&mut self) -> Result<(), RunFailure>;
     /// Performs one random action.
     fn act(&mut self) -> Result<(), RunFailure>;

@@ -129,7 +129,7 @@ impl StoreUnderTest {
         self.store.as_ref().expect("opened before it is used")
     }
 
-    /// Applies the call that has not returned to the reference.
+    /// Applies the commands in `unreturned_call` to the reference shard.
     fn apply_unreturned_call(&mut self) -> Vec<Reply> {
         let Some((stamp_ms, commands)) = self.unreturned_call.take() else { return Vec::new() };
         self.applied += 1;

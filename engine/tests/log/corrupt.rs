@@ -1,5 +1,5 @@
-//! Damaged logs. A torn frame is cut off. All other damage is refused, with the file and the offset
-//! in the error.
+//! Damaged logs. A torn frame is cut off. Any other damage makes opening fail, with an error that
+//! names the file and the offset.
 
 use std::path::Path;
 
@@ -11,8 +11,8 @@ use crate::support::{DIR, entry, id, open, payload, purge, read_indexes, segment
 
 const BLOCK: u64 = 4096;
 
-/// Creates a log with one frame for each entry. Segment 1 starts with a header and a frame that
-/// opening writes, so the first entry is at offset 8192. No frame confirms that the last one is
+/// Creates a log with one frame for each entry. Segment 1 starts with a header and a frame written
+/// by `Log::open`, so the first entry is at offset 8192. No frame confirms that the last one is
 /// durable.
 fn log_with_entries(count: u64) -> SimFiles {
     let disk = SimFiles::new(1);
@@ -23,7 +23,7 @@ fn log_with_entries(count: u64) -> SimFiles {
     disk
 }
 
-/// Offset of the frame with an entry.
+/// Offset of the frame that holds entry `index`.
 fn frame_offset(index: u64) -> u64 {
     (index + 2) * BLOCK
 }
@@ -75,7 +75,7 @@ fn every_flipped_bit_of_an_acknowledged_frame_is_refused_with_file_and_offset() 
     assert_eq!(read_indexes(&open(&disk).unwrap(), 1), [0, 1, 2, 3, 4], "the log is valid again");
 }
 
-/// Gives the frame at an offset the version of a newer build.
+/// Rewrites the frame at `offset` with a format version that this build cannot read.
 fn set_newer_version(disk: &SimFiles, disk_id: [u8; 16], offset: u64) {
     let bytes = disk.content(&segment_path(1)).unwrap();
     let mut head = bytes[offset as usize..][..64].to_vec();
@@ -89,7 +89,7 @@ fn set_newer_version(disk: &SimFiles, disk_id: [u8; 16], offset: u64) {
 
 #[test]
 fn a_frame_of_a_newer_version_is_refused_even_behind_a_possible_end() {
-    // The state of the frame before the frame with the newer version.
+    // `before` is the condition of the frame that precedes the newer-version frame.
     for before in ["valid", "torn", "missing"] {
         let disk = log_with_entries(5);
         let disk_id = inspect::inspect(&disk, Path::new(DIR)).unwrap().disk_id.unwrap();

@@ -1,5 +1,5 @@
-//! Crashes at every write, sync and change of names. Acknowledged appends must survive. Every other
-//! append survives completely or not at all, and only if all appends before it survive.
+//! Crashes at every write, sync and directory change. Acknowledged appends must survive. Every
+//! other append survives completely or not at all, and only if all appends before it survive.
 //!
 //! A seed determines each run. A failure prints the command that repeats it.
 
@@ -72,8 +72,8 @@ impl CrashRun {
         true
     }
 
-    /// Checks that the log has all durable appends. It may also have pending appends, but only the
-    /// oldest ones, without a gap.
+    /// Checks that the log contains all durable appends, followed by a possibly empty prefix of the
+    /// pending ones.
     fn check_content(&mut self) {
         let Some(log) = self.log.clone() else { return };
         let mut differences = Vec::new();
@@ -115,7 +115,7 @@ impl CrashRun {
         self.committed.extend(records.iter().filter(is_committed).cloned());
         let all_lazy = !records.is_empty() && records.iter().all(|record| is_committed(&record));
         if all_lazy {
-            // An append of committed records alone completes at once, but a crash may lose the
+            // An append of only `Committed` records completes at once, but a crash may lose the
             // records.
             log.append(records, Box::new(|result| result.unwrap()));
             return;

@@ -142,7 +142,7 @@ impl GroupModel {
     }
 }
 
-/// Generates records that the log must accept in the state of the model.
+/// Generates random records that are valid for a log in the state of `model`.
 pub(crate) fn random_records(model: &LogModel, random: &mut Random) -> Vec<Record> {
     let group = random.below(4) as GroupId;
     let empty = GroupModel::default();

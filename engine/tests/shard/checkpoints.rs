@@ -173,8 +173,8 @@ fn a_cut_or_damaged_export_changes_nothing() {
     assert_eq!(to.shard.state_hash(), before);
 }
 
-/// Repeats the import, and cuts the power one operation later each time. The state must be the old
-/// or the new one.
+/// Cuts the power at each disk operation of an import in turn. The state must be the old or the new
+/// one.
 #[test]
 fn an_import_cut_off_by_a_power_cut_is_all_or_nothing() {
     let source = TestReplica::new(20, ShardOptions::default());

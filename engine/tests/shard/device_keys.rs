@@ -30,7 +30,7 @@ fn claimed(reply: &Reply) -> Option<ClaimedKey> {
     reply.key
 }
 
-/// The expected answer to a repeat of the claim that was assigned `key`.
+/// The expected reply when the claim that received `key` is retried.
 fn repeated(key: ClaimedKey) -> ClaimedKey {
     assert!(key.is_new);
     ClaimedKey { is_new: false, ..key }

@@ -1,5 +1,5 @@
-//! The bytes of checkpoints, exports, body files and id files. The number at the end of a golden
-//! file's name is the format that added its data. All golden files must stay readable.
+//! Golden-file tests for checkpoints, exports, body files and id files. The `vN` suffix of a file
+//! name is the format that introduced the data in that file. All golden files must stay readable.
 
 use std::path::Path;
 

@@ -111,7 +111,7 @@ fn a_start_removes_id_files_that_no_checkpoint_uses() {
     let mut replica = TestReplica::new(35, purge_after_checkpoint());
     let mut driver = LogDriver::initialize(&[&replica], Rules::default());
     send(&replica, &mut driver, 0..3);
-    // Repeats the checkpoint, and cuts the power one operation later each time.
+    // Cut the power at each disk operation of the checkpoint in turn.
     let mut files = Vec::new();
     for step in 1.. {
         replica.files.crash_at(replica.files.operations() + step);

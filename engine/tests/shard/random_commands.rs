@@ -1,5 +1,5 @@
 //! Random commands on two replicas that take checkpoints at different times, compared with a model.
-//! A failure prints the seed that repeats it.
+//! A failure prints the seed that reproduces it.
 
 use switchboard_engine::{
     Command, Erase, Position, Purge, Revoke, Rules, ShardOptions,

@@ -44,7 +44,7 @@ impl TestShard {
         reply
     }
 
-    /// The epochs of the sessions that have to end.
+    /// The epochs of the revoked sessions that have not been released yet.
     fn revoked_epochs(&self) -> Vec<u64> {
         let revoked = self.replica.shard.revoked_sessions(0);
         revoked.sessions.iter().map(|session| session.epoch).collect()
@@ -63,7 +63,7 @@ impl TestShard {
         Self { replica, driver }
     }
 
-    /// Continues after a checkpoint and a restart.
+    /// Takes a checkpoint and restarts the replica.
     fn restart(self) -> Self {
         let hash = self.replica.shard.state_hash();
         self.replica.shard.checkpoint().expect("checkpoint");

@@ -140,9 +140,9 @@ impl ShardModel {
         self.devices.values().map(|device| device.mailbox.len()).sum()
     }
 
-    /// A message id is remembered until the dedup horizon and forgotten at the latest an eighth of
-    /// the horizon later. In between, both replies are correct, so the model accepts the reply of
-    /// the shard (`was_duplicate`).
+    /// Applies an enqueue. A shard remembers a message id for at least the dedup horizon, and for
+    /// at most an eighth longer. In that last eighth, a repeat may or may not count as a duplicate,
+    /// so the model follows the shard (`was_duplicate`).
     pub(crate) fn enqueue(
         &mut self,
         c: &Enqueue,
@@ -283,7 +283,7 @@ impl ShardModel {
         (removed.len() as u64, removed.iter().map(|message| message.body.len() as u64).sum())
     }
 
-    /// Ends the sessions with a connection id up to `up_to`. Returns their number.
+    /// Ends the sessions with a connection id up to `up_to`. Returns how many were ended.
     pub(crate) fn sweep(&mut self, up_to: u64) -> u32 {
         let now_ms = self.now_ms;
         let is_ended = |device: &&mut ModelDevice| {
@@ -306,7 +306,7 @@ impl ShardModel {
         [device, &all].iter().any(|device| self.revocations.get(device).is_some_and(covers))
     }
 
-    /// Returns the number of sessions that have to end.
+    /// Records a revocation, and returns the number of sessions that it revokes.
     fn revoke(&mut self, device: &DeviceId, position: u64) -> usize {
         let is_addressed = |id: &DeviceId| {
             id.user == device.user && [ALL_DEVICES, id.device].contains(&device.device)
@@ -427,8 +427,7 @@ fn to_model_session(session: &Session) -> ModelSession {
     ModelSession { epoch: session.epoch, connection_id: session.connection_id }
 }
 
-/// A shard stores the distance to the previous seq in 56 bits. A longer distance is reduced to the
-/// maximum.
+/// Clamps `prev_seq` as a shard does, which stores the distance from `seq` in only 56 bits.
 fn with_clamped_prev_seq(message: ModelMessage) -> ModelMessage {
     let prev_seq = match message.prev_seq {
         0 => 0,

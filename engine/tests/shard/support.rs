@@ -28,7 +28,7 @@ impl TestReplica {
         Self::open(SimFiles::new(seed), GROUP, options)
     }
 
-    /// A replica of a certain group, for example the meta group.
+    /// Creates a replica of `group`, for example the meta group.
     pub(crate) fn of_group(seed: u64, group: GroupId) -> Self {
         Self::open(SimFiles::new(seed), group, ShardOptions::default())
     }
@@ -39,7 +39,7 @@ impl TestReplica {
         Shard::open(self.log.clone(), files, Path::new("/data"), self.group, self.options)
     }
 
-    /// Opens the replica that is on a disk.
+    /// Opens the replica stored on `files`.
     pub(crate) fn open(files: SimFiles, group: GroupId, options: ShardOptions) -> Self {
         let shared: Arc<dyn Files> = Arc::new(files.clone());
         let log_options = LogOptions {
@@ -93,7 +93,8 @@ impl LogDriver {
         Self { now_ms: START_MS, index: 0 }
     }
 
-    /// Continues after the last entry of a restored state.
+    /// Purges the log of a restored `replica` up to its last applied entry, and continues proposing
+    /// from there.
     pub(crate) fn continue_after(&mut self, replica: &TestReplica) {
         let upto = replica.shard.applied().expect("something was applied");
         let purge = Record::Purge { group: replica.group, upto };

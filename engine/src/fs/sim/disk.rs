@@ -1,4 +1,4 @@
-//! The names and locks of the simulated disk, and its planned failures.
+//! The directory entries, locks and scheduled failures of the simulated disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -24,7 +24,7 @@ pub(super) struct SimDisk {
     seed: u64,
     /// Decides which data survives a failure.
     pub(super) random: Random,
-    /// The names as processes see them.
+    /// The directory entries that processes see, including unsynced ones.
     pub(super) names: Names,
     pub(super) dirs: BTreeSet<PathBuf>,
     pub(super) locks: BTreeSet<PathBuf>,
@@ -40,9 +40,9 @@ pub(super) struct SimDisk {
     /// The source of [`fill_random`](crate::fs::Files::fill_random). It returns the same numbers
     /// after each restart.
     pub(super) process_random: Random,
-    /// The names that survive a power cut.
+    /// The directory entries on disk, without the changes in `unsynced_names`.
     durable_names: Names,
-    /// The changes of names that are not synced yet, oldest first.
+    /// Unsynced directory changes, oldest first.
     unsynced_names: Vec<NameChange>,
 }
 
@@ -72,7 +72,8 @@ impl SimDisk {
         if self.is_down { Err(io::Error::other("the simulated machine is down")) } else { Ok(()) }
     }
 
-    /// Counts an operation. Fails if a crash or an error is planned for it.
+    /// Advances the operation counter. Fails if a crash or an error is scheduled for this
+    /// operation.
     pub(super) fn begin_operation(&mut self, operation: &DiskOperation<'_>) -> io::Result<()> {
         self.check_is_up()?;
         self.operations += 1;
@@ -96,9 +97,8 @@ impl SimDisk {
         Ok(())
     }
 
-    /// Counts a change of names and applies it to the names that processes see. If the machine
-    /// crashes during the change, the change is applied too: it may survive or not, like any
-    /// unsynced change.
+    /// Applies `change` to `names`, and counts it as an operation. The change is applied even if
+    /// the machine crashes during it. Like any unsynced change, it then may or may not survive.
     fn change_names(&mut self, change: NameChange) -> io::Result<()> {
         let started = self.begin_operation(&match &change {
             NameChange::Add(path, _) => DiskOperation::new(DiskOperationKind::Create, path),
@@ -186,7 +186,8 @@ impl SimDisk {
         self.names.values().map(|inode| inode.lock().cached.len() as u64).sum()
     }
 
-    /// Checks that `locked`, the file that the caller has locked, can grow by `growth` bytes.
+    /// Checks that the disk has room for a file to grow by `growth` bytes. `locked` is the file's
+    /// inode, whose mutex the caller holds.
     pub(super) fn check_space(&self, growth: u64, locked: &SimInode) -> io::Result<()> {
         let Some(capacity) = self.capacity.filter(|_| growth > 0) else { return Ok(()) };
         let others = self.names.values().filter_map(|inode| inode.try_lock());

@@ -136,8 +136,8 @@ impl SimInode {
         {
             self.durable.truncate(size);
         }
-        // Some runs lose all unsynced sectors, and others lose none. These runs find other bugs
-        // than runs that lose a random selection.
+        // Some runs lose all unsynced sectors, and others lose none. These extremes expose bugs
+        // that losing a random subset would miss.
         let survival = random.below(4);
         let size = self.cached.len().max(self.durable.len());
         for (sector, versions) in std::mem::take(&mut self.unsynced) {

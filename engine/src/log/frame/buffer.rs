@@ -11,8 +11,8 @@ pub(crate) struct FrameBuffer {
 }
 
 impl FrameBuffer {
-    /// Empties the frame and reserves memory, so that a frame of length `bytes` is not moved while
-    /// it grows.
+    /// Empties the buffer and reserves capacity, so that the frame can grow to `bytes` without a
+    /// reallocation.
     pub(crate) fn clear(&mut self, bytes: usize) {
         self.memory.clear();
         self.memory.reserve(bytes.saturating_add(DIRECT_ALIGN_BYTES));
@@ -35,7 +35,7 @@ impl FrameBuffer {
         self.memory.resize(self.start.saturating_add(len), 0);
     }
 
-    /// Aligns the frame again, in case it has outgrown the reserved memory and was moved.
+    /// Restores the alignment of the frame, in case a reallocation has moved it.
     pub(crate) fn align(&mut self) {
         if self.find_aligned_start() == self.start {
             return;

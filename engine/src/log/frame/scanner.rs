@@ -12,9 +12,9 @@ use crate::fs::FileHandle;
 pub(crate) enum NextFrame {
     /// A valid frame; [`FrameScanner::records`] returns its records.
     Valid(FrameHeader),
-    /// No frame of this segment: the end of the log, or a place where a frame was lost.
+    /// No frame of this segment starts here: either the log ends here, or a frame was lost.
     Missing,
-    /// A damaged frame, or a frame that was written for another place.
+    /// A damaged frame, or one that does not belong at this point in the log.
     Invalid(LogFrameError),
 }
 
@@ -49,7 +49,7 @@ pub(crate) struct FrameScanner<'a> {
     offset: u64,
     /// The CRC of the previous frame; unknown at the start and after [`FrameScanner::skip_to`].
     previous_crc: Option<u32>,
-    /// The part of the file that starts at `buffer_offset`.
+    /// Buffered file content, starting at file offset `buffer_offset`.
     buffer: Vec<u8>,
     buffer_offset: u64,
     /// Where the records of the last valid frame are in `buffer`.
@@ -57,7 +57,7 @@ pub(crate) struct FrameScanner<'a> {
 }
 
 impl<'a> FrameScanner<'a> {
-    /// Starts at the beginning of a segment. `buffer` is memory to reuse.
+    /// Creates a scanner at the start of a segment. Reuses the allocation of `buffer`.
     pub(crate) fn new(
         file: &'a dyn FileHandle,
         segment: u64,
@@ -141,7 +141,7 @@ impl<'a> FrameScanner<'a> {
             return Err(LogFrameError::Kind);
         }
         let frame_bytes = header.frame_bytes();
-        // The header of a segment with many groups may be longer than a frame of records.
+        // With many groups, a segment header may exceed `FRAME_BYTES_MAX`.
         if self.offset.saturating_add(frame_bytes) > self.file_bytes
             || frame_bytes > FRAME_BYTES_MAX.max(self.file_bytes / 4)
         {
@@ -162,8 +162,8 @@ impl<'a> FrameScanner<'a> {
         })
     }
 
-    /// Probes every place after the current offset where a frame could start, until `select`
-    /// returns a value.
+    /// Probes each block boundary after the current offset for a frame header, until `select`
+    /// returns `Some`.
     pub(crate) fn probe_later_blocks<T>(
         &mut self,
         select: impl Fn(u64, HeaderProbe) -> Option<T>,
@@ -180,13 +180,13 @@ impl<'a> FrameScanner<'a> {
         Ok(None)
     }
 
-    /// Continues at `offset`. The frame there is not compared with the CRC of a previous frame.
+    /// Moves the scanner to `offset`. The CRC chain is not checked for the frame at that offset.
     pub(crate) fn skip_to(&mut self, offset: u64) {
         self.offset = offset;
         self.previous_crc = None;
     }
 
-    /// `len` bytes of the file from `offset`, or fewer at its end.
+    /// Reads `len` bytes at `offset`, or fewer if the file ends first.
     fn bytes(&mut self, offset: u64, len: usize) -> io::Result<&[u8]> {
         let end = offset.saturating_add(len as u64).min(self.file_bytes);
         let buffer_end = self.buffer_offset.saturating_add(self.buffer.len() as u64);

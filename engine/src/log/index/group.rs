@@ -33,12 +33,12 @@ pub(super) struct CachedPayload {
 
 pub(crate) struct GroupIndex {
     pub(crate) state: GroupState,
-    /// Index of the first element of `entries`.
+    /// Log index of `entries[0]`.
     first_index: u64,
     pub(super) entries: VecDeque<IndexedEntry>,
     /// Payloads of the last entries.
     pub(super) cached: VecDeque<CachedPayload>,
-    /// Bytes of the records of all entries.
+    /// Total size of the entries' records in the log.
     bytes: u64,
 }
 
@@ -66,7 +66,7 @@ impl GroupIndex {
         self.first_index.saturating_add(self.entries.len() as u64)
     }
 
-    /// The log id of an entry or of the last purged one.
+    /// The log id at `index`, if that entry exists or is the last purged entry.
     pub(crate) fn log_id_at(&self, index: u64) -> Option<LogId> {
         if let Some(purged) = self.state.purged.filter(|purged| purged.index == index) {
             return Some(purged);
@@ -127,7 +127,8 @@ impl GroupIndex {
         }
     }
 
-    /// Sets the place of an entry, unless the entry was removed or replaced after its append.
+    /// Records the segment and offset of an entry, unless the entry was removed or replaced after
+    /// its append.
     pub(super) fn set_entry_location(
         &mut self,
         index: u64,
@@ -167,7 +168,7 @@ impl GroupIndex {
         }
     }
 
-    /// The number of the entry that would be evicted next.
+    /// The `entry_number` of the oldest cached payload, which is evicted next.
     pub(super) fn oldest_cached(&self) -> Option<u64> {
         self.cached.front().map(|cached| cached.entry_number)
     }

@@ -14,7 +14,7 @@ use super::super::segment::{file_name, list_sequences};
 use super::{FrameReport, Problem, RecordReport, SegmentReport};
 use crate::fs::{Files, OpenMode};
 
-/// The disk id from its file, or from the first segment that has a valid one.
+/// Reads the disk id from the disk id file, or else from the first valid segment header.
 pub(super) fn find_disk_id(files: &dyn Files, dir: &Path) -> Result<Option<[u8; 16]>, FileError> {
     if let Ok(Some(id)) = read_disk_id(files, dir) {
         return Ok(Some(id));

@@ -1,4 +1,4 @@
-//! Functions with which the scrub of a data directory checks the log.
+//! The log checks that `scrub` runs on a data directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -13,7 +13,7 @@ use super::scan::{find_disk_id, scan_segment};
 use crate::GroupId;
 use crate::fs::{Files, OpenMode};
 
-/// The sequence and the name of each segment file, ascending.
+/// Lists the sequence number and name of each segment file, in ascending order.
 pub(crate) fn list_segments(
     files: &dyn Files,
     dir: &Path,
@@ -22,7 +22,7 @@ pub(crate) fn list_segments(
     Ok(sequences.into_iter().map(|sequence| (sequence, file_name(sequence))).collect())
 }
 
-/// The groups in all valid segment headers.
+/// Lists the groups that appear in any valid segment header.
 pub(crate) fn list_groups(files: &dyn Files, dir: &Path) -> Result<Vec<GroupId>, FileError> {
     let mut groups = BTreeSet::new();
     for (_, header) in read_segment_headers(files, dir)? {
@@ -31,7 +31,7 @@ pub(crate) fn list_groups(files: &dyn Files, dir: &Path) -> Result<Vec<GroupId>,
     Ok(groups.into_iter().collect())
 }
 
-/// The end offset of each sealed segment, from the header of the segment after it.
+/// Reads the end offset of each sealed segment from the header of its successor.
 pub(crate) fn read_segment_ends(
     files: &dyn Files,
     dir: &Path,
@@ -64,8 +64,8 @@ fn read_segment_headers(
     Ok(headers)
 }
 
-/// Finds the damaged places of a segment, as offset and description. A torn frame at the end of the
-/// log is not damage. `ends` comes from [`read_segment_ends`].
+/// Checks a segment, and returns the offset and a description of each fault. A torn frame at the
+/// end of the log is not damage. `ends` comes from [`read_segment_ends`].
 pub(crate) fn check_segment(
     files: &dyn Files,
     dir: &Path,
@@ -86,7 +86,7 @@ pub(crate) fn check_segment(
     Ok(damage)
 }
 
-/// Why the log cannot be opened. `None` if it can be opened.
+/// Runs recovery without writing, and returns the error that would prevent opening the log, if any.
 pub(crate) fn find_open_error(files: &dyn Files, dir: &Path) -> Option<LogOpenError> {
     match read_disk_id(files, dir) {
         Err(error) => Some(error),

@@ -1,4 +1,5 @@
-//! Records as callers append them, and their preparation before any lock is taken.
+//! The records that callers append, and the validation and checksumming done before any lock is
+//! taken.
 
 use bytes::Bytes;
 
@@ -28,12 +29,12 @@ pub enum Record {
     Purge { group: GroupId, upto: LogId },
     /// The state of the group up to `at` is durable outside the log.
     Checkpoint { group: GroupId, at: LogId },
-    /// Removes the group. If it is added again, it starts a new life without any of its old state.
+    /// Removes the group. If it is added again, it starts empty, with a higher `GroupState::life`.
     Drop { group: GroupId },
 }
 
-/// A record with a valid size and the CRC of its payload. The group's life is added later, because
-/// reading it requires the lock of the index.
+/// A record whose size has been checked and whose payload CRC has been computed. The group's `life`
+/// is filled in later, because reading it requires the index lock.
 pub(crate) struct PreparedRecord {
     pub(crate) group: GroupId,
     pub(crate) change: GroupChange,
@@ -72,7 +73,7 @@ impl PreparedRecord {
         Ok(Self { group, change, payload, payload_hasher })
     }
 
-    /// Whether the record may wait until a frame is written for other records.
+    /// Whether the record is lazy: it triggers no write, and may wait for a later frame.
     pub(crate) fn is_lazy(&self) -> bool {
         matches!(self.change, GroupChange::Committed(_))
     }

@@ -66,7 +66,7 @@ pub(super) fn write_disk_id(
     written.map_err(|e| FileError::new("write", dir.join(DISK_ID_NAME), e))
 }
 
-/// A directory with a log, and how recovery reads it.
+/// A log directory, with the settings that recovery needs to read it.
 pub(crate) struct LogDirectory<'a> {
     pub(super) files: &'a dyn Files,
     pub(super) dir: &'a Path,
@@ -84,7 +84,8 @@ impl<'a> LogDirectory<'a> {
         Self { files, dir, disk_id, crc_seed, mode, threads: 1 }
     }
 
-    /// Checks segments on one thread for each CPU, up to [`RECOVERY_THREADS_MAX`].
+    /// Enables parallel checking of segments, with one thread per CPU, up to
+    /// [`RECOVERY_THREADS_MAX`].
     pub(crate) fn with_threads(self) -> Self {
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         Self { threads: threads.min(RECOVERY_THREADS_MAX), ..self }

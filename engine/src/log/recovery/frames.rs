@@ -34,7 +34,7 @@ pub(super) enum RecordRun {
 }
 
 /// Checks the frames of a segment. `next` is the segment after it, `None` for the newest one.
-/// `buffer` is memory to reuse.
+/// `buffer` is scratch space.
 pub(super) fn check_segment(
     directory: &LogDirectory<'_>,
     segment: &FoundSegment,
@@ -108,7 +108,7 @@ impl SegmentRecords {
         Ok(())
     }
 
-    /// Reads the newest segment up to the first place without a valid frame.
+    /// Reads the newest segment up to the first missing or invalid frame.
     fn read_to_log_end(
         &mut self,
         directory: &LogDirectory<'_>,

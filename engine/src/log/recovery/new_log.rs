@@ -67,7 +67,8 @@ fn remove_unfinished(files: &dyn Files, dir: &Path) -> Result<(), LogOpenError> 
     Ok(())
 }
 
-/// Reads the whole segment, because a damaged block may read as zeros.
+/// Whether the segment has frames after its header. Scans the whole file, because a damaged block
+/// may read as zeros and look like the end.
 fn has_frames_after_header(files: &dyn Files, path: &Path) -> Result<bool, FileError> {
     let read_error = |e| FileError::new("read", path, e);
     let file = files.open(path, OpenMode::Read).map_err(read_error)?;

@@ -58,8 +58,7 @@ struct CheckProgress {
 }
 
 impl ParallelCheck<'_> {
-    /// Checks segments until the check of every segment has started, or until the replay has
-    /// failed.
+    /// Worker loop: checks segments until none is left to start, or until the replay fails.
     fn run_thread(&self) {
         let mut buffer = Vec::new();
         let mut progress = self.progress.lock();
@@ -88,7 +87,8 @@ impl ParallelCheck<'_> {
         Ok(())
     }
 
-    /// Returns the records of a segment. Until these records are ready, checks other segments.
+    /// Waits until a segment has been checked, and returns its records. Checks other segments while
+    /// it waits.
     fn wait_for(
         &self,
         position: usize,

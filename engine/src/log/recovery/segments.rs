@@ -8,7 +8,8 @@
 //! - The *newest* segment is the last file with a valid header. One file may follow it: the file
 //!   for the next segment, whose header was not written or never became durable.
 //! - The log consists of the newest segment and the segments before it, up to the first gap in the
-//!   sequences. Files before a gap are retired, because the oldest segments are retired first.
+//!   sequence numbers. Files before a gap are retired, because the oldest segments are retired
+//!   first.
 
 use super::super::error::{FileError, LogOpenError};
 use super::super::frame::FrameHeader;
@@ -25,7 +26,7 @@ pub(super) struct LogSegments {
     pub(super) newest: FoundSegment,
     /// The file for the next segment, without a header.
     pub(super) prepared: Option<SegmentFile>,
-    /// Sequences of files that hold no needed entries.
+    /// Sequence numbers of files that hold no needed entries.
     pub(super) retired: Vec<u64>,
 }
 
@@ -39,7 +40,7 @@ pub(super) struct FoundSegment {
 }
 
 impl FoundSegment {
-    /// The file size that the segment header states, if the file is shorter.
+    /// If the file has been truncated, returns its original size according to the segment header.
     pub(super) fn original_bytes(&self) -> Option<u64> {
         let bytes = self.header.segment_bytes;
         (self.file.bytes < bytes).then_some(bytes)
@@ -67,8 +68,7 @@ pub(super) fn find(directory: &LogDirectory<'_>) -> Result<LogSegments, LogOpenE
     Ok(LogSegments { sealed, newest, prepared, retired: sequences })
 }
 
-/// Finds the newest segment and the prepared file after it, and removes their sequences from the
-/// list.
+/// Finds the newest segment and the prepared file after it, and removes both from `sequences`.
 fn find_newest(
     directory: &LogDirectory<'_>,
     sequences: &mut Vec<u64>,
@@ -110,7 +110,7 @@ fn open_sealed(
     }
 }
 
-/// Opens a file and reads its segment header. `buffer` is memory to reuse.
+/// Opens a file and reads its segment header. `buffer` is scratch space.
 fn open_segment(
     directory: &LogDirectory<'_>,
     sequence: u64,

@@ -1,4 +1,4 @@
-//! Step 6: makes the end of the recovered log durable, and starts the writer after it.
+//! Step 6: makes the end of the recovered log durable, and starts the writer there.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -44,8 +44,8 @@ pub(super) fn start(
     // An earlier process may have renamed files without a sync of the directory.
     files.sync_dir(dir).map_err(|e| FileError::new("sync", dir, e))?;
     rewrite_last_frame(&newest, &end)?;
-    // The measurement of write methods overwrites the data after the end of the log. A torn frame
-    // must stay there until it is cut off, because it shows that the log is torn.
+    // Measuring the write methods writes zeros into the segment, at or after `unused_from`. It must
+    // not overwrite a torn frame: until the cut, that frame is the evidence that the log is torn.
     let unused_from = if end.is_torn { newest.bytes } else { end.offset };
     let writes_direct = should_write_directly(&*files, &options, &newest, unused_from)?;
     let output = SegmentOutput::open(&*files, &newest, writes_direct)?;
@@ -101,15 +101,15 @@ fn rewrite_last_frame(newest: &SegmentFile, end: &LogEnd) -> Result<(), LogOpenE
     Ok(())
 }
 
-/// Cuts off a torn frame, or confirms that the recovered log is durable. Then provides or requests
-/// the next segment.
+/// Cuts off a torn frame, or confirms that the recovered log is durable. Then hands `prepared` to
+/// the segment pool if it is still usable, or asks the pool for the next segment.
 fn continue_log(
     shared: &LogShared,
     writer: &mut FrameWriter,
     is_torn: bool,
     prepared: Option<SegmentFile>,
 ) -> Result<(), LogOpenError> {
-    // The option for the size of segments may have changed since the file was prepared.
+    // The `segment_bytes` option may have changed since the file was prepared.
     let prepared = prepared.filter(|file| file.bytes == shared.options.segment_bytes);
     writer.retire_segments(shared);
     if is_torn {

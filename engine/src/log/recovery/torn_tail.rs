@@ -6,8 +6,8 @@
 //! - *Nothing*, or a frame from an earlier use of the file: the log is complete.
 //! - *A torn frame*: a crash interrupted the last write. No callback has reported the records of
 //!   this frame as durable, so [`cut`] removes them.
-//! - *Corruption*: a later frame states that data at this place was durable. The log is then
-//!   refused, because a cut would lose acknowledged records.
+//! - *Corruption*: a later frame states that data at this place was durable. Opening the log then
+//!   fails, because a cut would lose acknowledged records.
 
 use std::path::Path;
 
@@ -30,7 +30,7 @@ pub(super) struct LogEnd {
     pub(super) is_torn: bool,
 }
 
-/// Why the log must not be cut at a place.
+/// Why the log must not be cut at the scanner's offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CutObstacle {
     /// A later frame has a version that this build cannot read, so it is unknown what that frame
@@ -40,8 +40,8 @@ enum CutObstacle {
     Durable { frame_offset: u64, durable_until: LogPlace },
 }
 
-/// Checks that the log ends at the scanner's place. `found` is what the scanner has found there
-/// instead of a valid frame. Returns whether it is a torn frame.
+/// Checks that the log ends at the scanner's offset, and returns whether a torn frame starts there.
+/// `found` is what the scanner found instead of a valid frame.
 pub(super) fn check_log_end(
     directory: &LogDirectory<'_>,
     path: &Path,
@@ -52,8 +52,8 @@ pub(super) fn check_log_end(
     Ok(matches!(found, NextFrame::Invalid(_)))
 }
 
-/// Fails if a later frame states that data at the scanner's place was durable. `found` is what the
-/// scanner has found at its place.
+/// Fails if a later frame confirms that the data at the scanner's offset was durable. `found` is
+/// what the scanner found at that offset.
 pub(super) fn check_may_cut(
     directory: &LogDirectory<'_>,
     path: &Path,
@@ -81,8 +81,8 @@ pub(super) fn check_may_cut(
     }
 }
 
-/// Searches for a later frame that forbids a cut at the scanner's place. A frame is written only
-/// after the sync of the previous one. If a later frame states that data at the scanner's place was
+/// Searches for a later frame that forbids a cut at the scanner's offset. A frame is written only
+/// after the sync of the previous one. If a later frame states that the data at this offset was
 /// durable, the damage there is not an interrupted write.
 fn find_cut_obstacle(scanner: &mut FrameScanner<'_>) -> std::io::Result<Option<CutObstacle>> {
     let cut = LogPlace { segment: scanner.segment(), offset: scanner.offset() };

@@ -78,8 +78,8 @@ struct UsersOfSection {
     without_location: VecDeque<MessageIndex>,
 }
 
-/// The place of a message: the index of its user, of the device, and of the message among the
-/// device's stored records.
+/// Identifies a message by three indexes: the user in the section, the device of that user, and the
+/// message in that device's `stored_records`.
 struct MessageIndex {
     user: usize,
     device: usize,
@@ -117,7 +117,7 @@ impl UsersOfSection {
         device.and_then(|device| device.stored_records_mut().nth(index.message)).ok_or(surplus)
     }
 
-    /// Adds the users to a state. Every message must have its location.
+    /// Adds the users to `state`. Every message must already have been assigned a location.
     fn add_to(&mut self, state: &ReplicatedState, at: u64) -> Result<(), StateLoadError> {
         let inconsistent = |reason| StateLoadError::Inconsistent { at, reason };
         if !self.without_location.is_empty() {

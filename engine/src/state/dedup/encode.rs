@@ -50,7 +50,7 @@ pub(crate) fn decode_dedup(bytes: Bytes) -> Result<DedupWindow, DecodeError> {
     Ok(window)
 }
 
-/// A window without its ids, and the files that contain them.
+/// The dedup window as a checkpoint stores it: the ids are replaced by references to id files.
 #[derive(Debug, Default)]
 pub(crate) struct DedupIndex {
     /// The window, whose ids are not loaded yet.
@@ -94,8 +94,7 @@ pub(crate) fn decode_dedup_index(bytes: Bytes) -> Result<DedupIndex, DecodeError
     }
 }
 
-/// Appends ids in the encoding of id files. Each seq is stored as its distance from the previous
-/// seq.
+/// Appends ids in the encoding of id files. Each seq is stored as a delta from the previous seq.
 pub(crate) fn encode_ids<'a>(out: &mut BytesMut, ids: impl Iterator<Item = &'a DedupEntry>) {
     let mut last = 0;
     for (MessageIdHash(first, second), seq) in ids {
@@ -124,8 +123,8 @@ pub(crate) fn decode_ids(
 }
 
 impl DedupWindow {
-    /// Adds the ids from the id files of an index. `first` is the ordinal of the first id. Returns
-    /// false if the ids do not cover exactly the slices of the window.
+    /// Fills the window with the ids that were read from its id files. `first` is the ordinal of
+    /// the first id. Returns false if the ids do not cover exactly the slices of the window.
     pub(crate) fn load_ids(
         &mut self,
         first: u64,

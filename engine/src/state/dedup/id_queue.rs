@@ -69,7 +69,7 @@ impl IdQueue {
         ids.skip(skip - DEDUP_BLOCK_IDS * skipped_blocks)
     }
 
-    /// Frees the blocks whose ids all have a lower ordinal.
+    /// Frees the blocks that contain only ids below `ordinal`.
     pub(crate) fn drop_below(&mut self, ordinal: u64) {
         while self.first_ordinal + DEDUP_BLOCK_IDS as u64 <= ordinal
             && self.blocks.pop_front().is_some()

@@ -19,7 +19,8 @@ pub(crate) struct IdTable {
     len: usize,
 }
 
-/// The upper half of a slot. It is never 0, so an occupied slot is never 0.
+/// Derives the tag, which fills the upper 32 bits of a slot. A tag is never 0, so an occupied slot
+/// never looks free.
 fn tag_of(hash: u64) -> u64 {
     (hash >> 32) | 1
 }
@@ -35,7 +36,7 @@ impl IdTable {
         (index + 1) & (self.slots.len() - 1)
     }
 
-    /// The slots with the tag of `hash`, as index and ordinal.
+    /// Yields `(slot index, ordinal)` for each slot whose tag matches `hash`.
     fn candidates(&self, hash: u64) -> impl Iterator<Item = (usize, u64)> {
         let tag = tag_of(hash);
         let mut index = self.home_of(tag);
@@ -88,7 +89,7 @@ impl IdTable {
         old.iter().filter(|slot| **slot != 0).for_each(|slot| self.insert_slot(*slot));
     }
 
-    /// Removes a hash and ordinal that were inserted together.
+    /// Removes the entry that was inserted with this `hash` and `ordinal`.
     pub(crate) fn remove(&mut self, hash: u64, ordinal: u32) {
         let is_match = |(_, candidate): &(usize, u64)| *candidate == u64::from(ordinal);
         let Some((mut hole, _)) = self.candidates(hash).find(is_match) else { return };
@@ -121,8 +122,8 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// There are only a few different hashes, so that searches are long and wrap around the end
-        /// of the table.
+        /// Uses only a few distinct hashes, so that probe sequences are long and wrap around the
+        /// end of the table.
         #[test]
         fn finds_exactly_what_was_inserted(
             steps in proptest::collection::vec((0_u64..40, any::<bool>()), 0..200),

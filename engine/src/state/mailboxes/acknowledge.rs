@@ -23,8 +23,8 @@ impl ReplicatedState {
             context.count_expired(mailbox.drop_expired(context.now_ms));
             let tail = mailbox.tail();
             let removed = mailbox.ack(command.up_to_seq.min(tail), &command.seqs);
-            // Once all messages are removed, the ack floor is the old tail. An empty mailbox does
-            // not store it.
+            // An empty mailbox does not store an ack floor. So if the ack emptied the mailbox,
+            // report its previous tail.
             let ack_floor = if mailbox.is_empty() { tail } else { mailbox.ack_floor() };
             AckReply { status: CommandStatus::Ok, ack_floor, removed }
         })

@@ -46,9 +46,9 @@ impl ReplicatedState {
         reply
     }
 
-    /// Returns the mailboxes that still contain the original message, and the sessions of the
-    /// connected devices. With this reply, the sender of the retry can push the message to these
-    /// devices.
+    /// Builds the reply to a duplicate. It lists the mailboxes that still contain the original
+    /// message and the sessions of the connected devices, so that the retrying caller can still
+    /// push the message.
     fn duplicate_reply(&self, context: &ApplyContext, command: &Enqueue, seq: u64) -> EnqueueReply {
         self.users.read(&command.to_user, |user| {
             let mut reply = EnqueueReply::refused(CommandStatus::Duplicate);
@@ -117,7 +117,8 @@ fn enqueue_to_user(
     reply
 }
 
-/// Returns the reply for this device and the number of messages that were dropped to make room.
+/// Enqueues the message for one device. Returns the device's reply and the number of older messages
+/// dropped to make room.
 fn enqueue_to_device(
     device: &mut DeviceRecord,
     context: &ApplyContext,

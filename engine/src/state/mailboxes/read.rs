@@ -74,8 +74,8 @@ impl ReplicatedState {
     /// Returns the messages after `after_seq`, up to the limits, but at least one message if there
     /// is any.
     ///
-    /// Calls `pin` for each of them while the mailbox is locked. What `pin` returns keeps the body
-    /// readable after the lock is released.
+    /// Calls `pin` for each message while the mailbox is locked. `pin` returns a guard that keeps
+    /// the body readable after the lock is released.
     pub(crate) fn mailbox_page<P, E>(
         &self,
         device: &DeviceId,

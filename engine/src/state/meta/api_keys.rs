@@ -1,4 +1,4 @@
-//! The keys with which back ends call the HTTP API.
+//! The API keys that back ends use to call the HTTP API.
 
 use super::MetaState;
 use crate::{
@@ -16,7 +16,7 @@ pub struct ApiKeyInfo {
     pub scopes: u32,
     /// Log time at which the key was added, Unix milliseconds.
     pub created_at_ms: u64,
-    /// Chosen by the operator.
+    /// A name for the key, chosen by the operator.
     pub name: String,
 }
 

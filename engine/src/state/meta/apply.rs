@@ -70,8 +70,9 @@ impl ReplicatedState {
 }
 
 impl MetaState {
-    /// Does not compare the new format with the formats of this build, because `apply` must do the
-    /// same on every build. A node that cannot read the new format stops itself.
+    /// Raises the cluster's format. Does not check that this build supports the new format, because
+    /// `apply` must behave identically on every build. A node that cannot read the new format stops
+    /// itself.
     fn raise_format(&mut self, command: &RaiseFormat) -> CommandStatus {
         if command.to < self.format {
             return CommandStatus::Invalid;

@@ -41,7 +41,7 @@ impl MetaState {
                 incarnation < known.incarnation || (incarnation == known.incarnation && !known.live)
             }
             // Ids are never reused. So an id that was assigned and is now unknown belonged to a
-            // process that was removed after its end.
+            // process that has ended and been removed.
             None => (1..=self.gateway_id_last).contains(&gateway_id),
         }
     }
@@ -78,10 +78,10 @@ impl MetaState {
         RegisterReply { status: CommandStatus::Ok, gateway_id, incarnation: position }
     }
 
-    /// Returns the id of the process with this kind and name, or a new id. If the maximum number of
-    /// processes is reached, a new id is assigned only after the ended process with the oldest
-    /// registration has been removed. In the first format only chat processes are removed, because
-    /// a build that reads only this format would show the sessions of a removed gateway as live.
+    /// Returns the id of the process with this kind and name, or a new id. At `GATEWAYS_MAX`, a new
+    /// id requires evicting an ended process, the one with the oldest registration. In format 1
+    /// only chat processes are evicted, because a build that knows only format 1 would show the
+    /// sessions of a removed gateway as live.
     fn find_or_assign_id(&mut self, command: &RegisterGateway) -> Option<u32> {
         let is_same = |g: &&GatewayInfo| g.kind == command.kind && g.name == command.name;
         if let Some(known) = self.gateways.values().find(is_same) {
@@ -99,8 +99,8 @@ impl MetaState {
         Some(self.gateway_id_last)
     }
 
-    /// Ending an incarnation twice is not an error: the process may report its shutdown after its
-    /// lease has expired.
+    /// Marks an incarnation as ended. Ending it twice is not an error: the process may report its
+    /// shutdown after its lease has expired.
     pub(super) fn end_incarnation(&mut self, command: &EndIncarnation) -> CommandStatus {
         let Some(known) = self.gateways.get_mut(&command.gateway_id) else {
             return CommandStatus::UnknownGateway;

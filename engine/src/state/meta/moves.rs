@@ -98,7 +98,8 @@ impl Placement {
         CommandStatus::Ok
     }
 
-    /// Marks a node as returning with another disk, and aborts the moves to it that can be aborted.
+    /// Marks a node as returning with another disk, and aborts the moves to that node that have not
+    /// reached `Changing`.
     ///
     /// Moves without a source are not aborted. Such a move restores a replica that the node had
     /// before, and is the only record of that replica.
@@ -112,8 +113,8 @@ impl Placement {
         moves.filter(can_abort).for_each(|active| active.aborting = true);
     }
 
-    /// Begins a move to the node for each replica that it had. Returns false, and changes nothing,
-    /// if one of these shards has an active move.
+    /// Begins a move to restore each replica that the node had, unless it was the shard's only
+    /// replica. Returns false, and changes nothing, if one of these shards has an active move.
     pub(super) fn begin_readmission(&mut self, node_id: u64, position: u64, now_ms: u64) -> bool {
         let had_replica = |nodes: &[u64]| nodes.contains(&node_id) && nodes.len() > 1;
         let recorded = self.replicas.iter().filter(|(_, nodes)| had_replica(nodes));

@@ -1,4 +1,4 @@
-//! Store nodes: they join, change their state, and return with another disk.
+//! Commands that add a store node, change its state, or readmit it with a new disk.
 
 use super::{MetaState, NodeRole};
 use crate::{
@@ -37,8 +37,8 @@ impl MetaState {
         CommandStatus::Ok
     }
 
-    /// A node can be removed only when it has no replica. Its role remains, so that its id is never
-    /// used again.
+    /// Sets a node's state and zone. A node can become `Removed` only when it has no replica. Its
+    /// `NodeRole` is kept, so that its id is never reused.
     pub(super) fn set_node_state(&mut self, command: &SetNodeState) -> CommandStatus {
         let SetNodeState { node_id, state, zone } = command.clone();
         if !self.nodes.contains_key(&node_id) {
@@ -61,9 +61,9 @@ impl MetaState {
     /// 2. `is_forgotten` is set after every group has removed the node. The new disk is then
     ///    recorded, and moves begin that give the node its replicas back.
     ///
-    /// If the node finds its old disk again between the steps, some groups may already have removed
-    /// the node, and this state does not say which groups. The same moves therefore begin for all
-    /// its shards. In a group that still has the node, the move finds nothing to do.
+    /// The node may come back with its old disk between the two steps. Some groups may already have
+    /// removed it by then, and the meta state does not record which. The same moves therefore begin
+    /// for all its shards. In a group that still has the node, the move finds nothing to do.
     pub(super) fn readmit_node(
         &mut self,
         command: &ReadmitNode,

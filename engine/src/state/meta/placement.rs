@@ -18,7 +18,7 @@ use crate::{
 /// A node's state and failure zone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeRole {
-    /// Whether the node receives replicas.
+    /// Whether replicas may be placed on the node.
     pub state: NodeState,
     /// Nodes in the same zone may fail together. Empty if unknown.
     pub zone: String,
@@ -40,7 +40,7 @@ pub struct ActiveMove {
     pub begun_at_ms: u64,
     /// Log time at which the move reached the current step, Unix milliseconds.
     pub stepped_at_ms: u64,
-    /// Why the move makes no progress. Empty if it makes progress.
+    /// Why the move is stalled. Empty if it is not.
     pub stalled: String,
 }
 
@@ -129,8 +129,8 @@ impl Placement {
         }
     }
 
-    /// Whether a plan of moves made for `before` may be wrong for this placement. A plan stays
-    /// valid while the moves only make progress.
+    /// Whether the placement has changed since `before` in a way that invalidates moves planned
+    /// then. Mere progress of active moves does not count.
     pub(super) fn invalidates_plans_for(&self, before: &Self) -> bool {
         let moves = |placement: &Self| {
             placement.moves().map(|m| (m.id, m.replica, m.aborting)).collect::<Vec<_>>()

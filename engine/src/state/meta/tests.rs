@@ -100,7 +100,8 @@ fn ended_gateways_make_room_for_others_and_stay_ended() {
         meta.register_gateway(&RegisterGateway { name, address, kind }, n as u64 + 1, 0)
     };
     let registered: Vec<_> = (0..3).map(|n| register(&mut meta, n)).collect();
-    // The other gateways are inserted directly, because each registration compares all names.
+    // The other gateways are inserted directly, because registering them would be slow: each
+    // registration scans all names.
     let live = meta.gateways[&registered[2].gateway_id].clone();
     for n in 3..GATEWAYS_MAX {
         meta.gateway_id_last += 1;

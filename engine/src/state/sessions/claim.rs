@@ -1,5 +1,5 @@
-//! `Claim`: a device has connected to a gateway. The newest claim wins. `ForgetPushToken`: the
-//! device can no longer be woken up with the token of its last claim.
+//! Applies `Claim`, which starts a session (the newest claim wins), and `ForgetPushToken`, which
+//! removes a push token that no longer wakes its device.
 
 use crate::{
     PRIMARY_DEVICE,

@@ -29,7 +29,8 @@ pub struct UserPresence {
 }
 
 impl UserPresence {
-    /// Converts the result of a look-up without a lock. The result must not be `NeedsLock`.
+    /// Builds the presence from the result of a lock-free look-up. `lookup` must not be
+    /// `NeedsLock`.
     pub(crate) fn from_lookup(name: &[u8], lookup: SessionLookup) -> Self {
         debug_assert_ne!(lookup, SessionLookup::NeedsLock);
         let mut found =
@@ -65,7 +66,7 @@ pub enum CompactUserPresence {
     /// The user has only the primary device. The value is the session of this device, if it is
     /// connected.
     Primary(Option<SessionRecord>),
-    /// The user has further devices.
+    /// The user has devices besides the primary one.
     Several(UserPresence),
 }
 
@@ -74,7 +75,7 @@ impl ReplicatedState {
         self.resolve_lookup(name, self.users.session_index().look_up(name))
     }
 
-    /// Takes the lock of the user's bucket if the look-up needs it.
+    /// Completes a lock-free look-up. For `NeedsLock`, reads the user under the bucket lock.
     fn resolve_lookup(&self, name: &[u8], lookup: SessionLookup) -> UserPresence {
         match lookup {
             SessionLookup::NeedsLock => {
@@ -113,7 +114,7 @@ impl ReplicatedState {
         self.resolve_session(name, device, self.users.session_index().look_up(name))
     }
 
-    /// Takes the lock of the user's bucket if the look-up needs it.
+    /// Completes a lock-free look-up. For `NeedsLock`, reads the user under the bucket lock.
     #[inline]
     pub(crate) fn resolve_session(
         &self,

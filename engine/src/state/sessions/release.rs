@@ -1,4 +1,4 @@
-//! `Release`: a connection has ended. `Unregister`: a device is removed.
+//! Applies `Release`, which ends a session, and `Unregister`, which removes a device.
 
 use crate::{
     command::{Release, Unregister},

@@ -1,5 +1,5 @@
-//! `Revoke`: login tokens are no longer valid. `Erase`: a user is removed. `ClaimWithToken`: a
-//! claim that is refused if the login token was revoked.
+//! Applies `Revoke`, which invalidates login tokens, `Erase`, which removes a user, and
+//! `ClaimWithToken`, which is refused if its token was revoked.
 //!
 //! Sessions that were claimed before a revocation stay until they are released. So even a new
 //! leader of the shard finds the gateways that must close these connections.
@@ -18,10 +18,9 @@ use crate::{
 /// The result of [`Shard::revoked_sessions`](crate::Shard::revoked_sessions).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RevokedSessions {
-    /// The sessions that have to end.
+    /// The revoked sessions, which the caller must close and release.
     pub sessions: Vec<Session>,
-    /// All sessions that were revoked up to this position have ended, so the next search can begin
-    /// at this position.
+    /// Revocations up to this position have no sessions left. Pass it as `after` in the next call.
     pub settled: u64,
 }
 
@@ -87,8 +86,8 @@ impl ReplicatedState {
     }
 
     pub(crate) fn revoked_sessions(&self, after: u64) -> RevokedSessions {
-        // The revocations are copied, so that the lock is free during the look-ups and does not
-        // delay a command that revokes.
+        // Copy the revocations, so that their lock is not held during the look-ups, where it would
+        // block `Revoke` and `Erase`.
         let revocations: Vec<(u64, DeviceId)> = {
             let revocations = self.revocations.read();
             revocations

@@ -30,7 +30,7 @@ impl ReplicatedState {
         SweepReply { status: CommandStatus::Ok, sessions, next_cursor: None }
     }
 
-    /// Returns the number of sessions removed.
+    /// Sweeps one bucket, and returns the number of sessions removed.
     fn sweep_bucket(&self, bucket: usize, context: &ApplyContext, command: &Sweep) -> u32 {
         let has_ended = |session: &SessionRecord| {
             session.gateway_id == command.gateway_id

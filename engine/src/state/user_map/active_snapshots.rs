@@ -64,8 +64,8 @@ impl ActiveSnapshots {
 /// The copied users of one snapshot.
 #[derive(Debug)]
 pub(crate) struct SnapshotCopies {
-    /// The copies in each bucket; `None` once the snapshot has visited the bucket. The lock of the
-    /// bucket in the user map is always taken first.
+    /// The copies in each bucket; `None` once the snapshot has visited the bucket. Lock order: the
+    /// bucket's lock in `UserMap` first, then this one.
     buckets: Box<[Mutex<Option<UserCopies>>]>,
 }
 

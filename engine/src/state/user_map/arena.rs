@@ -10,8 +10,8 @@
 //! table has reused it. The reader then notices that the version of its own table has changed (see
 //! `seqlock`).
 //!
-//! When all small blocks of a large block are free, they are merged again. So they remain usable
-//! when all tables have outgrown small blocks.
+//! When all small blocks of a large block are free, they are merged again. Otherwise their memory
+//! would be wasted once all tables have outgrown small blocks.
 
 use std::{
     collections::BTreeMap,
@@ -34,7 +34,7 @@ pub(super) const LARGE_BLOCK_SLOTS: usize = SMALL_BLOCK_SLOTS * SMALL_BLOCKS_PER
 const SMALL_BLOCKS_PER_CHUNK: u32 = 8_192;
 const SMALL_BLOCK_WORDS: usize = SMALL_BLOCK_SLOTS * SLOT_WORDS;
 const CHUNK_WORDS: usize = SMALL_BLOCKS_PER_CHUNK as usize * SMALL_BLOCK_WORDS;
-/// The bits of a split block whose small blocks are all free.
+/// The free bitmap of a split block in which every small block is free.
 const ALL_FREE: u8 = u8::MAX;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,8 +78,9 @@ impl Arena {
         Self { chunks, free: Mutex::default() }
     }
 
-    /// The words from the beginning of a block to the end of its chunk. `None` if there is no such
-    /// block: a reader without a lock may pass any number.
+    /// The words from the beginning of a block to the end of its chunk. Returns `None` if `block`
+    /// does not exist, because a lock-free reader that races with a writer may pass a garbage
+    /// number.
     #[inline]
     pub(super) fn words_from(&self, block: u32) -> Option<&[AtomicU64]> {
         let chunk = self.chunks.get((block / SMALL_BLOCKS_PER_CHUNK) as usize)?.get()?;
@@ -93,8 +94,9 @@ impl Arena {
             BlockSize::Large => self.take_large_block(&mut free),
             BlockSize::Small => self.take_small_block(&mut free),
         };
-        // The block may be reused. See "Reusing memory" in `seqlock`. Another thread may have
-        // detached the block from its table. The lock orders this fence after that write.
+        // The block may have been used before, which requires this fence: see "Reusing memory" in
+        // `seqlock`. If another thread detached the block from its old table, the `free` lock
+        // orders the fence after that thread's write.
         fence(Ordering::Release);
         block
     }
@@ -118,8 +120,7 @@ impl Arena {
     }
 
     fn take_small_block(&self, free: &mut FreeBlocks) -> Option<u32> {
-        // The lowest split block is used first. So the small blocks of the higher ones can all
-        // become free, and are then merged.
+        // Allocate from the lowest split block, so that higher ones can drain and be merged.
         let (large, free_bits) = match free.split.pop_first() {
             Some(split) => split,
             None => (self.take_large_block(free)?, ALL_FREE),

@@ -28,7 +28,6 @@ use crate::state::users::{UserRecord, UserTotals};
 /// What a bucket stores besides its slots.
 #[derive(Debug)]
 pub(super) struct BucketContents {
-    /// Number of occupied slots.
     pub(super) occupied_slots: usize,
     mailboxes: MailboxTable,
     long_names: LongNameRecords,
@@ -187,7 +186,7 @@ impl LockedBucket<'_> {
         self.free_references(slot);
     }
 
-    /// Stores a user who was in a slot: in the same slot, or in the overflow if the user no longer
+    /// Writes a user back to their slot, or moves the user to `overflow` if the record no longer
     /// fits.
     fn replace_slot(
         &mut self,
@@ -200,15 +199,15 @@ impl LockedBucket<'_> {
         match self.pack_user(Some(old), name, key, user) {
             Ok(slot) => self.table.replace(index, slot.pack()),
             Err(user) => {
-                // This sets the overflow flag before the slot is freed. A reader without the lock
-                // that does not find the slot then knows that it needs the lock.
+                // This sets the overflow flag before the slot is freed. A lock-free reader that
+                // misses the slot then sees the flag, and retries under the lock.
                 self.insert_overflow(name, user);
                 self.remove_slot(index, old);
             }
         }
     }
 
-    /// Stores a user who was in no slot.
+    /// Stores a user who does not have a slot yet.
     fn insert(&mut self, name: &[u8], key: &SlotKey, user: UserRecord) {
         let slot = match self.pack_user(None, name, key, user) {
             Ok(slot) => slot,

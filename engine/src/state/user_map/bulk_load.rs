@@ -2,8 +2,8 @@
 //!
 //! A checkpoint contains the users bucket by bucket. Within a bucket, nearly all users are in the
 //! order of their hash. So the slots of a bucket are collected first, and then its table is written
-//! once, from the first slot to the last. Users who do not fit a slot, or who have other data than
-//! a session, are added one by one afterwards.
+//! once, from the first slot to the last. Users who do not fit a slot, or who have more than just a
+//! session, are added one by one afterwards.
 
 use std::collections::HashMap;
 
@@ -28,10 +28,10 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct BulkLoader<'a> {
     map: &'a UserMap,
-    /// The bucket of the collected users.
+    /// The bucket whose users are currently being buffered.
     bucket: usize,
     slots: Vec<[u64; SLOT_WORDS]>,
-    /// Users who are added one by one.
+    /// Buffered users who cannot be bulk-loaded, and are inserted one by one.
     others: Vec<(Bytes, UserRecord)>,
     /// For each gateway incarnation: its gateway number, and the number of sessions that the
     /// gateway table has not counted yet.
@@ -53,8 +53,8 @@ impl UserMap {
 }
 
 impl BulkLoader<'_> {
-    /// Adds a user who has only a session of the primary device. The device was last seen when the
-    /// session began.
+    /// Adds a user whose only data is a session on the primary device. Sets `last_seen_ms` to the
+    /// start of the session.
     pub(crate) fn add_session(&mut self, name: &[u8], record: SessionRecord) {
         let key = self.map.session_index.key(name);
         self.begin_bucket(key.bucket);
@@ -80,14 +80,13 @@ impl BulkLoader<'_> {
         self.others.push((Bytes::copy_from_slice(name), user));
     }
 
-    /// Adds the users that are collected but not added yet. Returns false if any user was added
-    /// twice.
+    /// Flushes the buffered users into the map. Returns false if any user was added twice.
     pub(crate) fn finish(mut self) -> bool {
         self.flush();
         !self.has_duplicate
     }
 
-    /// Returns the number of a gateway incarnation, and counts one more session.
+    /// Returns the gateway number for `incarnation`, and increments its session count.
     fn gateway_number(&mut self, incarnation: GatewayIncarnation) -> Option<u32> {
         if let Some((number, uncounted)) = self.gateways.get_mut(&incarnation) {
             *uncounted += 1;
@@ -106,8 +105,9 @@ impl BulkLoader<'_> {
     }
 
     fn flush(&mut self) {
-        // Sessions are counted before their slots are stored. Otherwise another thread could end
-        // some of them and free a number that is still in use.
+        // Update the session counts in the gateway table before storing the slots. Otherwise
+        // another thread could end some of these sessions, and free a gateway number that is still
+        // in use.
         for (number, uncounted) in
             self.gateways.values_mut().filter(|(_, uncounted)| *uncounted > 0)
         {
@@ -190,7 +190,7 @@ mod tests {
         user
     }
 
-    /// Short and long names. There are few of them, so that some buckets have several users.
+    /// Generates short and long names from a small set, in which some buckets hold several users.
     fn name(n: u64) -> Vec<u8> {
         vec![b'a' + (n % 26) as u8; 1 + (n % 30) as usize]
     }

@@ -1,4 +1,4 @@
-//! Short numbers for gateway incarnations.
+//! Interns gateway incarnations as short, reference-counted *gateway numbers*.
 //!
 //! A slot stores a number of 24 bits instead of a gateway id and an incarnation, which take 12
 //! bytes. A number without sessions is reused for another incarnation. A reader that has just read
@@ -55,8 +55,8 @@ impl GatewayTable {
         Some((gateway.load(Relaxed) as u32, incarnation.load(Relaxed)))
     }
 
-    /// Returns the number of an incarnation and counts one more session. `None` if no number is
-    /// free.
+    /// Returns the gateway number for `incarnation`, and increments its session count. Returns
+    /// `None` if the table is full.
     pub(super) fn acquire(&self, incarnation: GatewayIncarnation) -> Option<u32> {
         let numbers = &mut *self.numbers.lock();
         if let Some(number) = numbers.by_incarnation.get(&incarnation) {
@@ -73,7 +73,8 @@ impl GatewayTable {
         };
         numbers.sessions[number as usize] = 1;
         numbers.by_incarnation.insert(incarnation, number);
-        // The number may be reused. See "Reusing memory" in `seqlock`.
+        // The number may have been used before, which requires this fence: see "Reusing memory" in
+        // `seqlock`.
         fence(Ordering::Release);
         let words: &[AtomicU64] = &self.words.words()[2 * number as usize..];
         words[0].store(u64::from(incarnation.0), Relaxed);
@@ -81,14 +82,14 @@ impl GatewayTable {
         Some(number)
     }
 
-    /// Counts more sessions for a number that has at least one session.
+    /// Adds `sessions` to the session count of `number`, which must already be in use.
     pub(super) fn add_sessions(&self, number: u32, sessions: u32) {
         if let Some(count) = self.numbers.lock().sessions.get_mut(number as usize) {
             *count += sessions;
         }
     }
 
-    /// Subtracts one session. Frees the number if this was its last session.
+    /// Decrements the session count of `number`, and frees the number when the count reaches 0.
     pub(super) fn release(&self, number: u32) {
         let Some(incarnation) = self.get(number) else { return };
         let numbers = &mut *self.numbers.lock();

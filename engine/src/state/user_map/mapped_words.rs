@@ -1,8 +1,8 @@
 //! Mapped memory that consists of atomic words only.
 //!
 //! The memory stays mapped while any reader may hold it, and it is never used as any other type. So
-//! a reader may read a word whose purpose has changed. It then reads an old or a new value, and
-//! detects by the version that it was too late (see `seqlock`).
+//! it is safe to read a word that has since been reused. The reader gets the old or the new value,
+//! and discards it because the version has changed (see `seqlock`).
 
 #![allow(unsafe_code)]
 

@@ -1,10 +1,10 @@
-//! A sequence lock: readers detect a concurrent write by a version, and try again.
+//! A sequence lock: readers use a version counter to detect a concurrent write, and retry.
 //!
 //! ```text
 //!   writer   version + 1 (odd) │ release fence │ write words │ version + 1 (even), release
 //!   reader   version, acquire │ read words │ acquire fence │ version again
 //! ```
-//! The words that a reader has read belong together if the version was even and is unchanged.
+//! The words that a reader has read are consistent if the version was even and is unchanged.
 //! Otherwise the reader discards them. Readers write nothing, so they do not slow each other down.
 //!
 //! Why the fences are needed: if a reader reads a word of an unfinished write, its acquire fence
@@ -17,12 +17,12 @@
 //!
 //! # Reusing memory
 //!
-//! A write may detach memory from what the version guards, for example when a table moves to larger
-//! blocks. A reader that began before this write may still read the detached words. They may be
-//! reused for any purpose, provided that a release fence is executed after the end of the write and
-//! before the first new value is stored. If that reader reads a new value, it also reads the
-//! changed version, for the same reason as above. `Arena::take` and `GatewayTable::acquire` have
-//! this fence.
+//! A write may detach memory from the structure that the version guards, for example when a table
+//! moves to larger blocks. A reader that began before this write may still read the detached words.
+//! These words may be reused for any purpose, provided that a release fence is executed after the
+//! end of the write and before the first new value is stored. If that reader reads a new value, it
+//! also reads the changed version, for the same reason as above. `Arena::take` and
+//! `GatewayTable::acquire` have this fence.
 
 use std::sync::atomic::{self, AtomicU64, Ordering};
 
@@ -50,7 +50,7 @@ impl AtomicWord for AtomicU64 {
     }
 }
 
-/// Reads once. Returns `None` if a write was in progress or happened meanwhile.
+/// Calls `read` once, without retrying. Returns `None` if the call overlapped with a write.
 #[inline]
 pub(super) fn try_read<W: AtomicWord, R>(version: &W, read: impl FnOnce() -> R) -> Option<R> {
     let before = version.load(Ordering::Acquire);
@@ -62,7 +62,8 @@ pub(super) fn try_read<W: AtomicWord, R>(version: &W, read: impl FnOnce() -> R) 
     (version.load(Ordering::Relaxed) == before).then_some(result)
 }
 
-/// Writes the words that the version guards. The caller must exclude other writers.
+/// Calls `write_words` while `version` is odd, so that concurrent readers retry. The caller must
+/// exclude other writers.
 pub(super) fn write<W: AtomicWord>(version: &W, write_words: impl FnOnce()) {
     let before = version.load(Ordering::Relaxed);
     version.store(before.wrapping_add(1), Ordering::Relaxed);

@@ -24,11 +24,11 @@ use super::{
 };
 use crate::{SessionRecord, limits::USER_BUCKETS};
 
-/// After this many failed attempts a reader uses the lock.
+/// Number of lock-free attempts before a reader falls back to the bucket lock.
 const ATTEMPTS_MAX: usize = 64;
 /// Number of users whose memory a batch prefetches together.
 const PREFETCH_USERS: usize = 16;
-/// Index of the secret's first word, after the heads.
+/// Index in `heads` at which the key for hashing long names starts.
 const SECRET_INDEX: usize = USER_BUCKETS * HEAD_WORDS;
 
 /// The result of a look-up without a lock.
@@ -101,7 +101,8 @@ impl SessionIndex {
         SessionLookup::NeedsLock
     }
 
-    /// The result is valid only if the version of the table has not changed.
+    /// Reads a user's session from `table` without a lock. The result is valid only if the table's
+    /// version is unchanged afterwards.
     #[inline]
     fn read_session(&self, table: SlotTable<'_>, key: &SlotKey) -> SessionLookup {
         let Some(words) = table.find_for_reader(key) else {
@@ -119,7 +120,7 @@ impl SessionIndex {
             incarnation,
             connection_id: session.connection_id,
             epoch: session.epoch,
-            // A connected user fits a slot only if it was last seen at the time of the claim.
+            // A connected user is stored in a slot only if these two timestamps are equal.
             connected_at_ms: slot.last_seen_ms,
         })
     }

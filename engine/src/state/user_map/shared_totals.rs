@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::state::users::{MailboxUsage, UserTotals};
 
-/// Totals that several writers update at a time. A reader may see the new value of one total and
+/// Totals that several writers update concurrently. A reader may see the new value of one total and
 /// the old value of another.
 #[derive(Debug, Default)]
 pub(super) struct SharedTotals {
@@ -18,7 +18,7 @@ pub(super) struct SharedTotals {
 }
 
 impl SharedTotals {
-    /// Replaces the contribution of one bucket.
+    /// Adjusts the totals after one bucket's totals have changed from `old` to `new`.
     pub(super) fn replace(&self, old: UserTotals, new: UserTotals) {
         let replace = |total: &AtomicU64, old: u64, new: u64| {
             if old != new {

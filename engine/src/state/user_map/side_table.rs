@@ -1,4 +1,4 @@
-//! What a bucket stores for users whose slot is too small: mailboxes, and long names.
+//! Per-bucket storage for the data that does not fit into a slot: mailboxes and long names.
 //!
 //! ```text
 //!   slot ──side index──▶ single messages, side by side      no allocation for each
@@ -17,7 +17,7 @@ pub(super) struct LongNameRecord {
     pub(super) mailbox: Mailbox,
 }
 
-// With the chunk lengths in this file, each chunk takes about 1 KiB.
+// The chunk length of each `Slab` in this file is chosen so that a chunk takes about 1 KiB.
 pub(super) type LongNameRecords = Slab<LongNameRecord, 15>;
 
 /// The mailboxes of users whose names fit their slots. Empty mailboxes are not stored.
@@ -31,7 +31,7 @@ pub(super) struct MailboxTable {
 const SLAB_NUMBERS_MAX: usize = SIDE_INDEX_MAX / 2;
 
 impl MailboxTable {
-    /// Stores a mailbox and returns its side index. Returns the mailbox if it is empty or if no
+    /// Stores a mailbox and returns its side index. Returns `Err(mailbox)` if it is empty or if no
     /// index is left.
     pub(super) fn insert(&mut self, mailbox: Mailbox) -> Result<usize, Mailbox> {
         match mailbox {
@@ -57,8 +57,8 @@ impl MailboxTable {
         }
     }
 
-    /// Puts a mailbox back and returns its side index. The index changes if the mailbox became a
-    /// single message or a queue. An empty mailbox has no index.
+    /// Puts a mailbox back and returns its side index. The index changes if the mailbox has
+    /// switched between `Mailbox::One` and `Mailbox::Many`. An empty mailbox has no index.
     pub(super) fn put_back(
         &mut self,
         side_index: usize,

@@ -1,4 +1,4 @@
-//! A slab: stores items under small numbers, in chunks.
+//! A slab: stores items in chunks, and identifies each item by a small number.
 //!
 //! ```text
 //!   chunks ──▶ occupied: one bit for each item │ items   about 1 KiB, a size class of allocators
@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 #[derive(Debug)]
 struct Chunk<T, const N: usize> {
-    /// A bit for each occupied item.
+    /// Bitmap of the occupied entries in `items`.
     occupied: u32,
     items: [T; N],
 }
@@ -20,7 +20,7 @@ struct Chunk<T, const N: usize> {
 #[derive(Debug)]
 pub(super) struct Slab<T, const N: usize> {
     chunks: Vec<Option<Box<Chunk<T, N>>>>,
-    /// Indexes of the chunks with a free item.
+    /// Indexes of the chunks that have room for another item.
     with_free_items: BTreeSet<u32>,
 }
 
@@ -34,7 +34,8 @@ impl<T, const N: usize> Default for Slab<T, N> {
 impl<T: Default, const N: usize> Slab<T, N> {
     const ALL_OCCUPIED: u32 = u32::MAX >> (u32::BITS - N as u32);
 
-    /// Stores an item under a number below `limit`. Returns the item if no such number is free.
+    /// Stores `item` and returns its number, which is below `limit`. Returns `Err(item)` if no such
+    /// number is free.
     pub(super) fn insert(&mut self, item: T, limit: usize) -> Result<usize, T> {
         let index = match self.with_free_items.first() {
             Some(index) => *index as usize,

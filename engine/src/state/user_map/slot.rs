@@ -26,25 +26,25 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::limits::{SHARDS_MAX, USER_BUCKETS};
 
-/// Words of a slot.
+/// Size of a slot in 64-bit words.
 pub(super) const SLOT_WORDS: usize = 6;
-/// Bits of a gateway number.
+/// Width of a gateway number in bits.
 pub(super) const GATEWAY_BITS: u32 = 24;
-/// Side indexes are below this number.
+/// Exclusive upper bound for side indexes.
 pub(super) const SIDE_INDEX_MAX: usize = (1 << SIDE_INDEX_BITS) - 2;
 /// The latest time that fits a slot, in the year 2527.
 pub(super) const LAST_SEEN_MS_MAX: u64 = u64::MAX >> SIDE_INDEX_BITS;
 
 const SIDE_INDEX_BITS: u32 = 20;
 const SHORT_NAME_BYTES: usize = 16;
-/// The length that slots store for every long name.
+/// The value of the length field that marks a name as long.
 const LONG_NAME_LENGTH: u64 = SHORT_NAME_BYTES as u64 + 1;
 const LENGTH_MASK: u64 = 31;
 const HAS_SESSION: u64 = 1 << 5;
 const GATEWAY_SHIFT: u32 = 8;
 const SORT_HASH_SHIFT: u32 = 32;
 const SORT_HASH_MASK: u64 = !0 << SORT_HASH_SHIFT;
-/// The bits of the first word that follow from the name.
+/// Selects the sort hash and the name length in a slot's first word.
 pub(super) const HASH_AND_LENGTH_MASK: u64 = SORT_HASH_MASK | LENGTH_MASK;
 
 const _: () = {
@@ -55,13 +55,13 @@ const _: () = {
 
 pub(super) type SlotWords = [AtomicU64; SLOT_WORDS];
 
-/// A user's name in the form in which slots contain it.
+/// A user's name, encoded as it is stored in a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SlotKey {
     pub(super) bucket: usize,
     /// Sort hash and length, at their positions in the first word.
     pub(super) hash_and_length: u64,
-    /// The second and the third word.
+    /// Words 1 and 2 of the slot: the name itself, or its hash if the name is long.
     pub(super) name: [u64; 2],
 }
 
@@ -69,13 +69,12 @@ impl SlotKey {
     /// A key that matches no user, because its length is 0.
     pub(super) const NONE: Self = Self { bucket: 0, hash_and_length: 0, name: [0; 2] };
 
-    /// `secret` is called for long names only. Their hash is keyed, so that clients cannot choose
-    /// two names with the same hash.
+    /// Computes the key for `name`. Calls `secret` only for a long name, whose hash is keyed so
+    /// that clients cannot craft collisions.
     #[inline]
     pub(super) fn new(name: &[u8], secret: impl FnOnce() -> [u64; 2]) -> Self {
-        // The top bits of the hash select the shard. The bits that the largest cluster needs for
-        // this are skipped. The next bits select the bucket, and the 32 bits after them are the
-        // sort hash.
+        // Skip the top log2(`SHARDS_MAX`) bits of the hash, which are reserved for selecting the
+        // shard. The next bits select the bucket, and the 32 bits after them are the sort hash.
         let rest = xxh3_64(name).rotate_left(SHARDS_MAX.ilog2());
         let bucket = (rest >> (u64::BITS - USER_BUCKETS.ilog2())) as usize;
         let sort_hash = (rest << USER_BUCKETS.ilog2()) & SORT_HASH_MASK;
@@ -141,7 +140,7 @@ pub(super) struct UserSlot {
 }
 
 impl UserSlot {
-    /// The caller has checked that each field fits its bits.
+    /// Packs the fields into words. The caller has checked that each value fits its bit field.
     pub(super) fn pack(&self) -> [u64; SLOT_WORDS] {
         let SlotSession { gateway_number, epoch, connection_id } = self.session.unwrap_or_default();
         let has_session = if self.session.is_some() { HAS_SESSION } else { 0 };

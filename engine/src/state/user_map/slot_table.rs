@@ -70,7 +70,7 @@ impl<'a> SlotTable<'a> {
         self.head[1].load(Relaxed) & OVERFLOW_BIT != 0
     }
 
-    /// The number of a block in the arena.
+    /// Translates the index of a block in this table to its block number in the arena.
     #[inline]
     fn block_number(self, block: usize) -> Option<u32> {
         let word = self.head.get(BLOCK_NUMBERS + block / 2)?.load(Relaxed);
@@ -156,7 +156,8 @@ impl<'a> SlotTable<'a> {
         self.find_beyond_window(layout, home, key)
     }
 
-    /// Handles the rare cases: the user is further from home, in the next block, or missing.
+    /// Handles the rare cases: the user is beyond the first `WINDOW_SLOTS` slots, in the next
+    /// block, or missing.
     #[inline(never)]
     fn find_beyond_window(
         self,

@@ -1,4 +1,5 @@
-//! Compares the map with an ordinary map. Concurrent readers check that each session is consistent.
+//! Tests `UserMap` against a standard map as the model, and checks that concurrent readers never
+//! see a torn session.
 
 use std::{
     collections::BTreeMap,
@@ -30,8 +31,8 @@ fn encoded(user: &UserRecord) -> Vec<u8> {
     bytes.to_vec()
 }
 
-/// Short names, the longest short name, and long names. There are few of them, so that steps repeat
-/// users.
+/// Generates short names, names of the maximum short length, and long names. The set is small, so
+/// that test steps often hit the same user.
 fn name(number: u16) -> Vec<u8> {
     let length = [3, 16, 17, 36, 64][usize::from(number % 5)];
     let mut name = vec![b'-'; length];
@@ -202,8 +203,8 @@ fn empty_buckets_have_no_contents_and_no_expiry() {
     assert_eq!(map.next_expiries_ms().min(), Some(u64::MAX));
 }
 
-/// The fields of each session follow from its user and round, so that readers notice a mix of two
-/// sessions. Every round uses other gateways, so that gateway numbers are reused.
+/// The fields of each session are derived from its user and round, so that readers notice a mix of
+/// two sessions. Every round uses different gateways, so that gateway numbers are reused.
 #[test]
 fn readers_never_see_a_mix_of_two_sessions() {
     const USERS: u64 = 4_000;

@@ -22,7 +22,7 @@ pub(crate) struct DeviceKeys {
     pub(crate) record: QueuedMessage,
     /// Number of one-time keys in the record.
     one_time_keys: u16,
-    /// The claim at index `n` has got the one-time key with number `n`.
+    /// `claims[n]` is the claim to which one-time key `n` was assigned.
     claims: Vec<KeyClaim>,
 }
 
@@ -34,7 +34,8 @@ pub(crate) struct KeyClaim {
 }
 
 impl KeyClaim {
-    /// `key` is secret, so that no client can choose a claim with the same hashes as another claim.
+    /// Hashes `command`. `key` is secret, so that no client can craft a claim that collides with
+    /// another.
     pub(crate) fn new(key: &[u8; 16], command: &ClaimKey) -> Self {
         let mut hasher = SipHasher13::new_with_key(key);
         hasher.write(&command.claimer.user);
@@ -50,7 +51,7 @@ impl DeviceKeys {
         Self { record, one_time_keys, claims: Vec::new() }
     }
 
-    /// Whether a record has the same bytes.
+    /// Whether `record` holds the same keys as the stored record, judged by CRC and length.
     pub(crate) fn has_same_record(&self, record: &QueuedMessage) -> bool {
         let fields = |it: &QueuedMessage| (it.crc, it.record_len());
         fields(&self.record) == fields(record)
@@ -76,7 +77,7 @@ impl DeviceKeys {
         u16::try_from(number).ok()
     }
 
-    /// Appends everything except the record.
+    /// Encodes `one_time_keys` and `claims` into `out`, but not `record`.
     pub(super) fn encode_claims(&self, out: &mut BytesMut) {
         out.put_u16_le(self.one_time_keys);
         out.put_u16_le(u16::try_from(self.claims.len()).unwrap_or(u16::MAX));

@@ -21,7 +21,7 @@ pub struct SessionRecord {
 }
 
 impl SessionRecord {
-    /// Adds the id of the device.
+    /// Converts the record into a `Session` for the given user and device.
     #[must_use]
     pub fn to_session(&self, user: &Bytes, device: u16) -> Session {
         Session {
@@ -73,12 +73,13 @@ impl DeviceRecord {
             && self.keys.is_none()
     }
 
-    /// Everything whose record is on disk: the queued messages, then the published keys.
+    /// Iterates over everything that has a message record on disk: the queued messages, then the
+    /// published keys.
     pub(crate) fn stored_records(&self) -> impl Iterator<Item = &QueuedMessage> {
         self.mailbox.iter().chain(self.keys.iter().map(|keys| &keys.record))
     }
 
-    /// Like [`Self::stored_records`].
+    /// Mutable version of [`Self::stored_records`].
     pub(crate) fn stored_records_mut(&mut self) -> impl Iterator<Item = &mut QueuedMessage> {
         self.mailbox.iter_mut().chain(self.keys.iter_mut().map(|keys| &mut keys.record))
     }

@@ -33,19 +33,21 @@ const DEVICE_FLAGS: u8 =
 /// This byte replaces the flags if the user has devices other than the primary one. A count
 /// follows, then the number, flags and fields of each device.
 const SEVERAL_DEVICES: u8 = 0x80;
-/// This byte and the signed list of devices come before all other fields, if the user has a list.
+/// Marks a signed device list. If the user has one, this byte and the list precede all other
+/// fields.
 const HAS_DEVICE_LIST: u8 = 0x81;
 
 const SESSION_BYTES: usize = 4 * 8 + 4;
 const LOCATION_BYTES: usize = 8;
 
-/// Called for each encoded message with the offset of its location.
+/// Called for each encoded message, with the offset of its location field in the output.
 pub(crate) type LocationCallback<'a> = &'a mut dyn FnMut(&QueuedMessage, usize);
 
 /// Appends a user. Locations of messages are encoded only if there is a callback.
 ///
 /// A location in the log is encoded as zeros, because the log may be purged after the checkpoint.
-/// The caller moves these messages and then writes their new location with [`put_location`].
+/// The caller copies these messages to body files and then writes their new location with
+/// [`put_location`].
 pub(crate) fn encode_user(
     out: &mut BytesMut,
     name: &[u8],
@@ -146,7 +148,7 @@ pub(crate) fn put_location(bytes: &mut BytesMut, offset: usize, location: Messag
     }
 }
 
-/// What the decoder of users needs besides the bytes.
+/// Parameters for decoding users.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct UserDecodeContext {
     /// Whether messages have a location. If false, each message gets the location `Expired`, until

@@ -6,7 +6,7 @@
 //!   Many  ──▶ array │ usage │ earliest expiry     64 bytes, and 40 for each message
 //! ```
 //! Most mailboxes have at most one message, and such a mailbox needs no allocation. Its usage and
-//! expiry follow from the message.
+//! expiry are computed from the message.
 
 mod message_queue;
 mod usage;
@@ -122,8 +122,8 @@ impl Mailbox {
         self.as_slice().first().map_or(0, |message| message.seq.saturating_sub(1))
     }
 
-    /// Whether one more message of this kind and size is within the limits. `format` is the format
-    /// that the shard applies.
+    /// Whether one more message of this kind and size is within the limits. `format` is the shard's
+    /// active format.
     pub(crate) fn has_room(
         &self,
         kind: MessageKind,
@@ -190,7 +190,7 @@ impl Mailbox {
         }
     }
 
-    /// Returns how many messages were dropped.
+    /// Drops the messages that have expired at `now_ms`, and returns how many there were.
     pub(crate) fn drop_expired(&mut self, now_ms: u64) -> u64 {
         if self.next_expiry_ms() > now_ms {
             return 0;
@@ -214,7 +214,7 @@ impl Mailbox {
         u32::try_from(len_before - self.len()).unwrap_or(u32::MAX)
     }
 
-    /// Removes all messages and returns their usage.
+    /// Removes all messages, and returns their count and total body size.
     pub(crate) fn clear(&mut self) -> MailboxUsage {
         std::mem::take(self).usage()
     }

@@ -82,7 +82,7 @@ pub(crate) struct QueuedMessage {
 }
 
 impl QueuedMessage {
-    /// A new message. Its record is in the log entry to which its seq refers.
+    /// Creates a message whose record is still in the log, in the entry that its seq identifies.
     pub(crate) fn in_log(
         seq: Position,
         prev_seq: u64,
@@ -142,7 +142,8 @@ impl QueuedMessage {
         }
     }
 
-    /// Changes the location. Does nothing if the location is a body file with a reserved number.
+    /// Changes the location. Does nothing if the location is a body file whose number is reserved
+    /// (`IN_LOG` or `EXPIRED`).
     pub(crate) fn set_location(&mut self, location: MessageLocation) {
         if let Some((file, offset)) = pack_location(location) {
             (self.file, self.offset) = (file, offset);
@@ -151,9 +152,9 @@ impl QueuedMessage {
 
     /// The tail of the mailbox when this message was enqueued; 0 if the mailbox was empty.
     ///
-    /// The distance has 56 bits, as many as the positions of one generation. Only a mailbox that
-    /// was restored into a later generation can need more. The returned seq is then too high. This
-    /// makes gateways fetch the mailbox, so no message is missed.
+    /// The value is stored as a 56-bit distance from `seq`, which is enough within one generation.
+    /// After a restore into a later generation, the distance may be clamped, and the returned seq
+    /// is then too high. This makes gateways fetch the mailbox, so no message is missed.
     pub(crate) fn prev_seq(&self) -> u64 {
         match self.link & DISTANCE_MAX {
             0 => 0,
@@ -177,8 +178,7 @@ impl QueuedMessage {
         self.body_len() + ((self.link >> DISTANCE_BITS) as u32 & HEAD_LEN_MASK) as usize
     }
 
-    /// Length of the body in 17 bits, length of the record's head in 7 bits, and 1 bit for the
-    /// kind.
+    /// Packs the body length (17 bits), the record head length (7 bits) and the kind (1 bit).
     pub(crate) fn lengths_and_kind(&self) -> u32 {
         self.expiry as u32 & BODY_LEN_MASK | ((self.link >> DISTANCE_BITS) as u32) << BODY_LEN_BITS
     }
@@ -192,7 +192,7 @@ impl QueuedMessage {
     }
 }
 
-/// File number and offset; `None` if the number of a body file is reserved.
+/// Encodes `location` as `(file, offset)`. Returns `None` for a body file with a reserved number.
 fn pack_location(location: MessageLocation) -> Option<(u32, u32)> {
     match location {
         MessageLocation::InLog { offset, .. } => Some((IN_LOG, offset)),
@@ -202,7 +202,8 @@ fn pack_location(location: MessageLocation) -> Option<(u32, u32)> {
     }
 }
 
-/// The caller has checked both lengths. Longer values are truncated to their bits.
+/// Packs the fields as in `lengths_and_kind`. The caller has checked both lengths; excess bits are
+/// masked off.
 fn pack_lengths_and_kind(head_len: usize, body_len: usize, kind: MessageKind) -> u32 {
     let body_len = u32::try_from(body_len).unwrap_or(u32::MAX) & BODY_LEN_MASK;
     let head_len = u32::try_from(head_len).unwrap_or(u32::MAX) & HEAD_LEN_MASK;

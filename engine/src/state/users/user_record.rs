@@ -13,7 +13,7 @@ use crate::PRIMARY_DEVICE;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct UserRecord {
     devices: SmallVec<[DeviceRecord; 1]>,
-    /// Exists only while a device has published keys.
+    /// Present only while at least one of the user's devices has published keys.
     device_list: Option<Box<StoredDeviceList>>,
 }
 
@@ -26,8 +26,8 @@ pub(crate) struct StoredDeviceList {
 }
 
 impl UserRecord {
-    /// `None` if there is no device, if a device has number 0, if the numbers are not ascending, or
-    /// if the list of devices has version 0.
+    /// Builds a user from decoded devices. Returns `None` if `devices` is empty, contains device 0
+    /// or is not in ascending order, or if `device_list` has version 0.
     pub(super) fn from_devices(
         devices: SmallVec<[DeviceRecord; 1]>,
         device_list: Option<StoredDeviceList>,
@@ -51,7 +51,7 @@ impl UserRecord {
         Self { devices: SmallVec::from_buf([device]), device_list: None }
     }
 
-    /// The device, if the user has exactly one record. A list of devices is dropped.
+    /// Returns the device record if the user has exactly one. Discards the signed device list.
     pub(crate) fn into_only_device(mut self) -> Option<DeviceRecord> {
         self.devices.pop().filter(|_| self.devices.is_empty())
     }
@@ -93,7 +93,7 @@ impl UserRecord {
 
     /// Returns the number of the device that has been without a session for the longest time.
     /// Considers only devices that were last seen at `since_ms` or earlier, and never the primary
-    /// device. Of several devices with the same time, the lowest number is returned.
+    /// device. Ties go to the lowest device number.
     pub(crate) fn longest_idle_device(&self, since_ms: u64) -> Option<u16> {
         let is_idle = |device: &&DeviceRecord| {
             device.number != PRIMARY_DEVICE
@@ -109,7 +109,7 @@ impl UserRecord {
         Some(self.devices.remove(at))
     }
 
-    /// Whether a device has published keys.
+    /// Whether any of the user's devices has published keys.
     pub(crate) fn has_keys(&self) -> bool {
         self.devices.iter().any(|device| device.keys.is_some())
     }

@@ -31,7 +31,7 @@ impl std::fmt::Debug for BackupReader<'_> {
 }
 
 impl<'a> BackupReader<'a> {
-    /// Reads the manifest.
+    /// Creates a reader, and reads the manifest from `input`.
     ///
     /// # Errors
     /// If the input does not begin like a backup.
@@ -60,7 +60,8 @@ impl<'a> BackupReader<'a> {
         self.sections.offset()
     }
 
-    /// The next part. `None` at the end, after the whole backup has been verified.
+    /// Starts reading the next part. Returns `None` at the end, after the whole backup has been
+    /// verified.
     ///
     /// # Errors
     /// See [`BackupError`].
@@ -151,8 +152,8 @@ impl<'r, 'a> PartReader<'r, 'a> {
         Ok(())
     }
 
-    /// Returns the error of a failed read. The [`io::Error`] that the read has returned contains it
-    /// only as text.
+    /// Takes the `BackupError` behind a failed `read`. The [`io::Error`] that `read` returned
+    /// carries only its message.
     pub fn take_failure(&mut self) -> Option<BackupError> {
         self.failure.take()
     }

@@ -1,4 +1,4 @@
-//! The bytes of a body file.
+//! The on-disk format of a body file.
 //!
 //! ```text
 //! bytes 0-7    magic number "SBOLD001"
@@ -16,7 +16,7 @@ use crate::{GroupId, limits::RECORD_BYTES_MAX};
 const MAGIC: &[u8; 8] = b"SBOLD001";
 const VERSION: u8 = 1;
 pub(super) const HEADER_BYTES: usize = 24;
-/// Length of the header before the day. Nothing reads the day, so it is not checked.
+/// Length of the header prefix that is validated. It excludes the expiry day, which is never read.
 const CHECKED_HEADER_BYTES: usize = 20;
 const RECORD_HEAD_BYTES: usize = 8;
 
@@ -44,7 +44,7 @@ pub(crate) fn stored_bytes(record_len: usize) -> u64 {
     (RECORD_HEAD_BYTES + record_len) as u64
 }
 
-/// Reads a whole body file. Returns offset and description of the first damage.
+/// Verifies a whole body file. Returns the offset and a description of the first fault, if any.
 pub(crate) fn find_damage(
     input: &mut dyn Read,
     group: GroupId,

@@ -14,7 +14,7 @@ pub(crate) struct BodyFileUsage {
 }
 
 impl BodyFileUsage {
-    /// Adds a message, if its record is in a body file.
+    /// Counts a message's record as in use, if `location` is in a body file.
     pub(crate) fn add_message(&mut self, location: MessageLocation, message: &QueuedMessage) {
         if let MessageLocation::InBodyFile { file, .. } = location {
             *self.bytes.entry(file).or_default() += stored_bytes(message.record_len());
@@ -43,7 +43,7 @@ impl BodyFileUsage {
         self.bytes.contains_key(&file)
     }
 
-    /// File numbers with their bytes in use.
+    /// Yields `(file number, bytes in use)` pairs.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, u64)> {
         self.bytes.iter().map(|(file, bytes)| (*file, *bytes))
     }

@@ -50,7 +50,7 @@ impl SectionIndex {
         }
     }
 
-    /// The payload of a section, after its CRC has been verified.
+    /// Verifies the CRC of a section and returns its payload.
     pub(crate) fn payload(&self, head: &SectionHead) -> Result<Bytes, SectionError> {
         let SectionHead { offset, kind, len, crc } = *head;
         let start = offset + HEAD_BYTES;
@@ -81,7 +81,7 @@ impl SectionHead {
 }
 
 /// Reads a part of the memory map from the disk, so that a disk error is returned here and does not
-/// kill the process at a later access.
+/// raise SIGBUS on a later access.
 fn read_part(part: &[u8], offset: usize) -> Result<(), SectionError> {
     read_pages(part).map_err(|source| SectionError::Io { at: offset as u64, source })
 }

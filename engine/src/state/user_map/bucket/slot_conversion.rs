@@ -15,11 +15,10 @@ use crate::{
     },
 };
 
-/// Whether a slot, with a mailbox and a name in the side table, can hold everything about a user.
+/// Whether all of `user` fits into a slot plus its side table entry (mailbox and long name).
 fn fits_slot(user: &UserRecord) -> bool {
     let [device] = user.devices() else { return false };
-    // The slot has a single timestamp. So the time of the claim and the time when the device was
-    // last seen must be equal.
+    // A slot has a single timestamp, so `connected_at_ms` and `last_seen_ms` must be equal.
     let is_seen_at_claim =
         device.session.is_none_or(|session| session.connected_at_ms == device.last_seen_ms);
     device.number == PRIMARY_DEVICE
@@ -30,7 +29,7 @@ fn fits_slot(user: &UserRecord) -> bool {
 }
 
 impl LockedBucket<'_> {
-    /// Builds the record of the user in a slot. Takes the mailbox out of the side table.
+    /// Builds a `UserRecord` from `slot`, moving the mailbox out of the side table.
     pub(in crate::state::user_map) fn take_user(&mut self, slot: &UserSlot) -> UserRecord {
         let mut device = DeviceRecord::new(PRIMARY_DEVICE);
         device.last_seen_ms = slot.last_seen_ms;
@@ -100,7 +99,8 @@ impl LockedBucket<'_> {
     }
 
     /// Converts a user into a slot. Reuses or frees the references of the user's `old` slot. If the
-    /// user does not fit a slot, returns the user and leaves the references of `old` as they are.
+    /// user does not fit a slot, returns the record as the error and leaves the references of `old`
+    /// as they are.
     #[allow(clippy::result_large_err)] // The caller has the record on its stack already.
     pub(super) fn pack_user(
         &mut self,
@@ -149,16 +149,16 @@ impl LockedBucket<'_> {
         })
     }
 
-    /// Returns `old_number` if it stands for the session's gateway incarnation, and otherwise
-    /// acquires a number.
+    /// Returns the gateway number for a session: `old_number` if it already refers to the session's
+    /// incarnation, or else a newly acquired number.
     fn gateway_number(&self, old_number: Option<u32>, record: &SessionRecord) -> Option<u32> {
         let incarnation = (record.gateway_id, record.incarnation);
         let is_current = |number: &u32| self.index.gateways.get(*number) == Some(incarnation);
         old_number.filter(is_current).or_else(|| self.index.gateways.acquire(incarnation))
     }
 
-    /// Stores the mailbox, and the name if it is long, in the side table. Returns the user if the
-    /// side table is full.
+    /// Stores the mailbox, and the name if it is long, in the side table. Returns the side index,
+    /// or `Err(user)` if the side table is full.
     #[allow(clippy::result_large_err)] // The caller has the record on its stack already.
     fn store_side_entry(
         &mut self,

@@ -28,7 +28,7 @@ impl AtomicWord for AtomicU64 {
     }
 }
 
-/// A small slot table: the number of its block, and blocks of two words.
+/// A miniature slot table: two-word blocks, and the number of the block in use.
 struct SmallTable {
     version: AtomicU64,
     block: AtomicU64,

@@ -1,10 +1,10 @@
-//! Number and size of the blocks of a slot table, and where a user's slot belongs in it.
+//! The layout of a slot table: the number and size of its blocks, and the home slot of each hash.
 
 use crate::state::user_map::arena::{BlockSize, LARGE_BLOCK_SLOTS, SMALL_BLOCK_SLOTS};
 
-/// Words of a head: the version, the layout, and the block numbers.
+/// Size of a table's head in words. The head holds the version, the layout and the block numbers.
 pub(in crate::state::user_map) const HEAD_WORDS: usize = 64;
-/// Index of the first word with block numbers. Each word has two.
+/// Index of the first head word that holds block numbers, packed two per word.
 pub(super) const BLOCK_NUMBERS: usize = 2;
 const BLOCKS_MAX: usize = (HEAD_WORDS - BLOCK_NUMBERS) * 2;
 /// A table that would need more small blocks than this uses large blocks.
@@ -29,7 +29,7 @@ pub(super) struct TableLayout {
 }
 
 impl TableLayout {
-    /// The smallest layout with this many slots; `None` if it exceeds the largest table.
+    /// The smallest layout with at least `slots` slots; `None` if no table can be that large.
     pub(super) fn with_slots(slots: usize) -> Option<Self> {
         let small_blocks = slots.div_ceil(SMALL_BLOCK_SLOTS);
         let layout = if small_blocks <= SMALL_BLOCKS_MAX {
@@ -57,8 +57,8 @@ impl TableLayout {
 
     /// The slot at which the search for a sort hash begins.
     ///
-    /// Sort hashes are spread evenly over all slots except the last ones. The last slots take users
-    /// whose home near the end of the table is occupied.
+    /// Sort hashes are spread evenly over all but the last few slots. Probing does not wrap around,
+    /// so those slots absorb collisions near the end of the table.
     #[inline]
     pub(super) fn home_of(self, sort_hash: u32) -> usize {
         let slots = self.slots();

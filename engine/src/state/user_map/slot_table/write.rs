@@ -8,7 +8,7 @@ use crate::state::user_map::{
     slot::{SLOT_WORDS, SlotKey, SlotWords, load_words, sort_hash_of, store_words},
 };
 
-/// A table grows by its number of slots divided by this number.
+/// A table grows by `slots / GROWTH_DIVISOR` slots at a time.
 const GROWTH_DIVISOR: usize = 12;
 /// Greatest distance of a new slot from its home. It bounds every search, even if clients choose
 /// names whose hashes are close together.
@@ -59,8 +59,9 @@ impl SlotTable<'_> {
         Err(TableFull)
     }
 
-    /// Moves the slots between the user's position and the next free slot up by one, and stores the
-    /// user.
+    /// Inserts a user in sort order, shifting later slots up by one as far as the next free slot.
+    /// Returns false if no free slot follows, or if the user would be more than `DISTANCE_MAX` from
+    /// home.
     fn try_insert(self, key: &SlotKey, values: [u64; SLOT_WORDS]) -> bool {
         let layout = self.layout();
         let SlotPosition::Vacant(index) = self.find(key) else { return false };
@@ -92,9 +93,9 @@ impl SlotTable<'_> {
         }
     }
 
-    /// Frees a slot. Moves the following slots down by one, up to the next slot that is free or is
-    /// the home of its user. `occupied` is the number of slots that remain occupied. A table that
-    /// is less than a quarter full shrinks.
+    /// Frees a slot. Shifts the following users back by one, and stops at a free slot or at a user
+    /// who is already in their home slot. `occupied` is the number of slots that remain occupied. A
+    /// table that is less than a quarter full shrinks.
     pub(in crate::state::user_map) fn remove(self, index: usize, occupied: usize) {
         let layout = self.layout();
         let mut end = index + 1;
@@ -163,8 +164,8 @@ impl SlotTable<'_> {
     }
 
     /// Writes each slot to its home in the new blocks, or to the next free place after it. The
-    /// remaining places are filled with zeros. Returns false if the last slots have no room,
-    /// because too many hashes are close together.
+    /// remaining places are filled with zeros. Returns false if the slots run past the end of the
+    /// table, because too many hashes are close together.
     fn write_blocks(
         self,
         layout: TableLayout,

@@ -20,8 +20,8 @@ pub(crate) struct MessageQueue {
     /// Index of the first queued message.
     start: u32,
     usage: UsageByKind,
-    /// A lower bound of the earliest expiry, which is exact until messages are removed. If it is
-    /// too low, a search for expired messages may find none.
+    /// A lower bound of the earliest expiry, which is exact until messages are removed. A value
+    /// that is too low only causes a needless scan for expired messages.
     next_expiry_ms: u64,
 }
 
@@ -70,7 +70,7 @@ impl MessageQueue {
         self.messages.push(message);
     }
 
-    /// Removes the first `count` messages. More than `count` must be queued.
+    /// Removes the first `count` messages. At least one message must remain.
     pub(super) fn drop_first(&mut self, count: usize) {
         let end = (self.start as usize + count).min(self.messages.len());
         for removed in &self.messages[self.start as usize..end] {

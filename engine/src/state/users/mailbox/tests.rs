@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::*;
 use crate::state::users::{MessageLocation, queued_message::MessageFields};
 
-/// Messages with an odd seq are receipts.
+/// Builds a test message: a receipt if `seq` is odd, otherwise content.
 fn message(seq: u64, body_len: u32, expires_at_ms: u64) -> QueuedMessage {
     let fields = MessageFields {
         seq,
