@@ -1,8 +1,8 @@
 //! Removes 20,000 expired messages from a store with 40,000 messages.
 //!
-//! Switchboard applies an entry with a later time. This needs no sync, because every replica
-//! removes the messages when it applies that entry. The peers read an index by expiry and remove
-//! the messages in one durable transaction.
+//! Switchboard applies a log entry whose timestamp is past their expiry. This needs no sync,
+//! because every replica removes the messages when it applies that entry. The peers scan an index
+//! that is ordered by expiry time, and remove the messages in one durable transaction.
 
 use std::time::{Duration, Instant};
 

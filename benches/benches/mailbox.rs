@@ -1,5 +1,5 @@
-//! The life of messages in a mailbox, by one caller: 64 messages of 256 bytes are enqueued with one
-//! sync, fetched with their bodies, and acknowledged with another sync.
+//! Measures the life cycle of messages in a mailbox, with a single caller: 64 messages of 256 bytes
+//! are enqueued with one sync, fetched with their bodies, and acknowledged with another sync.
 
 use bytes::Bytes;
 use criterion::measurement::WallTime;

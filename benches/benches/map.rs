@@ -14,7 +14,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Sessions in the map during look-ups.
 const SESSIONS: u64 = 1_000_000;
-/// Sessions added per iteration of the benchmark of inserts.
+/// Sessions inserted in each iteration of the insert benchmark.
 const INSERTS: u64 = 100_000;
 
 fn new_filled_table<T: SessionTable>(sessions: u64) -> T {

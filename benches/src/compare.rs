@@ -1,7 +1,8 @@
-//! Compares two binaries of Switchboard, with the closed loops of the rows C6, C7, C8 and C11.
+//! Compares two Switchboard binaries under the closed-loop loads of report rows C6, C7, C8 and C11.
 //!
 //! Each run starts new processes, and each binary uses its own load generator. The order of the
-//! binaries changes in each round, so that a machine that gets slower or faster affects all alike.
+//! binaries changes in each round, so that drift in the machine's speed affects all binaries
+//! equally.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -75,7 +76,7 @@ pub struct ComparedLoad {
     has_keys: bool,
 }
 
-/// Prints the median and the range of each figure.
+/// Runs the comparison, and prints the median and the range of each figure.
 pub fn run_comparison(args: &CompareArgs) -> Result<()> {
     let run = BenchRun::new(args.dir.clone(), false)?;
     let mut variants =
@@ -106,7 +107,8 @@ pub fn run_comparison(args: &CompareArgs) -> Result<()> {
     Ok(())
 }
 
-/// Returns two cells: the median with the range, and its ratio to the median of the baseline.
+/// Returns two table cells: the median of `runs` with their range, and the ratio of that median to
+/// the median of `baseline`.
 fn format_figure(
     runs: &[Throughput],
     baseline: &[Throughput],

@@ -1,7 +1,7 @@
 //! Files that count the bytes written to them.
 //!
-//! The counters of the system are too high: on a kernel with large folios, a write of 4 KiB into a
-//! cached file counts as a whole folio of up to 2 MiB, although only the changed blocks reach the
+//! The kernel's I/O counters overstate writes: on a kernel with large folios, a write of 4 KiB into
+//! a cached file counts as a whole folio of up to 2 MiB, although only the changed blocks reach the
 //! disk.
 
 use std::io;
@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use switchboard_engine::fs::{FileHandle, FileLock, Files, OpenMode, RealFiles};
 
-/// Real files with shared counters.
+/// A `Files` implementation that uses the real file system and counts the bytes written.
 #[derive(Clone, Default)]
 pub struct CountingFiles {
     counters: Arc<WriteCounters>,

@@ -17,11 +17,12 @@ pub use full::FullDeployment;
 pub use security::DeploymentSecurity;
 pub use store_cluster::StoreCluster;
 
-/// How long a server may take until it is ready.
+/// How long to wait for a server to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// An address with a port chosen by the system.
 const ANY_PORT: &str = "127.0.0.1:0";
-/// Environment variable that names the Switchboard binary if it is not beside this program.
+/// Environment variable with the path of the Switchboard binary. By default, the binary is expected
+/// in the directory of this executable.
 pub const BINARY_VARIABLE: &str = "BINARY";
 
 /// The JSON report of `switchboard bench`.
@@ -35,7 +36,7 @@ impl BenchReport {
     }
 }
 
-/// The Switchboard binary.
+/// Returns the path of the Switchboard binary.
 fn binary() -> Result<PathBuf> {
     if let Some(binary) = std::env::var_os(BINARY_VARIABLE) {
         return Ok(binary.into());
@@ -69,8 +70,8 @@ fn run_operator_command(arguments: &[&str]) -> Result<()> {
     }
 }
 
-/// Runs `switchboard bench` and returns its report. After a run with faults the command fails, but
-/// still prints its report.
+/// Runs `switchboard bench` and returns its report. If the run had faults, the command exits with
+/// an error but still prints the report.
 fn bench(arguments: &[&str], settings: &[(&str, &str)]) -> Result<BenchReport> {
     let mut command = Command::new(binary()?);
     command
@@ -86,7 +87,7 @@ fn bench(arguments: &[&str], settings: &[(&str, &str)]) -> Result<BenchReport> {
     })
 }
 
-/// The value of `--pid` for these processes.
+/// Formats `pids` as the `--pid` argument of `switchboard bench`.
 pub fn pid_list(pids: &[u32]) -> String {
     pids.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }

@@ -1,23 +1,23 @@
-//! One figure with its target and the figure of a peer.
+//! A report entry: one measured figure, its target, and the same figure for a peer system.
 
 use serde::{Deserialize, Serialize};
 
 use crate::measure::Throughput;
 
-/// The target of [`ReportEntry::growth`].
+/// The highest value of a [`ReportEntry::growth`] entry that still meets its target.
 const GROWTH_MAX: f64 = 1.5;
 
 /// An entry of the report.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ReportEntry {
-    /// The row and the figure, such as `C1.look-up`.
+    /// The row id followed by the name of the figure, such as `C1.look-up`.
     pub id: String,
     /// What was measured.
     #[serde(rename = "what")]
     pub description: String,
     /// The figure.
     pub value: f64,
-    /// Its unit.
+    /// The unit of `value`.
     pub unit: String,
     /// The target as text; `None` if the figure is only for information.
     #[serde(rename = "bar")]
@@ -43,25 +43,25 @@ pub struct ReportEntry {
     is_higher_better: bool,
 }
 
-/// A figure that is better the lower it is, such as a time or a size.
+/// Creates an entry for which lower is better, such as a time or a size.
 pub fn cost(id: &str, description: impl Into<String>, value: f64, unit: &str) -> ReportEntry {
     ReportEntry::new(id, description.into(), value, unit, false)
 }
 
-/// A number per second, which is better the higher it is.
+/// Creates an entry for a rate per second. Higher is better.
 pub fn rate(id: &str, description: impl Into<String>, per_second: f64) -> ReportEntry {
     ReportEntry::new(id, description.into(), per_second, "1/s", true)
 }
 
-/// A number of successes, which is better the higher it is.
+/// Creates an entry for a number of successes. Higher is better.
 pub fn count(id: &str, description: impl Into<String>, successes: f64) -> ReportEntry {
     ReportEntry::new(id, description.into(), successes, "", true)
 }
 
 impl ReportEntry {
-    /// How the cost per item grows with the size of the data. `costs` are measured with a quarter
-    /// of the usual size, with the usual size, and with four times the usual size. The figure is
-    /// the highest cost divided by the cost at the usual size.
+    /// Creates an entry that shows how the cost per item grows with the size of the data. `costs`
+    /// are measured with a quarter of the usual size, with the usual size, and with four times the
+    /// usual size. The figure is the highest cost divided by the cost at the usual size.
     pub fn growth(id: &str, description: impl Into<String>, costs: [f64; 3]) -> Self {
         let highest = costs.into_iter().fold(0.0, f64::max);
         cost(id, description, highest / costs[1], "x").target(GROWTH_MAX)
@@ -94,7 +94,7 @@ impl ReportEntry {
         self.set_target(&value.to_string(), Some(value))
     }
 
-    /// Sets the target as a multiple of the figure of the peer, which must have been set.
+    /// Sets the target to `times` the peer's figure. Call `peer` first.
     #[must_use]
     pub fn target_times_peer(self, times: f64) -> Self {
         let value = self.peer_value.map(|peer| times * peer);
@@ -112,7 +112,7 @@ impl ReportEntry {
         self
     }
 
-    /// Sets the peer; `None` if it is not installed.
+    /// Sets the peer's name and figure. `value` is `None` if the peer is not installed.
     #[must_use]
     pub fn peer(mut self, name: &str, value: Option<f64>) -> Self {
         let missing = if value.is_none() { " (not installed)" } else { "" };

@@ -7,7 +7,7 @@
 //!                └─ probes: measurements that need their own process, such as memory
 //! ```
 //! All figures of a report come from the same run, including the figures of peers. Functions return
-//! errors of `anyhow`, because every error ends a measurement and no caller handles it.
+//! `anyhow` errors, because every error ends a measurement and no caller handles it.
 
 #![forbid(unsafe_code)]
 

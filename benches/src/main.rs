@@ -9,7 +9,7 @@ use clap::{Parser, Subcommand};
 use switchboard_benches::run::{BenchRun, write_file};
 use switchboard_benches::{compare, plot, report, rows, soak};
 
-/// The same allocator as in the Switchboard binary, so that figures of memory are comparable.
+/// The same allocator as in the Switchboard binary, so that memory measurements are comparable.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -13,12 +13,12 @@ fn process_usage(pid: u32) -> Result<ProcessUsage> {
     usage(pid).with_context(|| format!("no process {pid}"))
 }
 
-/// User and system time of a process, with a resolution of 10 ms.
+/// Returns the user plus system CPU time of a process, with a resolution of 10 ms.
 pub fn cpu_seconds(pid: u32) -> Result<f64> {
     Ok(process_usage(pid)?.cpu.as_secs_f64())
 }
 
-/// User and system time of this process.
+/// Returns the user plus system CPU time of this process.
 pub fn own_cpu_seconds() -> Result<f64> {
     cpu_seconds(std::process::id())
 }
@@ -40,7 +40,7 @@ pub fn own_resident_bytes() -> Result<u64> {
 }
 
 /// The total size of all files in a directory and its subdirectories. Files may be created and
-/// removed meanwhile.
+/// removed during the scan.
 pub fn files_bytes(dir: &Path) -> Result<u64> {
     let mut bytes = 0;
     for entry in std::fs::read_dir(dir)? {
@@ -59,8 +59,8 @@ pub fn written_bytes(pid: u32) -> Result<u64> {
     field(pid, "io", "write_bytes:")
 }
 
-/// Bytes that all processes have written to the device of a directory; `None` if the device is
-/// unknown.
+/// Bytes that all processes have written to the block device that holds `dir`; `None` if the device
+/// is unknown.
 pub fn device_written_bytes(dir: &Path) -> Result<Option<u64>> {
     let device = rustix::fs::stat(dir)?.st_dev;
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
@@ -72,7 +72,7 @@ pub fn device_written_bytes(dir: &Path) -> Result<Option<u64>> {
     Ok(sectors.map(|sectors| sectors * 512))
 }
 
-/// The number after a label in a file of `/proc`.
+/// Returns the number that follows `label` in `/proc/<pid>/<file>`.
 fn field(pid: u32, file: &str, label: &str) -> Result<u64> {
     let path = format!("/proc/{pid}/{file}");
     let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
@@ -91,7 +91,8 @@ pub struct Throughput {
 }
 
 impl Throughput {
-    /// Computes the throughput if `items` took `seconds`, and `cpu_seconds` of CPU time.
+    /// Computes the throughput of a run that processed `items` in `seconds` of wall-clock time and
+    /// `cpu_seconds` of CPU time.
     pub fn new(items: u64, seconds: f64, cpu_seconds: f64) -> Self {
         let items = items as f64;
         Self { per_second: items / seconds, cpu_us: cpu_seconds * 1e6 / items }

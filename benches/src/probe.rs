@@ -1,9 +1,9 @@
 //! Probes: measurements in their own process.
 //!
-//! The memory of a process is only meaningful if the process did nothing else. The start of a
-//! process can only be measured by another process. A probe is a function from arguments to
-//! figures, both as JSON. [`run`] starts this executable again with the hidden subcommand `probe`,
-//! which calls the function.
+//! The memory usage of a process is only meaningful if the process did nothing else. The startup
+//! time of a process can only be measured by another process. A probe is a function from arguments
+//! to figures, both as JSON. [`run`] starts this executable again with the hidden subcommand
+//! `probe`, which calls the function.
 
 use std::process::{Command, Stdio};
 

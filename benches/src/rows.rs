@@ -1,4 +1,4 @@
-//! The rows of the report, one file each. The comment of a file says what is measured, and how
+//! The rows of the report, one file each. Each file's module comment says what is measured, and how
 //! peers are configured.
 
 mod claim_three;
@@ -28,7 +28,7 @@ use crate::{compare, entry::ReportEntry, run::BenchRun};
 /// A group of figures about one property.
 #[derive(Clone, Copy, Debug)]
 pub struct ReportRow {
-    /// The id of the row, such as `C1`. The ids of its entries begin with the same text.
+    /// The id of the row, such as `C1`. The ids of its entries have this id as their prefix.
     pub id: &'static str,
     /// What is measured.
     pub title: &'static str,

@@ -14,12 +14,13 @@ pub struct BenchRun {
     started: Instant,
 }
 
-/// The type of tmpfs, whose files are in memory.
+/// The `f_type` that `statfs` reports for tmpfs.
 const TMPFS_MAGIC: i64 = 0x0102_1994;
 
 impl BenchRun {
-    /// A run with its data in `dir`. This directory must be on a disk, because a sync in memory
-    /// costs nothing. A quick run does a twentieth of the work; its figures are not meaningful.
+    /// Creates a run that keeps its data in `dir`. This directory must be on a disk, because a sync
+    /// on tmpfs costs nothing. A quick run does a twentieth of the work; its figures are not
+    /// meaningful.
     pub fn new(dir: PathBuf, is_quick: bool) -> Result<Self> {
         std::fs::create_dir_all(&dir)
             .with_context(|| format!("cannot create {}", dir.display()))?;
@@ -38,12 +39,12 @@ impl BenchRun {
         self.is_quick
     }
 
-    /// `full`, or a twentieth of it in a quick run.
+    /// Scales an amount of work: returns `full`, or `full / 20` in a quick run.
     pub fn scaled(&self, full: u64) -> u64 {
         if self.is_quick { full / 20 } else { full }
     }
 
-    /// `full` seconds, or a twentieth of them in a quick run, but at least one second.
+    /// Like `scaled`, for a duration in seconds. Returns at least 1.
     pub fn scaled_seconds(&self, full: u64) -> u64 {
         self.scaled(full).max(1)
     }

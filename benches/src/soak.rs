@@ -30,8 +30,8 @@ use traffic::{CALLERS, SoakCaller};
 
 /// Seconds of a quick test, which has no verdict.
 const QUICK_SECONDS: u64 = 20;
-/// The p99 is computed from the calls of this many seconds. If the disk stalls, a single second has
-/// so few calls that one of them decides the p99.
+/// Length, in seconds, of the sliding window over which the p99 is computed. If the disk stalls, a
+/// single second has so few calls that one of them decides the p99.
 const P99_SECONDS: usize = 10;
 
 /// The result of a soak test.

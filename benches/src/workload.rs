@@ -13,18 +13,19 @@ use switchboard_engine::{
 
 pub use switchboard_loadgen::load::mix;
 
-/// The group that the embedded store uses. The store can therefore open prepared data.
+/// The same log group as in the embedded store, so that the store can open data that a benchmark
+/// has prepared.
 pub const GROUP: GroupId = group_of_shard(0);
-/// The time in prepared entries: a day in 2026.
+/// The timestamp of generated log entries: a day in 2026.
 pub const STAMP_MS: u64 = 1_790_000_000_000;
 /// The size of message bodies, unless a row of the report uses another one.
 pub const BODY_BYTES: usize = 256;
 /// The size of a public key with its signature.
 pub const PUBLIC_KEY_BYTES: usize = 96;
-/// One-time keys of each device. Devices publish ten times as many, but the number changes only
-/// the size of the files.
+/// Number of one-time keys per device. Real devices publish ten times as many, but the number
+/// affects only file sizes.
 pub const ONE_TIME_KEYS: u16 = 10;
-/// The size of the signed list of a user with one device.
+/// The size of the signed device list of a user with one device.
 pub const DEVICE_LIST_BYTES: usize = 200;
 const TERM: u64 = 1;
 /// The cache of recent payloads is small, so that it adds little to the measured memory.
@@ -58,7 +59,7 @@ pub fn claim(n: u64) -> Command {
     })
 }
 
-/// Message `n` to a user.
+/// Builds the command that enqueues message number `n` for user `to`.
 pub fn message(n: u64, to: u64, body: &Bytes) -> Enqueue {
     let mut message_id = [0; 16];
     message_id[..8].copy_from_slice(&n.to_be_bytes());
@@ -73,13 +74,13 @@ pub fn message(n: u64, to: u64, body: &Bytes) -> Enqueue {
     }
 }
 
-/// Applies commands directly to a shard, in entries, with or without a log.
+/// Packs commands into entries and applies them directly to a shard, with or without a log.
 pub struct ShardDriver {
     shard: Shard,
     /// If set, entries are written to this log before they are applied, as in the embedded store.
     log: Option<Log>,
     next_index: u64,
-    /// The time in the next entries.
+    /// The timestamp given to subsequent entries.
     pub stamp_ms: u64,
 }
 
@@ -112,7 +113,7 @@ impl ShardDriver {
         &self.shard
     }
 
-    /// The log; `None` without `is_logged`.
+    /// Returns the log, or `None` if the driver was created with `is_logged` set to false.
     pub fn log(&self) -> Option<&Log> {
         self.log.as_ref()
     }

@@ -1,4 +1,4 @@
-//! A store node, a chat and gateways.
+//! A complete deployment: a store node, a chat process and gateways.
 
 use anyhow::{Context, Result};
 use switchboard_loadgen::process::SwitchboardProcess;
@@ -11,17 +11,18 @@ const SHARDS: u32 = 16;
 /// A long interval between keepalives of devices. With the default of 30 s, a million devices on
 /// this machine would send 33,000 frames per second, and connections would not be idle.
 const KEEPALIVE: (&str, &str) = ("SWITCHBOARD_KEEPALIVE_MS", "600000");
-/// With more gateways, about a hundred processes share two cores while devices connect. A gateway
-/// may then wait longer for the CPU than its default lease lasts.
+/// Maximum number of gateways that run with the default lease duration. With more gateways, about a
+/// hundred processes share two cores while devices connect. A gateway may then wait longer for the
+/// CPU than its default lease lasts.
 const GATEWAYS_WITH_DEFAULT_LEASE_MAX: usize = 12;
 const LONG_LEASE: (&str, &str) = ("SWITCHBOARD_LEASE_MS", "60000");
-/// Removes the limit of logins per second, because the benchmark measures the maximum. The limit
-/// normally protects other requests.
+/// Lifts the login rate limit, because the benchmark measures the maximum login rate. In
+/// production, the limit keeps logins from crowding out other requests.
 const UNLIMITED_LOGINS: (&str, &str) = ("SWITCHBOARD_LOGINS_PER_SECOND", "1000000");
 
 /// Running processes of a complete system.
 pub struct FullDeployment {
-    // Dropped in this order: the store ends last.
+    // Fields are dropped in declaration order, so the store stops last.
     gateways: Vec<SwitchboardProcess>,
     chat: SwitchboardProcess,
     store: StoreCluster,
@@ -58,7 +59,7 @@ impl FullDeployment {
         Ok(Self { gateways, chat, store, files, security })
     }
 
-    /// The value of `--gateway`.
+    /// Returns the gateway addresses, formatted as the `--gateway` argument.
     pub fn gateway_addresses(&self) -> Result<String> {
         let (listener, scheme) = match self.security {
             DeploymentSecurity::DeviceTls => ("gateway-tls", "tls"),
@@ -72,7 +73,7 @@ impl FullDeployment {
         Ok(self.gateways.iter().map(url).collect::<Result<Vec<_>>>()?.join(","))
     }
 
-    /// The value of `--store`.
+    /// Returns the store addresses, formatted as the `--store` argument.
     pub fn store_addresses(&self) -> String {
         self.store.addresses()
     }

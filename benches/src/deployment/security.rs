@@ -14,14 +14,14 @@ pub enum DeploymentSecurity {
     /// Devices connect with TLS 1.3.
     DeviceTls,
     /// Each device logs in with a token of its own, signed with Ed25519, and processes connect to
-    /// each other with TLS 1.3 and certificates on both sides. Devices use plain text.
+    /// each other with mutual TLS 1.3. Devices use plain text.
     TokensAndRoles,
 }
 
 /// Keys and certificates that are created for a run, and the settings and arguments that pass them
 /// to the processes.
 pub(super) struct SecurityFiles {
-    /// Removed when the value is dropped.
+    /// Holds the key and certificate files. Deleted on drop.
     _dir: TempDir,
     environment: Vec<(&'static str, String)>,
     gateway_arguments: Vec<String>,

@@ -16,7 +16,8 @@ const LISTENERS: usize = 2;
 
 /// Running store nodes with their data.
 pub struct StoreCluster {
-    // Dropped in this order: processes must end before their data is removed.
+    // Fields are dropped in declaration order: the processes must exit before their data is
+    // deleted.
     nodes: Vec<SwitchboardProcess>,
     addresses: Vec<SocketAddr>,
     data: Vec<TempDir>,
@@ -64,7 +65,7 @@ impl StoreCluster {
         Ok(node.wait_ready(READY_TIMEOUT)?)
     }
 
-    /// Moves a replica between nodes and waits until it has arrived.
+    /// Moves a replica between nodes and waits until the move is complete.
     pub fn move_replica(&self, shard: u32, from: u64, to: u64) -> Result<()> {
         let [shard, from, to] = [shard.to_string(), from.to_string(), to.to_string()];
         let store = self.addresses();
@@ -87,7 +88,7 @@ impl StoreCluster {
         Ok(self.nodes[index].wait_ready(READY_TIMEOUT)?)
     }
 
-    /// The value of `--store`.
+    /// Returns the node addresses, formatted as the `--store` argument.
     pub fn addresses(&self) -> String {
         self.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
     }

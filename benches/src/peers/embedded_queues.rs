@@ -2,7 +2,8 @@
 //!
 //! The key of a message is its user and its sequence number. A second table lists the messages that
 //! expire, ordered by the time of expiry. Each call is one durable transaction. The queues assign
-//! no sequence numbers, detect no duplicates and check no sessions, which favours them.
+//! no sequence numbers, detect no duplicates and check no sessions, so the comparison is biased in
+//! their favour.
 
 use std::path::Path;
 
@@ -28,7 +29,7 @@ impl NewMessage<'_> {
         WaitingMessage { user: self.to, seq: self.seq, expires_at_ms: self.expires_at_ms }
     }
 
-    /// The value in the store: expiry and body.
+    /// Encodes the stored value: the expiry time, followed by the body.
     fn value(&self) -> Vec<u8> {
         [&self.expires_at_ms.to_be_bytes(), self.body].concat()
     }
@@ -56,7 +57,7 @@ impl WaitingMessage {
         message_key(&self.user, self.seq)
     }
 
-    /// The key in the table of expiries: expiry and [`Self::key`].
+    /// Encodes the key for the expiry table: the expiry time, followed by [`Self::key`].
     fn expiry_key(&self) -> [u8; EXPIRY_BYTES + KEY_BYTES] {
         let mut key = [0; EXPIRY_BYTES + KEY_BYTES];
         key[..EXPIRY_BYTES].copy_from_slice(&self.expires_at_ms.to_be_bytes());
@@ -83,7 +84,7 @@ pub trait DurableQueue: Sized {
 
 const USER_BYTES: usize = 16;
 const EXPIRY_BYTES: usize = 8;
-/// User and sequence number.
+/// Length of a message key: the user name followed by the sequence number.
 const KEY_BYTES: usize = USER_BYTES + 8;
 
 fn message_key(user: &UserName, seq: u64) -> [u8; KEY_BYTES] {

@@ -166,7 +166,7 @@ async fn grant_leases(address: SocketAddr) -> Result<Vec<i64>> {
     Ok(leases)
 }
 
-/// Puts values for some time and returns the number of successful puts.
+/// Sends `Put` requests for `duration`, and returns how many succeeded.
 async fn put_values(addresses: &[SocketAddr], leases: &[i64], duration: Duration) -> Result<u64> {
     let mut channels = Vec::new();
     for address in addresses.iter().cycle().take(CONNECTIONS) {

@@ -54,10 +54,10 @@ pub(crate) trait PeerMessenger: 'static {
     /// Connects a client and logs it in.
     async fn log_in(server: SocketAddr, client: usize) -> Result<TcpStream>;
 
-    /// Appends what a client sends before it can receive messages.
+    /// Appends to `output` the packet that a client must send before it can receive messages.
     fn write_first_packet(_output: &mut BytesMut, _client: usize) {}
 
-    /// Appends a message with a unique number.
+    /// Appends to `output` a message for `recipient`. `number` is unique for each message.
     fn write_message(output: &mut BytesMut, recipient: usize, number: u64);
 
     /// Takes a packet from the input and appends the answer to the output. Returns whether the

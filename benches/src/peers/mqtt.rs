@@ -24,7 +24,7 @@ const CONNECT_ACK: u8 = 0x20;
 const PUBLISH_QOS1: u8 = 0x32;
 const PUBLISH_ACK: u8 = 0x40;
 const SUBSCRIBE: u8 = 0x82;
-/// The type of messages, without flags.
+/// The packet type of PUBLISH, without the flag bits.
 const PUBLISH_TYPE: u8 = 3;
 
 /// The broker.
@@ -84,7 +84,7 @@ impl PeerMessenger for Mosquitto {
         output.put_bytes(b'x', BODY_BYTES);
     }
 
-    /// Acknowledges messages.
+    /// Consumes one packet, and acknowledges it if it is a PUBLISH.
     fn take_packet(input: &mut BytesMut, output: &mut BytesMut) -> Option<bool> {
         let (first_byte, mut packet) = split_packet(input)?;
         if first_byte >> 4 != PUBLISH_TYPE || packet.len() < 2 {

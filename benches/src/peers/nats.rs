@@ -1,8 +1,8 @@
 //! NATS JetStream, a common choice for queues on three machines.
 //!
-//! The queue is one work-queue stream in files, with a subject per recipient. A message counts when
-//! the stream has acknowledged it. With `sync_interval: always`, acknowledged messages are on disk.
-//! This setting needs version 2.10 or later; an older server counts as not installed.
+//! The queue is one file-backed work-queue stream, with a subject per recipient. A message counts
+//! when the stream has acknowledged it. With `sync_interval: always`, acknowledged messages are on
+//! disk. This setting needs version 2.10 or later; an older server counts as not installed.
 //!
 //! The client implements the part of the text protocol that publishing needs.
 
@@ -19,7 +19,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use super::server::{PeerProcess, free_addresses};
 use crate::{measure::Throughput, workload::mix};
 
-/// Environment variable that names the program if it is not `nats-server`.
+/// Environment variable with the path of the server binary. The default is `nats-server`.
 const BINARY_VARIABLE: &str = "NATS_BIN";
 /// The first version with `sync_interval: always`.
 const VERSION_MIN: [u32; 2] = [2, 10];
@@ -81,7 +81,7 @@ fn can_sync_always() -> bool {
     numbers.take(2).ge(VERSION_MIN)
 }
 
-/// Starts servers. Returns them with the addresses for clients.
+/// Starts the servers, and returns them with the addresses that clients connect to.
 fn start(
     dir: &Path,
     nodes: usize,
@@ -136,7 +136,7 @@ fn create_stream(address: SocketAddr, replicas: usize) -> Result<()> {
     bail!("NATS created no stream within {STREAM_TIMEOUT:?}: {last_error}")
 }
 
-/// Runs all publishers for some time and returns the number of acknowledged messages.
+/// Runs all publishers for the given duration, and returns the number of acknowledged messages.
 fn publish_from_all(
     addresses: &[SocketAddr],
     body_bytes: usize,

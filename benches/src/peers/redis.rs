@@ -20,7 +20,7 @@ pub const DURABLE: &[&str] = &["--appendonly", "yes", "--appendfsync", "always"]
 /// Options of a server that writes nothing to disk.
 pub const IN_MEMORY: &[&str] = &["--appendonly", "no"];
 
-/// Commands that [`RedisClient::run_batches`] sends together.
+/// Number of commands that [`RedisClient::run_batches`] pipelines in one batch.
 const BATCH_COMMANDS: usize = 2_000;
 
 /// The key of the stream with the messages of user `n`.
@@ -70,8 +70,8 @@ impl RedisServer {
         self.server.pid()
     }
 
-    /// Repeats commands on several connections for some time. `push` adds the next commands of a
-    /// connection, and returns the number of items in these commands.
+    /// Measures throughput by sending commands in a loop on several connections. `push` buffers the
+    /// next commands on a connection, and returns how many items they contain.
     pub fn measure_load(
         &self,
         connections: usize,

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use switchboard_loadgen::process::ChildProcess;
 
-/// How long a server may take until it listens.
+/// How long to wait for a server to start listening.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a server may take to stop cleanly.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -54,7 +54,7 @@ impl PeerProcess {
         self.wait_until("listening", || TcpStream::connect(address).is_ok())
     }
 
-    /// Waits until a condition is met. `condition` describes it in the error.
+    /// Waits until `is_met` returns true. `condition` is the description for the error message.
     pub fn wait_until(&mut self, condition: &str, is_met: impl Fn() -> bool) -> Result<()> {
         let started = Instant::now();
         while !is_met() {
@@ -76,7 +76,7 @@ impl Drop for PeerProcess {
     }
 }
 
-/// Free loopback addresses.
+/// Returns `N` loopback addresses with unused ports.
 pub(super) fn free_addresses<const N: usize>() -> Result<[SocketAddr; N]> {
     let addresses = switchboard_loadgen::process::free_addresses(N)?;
     addresses.try_into().ok().context("the number of addresses is N")

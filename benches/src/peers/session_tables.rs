@@ -1,7 +1,7 @@
 //! Hash maps that could store sessions: a map with locks, and concurrent maps of other crates.
 //!
-//! All maps store a name of 16 bytes and a session of 40 bytes in place, and hash with foldhash, as
-//! Switchboard does. Storing names in place favours the peers: it needs no heap block per name.
+//! All maps store a name of 16 bytes and a session of 40 bytes inline, and hash with foldhash, as
+//! Switchboard does. Inline names favour the peers, because they save one heap allocation per name.
 
 use foldhash::fast::FixedState;
 use parking_lot::RwLock;
@@ -36,13 +36,13 @@ impl SessionValue {
     }
 }
 
-/// A map from users to sessions for several threads.
+/// A thread-safe map from users to sessions.
 pub trait SessionTable: Send + Sync {
     /// Creates an empty map.
     fn new_empty() -> Self;
     /// Adds or replaces a session.
     fn insert(&self, name: UserName, session: SessionValue);
-    /// The connection of a session.
+    /// Looks up the session of user `name`, and returns its connection id.
     fn connection_of(&self, name: &UserName) -> Option<u64>;
 
     /// Adds sessions of the first `count` users.

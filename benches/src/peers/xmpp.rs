@@ -92,7 +92,7 @@ impl PeerMessenger for Ejabberd {
         output.put_slice(b"</body><request xmlns='urn:xmpp:receipts'/></message>");
     }
 
-    /// Answers messages with receipts.
+    /// Consumes one stanza, and replies with a receipt if it is a message.
     fn take_packet(input: &mut BytesMut, output: &mut BytesMut) -> Option<bool> {
         let end = find(input, MESSAGE_END)? + MESSAGE_END.len();
         let stanza = input.split_to(end);

@@ -9,10 +9,10 @@ const MARGIN: f64 = 20.0;
 const BAR_HEIGHT: f64 = 14.0;
 const ENTRY_GAP: f64 = 22.0;
 const TITLE_HEIGHT: f64 = 40.0;
-/// Space for the figure after the longest bar.
+/// Width reserved for the value label to the right of the longest bar.
 const FIGURE_WIDTH: f64 = 330.0;
 
-/// Draws entries below each other. Each has its own scale, because their units differ.
+/// Draws entries one below the other. Each entry has its own scale, because their units differ.
 pub fn plot_entries(title: &str, entries: &[&ReportEntry]) -> String {
     let entry_height = |entry: &&ReportEntry| {
         let bars = if entry.peer_value.is_some() { 2.0 } else { 1.0 };

@@ -1,4 +1,4 @@
-//! Plots values over time, in panels below each other.
+//! Plots values over time, in vertically stacked panels.
 
 use super::svg::{PEER_COLOR, SWITCHBOARD_COLOR, Svg, TARGET_COLOR, TextAnchor};
 use crate::entry::format_number;
@@ -10,7 +10,7 @@ const RIGHT: f64 = 20.0;
 const TOP: f64 = 44.0;
 const GAP: f64 = 40.0;
 
-/// A horizontal line over a part of the time.
+/// A horizontal line that spans a part of the time axis.
 #[derive(Clone, Debug)]
 pub struct HorizontalLine {
     /// The start and the end of the line.
@@ -19,12 +19,12 @@ pub struct HorizontalLine {
     pub value: f64,
 }
 
-/// One value over time, on a scale from zero.
+/// A plot of one time series. Its y-axis starts at zero.
 #[derive(Clone, Debug)]
 pub struct Panel {
     /// The name of the value, with its unit.
     pub title: String,
-    /// Times in seconds, and values.
+    /// The data points: time in seconds, and value.
     pub points: Vec<(f64, f64)>,
     /// Levels to compare the values with.
     pub levels: Vec<HorizontalLine>,

@@ -4,7 +4,7 @@ use serde::Deserialize;
 
 use super::{Panel, plot_panels};
 
-/// The fields of the report of a storm that are plotted.
+/// The fields of a storm report that the plot needs.
 #[derive(Debug, Deserialize)]
 pub struct PlottedStorm {
     devices: u64,

@@ -14,7 +14,7 @@ pub(super) struct Svg {
     height: f64,
 }
 
-/// Which end of a text is at its position.
+/// The SVG `text-anchor`: whether a text starts or ends at its x coordinate.
 #[derive(Clone, Copy)]
 pub(super) enum TextAnchor {
     Start,

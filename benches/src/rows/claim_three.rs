@@ -1,9 +1,10 @@
-//! C8: claims of sessions on three nodes, each durable on a majority before the answer.
+//! C8: session claims on a three-node cluster. Each claim is durable on a majority before it is
+//! answered.
 //!
 //! Three store nodes and the load generator share a disk and the cores. There are two connections,
 //! each with 32 batches of 64 claims in flight. Gateways also send claims in batches. The peer is
-//! etcd on three nodes, with 256 puts of 48 bytes in flight on 8 connections, each attached to a
-//! lease.
+//! etcd on three nodes, with 256 puts of 48 bytes in flight on 8 connections. Each put is attached
+//! to a lease.
 
 use std::time::Duration;
 

@@ -1,10 +1,10 @@
 //! C12: idle connections and their memory.
 //!
 //! One gateway has 15,000 connections from `switchboard bench connections`, first without and then
-//! with TLS; its resident memory is read before and after. Then 56 gateways have a million
-//! connections. Each device must receive its welcome and be found by a look-up, and a thousand
-//! random devices send each other a message. Devices send a keepalive every ten minutes. The peers
-//! are mosquitto and ejabberd.
+//! with TLS; its resident memory is read before and after they are opened. Then 56 gateways have a
+//! million connections. Each device must receive its welcome and be found by a look-up, and a
+//! thousand random devices send each other a message. Devices send a keepalive every ten minutes.
+//! The peers are mosquitto and ejabberd.
 
 use anyhow::Result;
 
@@ -16,14 +16,14 @@ use crate::peers::xmpp::Ejabberd;
 use crate::run::BenchRun;
 
 const CONNECTIONS: u64 = 15_000;
-/// Below the limit of 20,000 open files per process.
+/// Keeps each gateway below the limit of 20,000 open files per process.
 const CONNECTIONS_PER_GATEWAY_MAX: u64 = 18_000;
 const MANY_CONNECTIONS: u64 = 1_000_000;
 const MANY_GATEWAYS: u64 = 56;
-/// Messages sent among the many connections.
+/// Number of messages that devices exchange in the run with a million connections.
 const MESSAGES: u64 = 1_000;
-/// Fewer than for other servers, because a connection of ejabberd needs about fifty times as much
-/// memory.
+/// ejabberd gets fewer connections than the other servers, because it needs about fifty times as
+/// much memory per connection.
 const EJABBERD_CONNECTIONS: u64 = 3_000;
 
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
@@ -91,7 +91,7 @@ pub(super) fn open_connections(
     let (store, gateways) = (deployment.store_addresses(), deployment.gateway_addresses()?);
     let (count, pids) = (count.to_string(), pid_list(&deployment.gateway_pids()));
     let servers = ["--store", &store, "--gateway", &gateways, "--pid", &pids];
-    // The first connections cause allocations that happen only once.
+    // Warm-up: the first connections cause one-time allocations.
     let warm_up = ["connections", "--count", "200", "--prefix", "warm", "--hold", "1"];
     deployment.bench(&[&warm_up[..], &servers].concat())?;
     let load = ["connections", "--count", &count];

@@ -31,9 +31,9 @@ const SHARDS: u32 = 16;
 const SESSIONS: u64 = 1_000_000;
 /// Sessions of the gateway that stays.
 const OTHER_SESSIONS: u64 = 10_000;
-/// Batches of claims in flight.
+/// Number of claim batches in flight.
 const CLAIM_BATCHES: usize = 8;
-/// Users of the ended gateway in each look-up.
+/// Number of the ended gateway's users that each look-up asks for.
 const SAMPLE_USERS: u64 = 512;
 const LOOKUP_INTERVAL: Duration = Duration::from_millis(2);
 /// How long look-ups run before the gateway ends.
@@ -123,7 +123,8 @@ async fn claim_sessions(client: &Client, lease: Lease, first: u64, count: u64) -
         };
         let batch = start..(start + ITEMS_PER_BATCH_MAX as u64).min(end);
         let mut items: Vec<Item> = batch.map(item).collect();
-        // A new cluster still moves leaders, and a shard without a leader accepts no claims.
+        // A new cluster is still transferring leaderships, and a shard accepts no claims while it
+        // has no leader.
         let started = Instant::now();
         while !items.is_empty() {
             let is_late = started.elapsed() > CLAIM_TIMEOUT;
@@ -137,7 +138,8 @@ async fn claim_sessions(client: &Client, lease: Lease, first: u64, count: u64) -
     Ok(())
 }
 
-/// The claims whose shard had no leader. Fails if a claim was refused.
+/// Returns the claims that were answered UNAVAILABLE because their shard had no leader. Fails on
+/// any other error status.
 fn unavailable_items(items: Vec<Item>, results: &[ClaimResult]) -> Result<Vec<Item>> {
     let mut unavailable = Vec::new();
     for (item, result) in items.into_iter().zip(results) {
@@ -190,7 +192,7 @@ async fn wait_until_removed(addresses: &[String]) -> Result<()> {
     Ok(())
 }
 
-/// Look-ups of users of the other gateway in the background.
+/// A background task that keeps looking up users of the surviving gateway.
 struct BackgroundLookups {
     stop: watch::Sender<bool>,
     task: tokio::task::JoinHandle<Result<Vec<Duration>>>,

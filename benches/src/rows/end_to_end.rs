@@ -3,8 +3,8 @@
 //! A store node, a chat, a gateway and `switchboard bench message` are processes on this machine.
 //! 2,000 devices are online and acknowledge what they receive, including delivery receipts. They
 //! first send in a closed loop with 16 messages in flight per device, then in an open loop with
-//! 2,000 messages per second. Growth is measured with a quarter and four times as many devices, and
-//! the same total number of messages in flight. To measure the price of security, the closed loop
+//! 2,000 messages per second. Growth is measured with 0.25 and 4 times as many devices, and the
+//! same total number of messages in flight. To measure the overhead of security, the closed loop
 //! runs again while devices log in with signed tokens and all processes use certificates. The peers
 //! are mosquitto with QoS 1, which sends no receipts, and ejabberd, whose clients send receipts.
 //! Neither makes messages durable.
@@ -27,12 +27,12 @@ const SECONDS: u64 = 8;
 const DEVICES: u64 = 2_000;
 /// Messages in flight over all devices.
 const IN_FLIGHT: u64 = 32_000;
-/// Length in seconds of each run without or with security.
+/// Duration in seconds of each run that measures the overhead of security.
 const SECURITY_SECONDS: u64 = 4;
-/// With security, a message may need 5 % more CPU time.
+/// Target: security adds at most 5 % to the CPU time per message.
 const SECURED_CPU_MAX: f64 = 1.05;
 const OPEN_LOOP_RATE: &str = "2000";
-/// The key of the CPU time per message in the reports of `switchboard bench`.
+/// The JSON field in which `switchboard bench` reports the CPU time per message.
 const CPU_PER_MESSAGE: &str = "server_cpu_us_per_item";
 const MOSQUITTO: &str = "mosquitto QoS 1, not durable";
 const EJABBERD: &str = "ejabberd with receipts, not durable";

@@ -1,4 +1,4 @@
-//! C6: messages to one node, each durable before the answer.
+//! C6: enqueues on a single node. Each message is durable before it is answered.
 //!
 //! A store node with 16 shards and `switchboard bench enqueue` run on the same machine. First there
 //! are two connections, each with 16 batches of 64 messages of 256 bytes in flight. Then one
@@ -25,7 +25,7 @@ const SHARDS: u32 = 16;
 /// Number of bare writes that are measured.
 const WRITES: u64 = 2_000;
 const BLOCK_BYTES: usize = 4096;
-/// Blocks of the file for bare writes.
+/// Size, in blocks, of the file that the bare writes go to.
 const FILE_BLOCKS: u64 = 1024;
 const REDIS: &str = "Redis XADD, always";
 const REDIS_CONNECTIONS: usize = 16;
@@ -63,7 +63,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     ])
 }
 
-/// Measures many messages at a time, and then one at a time.
+/// Runs the benchmark twice: with many messages in flight, and then with a single one.
 fn bench_enqueue(run: &BenchRun, seconds: u64) -> Result<(BenchReport, BenchReport)> {
     let cluster = StoreCluster::start::<1>(run, SHARDS)?;
     let seconds = seconds.to_string();

@@ -1,4 +1,5 @@
-//! C7: messages to three nodes, each durable on a majority before the answer.
+//! C7: enqueues on a three-node cluster. Each message is durable on a majority before it is
+//! answered.
 //!
 //! Three store nodes and the load generator share a disk and the cores. There are two connections
 //! to each node, each with 16 batches of 64 messages of 256 bytes in flight; the SDK sends messages
@@ -23,7 +24,7 @@ const SHARDS: u32 = 16;
 const FEW_SHARDS: u32 = 4;
 const MANY_SHARDS: u32 = 64;
 const OPEN_LOOP_RATE: &str = "100000";
-/// Time until all nodes lead shards and the segments of the log exist.
+/// Long enough for every node to become a shard leader and to create its log segments.
 const WARM_UP_SECONDS: &str = "8";
 const NATS_ALWAYS: &str = "NATS R3, always";
 const NATS_PERIODIC: &str = "NATS R3, synced every 2 min";

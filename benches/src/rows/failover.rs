@@ -95,8 +95,8 @@ fn user_of(shard: u32) -> String {
     users.next().unwrap_or_default()
 }
 
-/// Sends one message after the other to a user. Stores the time at which the last acknowledged
-/// message was sent, in microseconds after `start`.
+/// Sends messages to a user, one at a time. Records when the last acknowledged message was sent, in
+/// microseconds after `start`.
 async fn write_forever(
     client: Client,
     user: String,

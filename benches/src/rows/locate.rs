@@ -1,9 +1,9 @@
 //! C5: look-ups of users over gRPC streams, in batches of 64.
 //!
 //! A store node with 16 shards and `switchboard bench locate` run on the same machine. The node
-//! checks the leases of leaders for each batch. There are two connections, each with 16 batches in
-//! flight; the SDK puts waiting batches into one message. Growth is measured with a quarter and
-//! four times as many sessions. The peer is Redis with `MGET` of 64 keys of 48 bytes on 50
+//! checks its leader leases for each batch. There are two connections, each with 16 batches in
+//! flight; the SDK combines queued batches into one gRPC message. Growth is measured with 0.25 and
+//! 4 times as many sessions. The peer is Redis with `MGET` of 64 keys of 48 bytes on 50
 //! connections.
 
 use std::time::Duration;

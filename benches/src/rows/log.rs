@@ -1,7 +1,7 @@
 //! C2: the append log with records of 256 bytes; each append is fsynced before the answer.
 //!
 //! - *alone*: the median latency of one caller that waits for each record. It is compared with a
-//!   bare write and sync of 4 KiB in a file of constant size, by the same method as the log.
+//!   bare write and sync of 4 KiB in a file of constant size, using the same I/O method as the log.
 //!   Records and bare writes are measured in turn, a few at a time, because the speed of disks
 //!   varies from second to second.
 //! - *rate*: records per second in batches of 512, with two batches in flight, in reused segments.
@@ -66,7 +66,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
 /// Writes and syncs the blocks of a file of constant size.
 struct BareWriter {
     file: Arc<dyn FileHandle>,
-    /// Large enough for a block at an aligned address, which direct writes need.
+    /// Large enough to contain an aligned block, which direct I/O requires.
     memory: Vec<u8>,
     next_block: u64,
     latencies: Vec<Duration>,
@@ -122,7 +122,7 @@ impl Appender {
         Ok(())
     }
 
-    /// Appends batches, each by one call. Returns the throughput in records.
+    /// Appends `batches` batches, with one call per batch. Returns the throughput in records.
     fn append_batches(&mut self, batch_records: u64, batches: u64) -> Result<Throughput> {
         Throughput::measure(&[std::process::id()], || {
             let (sender, receiver) = mpsc::channel();

@@ -2,7 +2,7 @@
 //! devices.
 //!
 //! 15,000 devices of `switchboard bench connections` log in to one gateway, without and with TLS.
-//! The peers are mosquitto and ejabberd, which write nothing durable. To measure the price of
+//! The peers are mosquitto and ejabberd, which write nothing durable. To measure the overhead of
 //! security, each device logs in with its own signed token, which the gateway verifies, and all
 //! processes use certificates. Devices do not use TLS in this measurement. Then `switchboard bench
 //! storm` kills six gateways with 100,000 devices at once. The devices reconnect to six others with
@@ -20,7 +20,7 @@ use crate::peers::xmpp::Ejabberd;
 use crate::run::BenchRun;
 
 const LOGINS: u64 = 15_000;
-/// With few logins in progress, the rate would depend on the latency of one login.
+/// Runs 512 logins concurrently. With only a few, the login rate would be limited by latency.
 const LOGIN_ARGUMENTS: [&str; 4] = ["--hold", "0", "--opening", "512"];
 /// With security, a login may cost 15 % more, so the rate may fall to 87 %.
 const SECURED_RATE_MIN: f64 = 0.87;
@@ -28,7 +28,8 @@ const STORM_DEVICES: u64 = 100_000;
 const STORM_GATEWAYS: &str = "6";
 const STORM_CALM_SECONDS: &str = "8";
 const MOSQUITTO: &str = "mosquitto, no claim";
-/// Fewer than for other servers, because ejabberd accepts about a tenth as many logins per second.
+/// ejabberd gets fewer logins than the other servers, because it handles them about ten times more
+/// slowly.
 const EJABBERD_LOGINS: u64 = 3_000;
 
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {

@@ -4,18 +4,18 @@
 //! a checkpoint. The figure is the growth of its anonymous memory per message.
 //! - The baseline is a shard whose mailboxes were filled, written to a checkpoint and emptied. It
 //!   includes buffers of the log, recent payloads and memory cached by the allocator, which do not
-//!   depend on the number of messages. It has its own entry, *fixed*.
-//! - Memory is read after two seconds of light load. The allocator returns freed memory after a
-//!   second, at its next request. An earlier reading would therefore include the buffers of the
-//!   checkpoint.
+//!   depend on the number of messages. The baseline is reported separately, as *fixed*.
+//! - Memory is read after two seconds of light load. The allocator returns freed memory to the
+//!   operating system only when it is called again, at least a second later. An earlier reading
+//!   would therefore include the buffers of the checkpoint.
 //!
-//! Shards remember up to a million message ids for ten minutes. Their memory does not depend on the
-//! number of queued messages and has its own entry, *dedup*; the other entries are measured without
-//! it. *idle* is the number of records that remain for users without a session and without
-//! messages. The peer is Redis with a stream per user, in memory.
+//! Shards remember up to a million message ids for ten minutes. The memory for these ids does not
+//! depend on the number of queued messages. It is reported separately, as *dedup*, and the other
+//! entries exclude it. *idle* is the number of records that remain for users without a session and
+//! without messages. The peer is Redis with a stream per user, in memory.
 //!
-//! *keys* is measured in the same way, for users who have published public keys and a list with one
-//! device.
+//! *keys* is measured in the same way, for users who have published public keys and a device list
+//! with one device.
 
 use std::{ops::Range, path::PathBuf, time::Duration};
 
@@ -40,21 +40,21 @@ const BATCH_MESSAGES: u64 = 2_000;
 /// Messages that are enqueued and acknowledged before the baseline is read.
 const WARM_UP_MESSAGES: u64 = 20_000;
 const REDIS_MESSAGES_PER_STREAM: u64 = 10;
-// The light load before memory is read consists of pauses, each after some entries.
+// The light load runs `PAUSES` rounds. Each applies `ENTRIES_PER_PAUSE` entries and then sleeps.
 const PAUSES: u64 = 8;
 const PAUSE: Duration = Duration::from_millis(250);
 const ENTRIES_PER_PAUSE: u64 = 200;
 /// A user without messages.
 const UNUSED_USER: u64 = u64::MAX / 2;
 
-/// The serialized names are part of the command that ADR 0011 documents.
+/// Arguments of the probe. ADR 0011 documents a command that uses the serialized field names.
 #[derive(Serialize, Deserialize)]
 pub(super) struct MailboxArguments {
     dir: PathBuf,
     messages: u64,
     #[serde(rename = "each")]
     messages_per_mailbox: u64,
-    /// Whether message ids are remembered, which is the default of shards.
+    /// Whether the shard remembers message ids for deduplication, as it does by default.
     #[serde(rename = "remembers")]
     remembers_ids: bool,
 }
@@ -62,7 +62,7 @@ pub(super) struct MailboxArguments {
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct MailboxFigures {
     bytes_per_message: f64,
-    /// The baseline.
+    /// The baseline memory, which does not depend on the number of messages.
     fixed_bytes: u64,
     /// User records after all messages were acknowledged.
     records_left: u64,
@@ -117,7 +117,7 @@ pub(super) fn measure_shard(arguments: &MailboxArguments) -> Result<MailboxFigur
         rules.dedup_ids_max = DEDUP_SLICES;
     }
     let mut driver = ShardDriver::new(scratch.path(), rules, true)?;
-    // These messages have other numbers than the measured messages, which would otherwise be
+    // The warm-up uses its own message numbers. Otherwise the measured messages would be
     // duplicates.
     let warm_up = messages..messages + WARM_UP_MESSAGES;
     enqueue(&mut driver, warm_up, messages_per_mailbox)?;
@@ -168,8 +168,8 @@ pub(super) fn measure_keys(arguments: &KeyArguments) -> Result<f64> {
     Ok(bytes as f64 / arguments.users as f64)
 }
 
-/// Enqueues one message to each mailbox in turn, again and again, so that the messages of a mailbox
-/// are not adjacent.
+/// Enqueues messages to the mailboxes round-robin, so that the messages of a mailbox are not
+/// adjacent.
 fn enqueue(driver: &mut ShardDriver, numbers: Range<u64>, messages_per_mailbox: u64) -> Result<()> {
     let body = Bytes::from(vec![b'x'; BODY_BYTES]);
     let mailboxes = (numbers.end - numbers.start) / messages_per_mailbox;

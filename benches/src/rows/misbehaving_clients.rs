@@ -1,7 +1,7 @@
 //! `C11.disturbed`: the latency of messages while other clients misbehave.
 //!
-//! Devices send 2,000 messages per second over TLS, in turns without and with misbehaving clients.
-//! These clients open 100 connections per second, a fifth for each of these:
+//! Devices send 2,000 messages per second over TLS, alternately without and with misbehaving
+//! clients. These clients open 100 connections per second, split evenly among five kinds:
 //! - to the gateway: TLS 1.2, an oversized handshake, and a handshake that stalls;
 //! - to the store: 2,000 requests that are reset at once, and 800 KB of headers.
 
@@ -75,7 +75,7 @@ fn misbehave(gateway: &str, store: &str, is_done: impl Fn() -> bool) -> io::Resu
     Ok(())
 }
 
-/// Fails if the server keeps the connection open.
+/// Sends `request` and waits for the server to close the connection. Fails if it stays open.
 fn send_until_closed(address: &str, request: &[u8]) -> io::Result<()> {
     let mut client = TcpStream::connect(address)?;
     client.set_read_timeout(Some(CLOSE_TIMEOUT))?;

@@ -18,7 +18,7 @@ use crate::run::BenchRun;
 const SECONDS: u64 = 15;
 const SHARDS: u32 = 16;
 const MESSAGES_PER_SECOND: &str = "50000";
-/// Time until all nodes lead shards and the segments of the log exist.
+/// Long enough for every node to become a shard leader and to create its log segments.
 const WARM_UP_SECONDS: u64 = 8;
 const MOVED_SHARD: u32 = 0;
 const FIRST_NODE: u64 = 1;

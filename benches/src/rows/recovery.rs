@@ -8,7 +8,7 @@
 //! - *start*: the time from the start of a process until it has opened a store with a million
 //!   sessions and a million messages. The store was killed and had written a checkpoint after every
 //!   64 MiB of log. The peer is Redis with the same sessions as keys and the same messages in
-//!   streams, in a rewritten append-only file, until it answers `PING`.
+//!   streams, in a rewritten append-only file. Redis is timed until it answers `PING`.
 
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
@@ -82,7 +82,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     ])
 }
 
-/// The median of several measurements.
+/// Calls `measure` `REPETITIONS` times, and returns the median.
 fn median_of(mut measure: impl FnMut() -> Result<f64>) -> Result<f64> {
     let mut samples = (0..REPETITIONS).map(|_| measure()).collect::<Result<Vec<_>>>()?;
     Ok(median(&mut samples))
@@ -193,7 +193,7 @@ pub(super) fn prepare_store(data: &PreparedData) -> Result<()> {
     Ok(())
 }
 
-/// Prints a line when the store is open.
+/// Opens the store, and then prints a line that the parent process waits for.
 pub(super) fn start_store(data: &PreparedData) -> Result<()> {
     let store = Store::open(&data.dir, Options::default())?;
     println!("ready");

@@ -1,14 +1,14 @@
-//! The price of security: the same load runs without security, and with checked login tokens and
+//! The overhead of security: the same load runs without security, and with checked login tokens and
 //! certificates between all processes.
 
 use anyhow::Result;
 
 use crate::{deployment::DeploymentSecurity, measure::median, run::BenchRun};
 
-/// The name of the figure without security, in the column of peers.
+/// The label in the report's peer column for the run without security.
 pub(super) const WITHOUT_SECURITY: &str = "the same without security";
-/// How often the load runs without, and how often with security. Many runs are needed, because two
-/// runs of the same kind differ by more than the cost of security.
+/// Number of rounds. Each round runs the load once without and once with security. Many rounds are
+/// needed, because two runs of the same kind differ by more than the cost of security.
 const ROUNDS: usize = 7;
 
 /// The median of a figure without and with security.
@@ -18,8 +18,8 @@ pub(super) struct SecurityComparison {
 }
 
 impl SecurityComparison {
-    /// Calls `measure` without and with security in each round. The order alternates, so that both
-    /// figures are affected alike if the machine gets slower or faster.
+    /// Calls `measure` without and with security in each round. The order alternates, so that drift
+    /// in the machine's speed affects both figures equally.
     pub(super) fn measure(
         run: &BenchRun,
         measure: impl Fn(DeploymentSecurity) -> Result<f64>,

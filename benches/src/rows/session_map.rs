@@ -4,14 +4,14 @@
 //! `Shard::apply` with claims, the peers by `insert`. It measures:
 //! - *bytes*: the growth of anonymous memory per session. This includes free slots, and memory that
 //!   the allocator keeps after the map has grown.
-//! - *look-up*: one thread, whose next name depends on the session found before, so that look-ups
-//!   do not overlap. The figure includes about 3 ns for computing the name.
+//! - *look-up*: one thread. Each name is derived from the result of the previous look-up, so that
+//!   look-ups do not overlap. The figure includes about 3 ns for computing the name.
 //! - *throughput*: two threads that look up random names.
-//! - *batch*: the same with 64 names per call, which lets Switchboard prefetch. Peers have no such
-//!   call and look up one name at a time.
+//! - *batch*: like *throughput*, but with 64 names per call, which lets Switchboard prefetch. Peers
+//!   have no such call and look up one name at a time.
 //! - *insert*: one thread. For Switchboard this is a claim, including encoding and decoding its
 //!   entry.
-//! - *growth*: with a quarter and four times as many sessions.
+//! - *growth*: with 0.25 and 4 times as many sessions.
 
 use std::path::PathBuf;
 
@@ -32,11 +32,11 @@ const THREADS: u64 = 2;
 const BATCH_LOOKUPS: usize = 64;
 /// The name of Switchboard's map in the arguments of the probe.
 const SWITCHBOARD: &str = "ours";
-/// The peer that targets refer to.
+/// The peer against which the targets are defined.
 const LOCKED_MAPS: &str = "64 locks around hashbrown";
 const CONCURRENT_MAPS: &[&str] = &["papaya", "dashmap", "scc"];
 
-/// The field names are part of the command that ADR 0008 documents.
+/// Arguments of the probe. ADR 0008 documents a command that uses these field names.
 #[derive(Serialize, Deserialize)]
 pub(super) struct MapArguments {
     map: String,
@@ -197,7 +197,8 @@ where
     })
 }
 
-/// Runs `work` with the numbers of all threads. Returns the seconds until all have finished.
+/// Runs `work` on `THREADS` threads, and passes each its index. Returns the seconds until all have
+/// finished.
 fn run_threads(work: impl Fn(u64) -> Result<u64> + Sync) -> Result<f64> {
     let work = &work;
     let run = || {

@@ -34,10 +34,10 @@ use crate::workload::{BODY_BYTES, GROUP, ShardDriver, device, message};
 /// Messages per entry. Together they have more than 64 KiB.
 const BATCH_MESSAGES: u64 = 256;
 const USERS: u64 = 1_000_000;
-/// An ack follows after this number of newer messages.
+/// A message is normally acknowledged after this many newer messages have been enqueued.
 const ACK_DELAY: u64 = 2_000;
-/// A late ack follows after this number of newer messages. By then, a checkpoint contains the
-/// message.
+/// A late ack comes only after this many newer messages have been enqueued. By then, a checkpoint
+/// has copied the message.
 const LATE_ACK_DELAY: u64 = 400_000;
 /// One in this many messages has a late ack.
 const LATE_ACK_INTERVAL: u64 = 20;

@@ -7,7 +7,7 @@ use serde::Serialize;
 /// The figures of one second.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub struct SoakSample {
-    /// The number of this second, from 1.
+    /// Seconds since the start of the test, counted from 1.
     pub second: u64,
     /// Resident memory at the end of this second.
     pub memory_bytes: u64,
@@ -30,9 +30,9 @@ const GROWTH_MAX: f64 = 1.1;
 /// The maxima of one figure in both periods.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub struct GrowthComparison {
-    /// In minutes 3 to 6.
+    /// The maximum in minutes 3 to 6.
     pub early: f64,
-    /// In the last three minutes.
+    /// The maximum in the last three minutes.
     pub late: f64,
 }
 

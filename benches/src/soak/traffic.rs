@@ -7,7 +7,7 @@
 //! - fetches and acknowledges the messages that it sent 2,000 rounds before.
 //!
 //! The number of sessions and messages is therefore constant. About a third of the messages are
-//! still in their mailboxes at the next checkpoint, which moves their bodies.
+//! still in their mailboxes at the next checkpoint, which copies their bodies to body files.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -34,7 +34,6 @@ const MESSAGES: u64 = 4;
 /// One message of each round expires after this time.
 const SHORT_TTL_MS: u64 = 5_000;
 
-/// One caller.
 pub(super) struct SoakCaller {
     number: u64,
     body: Bytes,
@@ -49,7 +48,7 @@ impl SoakCaller {
         Self { number, body, latencies: Mutex::new(Vec::new()) }
     }
 
-    /// Returns the latencies since the last call.
+    /// Removes and returns the latencies recorded so far.
     pub(super) fn take_latencies(&self) -> Vec<Duration> {
         std::mem::take(&mut self.latencies.lock())
     }

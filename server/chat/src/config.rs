@@ -24,9 +24,9 @@ pub struct ChatConfig {
     /// other nodes from these nodes.
     #[serde(deserialize_with = "string_list")]
     pub store: Vec<String>,
-    /// The name of the process at the store, 1 to 64 bytes. The default is `chat@` followed by the
-    /// advertised address. If a process restarts with the same name, its previous registration ends
-    /// at once.
+    /// The name under which the process registers at the store, 1 to 64 bytes. The default is
+    /// `chat@` followed by the advertised address. If a process restarts with the same name, its
+    /// previous registration ends at once.
     pub name: Option<String>,
     /// The gRPC address for gateways.
     pub listen: SocketAddr,
@@ -41,8 +41,8 @@ pub struct ChatConfig {
     pub credentials: CredentialFiles,
     /// How long a receipt waits to be merged with other receipts for the same message, ms; 0 to 20.
     pub receipt_merge_ms: u64,
-    /// The latency target of the store, ms; 5 to 5,000. If the store is slower, fewer messages and
-    /// receipts are in flight to it.
+    /// The latency target of the store, ms; 5 to 5,000. When latency exceeds the target, the
+    /// process keeps fewer messages and receipts in flight to the store.
     pub store_latency_ms: u64,
     /// Wake-ups for devices that are not connected.
     pub push: PushConfig,

@@ -44,8 +44,8 @@ pub(crate) struct PushDispatcher {
 }
 
 impl PushDispatcher {
-    /// Starts a dispatcher whose tasks end with `stop`. `notifier` wakes up devices that turn out
-    /// not to be connected.
+    /// Starts a dispatcher whose tasks run until `stop` is cancelled. `notifier` wakes up devices
+    /// that turn out not to be connected.
     pub(crate) fn start(
         gateways: GatewayWatch,
         credentials: Credentials,
@@ -104,7 +104,8 @@ impl PushDispatcher {
         }
     }
 
-    /// Returns `None` if there are too many gateways, or if the process shuts down.
+    /// Returns the sender for a gateway incarnation, and creates it if necessary. Returns `None` if
+    /// there are too many gateways, or if the process is shutting down.
     fn find_or_create_sender(
         self: &Arc<Self>,
         gateway: GatewayIncarnation,

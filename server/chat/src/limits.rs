@@ -4,34 +4,35 @@ use std::time::Duration;
 
 use switchboard_api::limits;
 
-/// Unanswered messages and receipts of one Route stream. At the limit the stream is not read, so
-/// HTTP/2 flow control makes the gateway wait.
+/// Maximum number of unanswered messages and receipts of one Route stream. At the limit the stream
+/// is not read, so HTTP/2 flow control makes the gateway wait.
 pub(crate) const STREAM_ITEMS_MAX: usize = 8_192;
-/// Bytes in the bodies of all unanswered messages of one Route stream.
+/// Maximum total body size of the unanswered messages on one Route stream.
 pub(crate) const STREAM_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// Responses of one Route stream that wait for the transport.
+/// Maximum number of responses queued for sending on one Route stream.
 pub(crate) const STREAM_RESPONSES_MAX: usize = 64;
-/// Open Route streams. Each gateway has only a few.
+/// Maximum number of open Route streams. Each gateway has only a few.
 pub(crate) const STREAMS_MAX: usize = 4_096;
-/// Messages in one batch. All messages of a batch have the same sender and recipient.
+/// Maximum number of messages in one batch. All messages of a batch have the same sender and
+/// recipient.
 pub(crate) const KEY_BATCH_ITEMS_MAX: usize = 256;
-/// A batch gets no further message once its bodies have this many bytes.
+/// A batch is full once its message bodies reach this total size.
 pub(crate) const KEY_BATCH_BYTES_MAX: usize = 1024 * 1024;
-/// Bytes of message bodies in one call to the store.
+/// Maximum total size of the message bodies in one call to the store.
 pub(crate) const CALL_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// Pairs of sender and recipient with failures that the gateway has not read. If one stream has
-/// more, it is closed.
+/// Maximum number of ordering keys (sender and recipient) with a failure that the gateway has not
+/// read yet. A stream that exceeds this number is closed.
 pub(crate) const FAILED_KEYS_MAX: usize = 4 * STREAM_ITEMS_MAX;
 
-/// The lower bound of the adaptive limit of items at the store. A single call may have more items,
-/// because calls are never split.
+/// Lower bound of the concurrency limit, in items in flight to the store. A single call may exceed
+/// the limit, because calls are never split.
 pub(crate) const STORE_ITEMS_MIN: usize = 64;
-/// The upper bound of the adaptive limit of items at the store. The client of the store allows more
-/// items, so this bound applies first.
+/// Upper bound of the concurrency limit. The store client allows more items in flight, so this
+/// bound is reached first.
 pub(crate) const STORE_ITEMS_MAX: usize = 16 * 1024;
-/// The initial value of the adaptive limit of items at the store.
+/// Initial value of the concurrency limit.
 pub(crate) const STORE_ITEMS_INITIAL: usize = 1_024;
-/// The minimum time between two adjustments of the limit of items at the store.
+/// Minimum time between two adjustments of the concurrency limit.
 pub(crate) const LIMIT_ADJUST_INTERVAL: Duration = Duration::from_millis(50);
 /// The default latency target of the store, ms.
 pub(crate) const STORE_LATENCY_MS: u64 = 100;
@@ -40,21 +41,22 @@ pub(crate) const STORE_LATENCY_MS: u64 = 100;
 pub(crate) const RECEIPT_MERGE_MS: u64 = 5;
 /// The longest configurable time that a receipt waits to be merged, ms.
 pub(crate) const RECEIPT_MERGE_MS_MAX: u64 = 20;
-/// Receipts in one call to the store. As soon as this many receipts wait, they are sent.
+/// Maximum number of receipts in one call to the store. As soon as this many receipts wait, they
+/// are sent.
 pub(crate) const RECEIPTS_BATCH_MAX: usize = 512;
 
-/// Pushes that wait for one gateway. Further pushes are dropped: the gateway finds the messages by
-/// reconciliation.
+/// Maximum number of pushes queued for one gateway. Further pushes are dropped: the gateway finds
+/// the messages by reconciliation.
 pub(crate) const GATEWAY_PUSHES_MAX: usize = 16 * 1024;
-/// Bytes of the message bodies in the pushes that wait for one gateway.
+/// Maximum total body size of the pushes queued for one gateway.
 pub(crate) const GATEWAY_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Pushes in one `DeliverRequest`.
+/// Maximum number of pushes in one `DeliverRequest`.
 pub(crate) const DELIVER_PUSHES_MAX: usize = 512;
-/// A `DeliverRequest` gets no further push once its message bodies have this many bytes.
+/// A `DeliverRequest` is full once its message bodies reach this total size.
 pub(crate) const DELIVER_BYTES_MAX: usize = 1024 * 1024;
-/// Unanswered `DeliverRequest`s of one gateway. At the limit, pushes wait.
+/// Maximum number of unanswered `DeliverRequest`s of one gateway. At the limit, pushes wait.
 pub(crate) const DELIVER_REQUESTS_IN_FLIGHT_MAX: usize = 32;
-/// Gateway incarnations with a queue of pushes.
+/// Maximum number of gateway incarnations for which pushes are queued.
 pub(crate) const GATEWAYS_MAX: usize = 8_192;
 /// How long pushes to an unknown gateway wait for the store to report this gateway.
 pub(crate) const GATEWAY_REPORT_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -67,7 +69,7 @@ pub(crate) const GATEWAY_KEEP_ALIVE: Duration = Duration::from_secs(5);
 pub(crate) const BACKOFF_BASE: Duration = Duration::from_millis(20);
 /// The longest pause before a failed stream to a gateway is opened again.
 pub(crate) const BACKOFF_MAX: Duration = Duration::from_secs(1);
-/// The first `retry_after` in answers to a gateway.
+/// The initial `retry_after` in answers to a gateway. It grows while failures continue.
 pub(crate) const RETRY_AFTER_BASE: Duration = Duration::from_millis(30);
 /// The longest `retry_after` in answers to a gateway.
 pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(2);
@@ -81,37 +83,39 @@ pub(crate) const RECONNECT_GRACE: Duration = Duration::from_secs(2);
 pub(crate) const PUSHED_DEVICES_AGE_MAX: Duration = Duration::from_secs(120);
 /// The maximum number of devices that are remembered for one gateway.
 pub(crate) const PUSHED_DEVICES_MAX: usize = GATEWAY_PUSHES_MAX;
-/// Devices in one lookup of push tokens.
+/// Maximum number of devices whose push tokens are looked up in one request.
 pub(crate) const LOOKUP_DEVICES_MAX: usize = 256;
-/// Wake-ups that wait for the webhook or for one push service. Further wake-ups are postponed.
+/// Maximum number of wake-ups that wait for the webhook or for one push service. Further wake-ups
+/// are postponed.
 pub(crate) const WAKE_UPS_QUEUED_MAX: usize = 4_096;
-/// Unfinished requests to the webhook, including those that wait for a retry.
+/// Maximum number of unfinished requests to the webhook, including those that wait for a retry.
 pub(crate) const WEBHOOK_REQUESTS_IN_FLIGHT_MAX: usize = 16;
-/// Unfinished requests to one push service.
+/// Maximum number of unfinished requests to one push service.
 pub(crate) const WEB_PUSHES_IN_FLIGHT_MAX: usize = 64;
-/// Wake-ups in one request to the webhook.
+/// Maximum number of wake-ups in one request to the webhook.
 pub(crate) const WEBHOOK_WAKE_UPS_MAX: usize = 100;
-/// Events that wait for the webhook. Further events are dropped.
+/// Maximum number of events that wait for the webhook. Further events are dropped.
 pub(crate) const EVENTS_QUEUED_MAX: usize = 64 * 1024;
-/// Events in one request to the webhook.
+/// Maximum number of events in one request to the webhook.
 pub(crate) const EVENTS_BATCH_MAX: usize = 1_000;
-/// Bytes to read from a response to a wake-up. The connection is closed after a longer response.
+/// Maximum number of bytes to read from a response to a wake-up. The connection is closed after a
+/// longer response.
 pub(crate) const RESPONSE_BYTES_MAX: usize = 64 * 1024;
-/// A longer time in a `Retry-After` header is reduced to this time. Microsoft's push service may
-/// ask clients to wait for up to a day.
+/// Cap on the delay that a `Retry-After` header can request. Microsoft's push service may ask
+/// clients to wait for up to a day.
 pub(crate) const SERVER_RETRY_AFTER_MAX: Duration = Duration::from_secs(24 * 3600);
 /// The longest pause between two attempts of a request. If a server asks for a longer pause, the
 /// request ends, and its wake-ups are scheduled again.
 pub(crate) const REQUEST_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// The minimum time between two warnings of the same kind about a webhook or a push service.
 pub(crate) const REQUEST_WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// The maximum number of bytes that are logged from a server's reason for a refusal.
+/// Maximum number of bytes that are logged from the body of an error response.
 pub(crate) const REFUSAL_REASON_BYTES_MAX: usize = 200;
 /// How long a push service keeps a wake-up for a browser that is not running, seconds. This default
 /// applies if the store does not say when the messages expire.
 pub(crate) const WEB_PUSH_TTL_DEFAULT_S: u64 = 24 * 3600;
-/// The longest time for which every push service keeps a wake-up, seconds. Google has the lowest
-/// limit: 28 days.
+/// The longest TTL that all push services support, in seconds. Google has the lowest limit: 28
+/// days.
 pub(crate) const WEB_PUSH_TTL_MAX_S: u64 = 28 * 24 * 3600;
 /// How long a shutdown waits for the last wake-ups, and then again for the last events.
 pub(crate) const WAKE_UPS_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);

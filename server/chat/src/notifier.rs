@@ -12,9 +12,9 @@
 //! Two wake-ups of a device are at least `push.interval_ms` apart, unless the first one failed.
 //! Before each wake-up, the device's push token is looked up at the store. If the lookup shows that
 //! the device has connected or that its mailbox is empty, no wake-up is sent. So a failed wake-up
-//! is repeated only while a message waits.
+//! is repeated only as long as the mailbox has a message.
 //!
-//! `events` has a webhook of its own, which does not wake up devices.
+//! The `events` module posts to a separate webhook, and does not wake up devices.
 
 mod channels;
 mod events;
@@ -77,8 +77,8 @@ struct WakeUpTask {
 }
 
 impl Notifier {
-    /// Starts a notifier whose tasks end with `stop`. Returns `None` if neither the webhook nor Web
-    /// Push is configured.
+    /// Starts a notifier whose tasks run until `stop` is cancelled. Returns `None` if neither the
+    /// webhook nor Web Push is configured.
     pub(crate) fn start(
         config: &PushConfig,
         store: Client,

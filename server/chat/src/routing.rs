@@ -1,4 +1,4 @@
-//! Requests of gateways: from a Route stream to the store and back.
+//! Passes the requests that gateways send on Route streams to the store, and returns the results.
 //!
 //! ```text
 //! ChatApi ─▶ RouteStream ─┬─ messages ─▶ OrderedSends ──┬─▶ Router ─▶ store

@@ -34,7 +34,7 @@ pub enum ChatStartError {
     /// An address cannot be bound.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// The address of a listener is unknown.
+    /// The local address of a listener cannot be read.
     #[error("cannot read the address of a listener: {0}")]
     Listener(#[from] std::io::Error),
     /// A store address or the name of the process is not valid.
@@ -52,8 +52,8 @@ pub enum ChatStartError {
 }
 
 impl ChatStartError {
-    /// Whether the configuration, or the content of a file that it names, must be corrected before
-    /// another start. A missing file may be mounted later.
+    /// Whether a restart can succeed only after the configuration, or the content of a file that it
+    /// names, is corrected. False for a missing file, which may be mounted later.
     #[must_use]
     pub fn is_configuration_error(&self) -> bool {
         match self {
@@ -217,8 +217,8 @@ impl ChatServer {
     /// Stops reading requests, answers the requests in flight, and ends the registration.
     pub async fn shutdown(self) {
         self.shutdown.trigger();
-        // The registration ends at the same time, so that gateways change to other chat processes
-        // at once. Requests in flight do not need the registration.
+        // Deregister while draining, so that gateways switch to other chat processes at once.
+        // Requests in flight do not need the registration.
         let (has_drained, ()) =
             tokio::join!(self.shutdown.drain(DRAIN_TIMEOUT), self.registration.deregister());
         if !has_drained {

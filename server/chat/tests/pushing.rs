@@ -239,7 +239,7 @@ async fn a_refusal_is_final_and_a_shutdown_sends_pending_wake_ups() {
     send_messages(&mut route, "bob", 1..2).await;
     assert_eq!(receiver.next().await.json()["wake_ups"][0]["messages"], 1);
     send_messages(&mut route, "bob", 2..4).await;
-    // The interval of an hour ends only because the process shuts down.
+    // The shutdown cuts the one-hour interval between wake-ups short.
     drop(route);
     cluster.shut_down().await;
     let last = receiver.next().await.json();
@@ -308,7 +308,7 @@ async fn a_message_that_a_lost_connection_did_not_deliver_wakes_the_device_up() 
     alice.device.send(text(1)).await.unwrap();
     bob.next_message().await;
     assert!(receiver.is_quiet(), "the connection is alive");
-    // The phone ends the app before it has stored the message.
+    // The phone kills the app before the app has stored the message.
     bob.device.go_offline(Offline::Drop).await;
     assert_eq!(receiver.next().await.json()["wake_ups"][0]["user"], "bob");
 

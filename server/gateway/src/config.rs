@@ -27,8 +27,8 @@ pub struct GatewayConfig {
     #[serde(deserialize_with = "string_list")]
     pub store: Vec<String>,
     /// The name under which the gateway registers at the store, 1 to 64 bytes. Default: `gateway@`
-    /// and the advertised address. If a restarted gateway has the same name, the sessions of the
-    /// old process end at once.
+    /// followed by the advertised address. If a restarted gateway has the same name, the sessions
+    /// of the old process end at once.
     pub name: Option<String>,
     /// Address for chats and other gateways (gRPC).
     pub listen: SocketAddr,
@@ -80,11 +80,11 @@ pub struct GatewayConfig {
     /// How long a device may take from the start of its connection to its Hello, handshakes
     /// included, ms; 10 to 600,000.
     pub hello_timeout_ms: u64,
-    /// A device is disconnected if frames wait for it and it reads almost nothing for this time,
-    /// ms; 100 to 3,600,000.
+    /// A device is disconnected if it reads almost nothing for this long while frames are queued
+    /// for it, ms; 100 to 3,600,000.
     pub write_stall_ms: u64,
-    /// Maximum number of unacknowledged deliveries, if the device does not request a number; 1 to
-    /// 1,024.
+    /// Maximum number of unacknowledged deliveries, if the device does not request a window size; 1
+    /// to 1,024.
     pub window_default: u32,
     /// How often the gateway searches for messages whose push was lost, ms; 50 to 25,000.
     pub reconcile_ms: u64,

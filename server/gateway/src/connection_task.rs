@@ -47,10 +47,10 @@ struct ConnectionTask<S> {
     is_renewing_token: bool,
 }
 
-/// Serves a device that has logged in. Drops `guard` when the connection ends.
+/// Spawns the task that serves a device after its login. Drops `guard` when the connection ends.
 ///
-/// The connection gets a new task, because the task of the login would keep the memory that the
-/// login needed.
+/// The connection gets a new task, because reusing the login task would keep the memory of the
+/// login's future allocated.
 pub(crate) fn spawn<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     socket: DeviceSocket<S>,
     registration: RegisteredConnection,
@@ -131,7 +131,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
         }
         let has_missed_messages =
             applies_acks && self.state.active().is_some_and(|it| it.has_missed_messages());
-        // At shutdown, the end of the incarnation ends all its sessions with one write.
+        // At shutdown, no release is needed: ending the incarnation ends all its sessions with one
+        // write.
         if has_missed_messages || (releases && !self.gateway().drain.is_shutting_down()) {
             self.registration.release(has_missed_messages);
         }
@@ -178,7 +179,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
         }
     }
 
-    /// Handles the events of other tasks, and starts the work that is due.
+    /// Handles the events that other tasks have sent, and then polls the conversation.
     fn process_events(&mut self) -> Result<(), CloseReason> {
         let pending = self.handle().take_events();
         let mut actions = Vec::new();
@@ -204,7 +205,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
         Ok(())
     }
 
-    /// Handles a frame, and all frames that the socket has read together with it.
+    /// Handles `first`, and then the frames that are already in the socket's read buffer. Stops
+    /// after `FRAMES_PER_TURN_MAX` frames, or when the write queue is full.
     fn handle_frames(&mut self, first: Option<client_frame::Frame>) -> Result<(), CloseReason> {
         self.handle().record_data(self.gateway().connections.coarse_now());
         let mut actions = Vec::new();
@@ -224,7 +226,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
             {
                 break;
             }
-            // After an error, the next call of `drive` returns the error again.
+            // An error can be ignored here, because the next call of `drive` returns it again.
             let Ok(Some(frame)) = self.socket.next_buffered() else { break };
             next = frame.frame;
         }

@@ -40,7 +40,7 @@ impl FuzzInput<'_> {
     }
 }
 
-/// A conversation with a model of everything around it.
+/// A conversation, with a model of the device, the store and the chat processes.
 struct ConversationFuzzer {
     state: ConnectionState,
     device: DeviceRef,
@@ -66,7 +66,7 @@ struct ConversationFuzzer {
     is_closed: bool,
 }
 
-/// Runs a conversation. The bytes select its events.
+/// Runs a conversation with the sequence of events that `bytes` encodes.
 ///
 /// # Panics
 /// If the conversation violates one of its properties.

@@ -1,4 +1,4 @@
-//! What all connections of a gateway share.
+//! State shared by all connections of a gateway.
 
 use std::sync::Arc;
 
@@ -36,7 +36,7 @@ pub(crate) struct Gateway {
     pub(crate) drain: Arc<DrainState>,
     /// The tasks of listeners and connections.
     pub(crate) tasks: TaskTracker,
-    /// How often one device may send.
+    /// The send rate limit for each device.
     pub(crate) send_rate: SendRate,
 }
 
@@ -74,7 +74,7 @@ impl Gateway {
         })
     }
 
-    /// Adds a connection to the table. Dropping the result removes it.
+    /// Adds a connection to the table. Dropping the returned guard removes the connection.
     pub(crate) fn register(
         self: &Arc<Self>,
         device: &DeviceRef,
@@ -88,8 +88,9 @@ impl Gateway {
         connection
     }
 
-    /// Closes the connection whose session `successor` has replaced, here or on another gateway.
-    /// `is_successor_gone` says that the device of `successor` has already disconnected.
+    /// Closes the connection of `session`, which `successor` has replaced. That connection may be
+    /// on this gateway or on another one. `is_successor_gone` says that the device of `successor`
+    /// has already disconnected.
     pub(crate) fn close_replaced(
         &self,
         successor: &ConnectionHandle,
@@ -108,8 +109,8 @@ impl Gateway {
     }
 }
 
-/// The event for a connection of this gateway whose session was replaced by the connection
-/// `successor_id`.
+/// Builds the event that tells a local connection that connection `successor_id` has replaced its
+/// session.
 ///
 /// While the store is unreachable, claims wait. If the device connects again meanwhile, the older
 /// claim may be applied last and replace the session of the newer connection. No other claim will
@@ -150,8 +151,8 @@ impl RegisteredConnection {
         // The reports are sent after the release, because until then the device counts as
         // connected.
         let done = move |status: ItemStatus| {
-            // Any other status means that the device has connected again, or that its session ends
-            // later.
+            // A status other than OK means that the device has reconnected, or that its session has
+            // not ended yet.
             if status == ItemStatus::Ok {
                 reports.report_connection(false, || device.clone());
             }
@@ -188,8 +189,8 @@ pub(crate) mod tests {
     use super::*;
     use crate::{connection::CloseReason, limits::BATCH_QUEUE_MAX, tokens::TokenVerifier};
 
-    /// Starts a gateway without a lease, and its store, which accepts connections and never
-    /// answers.
+    /// Starts a gateway that has no lease. Also returns the listener that stands in for the store:
+    /// it accepts connections and never answers.
     pub(crate) fn start_with_silent_store() -> (Arc<Gateway>, TcpListener) {
         let store = TcpListener::bind("127.0.0.1:0").unwrap();
         let addresses = vec![store.local_addr().unwrap().to_string()];
@@ -212,7 +213,7 @@ pub(crate) mod tests {
         let register = || gateway.register(&DeviceRef::default(), TokenGrant::UNLIMITED, 1);
         let (missed, read) = (register(), register());
         let ids = [&missed, &read].map(|connection| connection.handle.connection_id);
-        // The queue is not read before this test waits.
+        // The queue fills up, because the batcher cannot run until this test yields.
         for _ in 0..BATCH_QUEUE_MAX {
             gateway.store.try_release(missed.handle.release_item(), |_| {});
         }

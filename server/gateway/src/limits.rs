@@ -7,13 +7,13 @@ use switchboard_api::limits as wire;
 
 // Transport.
 
-/// Bytes queued for a device. Beyond that, no further messages are fetched or pushed for the
-/// device, and its frames are not read.
+/// Maximum size of a device's write queue. When it is full, no further messages are fetched or
+/// pushed for the device, and its frames are not read.
 pub(crate) const WRITE_QUEUE_BYTES_MAX: usize = 256 * 1024;
-/// Unsent bytes that the kernel buffers for a device. The kernel accepts more when half of these
-/// bytes are sent.
+/// The value of `TCP_NOTSENT_LOWAT`: how many unsent bytes the kernel buffers for a device. The
+/// kernel accepts more once half of them are sent.
 pub(crate) const TCP_UNSENT_BYTES_MAX: u32 = 32 * 1024;
-/// Bytes of one read from a socket.
+/// Buffer size for one read from a socket.
 pub(crate) const READ_CHUNK_BYTES: usize = 16 * 1024;
 /// Payload bytes of a TLS record: the maximum that TLS allows.
 pub(crate) const TLS_RECORD_BYTES: usize = 16 * 1024;
@@ -22,8 +22,8 @@ pub(crate) const QUIC_RECEIVE_WINDOW: u32 = 256 * 1024;
 /// Bytes that QUIC buffers until the device confirms them, in addition to
 /// [`WRITE_QUEUE_BYTES_MAX`].
 pub(crate) const QUIC_SEND_WINDOW: u64 = 128 * 1024;
-/// A QUIC connection without any packet for this many keepalive intervals is closed. The gateway
-/// closes the connection of a silent device earlier.
+/// A QUIC connection without any packet for this many keepalive intervals is closed. The gateway's
+/// own idle timeout expires earlier.
 pub(crate) const QUIC_IDLE_TIMEOUT_IN_KEEPALIVES: u32 = 4;
 /// The shortest idle timeout of QUIC. A device that waits for its Welcome does not know the
 /// keepalive interval yet.
@@ -33,71 +33,73 @@ pub(crate) const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 // Login.
 
-/// A burst of logins may exceed the budget: by as many logins as the budget allows in this time.
+/// Burst size of the login rate limit, as a duration. A burst may exceed the rate by this
+/// duration's worth of logins.
 pub(crate) const LOGIN_BURST: Duration = Duration::from_millis(250);
-/// The longest retry time for a device whose login exceeds the budget.
+/// The longest retry delay for a device that the login rate limit refuses.
 pub(crate) const LOGIN_RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
-/// Logins that are accepted per second until the store has sent a budget.
+/// The login rate limit that applies until the store has sent its login budget.
 pub(crate) const LOGINS_PER_SECOND_DEFAULT: u32 = 2_000;
 /// The longest push token that store nodes of release 0.1 accept. With a longer push token, they
 /// refuse the whole claim.
 pub(crate) const RELEASED_PUSH_TOKEN_BYTES_MAX: usize = 512;
-/// The shortest retry time for a device whose claim the store could not take.
+/// The shortest retry delay for a device whose claim the store could not process.
 pub(crate) const CLAIM_RETRY_AFTER: Duration = Duration::from_millis(500);
 
 // Login tokens.
 
 /// How much the clocks of the issuer and of the gateway may differ.
 pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
-/// Keys of one file or URL.
+/// Maximum number of keys from one file or URL.
 pub(crate) const AUTH_KEYS_MAX: usize = 64;
-/// Keys that are tried for one token, if the token does not say which key signed it.
+/// Maximum number of keys that are tried for one token, if the token does not say which key signed
+/// it.
 pub(crate) const AUTH_KEYS_TRIED_MAX: usize = 4;
-/// Tokens in the queue of the threads that verify signatures. Further logins wait.
+/// Maximum number of tokens queued for signature verification. Further logins wait.
 pub(crate) const SIGNATURES_QUEUED_MAX: usize = 1_024;
 /// Signatures that a thread verifies before it reports the results: 1 to 2 ms of work.
 pub(crate) const SIGNATURES_PER_BATCH_MAX: usize = 32;
 /// Minimum length of a shared secret: RFC 7518 requires the length of an HS256 signature.
 pub(crate) const AUTH_SECRET_BYTES_MIN: usize = 32;
-/// Bytes of the response of a URL that serves keys.
+/// Maximum size of a response from a URL in `auth_keys`.
 pub(crate) const AUTH_KEYS_BYTES_MAX: usize = 256 * 1024;
-/// How often a URL is asked for its keys.
+/// Interval at which keys are fetched from the URLs in `auth_keys`.
 pub(crate) const AUTH_KEYS_REFRESH_INTERVAL: Duration = Duration::from_secs(600);
-/// How often a URL is asked for its keys until it has served them for the first time.
+/// Interval at which keys are fetched from a URL until the first fetch succeeds.
 pub(crate) const AUTH_KEYS_MISSING_INTERVAL: Duration = Duration::from_secs(10);
-/// How often tokens with unknown keys may cause requests for keys.
+/// Minimum interval between key fetches that are triggered by tokens with an unknown key.
 pub(crate) const AUTH_KEYS_REQUESTED_INTERVAL: Duration = Duration::from_secs(10);
-/// Timeout of a request for keys or about a token, including its time in the queue.
+/// Timeout of a key fetch or a request to `auth_url`, including the time spent queued.
 pub(crate) const AUTH_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Requests to `auth_url` in flight.
 pub(crate) const AUTH_REQUESTS_IN_FLIGHT_MAX: usize = 256;
-/// How often the log says that tokens cannot be checked.
+/// Minimum interval between warnings that tokens cannot be checked.
 pub(crate) const AUTH_WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// Bytes of an answer from `auth_url`.
+/// Maximum size of a response from `auth_url`.
 pub(crate) const AUTH_ANSWER_BYTES_MAX: usize = 16 * 1024;
-/// How long an answer from `auth_url` is remembered, ms.
+/// How long a response from `auth_url` is cached, in milliseconds.
 pub(crate) const AUTH_ANSWER_REMEMBERED_MS: u64 = 60_000;
 /// The longest retry time for a device whose token could not be checked.
 pub(crate) const AUTH_RETRY_AFTER: Duration = Duration::from_secs(4);
-/// Valid tokens that are remembered, to check their signature only once.
+/// Capacity of the cache of valid tokens, which avoids verifying a signature twice.
 pub(crate) const TOKENS_REMEMBERED_MAX: usize = 65_536;
 
 // One connection.
 
-/// Frames that the task of a connection handles before it looks for other events.
+/// Maximum number of frames that the task of a connection handles before it looks for other events.
 pub(crate) const FRAMES_PER_TURN_MAX: usize = 64;
 /// Pushes queued for a connection's task. Further pushes are dropped, and the task fetches their
 /// messages.
 pub(crate) const PUSHES_QUEUED_MAX: usize = 128;
-/// A connection without any data for this many tenths of a keepalive interval is closed.
+/// Idle timeout of a connection, in tenths of the keepalive interval.
 pub(crate) const IDLE_TIMEOUT_IN_TENTHS_OF_KEEPALIVE: u32 = 25;
 /// A device must read at least this much within `write_stall_ms` while more is queued for it.
 pub(crate) const WRITE_PROGRESS_BYTES_MIN: u32 = 4 * 1024;
-/// Time for the last frames of a connection to reach the device.
+/// How long a closing connection waits for its last frames to reach the device.
 pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Bytes read and discarded while a connection closes.
+/// Maximum number of bytes read and discarded while a connection closes.
 pub(crate) const CLOSE_DISCARDED_BYTES_MAX: usize = 1024 * 1024;
-/// Time for the store to apply the acknowledgements of a closed connection.
+/// How long a closed connection waits for the store to apply its last acknowledgements.
 pub(crate) const FINAL_ACKS_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a connection whose session was replaced waits for the notice from the new session's
 /// gateway.
@@ -105,19 +107,20 @@ pub(crate) const FENCED_WAIT: Duration = Duration::from_secs(1);
 
 // Delivery.
 
-/// Messages of a page. The window limits a page further.
+/// Maximum number of messages in a fetched page. The delivery window may lower this limit.
 pub(crate) const PAGE_MESSAGES_MAX: usize = 256;
-/// Bytes of a page.
+/// Maximum size of a fetched page.
 pub(crate) const PAGE_BYTES_MAX: usize = 256 * 1024;
 /// Requests about public keys that are in flight, over all connections. Further requests are
 /// refused.
 pub(crate) const KEY_REQUESTS_IN_FLIGHT_MAX: usize = 1_024;
 /// Fetches in flight, over all connections.
 pub(crate) const FETCHES_IN_FLIGHT_MAX: usize = 256;
-/// Seqs that a device acknowledged one by one before this connection delivered their messages.
+/// Maximum number of remembered early acks: seqs that the device acknowledged individually before
+/// this connection delivered them.
 pub(crate) const EARLY_ACK_SEQS_MAX: usize = wire::ACK_SEQS_MAX;
-/// Messages of a connection that the device has acknowledged and the store has not removed yet.
-/// Beyond that, nothing more is delivered.
+/// Maximum number of messages per connection that the device has acknowledged but the store has not
+/// removed yet. At the limit, delivery pauses.
 pub(crate) const MAILBOX_ACKS_PENDING_MAX: usize = 2_048;
 /// The first pause before an unacknowledged message is sent again, shortened at random by up to
 /// half. Transports lose nothing, so a resend helps only a device that has dropped a message. The
@@ -133,13 +136,13 @@ pub(crate) const RETRY_MAX: Duration = Duration::from_secs(1);
 
 // Sends and receipts of one connection.
 
-/// Sends that the gateway has not answered.
+/// Maximum number of unanswered sends per connection.
 pub(crate) const SENDS_PENDING_MAX: usize = 512;
-/// Sends that the gateway has not answered, while chats are overloaded.
+/// The limit on unanswered sends drops as low as this while chats are overloaded.
 pub(crate) const SENDS_PENDING_OVERLOADED: usize = 16;
-/// Bytes of the sends that the gateway has not answered.
+/// Maximum total size of the unanswered sends of a connection.
 pub(crate) const SEND_BYTES_PENDING_MAX: usize = 2 * 1024 * 1024;
-/// How long failed sends are retried before the device has to repeat them.
+/// How long the gateway itself retries a failed send before it tells the device to repeat it.
 pub(crate) const SEND_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The shortest retry time for a send that was refused because chats are overloaded.
 pub(crate) const SEND_RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -149,49 +152,49 @@ pub(crate) const SEND_RETRY_AFTER_MAX: Duration = Duration::from_secs(6);
 /// The shortest retry time for a send that is refused only because an earlier send to the same
 /// recipient was refused.
 pub(crate) const LATER_SEND_RETRY_AFTER: Duration = Duration::from_millis(200);
-/// A device that was told when to repeat a refused send should do so at most this much later. After
-/// that, any other send to the same recipient closes the connection.
+/// Grace period, after the retry delay has passed, in which a device should repeat a refused send.
+/// After the grace period, any other send to the same recipient closes the connection.
 pub(crate) const REPEAT_GRACE: Duration = Duration::from_secs(30);
-/// Recipients with a refused send that the device has to repeat.
+/// Maximum number of recipients with a refused send that the device has to repeat.
 pub(crate) const REFUSED_RECIPIENTS_MAX: usize = 1_024;
-/// Ids of durable sends that are remembered because the device may be repeating them.
+/// Maximum number of durable sends whose ids are remembered in case the device repeats them.
 pub(crate) const STORED_IDS_REMEMBERED_MAX: usize = SENDS_PENDING_MAX;
 /// Batches of read receipts that are not durable yet.
 pub(crate) const READ_BATCHES_PENDING_MAX: usize = 64;
 
 // Batched requests to the store: claims, releases and acks of all connections.
 
-/// Items of a batch.
+/// Maximum number of items in a batch.
 pub(crate) const BATCH_ITEMS_MAX: usize = 512;
 /// How long a batch waits for further items.
 pub(crate) const BATCH_WAIT: Duration = Duration::from_millis(2);
-/// Items that wait for a batch.
+/// Maximum number of items queued for batching.
 pub(crate) const BATCH_QUEUE_MAX: usize = 16_384;
 /// Batches in flight, for each kind of request.
 pub(crate) const BATCHES_IN_FLIGHT_MAX: usize = 16;
-/// Attempts to release a session.
+/// Maximum number of attempts to release a session.
 pub(crate) const RELEASE_ATTEMPTS_MAX: u32 = 4;
 /// Pause between two attempts to release a session.
 pub(crate) const RELEASE_RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 // Route streams to chats.
 
-/// Batches of sends and of receipts that wait for a Route stream.
+/// Maximum number of send and receipt batches queued for one Route stream.
 pub(crate) const ROUTE_QUEUE_MAX: usize = 16_384;
-/// Items of one Route request.
+/// Maximum number of items in one Route request.
 pub(crate) const ROUTE_ITEMS_MAX: usize = 512;
-/// Bytes of bodies in a Route request that combines several batches.
+/// Maximum total body size of a Route request that combines several batches.
 pub(crate) const ROUTE_BYTES_MAX: usize = 1024 * 1024;
 /// A Route stream with items in flight is closed after this time without a response.
 pub(crate) const ROUTE_STALL_MAX: Duration = Duration::from_secs(15);
-/// Time to connect to a chat or a gateway.
+/// Timeout for connecting to a chat process or to another gateway.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A silent gRPC client is probed after this time, and has the same time to answer.
+/// Interval and timeout of the HTTP/2 keepalive pings sent to gRPC clients.
 pub(crate) const CALLER_KEEP_ALIVE: Duration = Duration::from_secs(5);
-/// A silent gRPC server is probed after this time.
+/// Interval of the HTTP/2 keepalive pings sent to gRPC servers.
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// Timeout of a probe. It is short, because sends wait for a dead chat until its failure is
-/// detected.
+/// Timeout of a keepalive ping to a gRPC server. It is short, because sends wait for a dead chat
+/// until its failure is detected.
 pub(crate) const PROBE_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// A gateway that has had no stream to a chat for this time raises an alarm.
@@ -204,7 +207,7 @@ pub(crate) const CHAT_MISSING_MAX: Duration = Duration::from_secs(5);
 pub(crate) const NOTICES_QUEUED_MAX: usize = 8_192;
 /// Reports of one kind that wait for a chat. Further reports are dropped.
 pub(crate) const REPORTS_QUEUED_MAX: usize = 65_536;
-/// Notices in one request.
+/// Maximum number of replacement notices in one request.
 pub(crate) const NOTICES_BATCH_MAX: usize = 1_024;
 /// Timeout of one request with notices.
 pub(crate) const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -214,7 +217,7 @@ pub(crate) const DELIVER_RESPONSES_QUEUED_MAX: usize = 16;
 pub(crate) const RECONCILE_FIRST_DELAY: Duration = Duration::from_millis(100);
 /// The time from the first reconciliation to the second.
 pub(crate) const RECONCILE_SECOND_DELAY: Duration = Duration::from_secs(1);
-/// The new connections of redirected devices are spread over at least this time.
+/// The shortest period over which the reconnects of redirected devices are spread.
 pub(crate) const RECONNECT_SPREAD_MIN: Duration = Duration::from_millis(500);
 /// Logins per second that the other gateways are assumed to accept when many devices are
 /// redirected.

@@ -91,23 +91,24 @@ impl GatewayMetrics {
         }
     }
 
-    /// `kind` is `receipt`, `release`, `notice`, `report` (of a device that has missed messages) or
-    /// `event` (of a device that has connected or disconnected).
+    /// Counts dropped items. `kind` is `receipt`, `release`, `notice`, `report` (of a device that
+    /// has missed messages) or `event` (of a device that has connected or disconnected).
     pub(crate) fn count_dropped(kind: &'static str, count: usize) {
         counter!("switchboard_gateway_dropped_total", "kind" => kind).increment(count as u64);
     }
 
-    /// `code`: the name of an error code, or an HTTP status.
+    /// Counts a refusal. `code` is the name of an error code, or an HTTP status.
     pub(crate) fn count_refusal(code: &str) {
         counter!("switchboard_gateway_refusals_total", "code" => code.to_owned()).increment(1);
     }
 
-    /// `reason` is the reason of a `TokenRefusal`.
+    /// Counts a refused login token. `reason` comes from `TokenRefusal::reason`.
     pub(crate) fn count_refused_token(reason: &'static str) {
         counter!("switchboard_gateway_tokens_refused_total", "reason" => reason).increment(1);
     }
 
-    /// `about`: `keys` or `tokens`.
+    /// Counts a failed HTTP request. `about` is `keys` for a key fetch, or `tokens` for a request
+    /// to `auth_url`.
     pub(crate) fn count_auth_failure(about: &'static str) {
         counter!("switchboard_gateway_auth_requests_failed_total", "about" => about).increment(1);
     }

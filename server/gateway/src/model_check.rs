@@ -1,9 +1,9 @@
 //! A model checker for the guarantee that no accepted message is lost between store and device.
 //!
-//! It runs the delivery code of this crate and the state machine of the store through every order
-//! of events that small bounds allow, and through random orders with larger bounds. Events are:
-//! store a message, push it, connect to one of two gateways, release, fetch, acknowledge, end a
-//! lease, reconcile, and the death of a chat between storing and pushing.
+//! It runs the delivery code of this crate and the state machine of the store through all
+//! interleavings of events within small bounds, and through random interleavings within larger
+//! bounds. Events are: store a message, push it, connect to one of two gateways, release, fetch,
+//! acknowledge, end a lease, reconcile, and the death of a chat between storing and pushing.
 //!
 //! Real code: the engine's commands, sessions, mailboxes and log on simulated files; the
 //! conversations, connection table and delivery service of this crate. Modelled: the order of
@@ -29,7 +29,8 @@ mod store;
 use bounds::{ExplorationBounds, InjectedBug};
 use explorer::{explore_all, explore_random};
 
-/// Two messages while a device connects: the smallest case in which a message could be lost.
+/// Two messages are sent while a device connects: the smallest case in which a message could be
+/// lost.
 const CONNECT_DURING_SENDS: ExplorationBounds = ExplorationBounds {
     messages: 2,
     connects: [1, 0],
@@ -89,7 +90,7 @@ fn no_message_is_lost_when_a_lease_ends() {
 
 #[test]
 fn no_message_is_lost_in_random_runs() {
-    // `SWITCHBOARD_INTERLEAVINGS` sets another number of runs, for a longer search.
+    // `SWITCHBOARD_INTERLEAVINGS` overrides the number of runs, for a longer search.
     let requested = std::env::var("SWITCHBOARD_INTERLEAVINGS").ok();
     let runs = requested.and_then(|runs| runs.parse().ok()).unwrap_or(RANDOM_RUNS);
     for seed in 0..runs {

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 /// Reserves a slot for each accepted event. Slots are `interval` apart. An event is accepted if the
 /// next free slot is at most `burst` in the future.
 ///
-/// Rate and burst are arguments, because the budget for logins changes while the gateway runs.
+/// Rate and burst are passed to each `check` instead of being stored, because the budget for logins
+/// changes while the gateway runs.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RateLimiter {
     next_slot: Instant,

@@ -11,8 +11,9 @@ use tokio::time::Instant;
 
 use crate::{gateway::Gateway, limits::CHAT_MISSING_MAX};
 
-/// Runs until it is dropped. `advertise` is the address at which chat processes connect. The
-/// gateway is ready while it is registered, accepts logins, and reaches a chat process.
+/// Keeps the alarms and `readiness` up to date until the future is dropped. `advertise` is the
+/// address at which chat processes connect. The gateway is ready while it is registered, accepts
+/// logins, and reaches a chat process.
 pub(crate) async fn run(
     client: Client,
     gateway: Arc<Gateway>,
@@ -25,8 +26,8 @@ pub(crate) async fn run(
     let (started_at, mut chat_reached_at) = (Instant::now(), None);
     let report = |missing: usize| {
         if missing > 0 {
-            // The pushes of these chat processes are lost, so reconciliation has to find their
-            // messages.
+            // Chat processes that cannot reach this gateway lose their pushes, so trigger a
+            // reconciliation to find those messages.
             gateway.chat_stream_ended.notify_one();
         }
         let unreached = || {
@@ -47,7 +48,7 @@ pub(crate) async fn run(
     inbound.report_missing(outbound, report).await;
 }
 
-/// The alarm of a gateway that reaches none of the registered chat processes.
+/// Returns the alarm text for a gateway that reaches none of the `registered` chat processes.
 fn no_chat_alarm(registered: &[GatewayInfo]) -> String {
     let chats: Vec<_> =
         registered.iter().map(|chat| format!("`{}` at {}", chat.name, chat.address)).collect();

@@ -82,7 +82,7 @@ impl ChatStreams {
         self.streams.read().iter().filter(|stream| stream.is_live()).count()
     }
 
-    /// The stream for a connection. `None` while none is live.
+    /// Picks a live stream for a connection. Returns `None` if no stream is live.
     pub(crate) fn pick(&self, connection_id: u64) -> Option<Arc<ChatStream>> {
         let streams = self.streams.read();
         let live: Vec<&Arc<ChatStream>> =

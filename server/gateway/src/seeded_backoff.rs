@@ -17,13 +17,13 @@ impl SeededBackoff {
         Self { backoff: Backoff::new(min, max), random: seed | 1 }
     }
 
-    /// The next pause, at least `at_least`.
+    /// Returns the next delay, which is never shorter than `at_least`.
     pub(crate) fn next(&mut self, at_least: Duration) -> Duration {
         let jitter = self.jitter();
         self.backoff.next_with_jitter(jitter).max(at_least)
     }
 
-    /// `full`, shortened at random by up to half.
+    /// Returns a random duration between `full / 2` and `full`.
     pub(crate) fn shorten_randomly(&mut self, full: Duration) -> Duration {
         full.mul_f64(self.jitter())
     }
@@ -33,7 +33,7 @@ impl SeededBackoff {
         self.backoff.reset();
     }
 
-    /// A factor from 0.5 to 1.
+    /// Returns a pseudo-random factor from 0.5 to 1.
     fn jitter(&mut self) -> f64 {
         // Xorshift64 (Marsaglia 2003): good enough to spread load.
         self.random ^= self.random << 13;

@@ -156,7 +156,7 @@ fn spawn_until(stop: &CancellationToken, task: impl Future<Output = ()> + Send +
     tokio::spawn(async move { stop.run_until_cancelled(task).await });
 }
 
-/// The services that chat processes and operators call.
+/// Builds the gRPC server with the services that chat processes and operators call.
 fn grpc_server(
     gateway: &Gateway,
     readiness: &Readiness,

@@ -16,7 +16,7 @@ pub enum GatewayStartError {
     /// An address cannot be bound.
     #[error(transparent)]
     Bind(#[from] BindError),
-    /// Other machines could use an unprotected address.
+    /// An unprotected listener would be reachable from other machines.
     #[error("`{key}` is {address}: {risk} beyond loopback needs `insecure = true` (--insecure)")]
     Insecure {
         /// The configuration key of the address.
@@ -46,7 +46,7 @@ pub enum GatewayStartError {
     /// Login tokens cannot be checked as configured.
     #[error(transparent)]
     Tokens(#[from] TokenCheckerError),
-    /// The address of a bound listener is unknown.
+    /// The local address of a listener cannot be read.
     #[error("cannot read the address of a listener: {0}")]
     Listener(#[from] io::Error),
     /// A store address or the gateway's name is invalid.
@@ -58,8 +58,8 @@ pub enum GatewayStartError {
 }
 
 impl GatewayStartError {
-    /// Whether the configuration, or the content of a file that it names, must be corrected before
-    /// another start. A missing file may be mounted later.
+    /// Whether a restart can succeed only after the configuration, or the content of a file that it
+    /// names, is corrected. False for a missing file, which may be mounted later.
     #[must_use]
     pub fn is_configuration_error(&self) -> bool {
         match self {

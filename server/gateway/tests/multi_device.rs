@@ -113,7 +113,8 @@ async fn a_message_to_oneself_is_delivered_or_refused_whatever_its_id() {
         let sent =
             with_timeout("an answer", alice.device.send(outgoing(id, "alice", "a note"))).await;
         match sent {
-            // An id of this version marks a copy, which the device would not receive.
+            // UUID version 15 is reserved for copies. The device would not receive a message with
+            // such an id.
             Err(SendError::Refused { code: Code::Invalid, .. }) => assert_eq!(version, 15),
             sent => {
                 sent.unwrap();

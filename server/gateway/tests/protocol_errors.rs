@@ -44,7 +44,7 @@ async fn invalid_frames_get_their_error_codes_and_affect_no_other_device() {
 
     // Errors before the login.
     let mut long = RawDevice::connect(&cluster).await;
-    // The length of a frame of 2^40 bytes.
+    // A length prefix that announces a frame of 2^40 bytes.
     long.write_bytes(&[0x80, 0x80, 0x80, 0x80, 0x80, 0x20, 1, 2, 3]).await;
     long.expect_close(Code::TooLarge).await;
     let mut invalid_length = RawDevice::connect(&cluster).await;
@@ -93,7 +93,7 @@ async fn invalid_frames_get_their_error_codes_and_affect_no_other_device() {
     carol.write_frame(send(&[7; 16], "bob", 64 * 1024)).await;
     assert!(matches!(carol.next_frame().await, Some(Frame::Accepted(_))));
     assert_eq!(bob.next_message().await.body.len(), 64 * 1024);
-    // The length of a frame of 129 KiB.
+    // A length prefix that announces a frame of 129 KiB.
     carol.write_bytes(&[0x80, 0x88, 0x08]).await;
     carol.write_bytes(&[0; 4_096]).await;
     loop {
@@ -160,7 +160,7 @@ async fn invalid_websocket_messages_get_their_error_codes() {
     cluster.shutdown().await;
 }
 
-/// The answer to an HTTP request at the WebSocket address.
+/// Sends `request` to the WebSocket listener, and returns the HTTP response.
 async fn http_answer(cluster: &TestCluster, request: &str) -> String {
     let mut stream = TcpStream::connect(cluster.gateway.socket("gateway-ws")).await.unwrap();
     stream.write_all(request.as_bytes()).await.unwrap();

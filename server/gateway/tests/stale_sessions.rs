@@ -1,5 +1,5 @@
-//! Sessions that have no connection, that an ended connection has replaced, or whose login was
-//! revoked.
+//! Tests stale sessions: a session without a connection, a session replaced by a connection that
+//! has already ended, and a session whose login was revoked.
 
 mod support;
 

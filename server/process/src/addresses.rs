@@ -31,7 +31,7 @@ pub fn write(directory: &Path, addresses: &[(&str, SocketAddr)]) -> io::Result<P
     Ok(path)
 }
 
-/// Reads the addresses by listener name.
+/// Reads `directory/addresses.json`, and returns the addresses by listener name.
 ///
 /// # Errors
 /// When the file cannot be read; `InvalidData` when its contents are not valid.

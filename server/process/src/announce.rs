@@ -12,7 +12,8 @@ pub fn ready() {
     print_line(format_args!("ready"));
 }
 
-/// Ignores errors: a server continues if the script has closed the pipe.
+/// Prints a line to standard output. Ignores errors, so that the server keeps running if the script
+/// has closed the pipe.
 fn print_line(line: std::fmt::Arguments<'_>) {
     let mut out = std::io::stdout().lock();
     let _ = writeln!(out, "{line}").and_then(|()| out.flush());

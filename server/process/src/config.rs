@@ -102,7 +102,7 @@ impl ConfigSources {
         self
     }
 
-    /// Adds flags. They must serialize to a map; fields that are `None` are not set.
+    /// Adds flags. They must serialize to a map; fields that are `None` are ignored.
     ///
     /// # Errors
     /// [`ConfigError::Flags`] when the flags cannot be serialized.
@@ -145,13 +145,14 @@ impl ConfigSources {
         extract(&figment, faults)
     }
 
-    /// The `SWITCHBOARD_*` variables that do not name a setting of `T`, for a warning.
+    /// Returns the `SWITCHBOARD_*` variables that match no setting of `T`, so that the caller can
+    /// warn about them.
     pub fn ignored_variables<T: Config>(&self) -> Vec<String> {
         environment::read(&self.environment, &keys_of(&T::default())).ignored
     }
 }
 
-/// All keys of a configuration with their values.
+/// Serializes a configuration into a map of keys and values.
 fn keys_of(config: &impl Serialize) -> Dict {
     Value::serialize(config).ok().and_then(Value::into_dict).unwrap_or_default()
 }

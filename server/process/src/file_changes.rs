@@ -1,4 +1,4 @@
-//! Tells when files have to be read again.
+//! Detects when files have to be reloaded.
 
 use std::{
     fs,
@@ -12,8 +12,8 @@ use tokio::{
 };
 use tracing::warn;
 
-/// The time of the last change of a file, and its length. The time alone is not enough: two writes
-/// can have the same time, and the file can be read between them.
+/// A file's modification time and length. The mtime alone is not enough: two writes can have the
+/// same mtime, and the file may be read between them.
 type FileVersion = (SystemTime, u64);
 
 /// Watches files for changes, and the process for SIGHUP.

@@ -117,7 +117,7 @@ impl GrpcServer {
         let stop = shutdown.clone().cancelled_owned();
         let serving = self.server.serve_with_incoming_shutdown(services, incoming, stop);
         let report = |is_ready| report_health(&self.health, self.health_names, is_ready);
-        // Watchers get each report, so the same status is never reported twice in a row.
+        // Every report is sent to the clients that watch the health status, so report only changes.
         let report_until_stopped = async {
             let mut is_ready = self.readiness.is_ready();
             loop {
@@ -135,7 +135,8 @@ impl GrpcServer {
             std::future::pending().await
         };
         tokio::select! {
-            // Polled first, so that no client sees a status from before the first report.
+            // Poll `report_until_stopped` first, so that the health status is set before any client
+            // can read it.
             biased;
             () = report_until_stopped => Ok(()),
             () = watch_certificate => Ok(()),
@@ -175,8 +176,8 @@ fn describe_metrics() {
     );
 }
 
-/// Sets the status of these services and of the whole server. In health checks, the name of the
-/// whole server is empty.
+/// Sets the health status of the services in `names`, and of the server as a whole, whose service
+/// name is the empty string.
 async fn report_health(health: &HealthReporter, names: &[&str], is_ready: bool) {
     let status = if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
     for name in names.iter().chain([&""]) {

@@ -1,4 +1,4 @@
-//! The HTTP server of a process: `/healthz` (it runs), `/readyz` (it can serve) and `/metrics`.
+//! The HTTP server of a process: `/healthz` (liveness), `/readyz` (readiness) and `/metrics`.
 
 mod bounded_listener;
 

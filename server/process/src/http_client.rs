@@ -21,7 +21,7 @@ pub enum HttpClientError {
     /// The response did not arrive in time.
     #[error("no response within {0:?}")]
     Timeout(Duration),
-    /// The connection failed. The text names all causes.
+    /// The connection failed. The string contains the whole chain of error sources.
     #[error("{0}")]
     Connection(String),
 }

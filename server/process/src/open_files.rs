@@ -2,8 +2,8 @@
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Raises the soft limit of this process to the hard limit, and logs the result. Systems have a low
-/// soft limit only for programs that use `select`.
+/// Raises the soft limit of this process to the hard limit, and logs the result. The default soft
+/// limit is low only for compatibility with programs that use `select`.
 pub fn raise_limit() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = match maximum {

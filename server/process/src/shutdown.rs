@@ -72,7 +72,7 @@ impl Shutdown {
         self.tasks.spawn(task)
     }
 
-    /// Returns a token. [`Shutdown::drain`] waits until the token is dropped.
+    /// Returns a guard. [`Shutdown::drain`] waits until the guard is dropped.
     pub fn hold(&self) -> TaskTrackerToken {
         self.tasks.token()
     }
@@ -101,7 +101,8 @@ impl Shutdown {
         let signals = match installed {
             Ok(signals) => signals,
             Err(error) => {
-                // Dropping a runtime would panic here, in a task of another runtime.
+                // A plain drop of the runtime would panic, because this code runs in a task of
+                // another runtime.
                 runtime.shutdown_background();
                 return Err(error);
             }
@@ -145,8 +146,9 @@ impl Signals {
     }
 }
 
-/// Does not return. In a normal shutdown, the process exits while this function waits for the
-/// second signal.
+/// Cancels `token` at the first signal. Exits the process at the second signal or after
+/// `SHUTDOWN_MAX`. Does not return: in a normal shutdown, the process exits while this function
+/// waits for the second signal.
 async fn handle_signals(mut signals: Signals, token: CancellationToken) {
     let signal = signals.next().await;
     tracing::info!(signal, "shutting down");

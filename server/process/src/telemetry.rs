@@ -29,7 +29,7 @@ static WRITER: OnceLock<LogWriter> = OnceLock::new();
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// For people.
+    /// Human-readable text.
     #[default]
     Text,
     /// For programs: one JSON object per line.
@@ -102,8 +102,8 @@ pub fn init(config: &LogConfig) -> io::Result<bool> {
     Ok(installed)
 }
 
-/// Whether events from this source may be logged, whatever the filter says. `tungstenite` logs whole
-/// WebSocket frames, with login tokens and messages.
+/// Returns false for event sources that must never be logged, whatever the filter says.
+/// `tungstenite` logs whole WebSocket frames, which contain login tokens and messages.
 fn has_no_secrets(source: &Metadata<'_>) -> bool {
     !source.target().starts_with("tungstenite")
 }
@@ -125,8 +125,8 @@ pub fn printable(text: &str) -> Cow<'_, str> {
     }
 }
 
-/// Prints a line for people on standard error, after all earlier log lines. Control characters are
-/// replaced.
+/// Prints a human-readable line to standard error, after all earlier log lines. Control characters
+/// are replaced.
 pub fn print(text: &str) {
     let text = printable(text);
     // A server continues if the pipe is closed.

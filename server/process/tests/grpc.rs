@@ -187,7 +187,7 @@ async fn a_role_may_make_only_its_calls() {
     let expected = "switchboard.v1.DrainService/Drain needs the role operator, but the certificate \
                     of `chat-7` has the role chat";
     assert_eq!(refused.message(), expected);
-    // The call passes, but this server has no such service.
+    // The call passes the permission check, but this server has no such service.
     let passed = drain(authority.credentials("admin", CertificateRole::Operator)).await;
     assert_eq!(passed.code(), Code::Unimplemented);
 }
@@ -244,7 +244,7 @@ async fn connections_that_flood_the_server_are_closed() {
     call(address, &Credentials::default()).await.unwrap();
 }
 
-/// The row `C11.disturbed` of the benchmarks measures the latency of such calls.
+/// The benchmark row `C11.disturbed` measures latency while clients stall like this.
 #[tokio::test]
 async fn others_are_served_while_clients_stall_in_their_handshakes() {
     let authority = TestAuthority::new();
@@ -256,7 +256,8 @@ async fn others_are_served_while_clients_stall_in_their_handshakes() {
         client.write_all(&tls12_handshake()[..10]).await.unwrap();
         stalled.push(client);
     }
-    // One after the other, the handshakes would time out only after 500 s.
+    // If the server handled handshakes sequentially, this call would wait 500 s for them to time
+    // out.
     timeout(TIMEOUT, call(address, &credentials)).await.unwrap().unwrap();
 }
 

@@ -68,8 +68,8 @@ pub fn measure_failover(dir: &Path, kills: u64) -> Result<Option<Vec<Duration>>>
     Ok(Some(outages))
 }
 
-/// Writes one value after the other. Stores the time at which the last acknowledged write was sent,
-/// in microseconds after `start`.
+/// Writes values one at a time. Records in `last_write_us` when the last acknowledged write was
+/// sent, in microseconds after `start`.
 async fn write_forever(channels: Vec<Channel>, start: Instant, last_write_us: Arc<AtomicU64>) {
     let mut node = 0;
     loop {
@@ -85,7 +85,7 @@ async fn write_forever(channels: Vec<Channel>, start: Instant, last_write_us: Ar
     }
 }
 
-/// The index of the leader.
+/// Returns the index of the leader in `channels`.
 async fn find_leader(channels: &[Channel]) -> Result<usize> {
     let started = Instant::now();
     while started.elapsed() < LEADER_TIMEOUT {

@@ -1,4 +1,4 @@
-//! Bytes that a server must refuse without much work. The tests of `server/process` use them too.
+//! Bad requests that a server must reject cheaply. The tests of `server/process` use them too.
 
 /// A TLS record with a part of a handshake.
 fn handshake_record(part: &[u8]) -> Vec<u8> {
@@ -28,12 +28,12 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [length, &[kind, flags], &stream.to_be_bytes(), payload].concat()
 }
 
-/// The beginning of an HTTP/2 connection.
+/// The HTTP/2 connection preface.
 fn preface() -> Vec<u8> {
     [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &frame(4, 0, 0, &[])[..]].concat()
 }
 
-/// `POST http:/`, as entries of the static table (RFC 7541, appendix A).
+/// `POST http:/`, as entries of the HPACK static table (RFC 7541, appendix A).
 const REQUEST: [u8; 3] = [0x83, 0x86, 0x84];
 
 /// Requests that are cancelled at once (CVE-2023-44487).

@@ -16,7 +16,7 @@ pub struct EventsConfig {
     /// message is stored for a device that is not connected. `http://` is allowed only for loopback
     /// addresses, or with `insecure`.
     pub webhook: Option<String>,
-    /// A file with the secret that signs these requests, in the format of
+    /// A file with the secret that signs requests to `webhook`, in the format of
     /// `push.webhook_secret_file`.
     pub webhook_secret_file: Option<PathBuf>,
 }

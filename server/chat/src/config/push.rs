@@ -19,15 +19,15 @@ pub struct PushConfig {
     /// The URL of the webhook. `http://` is allowed only for loopback addresses, or with
     /// `insecure`.
     pub webhook: Option<String>,
-    /// A file with the secret that signs requests to the webhook, at least 32 bytes. While secrets
-    /// are being changed, the file can have another secret in a second line.
+    /// A file with the secret that signs requests to the webhook, at least 32 bytes. To rotate the
+    /// secret, put a second one on the next line.
     pub webhook_secret_file: Option<PathBuf>,
     /// A file with the VAPID key, a P-256 private key (PEM, PKCS#8). Enables Web Push.
     pub vapid_key_file: Option<PathBuf>,
     /// The contact address for push services: a `mailto:` or `https:` URL.
     pub vapid_subject: String,
     /// The allowed push services, including their subdomains: `host` for port 443, or `host:port`.
-    /// A `*` in the first part of a host stands for any characters except a full stop.
+    /// A `*` in the first label of a host name matches any characters except a dot.
     #[serde(deserialize_with = "string_list")]
     pub web_push_hosts: Vec<String>,
     /// A PEM file with certificates to trust in addition to those of the system.
@@ -44,7 +44,7 @@ pub struct PushConfig {
     /// The timeout of an attempt, ms; 10 to 60,000.
     pub timeout_ms: u64,
     /// The pause after the first failed attempt, ms. Each further pause is twice as long, with
-    /// jitter. Attempts continue while a message waits.
+    /// jitter. Attempts continue as long as the device has a message in its mailbox.
     pub backoff_ms: u64,
     /// The longest pause between attempts, ms.
     pub backoff_max_ms: u64,

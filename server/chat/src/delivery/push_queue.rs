@@ -1,4 +1,4 @@
-//! The pushes that wait for one gateway, and their devices. Does no I/O.
+//! Queues the pushes for one gateway, and tracks which devices they are for. Does no I/O.
 //!
 //! If a device disconnects before it has acknowledged a pushed message, its gateway reports the
 //! device, so that it can be woken up. A gateway that is killed cannot report devices. So the queue
@@ -58,7 +58,8 @@ impl PushQueue {
         None
     }
 
-    /// Ends a request. Returns the devices that should have got a message but are not connected.
+    /// Handles the gateway's response to a request. Returns the devices that were pushed a message
+    /// but turned out not to be connected.
     pub(super) fn complete(&mut self, response: &DeliverResponse, now: Instant) -> Vec<DeviceRef> {
         let devices = self.in_flight.remove(&response.id).unwrap_or_default();
         let mut disconnected = Vec::new();
@@ -76,8 +77,8 @@ impl PushQueue {
         disconnected
     }
 
-    /// Removes the requests in flight of a broken stream, because they will not be answered.
-    /// Returns their devices. The waiting pushes stay in the queue.
+    /// Removes all in-flight requests after the stream has broken, because they will never be
+    /// answered. Returns the devices that they were for. Unsent pushes stay in the queue.
     pub(super) fn take_in_flight(&mut self) -> Vec<DeviceRef> {
         self.in_flight.drain().flat_map(|(_, devices)| devices.into_iter().flatten()).collect()
     }

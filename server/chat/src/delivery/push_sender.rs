@@ -64,7 +64,7 @@ impl PushSender {
         }
     }
 
-    /// Drops all queued pushes and all later pushes.
+    /// Closes the queue. Queued pushes and all later pushes are dropped.
     pub(super) fn close(&self) {
         let (dropped, devices) = self.source.end_stream(PushQueue::close);
         self.metrics.dropped.increment(dropped as u64);

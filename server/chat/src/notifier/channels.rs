@@ -81,7 +81,7 @@ pub enum NotifierStartError {
 }
 
 impl NotifierStartError {
-    /// Whether a setting or the content of a file must be corrected before another start.
+    /// Whether a restart can succeed only after a setting or the content of a file is corrected.
     pub(crate) fn is_configuration_error(&self) -> bool {
         !matches!(self, Self::Read { .. } | Self::Tls(_))
     }
@@ -123,7 +123,8 @@ pub(super) fn open_channels(
     let http =
         http_sender(config.attempts_max, outcome_if_gone, credentials, &schedule.metrics.webhook);
     let webhook = open_webhook(config, http)?;
-    // A Web Push request has only one attempt. It is for one device, so the schedule can repeat it.
+    // The sender does not retry Web Push requests. Each request is for a single device, so the
+    // schedule can retry the wake-up instead.
     let credentials = "`push.vapid_key_file` and `push.vapid_subject`";
     let http = http_sender(1, RequestOutcome::Gone, credentials, &schedule.metrics.web_push);
     let web_push = open_web_push(config, http)?.map(Arc::new);
@@ -139,7 +140,7 @@ pub(super) fn open_channels(
     }))
 }
 
-/// Counts the result of a wake-up, and schedules it again if it failed.
+/// Records the outcome of a wake-up in the metrics, and reschedules the wake-up if it failed.
 fn complete(
     schedule: &SharedSchedule,
     metrics: &ChannelMetrics,
@@ -158,7 +159,7 @@ fn open_webhook(
     config: &PushConfig,
     http: HttpSender,
 ) -> Result<Option<WebhookSender>, NotifierStartError> {
-    // Validation ensures that a webhook has a file of secrets.
+    // Validation ensures that `webhook_secret_file` is set whenever `webhook` is.
     let (Some(url), Some(path)) = (&config.webhook, &config.webhook_secret_file) else {
         return Ok(None);
     };

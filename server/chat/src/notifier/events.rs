@@ -66,7 +66,7 @@ struct EventJson<'a> {
 
 #[derive(Serialize)]
 struct EventsBody<'a> {
-    /// All attempts of a request have the same id, so that the receiver can detect repetitions.
+    /// All attempts of a request have the same id, so that the receiver can detect duplicates.
     id: &'a str,
     events: Vec<EventJson<'a>>,
 }

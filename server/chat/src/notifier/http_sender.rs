@@ -51,7 +51,7 @@ pub(super) struct HttpSender {
     retry_options: RetryOptions,
     /// The outcome of a request that gets the status 404 or 410.
     outcome_if_gone: RequestOutcome,
-    /// The configuration keys of the credentials, for the warning that a server refuses them.
+    /// The configuration keys that the warning names when a server rejects the credentials.
     credentials: &'static str,
     /// Limits the warnings about a server that refuses the credentials.
     credentials_throttle: LogThrottle,
@@ -65,7 +65,7 @@ pub(super) struct HttpSender {
 /// The result of one attempt.
 enum HttpAttemptResult {
     Final(RequestOutcome),
-    /// The request should be sent again, after this time at the earliest.
+    /// The request should be retried after at least this delay.
     Retry(Duration),
 }
 
@@ -147,8 +147,9 @@ impl HttpSender {
         }
     }
 
-    /// Logs a refusal. Only the level DEBUG has the reason of the server, because it may contain
-    /// the id of a user. The reason to refuse the credentials does not concern a user.
+    /// Logs an error response. Its body may contain a user id, so it is logged only at DEBUG level.
+    /// The exception is a rejection of the credentials: that body is not about a user, so the
+    /// warning includes it.
     fn log_refusal(
         &self,
         host: &str,

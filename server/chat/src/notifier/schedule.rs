@@ -24,7 +24,7 @@ use std::{
 use switchboard_api::v1::DeviceRef;
 use tokio::time::Instant;
 
-/// The end of a timer, and a number that distinguishes timers with the same end.
+/// A timer's deadline, and a counter that distinguishes timers with the same deadline.
 type TimerKey = (Instant, u64);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,7 @@ enum WakeUpPhase {
 pub(super) enum ScheduleOutcome {
     /// The device is due now.
     Ready,
-    /// A later wake-up covers the message.
+    /// A wake-up is scheduled for later, and covers this message too.
     Scheduled,
     /// There are too many devices. The message causes no wake-up.
     NoRoom,
@@ -66,7 +66,7 @@ pub(super) struct Schedule {
     /// The devices in phase `Waiting`.
     timers: BTreeMap<TimerKey, DeviceRef>,
     last_timer: u64,
-    /// Number of devices with failures.
+    /// Number of devices that wait for the retry of a failed wake-up.
     failing: usize,
 }
 
@@ -144,7 +144,7 @@ impl Schedule {
         taken
     }
 
-    /// Ends all intervals and pauses now, because the process shuts down.
+    /// Expires all timers immediately. Called at shutdown.
     pub(super) fn end_all_intervals(&mut self) {
         if let Some(((end, _), _)) = self.timers.last_key_value() {
             self.end_timers(*end);
@@ -217,7 +217,7 @@ mod tests {
         DeviceRef { user: Bytes::from_static(b"bob"), device: n }
     }
 
-    /// The numbers of the devices that are due, with their failures.
+    /// Takes the devices that are due, and returns the number and the failure count of each.
     fn take(schedule: &mut Schedule, now: Instant) -> Vec<(u32, u32)> {
         let due = schedule.take_due(now, 10).into_iter();
         due.map(|due| (due.device.device, due.failures)).collect()

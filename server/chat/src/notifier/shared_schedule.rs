@@ -62,7 +62,8 @@ impl SharedSchedule {
         }
     }
 
-    /// Adds devices that have lost their connection. They get time to connect again.
+    /// Adds devices that have lost their connection. Their wake-ups are delayed by
+    /// `reconnect_grace`, so that they can reconnect first.
     pub(super) fn add_disconnected(&self, devices: impl Iterator<Item = DeviceRef>) {
         let at = Instant::now() + self.reconnect_grace;
         let mut schedule = self.schedule.lock();
@@ -119,7 +120,7 @@ impl SharedSchedule {
     pub(super) fn finish(&self) {
         let mut schedule = self.schedule.lock();
         schedule.end_all_intervals();
-        // The schedule is still locked, so that no retry is added after its intervals have ended.
+        // Cancel while the lock is still held, so that no retry is added after `end_all_intervals`.
         self.shutdown.cancel();
     }
 }

@@ -69,7 +69,8 @@ impl WebPushSender {
     }
 }
 
-/// How long a push service keeps a wake-up: until the last message expires.
+/// Returns the `TTL` header value, so that the push service keeps the wake-up until the last
+/// message expires.
 fn ttl_s(expires_at_ms: u64, now_s: u64) -> u64 {
     match expires_at_ms {
         0 => WEB_PUSH_TTL_DEFAULT_S,

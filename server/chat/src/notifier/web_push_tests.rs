@@ -33,7 +33,7 @@ struct WebPushChannels {
     schedule: Arc<SharedSchedule>,
     tasks: TaskTracker,
     browser_key: PrivateKey,
-    /// Accepts connections and never answers.
+    /// Stands in for the store: accepts connections and never answers.
     _store: TcpListener,
     _files: [NamedTempFile; 2],
 }

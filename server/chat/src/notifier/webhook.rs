@@ -1,4 +1,4 @@
-//! The webhook: a signed request with several wake-ups.
+//! Sends batches of wake-ups to the operator's webhook, as signed HTTP requests.
 
 mod signature;
 
@@ -23,7 +23,7 @@ use super::{
 
 const TIMESTAMP_HEADER: &str = "switchboard-timestamp";
 const SIGNATURE_HEADER: &str = "switchboard-signature";
-// The headers of Standard Webhooks 1.0, which has libraries for receivers.
+// The headers defined by Standard Webhooks 1.0. Receivers can verify them with existing libraries.
 const STANDARD_ID_HEADER: &str = "webhook-id";
 const STANDARD_TIMESTAMP_HEADER: &str = "webhook-timestamp";
 const STANDARD_SIGNATURE_HEADER: &str = "webhook-signature";
@@ -66,7 +66,7 @@ pub(super) struct WebhookSender {
 
 #[derive(Serialize)]
 struct WebhookBody<'a> {
-    /// All attempts of a request have the same id, so that the receiver can detect repetitions.
+    /// All attempts of a request have the same id, so that the receiver can detect duplicates.
     id: &'a str,
     wake_ups: Vec<WakeUpJson<'a>>,
 }

@@ -34,14 +34,14 @@ impl ChatApi {
     }
 }
 
-/// An open stream. It is counted until this value is dropped.
+/// A guard that counts one stream as open until it is dropped.
 struct OpenStream {
     open_streams: Arc<AtomicUsize>,
     router: Arc<Router>,
 }
 
 impl OpenStream {
-    /// Returns `None` if too many streams are open.
+    /// Counts a new stream. Returns `None` if `STREAMS_MAX` streams are already open.
     fn new(api: &ChatApi) -> Option<Self> {
         let (open_streams, router) = (api.open_streams.clone(), api.router.clone());
         router.metrics.streams.increment(1);

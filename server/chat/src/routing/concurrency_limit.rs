@@ -1,4 +1,4 @@
-//! Limits how many items are in flight to the store. The limit follows the measured latency.
+//! Limits how many items are in flight to the store. The limit adapts to the measured latency.
 //!
 //! ```text
 //! new call ─┬─ in flight < limit ────────▶ store ──▶ result: latency, refused or not
@@ -8,8 +8,7 @@
 //! The limit uses additive increase and multiplicative decrease (Chiu and Jain 1989) with a latency
 //! target. It grows while latency is within the target, but only if at least half of the limit was
 //! used. It shrinks if latency exceeds the target or the store refuses items. So the number of
-//! items at the store stays near the target latency times the store's throughput, whatever the
-//! load.
+//! items in flight stays near the target latency times the store's throughput, whatever the load.
 //!
 //! When the limit is reached, calls wait in this process, because a short wait costs less than a
 //! refusal, after which the gateways send the items again. The number of waiting items is bounded
@@ -101,8 +100,8 @@ impl ConcurrencyLimit {
         CallAdmission::Wait
     }
 
-    /// Starts the call that has waited longest, if the limit allows it. Returns whether it has
-    /// started.
+    /// Moves the oldest waiting call, which has `items` items, into flight if the limit allows it.
+    /// Returns whether the call may start.
     pub(super) fn start_waiting(&mut self, items: usize) -> bool {
         let has_started = self.start_priority(items);
         if has_started {
@@ -111,8 +110,8 @@ impl ConcurrencyLimit {
         has_started
     }
 
-    /// Starts a call that does not queue behind waiting calls, if the limit allows it. Returns
-    /// whether it has started.
+    /// Admits a call ahead of the waiting calls, if the limit allows it. Returns whether the call
+    /// may start.
     pub(super) fn start_priority(&mut self, items: usize) -> bool {
         let has_room = self.in_flight < self.limit();
         if has_room {

@@ -9,8 +9,8 @@ use super::*;
 const LATENCY_TARGET: Duration = Duration::from_millis(100);
 const CALL_ITEMS: usize = 64;
 
-/// Completes calls in order: `items_per_ms` items in a millisecond, and no call earlier than
-/// `latency_min` after its start.
+/// A store that completes calls in order, at a rate of `items_per_ms`. Each call takes at least
+/// `latency_min`.
 struct SimulatedStore {
     items_per_ms: f64,
     latency_min: Duration,

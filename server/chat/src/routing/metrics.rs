@@ -11,9 +11,9 @@ pub(crate) struct RoutingMetrics {
     receipts: ItemCounters,
     /// Open Route streams.
     pub(super) streams: Gauge,
-    /// How many items may be at the store at once.
+    /// The current concurrency limit, in items.
     pub(super) store_items_limit: Gauge,
-    /// How many items are at the store.
+    /// Number of items in flight to the store.
     pub(super) store_items: Gauge,
     /// Items that were refused at once, because too many were waiting for the store.
     pub(super) refused_by_limit: Counter,

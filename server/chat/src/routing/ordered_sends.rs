@@ -47,7 +47,7 @@ impl OrderingKey {
 /// A message that is not answered yet.
 #[derive(Debug, Clone)]
 pub(super) struct QueuedSend {
-    /// The number that the gateway gave to the message.
+    /// The id that the gateway assigned to this send.
     pub(super) id: u64,
     key: OrderingKey,
     pub(super) item: enqueue_request::Item,
@@ -81,7 +81,7 @@ impl QueuedSend {
     }
 }
 
-/// What the caller has to do after a change.
+/// The I/O that the caller must perform after `accept` or `complete`.
 #[derive(Debug, Default)]
 pub(super) struct SendActions {
     /// Calls to the store. A call may be split, but not between messages with the same key.
@@ -93,7 +93,7 @@ pub(super) struct SendActions {
 /// The unanswered messages of one stream.
 #[derive(Debug, Default)]
 pub(super) struct OrderedSends {
-    /// Keys with a batch at the store, each with the messages that wait behind the batch.
+    /// Keys with a batch in flight, each with the messages that wait behind the batch.
     waiting: HashMap<OrderingKey, VecDeque<QueuedSend>>,
     /// Failed keys, each with the number of its last failure.
     last_failures: HashMap<OrderingKey, u64>,
@@ -126,7 +126,8 @@ impl OrderedSends {
         self.last_failures.len() > FAILED_KEYS_MAX
     }
 
-    /// Takes the valid messages of one request. Messages that need not wait become one call.
+    /// Adds the validated messages of one request. Messages that can go to the store immediately
+    /// are returned as one call.
     pub(super) fn accept(&mut self, sends: Vec<Send>, failures_seen: u64) -> SendActions {
         while let Some(entry) = self.failed_keys.first_entry() {
             if *entry.key() > failures_seen {
@@ -136,7 +137,8 @@ impl OrderedSends {
         }
         let mut actions = SendActions::default();
         let mut call: Vec<QueuedSend> = Vec::with_capacity(sends.len());
-        // Keys whose batch starts in this request. Their further messages join the batch.
+        // Keys for which this request starts a new batch. Later messages of the request with such a
+        // key join that batch.
         let mut started_keys: HashSet<OrderingKey> = HashSet::new();
         for send in sends {
             let Some(send) = QueuedSend::new(send) else { continue };
@@ -162,8 +164,8 @@ impl OrderedSends {
         actions
     }
 
-    /// Takes the outcomes of a call, one for each message. The call must contain the whole batch of
-    /// each of its keys.
+    /// Handles the outcomes of a call, one for each message. The call must contain the whole batch
+    /// of each of its keys.
     pub(super) fn complete(
         &mut self,
         call: Vec<QueuedSend>,

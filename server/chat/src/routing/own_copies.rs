@@ -16,8 +16,8 @@ use super::{
     ordered_sends::QueuedSend,
 };
 
-/// For each stored message that requests it, makes a copy for the sender's other devices. Returns
-/// the positions of these messages in the call, and the copies.
+/// For each stored message with `to_own_devices` set, makes a copy for the sender's other devices.
+/// Returns the positions of these messages in the call, and the copies.
 pub(super) fn make_own_copies(
     call: &[QueuedSend],
     outcomes: &[ItemOutcome],
@@ -30,7 +30,8 @@ pub(super) fn make_own_copies(
     to_copy.filter_map(|(position, (send, _))| Some((position, make_copy(&send.item)?))).unzip()
 }
 
-/// Returns `None` if the message id allows no copy. Validation has already refused such messages.
+/// Makes the copy of `item`. Returns `None` if no id for the copy can be derived from the message
+/// id. Validation has already refused such messages.
 fn make_copy(item: &enqueue_request::Item) -> Option<enqueue_request::Item> {
     let user = item.from.as_ref()?.user.clone();
     let message_id = Bytes::copy_from_slice(&own_copy::id(&item.message_id)?);
@@ -39,8 +40,8 @@ fn make_copy(item: &enqueue_request::Item) -> Option<enqueue_request::Item> {
     Some(enqueue_request::Item { to, message_id, device_list_version: None, ..item.clone() })
 }
 
-/// If a copy has to be sent again, replaces the outcome of its message, so that the gateway sends
-/// the message again.
+/// Merges the results of the copies into `outcomes`. If a copy failed with a retryable status, its
+/// message gets that status too, so that the gateway resends the message.
 pub(super) fn merge_copy_results(
     outcomes: &mut [ItemOutcome],
     positions: &[usize],

@@ -78,7 +78,7 @@ impl MergedReceipt {
 #[derive(Debug, Default)]
 pub(super) struct ReceiptMerger {
     pending: Vec<PendingReceipt>,
-    /// Positions in `pending`.
+    /// The index in `pending` of the receipt with each key.
     positions: HashMap<ReceiptKey, usize>,
     requests: HashMap<RequestNumber, ReceiptRequest>,
     next_request: RequestNumber,
@@ -86,7 +86,7 @@ pub(super) struct ReceiptMerger {
 }
 
 impl ReceiptMerger {
-    /// Returns the number of receipts without a result, including those at the store.
+    /// Returns the number of receipts without a result, including those in flight to the store.
     pub(super) fn items(&self) -> usize {
         self.items
     }
@@ -156,8 +156,8 @@ impl ReceiptMerger {
         calls
     }
 
-    /// Takes the outcomes of a call, one for each receipt. Returns an answer for each request that
-    /// has got its last missing result.
+    /// Handles the outcomes of a call, one for each receipt. Returns an answer for each request
+    /// whose receipts now all have a result.
     pub(super) fn complete(
         &mut self,
         call: Vec<MergedReceipt>,

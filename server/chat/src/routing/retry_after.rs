@@ -15,12 +15,12 @@ use crate::limits::{RETRY_AFTER_BASE, RETRY_AFTER_MAX};
 /// the items are not all sent again at the same time.
 pub(super) const SPREAD_MAX: u32 = 2;
 
-/// The wait for the gateway of one Route stream.
+/// Computes the `retry_after` for the failed items of one Route stream.
 #[derive(Debug)]
 pub(super) struct RetryAfter {
     backoff: Backoff,
-    /// The last wait, and the time until which all failing items get it. By then, the first items
-    /// with this wait have been sent again.
+    /// The current delay, and when it expires. Until then, every failed item gets this same delay.
+    /// It expires when the first of those items have been retried.
     current: Option<(Duration, Instant)>,
 }
 
@@ -29,7 +29,7 @@ impl RetryAfter {
         Self { backoff: Backoff::new(RETRY_AFTER_BASE, RETRY_AFTER_MAX), current: None }
     }
 
-    /// The wait for an item that fails now.
+    /// Returns the retry delay for an item that fails at `now`.
     pub(super) fn wait(&mut self, now: Instant) -> Duration {
         if let Some((wait, until)) = self.current
             && now < until

@@ -47,7 +47,7 @@ pub(super) async fn run(
     mut requests: Streaming<RouteRequest>,
     responses: RouteResponseSender,
 ) {
-    // Bounded by the number of unanswered items.
+    // The channel needs no bound of its own, because the number of unanswered items is limited.
     let (completed, mut completed_calls) = mpsc::unbounded_channel();
     let mut stream = RouteStream {
         router: router.clone(),
@@ -70,7 +70,7 @@ pub(super) async fn run(
             biased;
             Some(call) = completed_calls.recv(), if stream.is_busy() => {
                 stream.complete(call);
-                // All calls that have completed get one response.
+                // Answer all completed calls in a single response.
                 while let Ok(call) = completed_calls.try_recv() {
                     stream.complete(call);
                 }
@@ -109,7 +109,7 @@ struct RouteStream {
     router: Arc<Router>,
     sends: OrderedSends,
     receipts: ReceiptMerger,
-    /// When the waiting receipts are sent to the store.
+    /// When to flush the pending receipts to the store.
     flush_at: Option<Instant>,
     completed: mpsc::UnboundedSender<AnsweredCall>,
     /// The answers for the next response.
@@ -255,7 +255,8 @@ impl RouteStream {
         }
     }
 
-    /// Returns false if the gateway has closed the stream.
+    /// Sends the collected answers in one response. Returns false if the gateway has closed the
+    /// stream.
     async fn send_answers(&mut self, responses: &RouteResponseSender) -> bool {
         if self.answers.is_empty() {
             return true;

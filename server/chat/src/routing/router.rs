@@ -106,8 +106,8 @@ impl Router {
     fn start(self: &Arc<Self>, call: QueuedEnqueue) {
         let QueuedEnqueue { items, on_results } = call;
         let (count, started_at) = (items.len(), Instant::now());
-        // The callback is shared with the closure, because this function needs it if the client
-        // refuses the items.
+        // `on_results` is shared with the closure instead of moved into it, because it must be
+        // called here if `enqueue_then` fails.
         let on_results = Arc::new(Mutex::new(Some(on_results)));
         let (router, shared) = (self.clone(), on_results.clone());
         let accepted = self.store.enqueue_then(items, move |results| {
@@ -118,7 +118,8 @@ impl Router {
             }
         });
         if let Err(error) = accepted {
-            // Cannot happen: the limits of a stream are below those of the client; see `limits.rs`.
+            // Cannot happen: the limits of a stream are below those of the store client; see
+            // `limits.rs`.
             tracing::error!(%error, "the store client refused a call");
             self.complete(count, started_at, &[]);
             let on_results = on_results.lock().take();
@@ -158,7 +159,7 @@ impl Router {
         }
     }
 
-    /// For each message that requests it, stores a copy for the sender's other devices.
+    /// For each message with `to_own_devices` set, stores a copy for the sender's other devices.
     ///
     /// Calls `on_complete` once for each store node, with all messages whose senders have their
     /// mailboxes on that node. If a copy has to be sent again, its message is sent again too. The

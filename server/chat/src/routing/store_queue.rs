@@ -28,7 +28,8 @@ pub(super) struct StoreQueue {
     /// Calls with receipts and copies. These calls start first, because receipts and copies belong
     /// to messages that were already accepted. Bounded by the limits of the streams.
     pub(super) priority_calls: VecDeque<QueuedEnqueue>,
-    /// Whether a task is starting waiting calls. That task starts all of them.
+    /// Set while a task is starting waiting calls. Other tasks then leave the remaining calls to
+    /// that task.
     pub(super) is_starting: bool,
 }
 

@@ -67,7 +67,7 @@ impl AckQueue {
         }
     }
 
-    /// Restores an empty queue. Ids continue after `last_ack_id`.
+    /// Recreates the empty queue of an idle connection. Ack ids continue after `last_ack_id`.
     pub(crate) fn try_resume(device: DeviceRef, epoch: u64, last_ack_id: u64, seed: u64) -> Self {
         Self { last_ack_id, ..Self::new(device, epoch, seed) }
     }
@@ -124,8 +124,8 @@ impl AckQueue {
         receipts
     }
 
-    /// Called when the receipts for `seqs` are durable or refused permanently. The messages can
-    /// then be removed.
+    /// Marks the messages `seqs` as ready for removal. Call this when their receipts are durable or
+    /// refused permanently.
     pub(crate) fn complete_receipts(&mut self, seqs: &[u64]) {
         for seq in seqs {
             if self.awaiting_receipt.remove(seq) {

@@ -28,7 +28,7 @@ impl CloseReason {
         })
     }
 
-    /// The last frame for the device.
+    /// Returns the last frame to send to the device, if there is one.
     pub(crate) fn into_frame(self) -> Option<Frame> {
         match self {
             Self::DeviceGone => None,

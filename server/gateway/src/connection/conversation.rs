@@ -42,7 +42,7 @@ pub(crate) enum ConversationInput {
     Frame(client_frame::Frame),
     /// A chat pushed a message for the current session.
     Push(Message),
-    /// The mailbox has a message at this seq.
+    /// The mailbox is known to extend at least to this seq.
     TailAdvanced(u64),
     /// A fetch was answered, or failed.
     FetchCompleted { id: u64, page: Option<FetchedPage> },
@@ -81,7 +81,7 @@ pub(crate) struct ConversationContext {
     pub(crate) queued_bytes: usize,
 }
 
-/// The state of a conversation without pending work. A resumed conversation continues with the next
+/// The state of a conversation without pending work. A resumed conversation does not reuse request
 /// ids, so that a late answer never matches a newer request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct IdleConversation {
@@ -149,13 +149,13 @@ impl Conversation {
         self.delivery.delivered_up_to()
     }
 
-    /// Whether a message came during this session and has not reached the device.
+    /// Whether a message was stored during this session but has not reached the device.
     pub(crate) fn has_missed_messages(&self) -> bool {
         self.delivery.has_missed_messages(&self.acks.device().user)
     }
 
-    /// Called when the connection is closed. From then on, only receipts and acknowledgements
-    /// continue.
+    /// Stops deliveries and sends, because the connection has closed. Pending receipts and
+    /// acknowledgements are still completed.
     pub(crate) fn close(&mut self) {
         self.is_closed = true;
     }
@@ -167,7 +167,7 @@ impl Conversation {
     }
 
     /// Handles an input. `rate_limit_pause` returns how long the device has to wait if it has
-    /// exceeded its rate of sends.
+    /// exceeded its send rate limit.
     pub(crate) fn handle(
         &mut self,
         input: ConversationInput,
@@ -207,7 +207,7 @@ impl Conversation {
         self.execute(delivery_actions, context, actions);
     }
 
-    /// Starts the work that is due. Has to be called after inputs, and at
+    /// Appends the actions that are due to `actions`. Must be called after handling inputs, and at
     /// [`Conversation::wake_at`].
     pub(crate) fn poll(
         &mut self,
@@ -229,8 +229,9 @@ impl Conversation {
         }
         if let Some(close_at) = self.fenced_close_at {
             if close_at <= now {
-                // No gateway has announced the newer session. It probably belongs to another login
-                // of this device, whose answer was lost. The device has to connect again.
+                // No replacement notice has arrived. The newer session probably comes from another
+                // login of this device, and the answer to that login was lost. So the device must
+                // reconnect.
                 let reason = Reason::LeaseLost;
                 let redirect = CloseReason::Redirect { reason, retry_after_ms: 0 };
                 actions.push(ConversationAction::Close(redirect));
@@ -373,7 +374,7 @@ fn is_own_copy(message: &Message, device: &DeviceRef) -> bool {
         && own_copy::original(&message.message_id).is_some()
 }
 
-/// The frame that carries a message or a receipt to `device`.
+/// Builds the frame that delivers a message or a receipt to `device`.
 fn message_frame(mut message: Message, device: &DeviceRef) -> Result<Frame, prost::DecodeError> {
     if message.kind() == Kind::Content {
         let own_copy = is_own_copy(&message, device);

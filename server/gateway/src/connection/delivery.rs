@@ -12,7 +12,7 @@
 //! Invariants:
 //! - This connection has written every message of the mailbox up to `delivered_up_to`, except for
 //!   messages that the device had already acknowledged. `delivered_up_to` never decreases. Messages
-//!   up to it are written again only as resends.
+//!   up to that seq are written again only as resends.
 //! - A push is written only if `prev_seq ≤ delivered_up_to < seq`, because then no message is
 //!   missing before `seq`. Any other message above `delivered_up_to` is fetched.
 //! - `unacked` is in ascending order. It has at most `window` entries, and none is above
@@ -157,9 +157,9 @@ impl Delivery {
         self.unacked.front().map(|message| message.seq)
     }
 
-    /// Whether the device of `user` has missed a message that came during this session: the message
-    /// was not written yet, or was not acknowledged. A message that is not written yet counts even
-    /// if it is a receipt or a copy, because its kind is not known yet.
+    /// Whether a message that was stored during this session is still unwritten or unacknowledged.
+    /// `user` is the owner of the device. An unwritten message counts even if it is a receipt or a
+    /// copy, because its kind is not known yet.
     ///
     /// Messages from before the session do not count, because they have already woken the device
     /// up. If they counted, a device that cannot handle a message would be woken up again and
@@ -177,8 +177,8 @@ impl Delivery {
         self.unacked.len()
     }
 
-    /// Sets how many bytes wait for the device, and how many more acknowledged messages fit into
-    /// the ack queue.
+    /// Updates the inputs for backpressure: the bytes in the socket's write queue, and the free
+    /// capacity of the ack queue.
     pub(crate) fn set_capacity(&mut self, queued_bytes: usize, ack_capacity: usize) {
         self.queued_bytes = queued_bytes;
         self.ack_capacity = ack_capacity;
@@ -199,7 +199,7 @@ impl Delivery {
         }
     }
 
-    /// Called when the mailbox is known to have a message at `tail`.
+    /// Raises `known_tail` to at least `tail`, the seq of a message known to be in the mailbox.
     pub(crate) fn advance_tail(&mut self, tail: u64) {
         self.known_tail = self.known_tail.max(tail);
     }
@@ -233,7 +233,7 @@ impl Delivery {
         }
     }
 
-    /// Handles an acknowledgement of the device.
+    /// Handles an acknowledgement from the device.
     pub(crate) fn handle_ack(
         &mut self,
         up_to_seq: u64,
@@ -263,7 +263,7 @@ impl Delivery {
         }
     }
 
-    /// Starts the work that is due. Has to be called after every other input, and at
+    /// Appends the actions that are due to `actions`. Must be called after each input, and at
     /// [`Delivery::wake_at`].
     pub(crate) fn poll(&mut self, now: Instant, actions: &mut Vec<DeliveryAction>) {
         if !self.is_backlog_delivered && self.delivered_up_to >= self.backlog_tail {
@@ -352,8 +352,8 @@ impl Delivery {
             self.deliver(message, now, actions);
         }
         if is_complete {
-            // The page reaches the end of the mailbox, so nothing up to these tails is left to
-            // deliver.
+            // The page reaches the end of the mailbox, so nothing up to `tail_at_fetch` or
+            // `page.tail` is left to deliver.
             self.delivered_up_to = self.delivered_up_to.max(tail_at_fetch).max(page.tail);
         }
     }

@@ -33,8 +33,8 @@ impl ConnectionEvent {
         Self::Close(CloseReason::Redirect { reason, retry_after_ms })
     }
 
-    /// Returns what the event means for a connection with the session `epoch`: an input, `None` if
-    /// the event is for an earlier session, or an error if the connection has to end.
+    /// Converts the event to an input for the conversation whose session has `epoch`. Returns
+    /// `None` if the event is for an earlier session, and `Err` if the connection must close.
     pub(crate) fn into_input(self, epoch: u64) -> Result<Option<ConversationInput>, CloseReason> {
         match self {
             Self::Input(input) => Ok(Some(input)),
@@ -43,7 +43,8 @@ impl ConnectionEvent {
             }
             Self::Replaced { epoch: event_epoch, .. } if event_epoch != epoch => Ok(None),
             Self::Replaced { is_successor_gone, .. } => {
-                // Without a successor the device is offline, so it has to connect again.
+                // If the replacing connection has already ended, the device would be left offline.
+                // So it is told to reconnect.
                 let reason = if is_successor_gone { Reason::LeaseLost } else { Reason::Replaced };
                 Err(CloseReason::Redirect { reason, retry_after_ms: 0 })
             }

@@ -32,7 +32,7 @@ impl CoarseInstant {
         Self(NonZeroU32::new(wrapped).unwrap_or(NonZeroU32::MIN))
     }
 
-    /// Returns zero if `earlier` is later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is after `self`.
     pub(crate) fn duration_since(self, earlier: Self) -> Duration {
         let difference = self.0.get().wrapping_sub(earlier.0.get()) as i32;
         Duration::from_millis(u64::try_from(difference).unwrap_or(0))
@@ -60,7 +60,7 @@ pub(crate) enum PushOutcome {
     Queued,
     /// Too many pushes are queued. The connection fetches the message instead.
     Dropped,
-    /// The session of the push is over.
+    /// The push is for a session that has ended.
     Fenced,
 }
 
@@ -72,10 +72,10 @@ pub(crate) struct ConnectionHandle {
     device: u32,
     /// The gateway's incarnation that claimed the session.
     pub(crate) incarnation: u64,
-    /// 0 until the claim is answered.
+    /// The epoch of the session, or 0 while the claim is in flight.
     epoch: AtomicU64,
     delivered_up_to: AtomicU64,
-    /// The [`CoarseInstant`] of the last data from the device.
+    /// When data was last received from the device, as a [`CoarseInstant`].
     last_data_at: AtomicU32,
     /// When the login token expires, Unix time in seconds; 0 for never.
     token_expires_at_s: AtomicU32,
@@ -117,7 +117,7 @@ impl ConnectionHandle {
         self.epoch.store(epoch, Ordering::Release);
     }
 
-    /// The request item that releases the session.
+    /// Builds the item of a release request for this session.
     pub(crate) fn release_item(&self) -> release_request::Item {
         release_request::Item { device: Some(self.device_ref()), epoch: self.epoch() }
     }
@@ -198,8 +198,8 @@ impl ConnectionHandle {
         outcome
     }
 
-    /// Refuses all further pushes. Returns whether the connection's task has left a pushed message
-    /// in the queue.
+    /// Refuses all further pushes. Returns true if the connection's task has not yet handled a
+    /// pushed message or a new mailbox tail.
     pub(crate) fn close(&self) -> bool {
         let closed = PendingEvents { is_closed: true, ..PendingEvents::default() };
         let Some(pending) = self.pending.lock().replace(Box::new(closed)) else { return false };
@@ -230,7 +230,7 @@ impl ConnectionHandle {
         self.pending.lock().take().map(|pending| *pending).unwrap_or_default()
     }
 
-    /// Resolves when something has changed since the last [`ConnectionHandle::take_events`].
+    /// Resolves when there are new events for [`ConnectionHandle::take_events`].
     pub(crate) fn changed(&self) -> Notified<'_> {
         self.changed.notified()
     }

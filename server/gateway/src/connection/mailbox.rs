@@ -45,8 +45,8 @@ pub(crate) struct DeliveredMessage {
 }
 
 impl DeliveredMessage {
-    /// Copies the sender, because a slice of the message would keep the whole fetched page in
-    /// memory.
+    /// Extracts the fields from `message`. The sender's id is copied, because a `Bytes` slice would
+    /// keep the whole fetched page in memory.
     pub(crate) fn new(message: &Message) -> Self {
         let from = message.from.as_ref().map(|from| DeviceRef {
             user: Bytes::copy_from_slice(&from.user),

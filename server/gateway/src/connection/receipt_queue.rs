@@ -11,7 +11,7 @@ use crate::{
     seeded_backoff::SeededBackoff,
 };
 
-/// What follows when the receipts of a batch are durable.
+/// What to do once a batch of receipts is durable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ReceiptPurpose {
     /// These seqs may be acknowledged at the store.
@@ -47,7 +47,7 @@ impl ReceiptBatch {
 pub(crate) struct CompletedReceipts {
     pub(crate) purpose: ReceiptPurpose,
     pub(crate) message_ids: Vec<[u8; 16]>,
-    /// The reply that refused the batch.
+    /// The chat's reply if the batch was refused; `None` if it is durable.
     pub(crate) rejection: Option<ChatReply>,
 }
 
@@ -60,7 +60,7 @@ pub(crate) struct ReceiptQueue {
     in_flight: BTreeMap<u64, ReceiptBatch>,
     /// Batches to send again, each with the earliest time to send it.
     retries: Vec<(Instant, ReceiptBatch)>,
-    /// Number of batches with read receipts in the three collections above.
+    /// Number of batches with read receipts in `unsent`, `in_flight` and `retries`.
     read_batches: usize,
     retry_backoff: SeededBackoff,
 }
@@ -90,7 +90,8 @@ impl ReceiptQueue {
         self.read_batches
     }
 
-    /// Returns the next batch to send with its request id, which follows `last_request_id`.
+    /// Returns the next batch to send and its request id. Allocates the id by incrementing
+    /// `last_request_id`.
     pub(crate) fn next_batch(
         &mut self,
         last_request_id: &mut u64,

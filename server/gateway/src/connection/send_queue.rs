@@ -105,7 +105,7 @@ impl SendQueue {
         }
     }
 
-    /// Whether the queue waits for nothing: no reply to a send, and no repeat of a refused send.
+    /// Whether no send is pending and no refused send has to be repeated by the device.
     pub(crate) fn is_empty(&self) -> bool {
         self.recipients.is_empty() && self.in_flight.is_empty() && self.refused.is_empty()
     }
@@ -117,8 +117,8 @@ impl SendQueue {
     }
 
     /// Adds a valid send. `rate_limit_pause` returns how long the device has to wait if it has
-    /// exceeded its rate. It is not called for a repeat of a pending send, or for a send that is
-    /// refused to keep the order.
+    /// exceeded its send rate limit. The closure is not called for a repeat of a pending send, or
+    /// for a send that is refused to keep the order.
     pub(crate) fn push(
         &mut self,
         send: Send,
@@ -168,8 +168,8 @@ impl SendQueue {
     }
 
     /// Returns the `Send` frames that are due for a chat process, in one batch for each recipient.
-    /// Request ids follow `last_request_id`. A batch must not be split: if one of its sends fails,
-    /// all later sends of the batch must fail too.
+    /// Allocates request ids by incrementing `last_request_id`. A batch must not be split: if one
+    /// of its sends fails, all later sends of the batch must fail too.
     pub(crate) fn next_batches(
         &mut self,
         last_request_id: &mut u64,
@@ -191,7 +191,8 @@ impl SendQueue {
             && let Some(user) = self.ready.pop_front()
         {
             let Some(recipient) = self.recipients.get_mut(&user) else { continue };
-            // If the limit cuts the batch short, the rest becomes ready when this batch completes.
+            // If `in_flight_max` cuts the batch short, the remaining sends become ready when this
+            // batch completes.
             let mut batch = Vec::new();
             while self.in_flight.len() < self.overload.in_flight_max()
                 && let Some(send) = recipient.waiting.pop_front()
@@ -258,7 +259,8 @@ impl SendQueue {
         send_at.into_iter().chain(forget_at).min()
     }
 
-    /// Called when every send of a recipient's batch has a reply. Schedules the failed sends again.
+    /// Completes the batch for `user` once all its sends have a reply, and schedules the failed
+    /// sends for a retry.
     fn complete_batch(&mut self, user: &Bytes, now: Instant, replies: &mut Vec<SendReply>) {
         let Some(recipient) = self.recipients.get_mut(user) else { return };
         let mut pause = Duration::ZERO;

@@ -81,7 +81,8 @@ impl ConnectionTable {
         }
     }
 
-    /// Asks the devices of the selected incarnations to connect again, at random times within
+    /// Tells devices to reconnect if `is_selected` returns true for the incarnation that claimed
+    /// their session. Each device gets a random delay of up to
     /// [`ConnectionTable::reconnect_spread_ms`].
     pub(crate) fn redirect_all(&self, reason: Reason, is_selected: impl Fn(u64) -> bool) {
         let spread_ms = self.reconnect_spread_ms();
@@ -93,12 +94,12 @@ impl ConnectionTable {
         });
     }
 
-    /// A random retry time within [`ConnectionTable::reconnect_spread_ms`], for one device.
+    /// Returns a random reconnect delay of up to [`ConnectionTable::reconnect_spread_ms`].
     pub(crate) fn random_retry_after_ms(&self) -> u64 {
         rand::random_range(0..=self.reconnect_spread_ms())
     }
 
-    /// The time over which the new connections of all devices are spread, so that they do not
+    /// Returns the period over which the reconnects of all devices are spread, so that they do not
     /// overload the other gateways.
     fn reconnect_spread_ms(&self) -> u64 {
         let min = u64::try_from(RECONNECT_SPREAD_MIN.as_millis()).unwrap_or(0);

@@ -5,7 +5,8 @@ use std::time::Duration;
 use super::handle::CoarseInstant;
 use crate::limits::WRITE_PROGRESS_BYTES_MIN;
 
-/// Measures how long the device has read less than [`WRITE_PROGRESS_BYTES_MIN`].
+/// Measures the time since the device last made [`WRITE_PROGRESS_BYTES_MIN`] bytes of progress in
+/// reading.
 #[derive(Debug, Default)]
 pub(crate) struct WriteStallDetector {
     /// When the device last read enough; `None` while nothing is queued.
@@ -15,8 +16,8 @@ pub(crate) struct WriteStallDetector {
 }
 
 impl WriteStallDetector {
-    /// Returns how much time the device has left to read; `None` while nothing is queued.
-    /// `bytes_written` is the count of the socket, which wraps around.
+    /// Returns the time until the device counts as stalled; `None` while nothing is queued.
+    /// `bytes_written` is the socket's wrapping counter of written bytes.
     pub(crate) fn time_left(
         &mut self,
         queued_bytes: usize,

@@ -17,7 +17,8 @@ use super::ConnectionTask;
 use crate::{clock::now, connection::ConversationInput, rate_limiter::RateLimiter};
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
-    /// Answers a request in the background, within the device's rate of sends.
+    /// Answers a key request in a background task. The request counts against the device's send
+    /// rate limit.
     pub(super) fn answer_key_request(&mut self, request: KeyRequest) {
         let KeyRequest { id, request } = request;
         let Some(request) = request else {

@@ -20,7 +20,8 @@ use crate::{
 };
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
-    /// Checks a new token in the background, one at a time and within the device's rate of sends.
+    /// Checks a new token in a background task. Only one renewal runs at a time, and each counts
+    /// against the device's send rate limit.
     pub(super) fn renew_token(&mut self, token: String) {
         let now = now();
         let limiter = self.send_limiter.get_or_insert_with(|| Box::new(RateLimiter::new(now)));
@@ -70,7 +71,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
         }
         let token_expires_at_ms = u64::from(self.handle().token_expires_at_s()) * 1_000;
         let renewed = Frame::Renewed(Renewed { token_expires_at_ms, error });
-        // If this fails, the connection has ended. Its task notices the end by itself.
+        // If queueing fails, the connection has ended, which the task's main loop detects.
         let _ = self.socket.queue(&ServerFrame { frame: Some(renewed) });
     }
 }

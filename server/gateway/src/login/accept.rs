@@ -61,7 +61,7 @@ pub(crate) async fn accept_tcp(login: Arc<LoginService>, listener: Listener) {
     }
 }
 
-/// The address whose limit applies to a connection.
+/// The client's IP address, and its slot in the per-address connection limit.
 struct ClientAddress {
     ip: IpAddr,
     /// `None` if the address has reached its limit.
@@ -101,15 +101,15 @@ async fn open_tcp(
 
 fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    // By default, the system buffers megabytes for a slow device. The gateway could then not see
-    // whether the device reads.
+    // By default, the kernel buffers megabytes for a slow device, which would hide from the gateway
+    // whether the device is reading.
     #[cfg(target_os = "linux")]
     socket2::SockRef::from(stream).set_tcp_notsent_lowat(TCP_UNSENT_BYTES_MAX)?;
     Ok(())
 }
 
-/// Reads the PROXY header if `peer` is a trusted proxy. A header from any other address could be
-/// forged.
+/// Determines the client's address. Reads a PROXY header only if `peer` is a trusted proxy, because
+/// any other peer could forge it.
 async fn identify_client(
     login: &LoginService,
     stream: &mut TcpStream,
@@ -178,7 +178,7 @@ async fn open_websocket<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     if address != peer {
         client.slot = login.address_limiter.acquire(address);
     }
-    // A proxy that speaks HTTP names its client in the request, so it needs no PROXY header.
+    // An HTTP proxy passes the client's address in `X-Forwarded-For`, so it needs no PROXY header.
     client = ClientAddress { ip: address, lacks_proxy_header: false, ..client };
     log_in(login, DeviceSocket::websocket(stream).await, client, hello_deadline).await;
 }
@@ -205,7 +205,7 @@ async fn open_quic(login: &Arc<LoginService>, incoming: Incoming) {
         Err(_) => return debug!("QUIC handshake timed out"),
     };
     // The handshake has proven that the device owns this address. The address may change later, but
-    // the connection still counts for the first address.
+    // the connection still counts against the limit of the first address.
     let ip = connection.remote_address().ip().to_canonical();
     let slot = login.address_limiter.acquire(ip);
     let (send, receive) = match timeout_at(hello_deadline, connection.accept_bi()).await {

@@ -24,7 +24,7 @@ pub(crate) struct AddressSlot {
 }
 
 impl AddressLimiter {
-    /// A `max_per_address` of 0 means no limit.
+    /// Creates a limiter. A `max_per_address` of 0 means no limit.
     pub(crate) fn new(
         max_per_address: u32,
         limits_loopback: bool,
@@ -34,7 +34,8 @@ impl AddressLimiter {
         Arc::new(Self { connections, max_per_address, limits_loopback, open_connections })
     }
 
-    /// Returns `None` if the address has reached its limit.
+    /// Reserves a connection slot for `address`. Returns `None` if the address has reached its
+    /// limit.
     pub(crate) fn acquire(self: &Arc<Self>, address: IpAddr) -> Option<AddressSlot> {
         let address = address.to_canonical();
         if self.max_per_address == 0 || (address.is_loopback() && !self.limits_loopback) {

@@ -165,8 +165,8 @@ async fn claim_session<S: AsyncRead + AsyncWrite + Unpin + Send>(
     Ok((connection, conversation))
 }
 
-/// Claims a session. If the push token cannot be stored, the session is claimed without it, and the
-/// result says why.
+/// Claims a session. If the push token cannot be stored, the session is claimed without it, and
+/// `push_token_error` in the result gives the reason.
 async fn claim_with_push_token(
     gateway: &Gateway,
     mut claim: SessionClaim,

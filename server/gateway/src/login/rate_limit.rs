@@ -1,9 +1,10 @@
-//! Limits logins to the budget that the store sends with the lease.
+//! Limits the login rate to the *budget*: the logins per second that the store grants with the
+//! lease.
 //!
 //! When a gateway dies, all its devices log in elsewhere at once. Each login is a durable write. If
 //! there are more logins than the store can take, they fill the queues that messages use too. So a
-//! device beyond the budget is refused at once with a retry time of its own. These times are spread
-//! at the rate of the budget, so the devices return as a steady stream.
+//! device beyond the budget is refused at once with a retry time of its own. The retry times are
+//! spaced to match the budget, so the devices return as a steady stream.
 //!
 //! Invariants:
 //! - In any second, the number of accepted logins is at most the budget plus one burst.
@@ -41,7 +42,8 @@ impl LoginRateLimiter {
         let budget = if budget_per_s == 0 { LOGINS_PER_SECOND_DEFAULT } else { budget_per_s };
         let interval = Duration::from_secs(1) / budget;
         let Err(distance) = self.limiter.check(interval, LOGIN_BURST, now) else { return Ok(()) };
-        // The retry is a login too, so its time is at least one interval after the last retry time.
+        // The retry will use up budget too, so schedule it at least one `interval` after
+        // `last_retry_at`.
         let retry_at = self.last_retry_at.max(now + distance) + interval;
         let retry_after = retry_at.saturating_duration_since(now);
         if retry_after <= LOGIN_RETRY_AFTER_MAX {

@@ -1,4 +1,4 @@
-//! What all logins share.
+//! State shared by all logins.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,7 +12,7 @@ use crate::{clock::now, gateway::Gateway};
 pub(crate) struct LoginService {
     pub(super) gateway: Arc<Gateway>,
     pub(super) address_limiter: Arc<AddressLimiter>,
-    /// Held for a few instructions at each login.
+    /// Each login holds the lock for only a few instructions.
     rate_limiter: Mutex<LoginRateLimiter>,
 }
 
@@ -38,7 +38,7 @@ impl LoginService {
         Duration::from_millis(self.gateway.config.hello_timeout_ms)
     }
 
-    /// The time by which the Hello of a connection that starts now has to arrive. All steps before
+    /// Returns the deadline for the Hello of a connection that is accepted now. All steps before
     /// the Hello share this deadline.
     pub(super) fn hello_deadline(&self) -> Instant {
         Instant::now() + self.hello_timeout()

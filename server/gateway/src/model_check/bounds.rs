@@ -23,7 +23,7 @@ pub(super) struct ExplorationBounds {
     pub(super) connects: [u8; 2],
     pub(super) chat_deaths: u8,
     pub(super) lease_ends: u8,
-    /// Lost connections that the gateway notices. It then releases the session.
+    /// How often a gateway may detect a lost connection and release its session.
     pub(super) detected_disconnects: u8,
     pub(super) acks: u8,
     pub(super) reconciliations: u8,

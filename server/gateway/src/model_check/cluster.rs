@@ -85,7 +85,7 @@ struct UnpushedMessage {
 pub(super) struct ClusterModel<'a> {
     store: &'a mut ModelStore,
     bug: Option<InjectedBug>,
-    /// The events that may still happen.
+    /// How many more times each event may happen.
     bounds: ExplorationBounds,
     metrics: GatewayMetrics,
     now: Instant,
@@ -249,7 +249,7 @@ impl<'a> ClusterModel<'a> {
         }
     }
 
-    /// The sessions that a store node returns: it hides the sessions of ended incarnations.
+    /// Filters out the sessions of ended incarnations, as a store node does.
     fn live_sessions(&self, sessions: &[engine::Session]) -> Vec<SessionInfo> {
         let is_hidden = |session: &engine::Session| {
             self.bug != Some(InjectedBug::EndedSessionsReturned)

@@ -12,7 +12,7 @@ use super::{
 /// Runs that share a store. After this number of runs, a new store is created, to free memory.
 const RUNS_PER_STORE: u64 = 500;
 
-/// Bounds that allow more runs than this are too large for a test.
+/// Maximum number of runs in an exhaustive search. Bounds that need more are too large for a test.
 const RUNS_MAX: u64 = 400_000;
 
 /// Runs every order of transitions that the bounds allow. Returns the first violation and the
@@ -47,8 +47,7 @@ pub(super) fn explore_all(
             model.apply(transition);
         }
         check_final_state(&mut model, &trace)?;
-        // Goes back to the deepest step at which not all transitions were tried, and takes the next
-        // transition there.
+        // Backtrack to the deepest step that has an untried transition, and take that transition.
         while choices.last().is_some_and(|(index, enabled)| index + 1 == *enabled) {
             choices.pop();
         }

@@ -26,7 +26,7 @@ use crate::{
     metrics::GatewayMetrics,
 };
 
-/// A handle to the stream, for connections.
+/// The handle through which connections use the stream.
 #[derive(Debug)]
 pub(crate) struct ChatStream {
     source: Arc<RequestSource<RouteQueue>>,
@@ -37,7 +37,7 @@ pub(crate) struct ChatStream {
 }
 
 impl ChatStream {
-    /// A stream that is not open yet; see [`Self::run`].
+    /// Creates a stream that is not connected yet. [`Self::run`] connects it.
     pub(super) fn new() -> Self {
         let source = RequestSource::new(RouteQueue::new(ROUTE_QUEUE_MAX));
         Self {
@@ -103,7 +103,8 @@ impl ChatStream {
         }
     }
 
-    /// Opens a stream and passes on its replies. Returns why it ended.
+    /// Opens a stream and forwards its replies to the connections. Returns the reason why the
+    /// stream ended.
     async fn exchange(
         &self,
         address: &str,

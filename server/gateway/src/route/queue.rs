@@ -22,8 +22,8 @@ use crate::{
 pub(super) struct RouteQueue {
     batches_max: usize,
     is_open: bool,
-    /// The items in flight, by their id on the stream. They are dropped before `waiting`, whose
-    /// items are newer.
+    /// The items in flight, by their id on the stream. Declared before `waiting`, so that on drop
+    /// these older items get their replies first.
     in_flight: HashMap<u64, PendingReply>,
     waiting: VecDeque<RouteBatch>,
     /// Devices that disconnected before they got their messages, for the next request.
@@ -35,13 +35,13 @@ pub(super) struct RouteQueue {
     /// number, so that the chat process knows which sends the gateway wrote before it had read a
     /// failure.
     failures_seen: u64,
-    /// The time of the last response, or of the first request after all items were answered. `None`
-    /// while no item is in flight.
+    /// When the wait for the next response began: at the last response, or at the first request
+    /// after an idle period. `None` while no item is in flight.
     waiting_since: Option<Instant>,
 }
 
 impl RouteQueue {
-    /// A closed queue for up to `batches_max` batches.
+    /// Creates a queue for up to `batches_max` batches. It refuses batches until `open` is called.
     pub(super) fn new(batches_max: usize) -> Self {
         Self {
             batches_max,
@@ -83,8 +83,8 @@ impl RouteQueue {
         Ok(())
     }
 
-    /// Takes the devices of a report, which gets no reply. Returns false if the queue is closed or
-    /// still holds the previous report.
+    /// Moves `devices` into the report for the next request. Reports get no reply. Returns false if
+    /// the queue is closed or still holds the previous report.
     pub(super) fn report_missed_messages(&mut self, devices: &mut Vec<DeviceRef>) -> bool {
         let has_room = self.is_open && self.disconnected.is_empty();
         if has_room {
@@ -235,7 +235,8 @@ mod tests {
         queue
     }
 
-    /// The ids in the order of their replies, which all have this status.
+    /// Returns the ids of the replies that `connection` has received, in order. Asserts that each
+    /// reply has `status`.
     fn replied_ids(connection: &ConnectionHandle, status: ItemStatus) -> Vec<u64> {
         let id_of = |event| match event {
             ConnectionEvent::Input(ConversationInput::ChatReplied { id, reply })

@@ -85,9 +85,9 @@ impl DeliveryService for DeliveryServer {
 
 /// Hands pushes and notices to their connections.
 ///
-/// Adds to `sessions_to_release` the sessions at the store that have no connection here, because
-/// their release was lost or their claim was answered too late. They have to be released, because
-/// the store still regards their devices as connected.
+/// A session at the store has no connection here if its release was lost or its claim was answered
+/// too late. Such sessions are added to `sessions_to_release`. The caller must release them,
+/// because the store still regards their devices as connected.
 pub(crate) fn handle_request(
     connections: &ConnectionTable,
     metrics: &GatewayMetrics,

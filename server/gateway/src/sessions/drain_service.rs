@@ -86,7 +86,7 @@ async fn drain(
         let done = left == 0;
         let response = DrainResponse { connections, left, done };
         if done {
-            // The caller may have left; the drain is complete nevertheless.
+            // The caller may have disconnected. The drain is complete either way.
             let _ = progress.send(Ok(response)).await;
             info!(connections, "drain complete");
             return;
@@ -96,8 +96,8 @@ async fn drain(
     }
 }
 
-/// Redirects `count` devices. `remaining` has the connections that an earlier call found. When it
-/// is empty, the table is read again, because logins in progress may have added connections.
+/// Redirects `count` devices. `remaining` holds the ids of the connections still to redirect. When
+/// it is empty, it is refilled from `table`, because logins in progress may have added connections.
 fn redirect_devices(table: &ConnectionTable, remaining: &mut Vec<u64>, count: usize) {
     if remaining.is_empty() {
         table.for_each(|connection| {

@@ -16,7 +16,7 @@ impl DrainState {
         self.is_shutting_down() || self.is_operator_draining.load(Ordering::Acquire)
     }
 
-    /// Returns false if an operator's drain is in progress or complete.
+    /// Starts an operator's drain. Returns false if one is already in progress or complete.
     pub(super) fn begin_operator_drain(&self) -> bool {
         !self.is_operator_draining.swap(true, Ordering::AcqRel)
     }

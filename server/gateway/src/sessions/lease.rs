@@ -11,7 +11,8 @@ use tracing::{info, warn};
 use super::drain_state::DrainState;
 use crate::connection::ConnectionTable;
 
-/// Follows the lease until the registration ends.
+/// Watches the lease, and redirects the devices whenever it is lost. Returns when the registration
+/// ends.
 pub(crate) async fn follow(
     mut lease: watch::Receiver<Lease>,
     connections: Arc<ConnectionTable>,

@@ -1,8 +1,9 @@
 //! Finds messages whose push was lost, for example because a chat died after it had stored them:
 //! compares the tail of each mailbox at the store with what was delivered.
 //!
-//! It runs at an interval, and twice after the stream of a chat has ended. The second run finds
-//! messages from the chat's last requests, if the store has stored them only after the first run.
+//! Reconciliation runs periodically, and twice after the stream of a chat has ended. The second run
+//! finds messages from the chat's last requests, if the store has stored them only after the first
+//! run.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,7 +21,8 @@ use crate::{
     metrics::GatewayMetrics,
 };
 
-/// Runs until it is dropped. `chat_stream_ended` starts a reconciliation early.
+/// Reconciles periodically until the future is dropped. A notification on `chat_stream_ended`
+/// triggers an early run.
 pub(crate) async fn run(
     client: Client,
     connections: Arc<ConnectionTable>,
@@ -56,8 +58,8 @@ async fn reconcile(client: &Client, connections: &ConnectionTable, metrics: &Gat
     }
 }
 
-/// Returns how many connections have undelivered messages. These connections then fetch the
-/// messages.
+/// Compares the mailbox tail of each connection in `batch` with what it has delivered. Connections
+/// that are behind fetch the missing messages. Returns how many were behind.
 async fn reconcile_batch(client: &Client, batch: &[Arc<ConnectionHandle>]) -> u64 {
     let item = |connection: &Arc<ConnectionHandle>| {
         let device = Some(connection.device_ref());

@@ -28,7 +28,8 @@ struct ReportQueue<T> {
 }
 
 impl<T: Send + 'static> ReportQueue<T> {
-    /// `send` takes all reports, or returns false to be called again after `pause`.
+    /// Starts the task that passes queued reports to `send`. `send` either takes all of them, or
+    /// returns false and is called again after `pause`.
     fn start(
         kind: &'static str,
         pause: Duration,
@@ -50,7 +51,7 @@ impl<T: Send + 'static> ReportQueue<T> {
         Self { kind, queue }
     }
 
-    /// Drops the report if the queue is full.
+    /// Queues a report, or drops it if the queue is full.
     fn push(&self, report: T) {
         if self.queue.try_send(report).is_err() {
             GatewayMetrics::count_dropped(self.kind, 1);
@@ -89,7 +90,8 @@ impl ChatReports {
         self.missed_messages.push(device);
     }
 
-    /// Reports that a device has connected or disconnected, if a chat process wants to know.
+    /// Reports that a device has connected or disconnected, if a chat process has asked for such
+    /// reports.
     pub(crate) fn report_connection(&self, connected: bool, device: impl FnOnce() -> DeviceRef) {
         if self.chats.wants_connection_reports() {
             let device = Some(device());

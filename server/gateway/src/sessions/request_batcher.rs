@@ -29,8 +29,8 @@ where
     I: Send + 'static,
     R: Send + 'static,
 {
-    /// `send` must return one result for each item, in order. Items without a result get
-    /// `missing_result`.
+    /// Starts the task that passes batches to `send`. `send` must return one result for each item,
+    /// in order. Items without a result get `missing_result`.
     pub(super) fn start<C, F>(send: C, missing_result: fn() -> R, stop: CancellationToken) -> Self
     where
         C: Fn(Vec<I>) -> F + Send + Sync + 'static,

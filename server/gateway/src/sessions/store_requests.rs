@@ -33,7 +33,7 @@ pub(crate) struct SessionClaim {
 }
 
 impl SessionClaim {
-    /// The same claim without a push token.
+    /// Returns a copy of this claim without the push token.
     pub(crate) fn without_push_token(&self) -> Self {
         let item = claim_request::Item { push_token: String::new(), ..self.item.clone() };
         Self { item, ..*self }
@@ -79,8 +79,8 @@ impl StoreRequests {
         &self.client
     }
 
-    /// Counts one request about public keys until the permit is dropped. `None` if there are too
-    /// many.
+    /// Acquires a permit for one key request. Returns `None` if `KEY_REQUESTS_IN_FLIGHT_MAX`
+    /// requests are already in flight.
     pub(crate) fn key_request_permit(&self) -> Option<OwnedSemaphorePermit> {
         self.key_requests.clone().try_acquire_owned().ok()
     }
@@ -89,7 +89,7 @@ impl StoreRequests {
     pub(crate) async fn claim(&self, claim: SessionClaim) -> Option<claim_response::Result> {
         let (sender, result) = oneshot::channel();
         let submitted = self.claims.try_submit(claim, |result| {
-            // The login may have ended; then there is no receiver.
+            // The receiver is gone if the login has ended in the meantime.
             let _ = sender.send(result);
         });
         match submitted {
@@ -120,7 +120,7 @@ impl StoreRequests {
         self.releases.submit(session, done).await;
     }
 
-    /// Acknowledges messages at the store. The connection gets the result as an input.
+    /// Acknowledges messages at the store. The connection gets the result as `AckCompleted`.
     pub(crate) fn ack(&self, connection: &Arc<ConnectionHandle>, id: u64, item: ack_request::Item) {
         let receiver = connection.clone();
         let submitted = self.acks.try_submit(item, move |status| {
@@ -132,7 +132,7 @@ impl StoreRequests {
         }
     }
 
-    /// Fetches a page of the mailbox. The connection gets the page as an input.
+    /// Fetches a page of the mailbox. The connection gets the page as `FetchCompleted`.
     pub(crate) fn fetch(&self, connection: Arc<ConnectionHandle>, request: PageRequest) {
         let (client, fetches) = (self.client.clone(), self.fetches.clone());
         tokio::spawn(async move {

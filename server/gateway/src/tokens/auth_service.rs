@@ -44,7 +44,7 @@ impl<'a> TokenCheckRequest<'a> {
     }
 }
 
-/// Asks the service at `auth_url`, and remembers its answers.
+/// Asks the service at `auth_url`, and caches its answers.
 #[derive(Debug)]
 pub(super) struct AuthService {
     url: Uri,
@@ -62,8 +62,8 @@ impl AuthService {
         Self { url, http, in_flight, answers: GrantCache::new(), throttle }
     }
 
-    /// Checks the token of `hello`. The answer is remembered for a short time only, so that the
-    /// service can revoke tokens.
+    /// Checks the token of `hello`. The answer is cached for a short time only, so that the service
+    /// can revoke tokens.
     pub(super) async fn check(&self, hello: &Hello) -> Result<TokenGrant, TokenRefusal> {
         let digest = digest(hello);
         let now_ms = unix_ms();
@@ -85,8 +85,8 @@ impl AuthService {
         Ok(grant)
     }
 
-    /// Warns the operator at most once a minute, because each login fails while the service is
-    /// unavailable.
+    /// Logs a failure of the service, and returns the refusal for the device. Logs at most once a
+    /// minute, because every login fails while the service is unavailable.
     fn report_failure(&self, error: &str) -> TokenRefusal {
         GatewayMetrics::count_auth_failure("tokens");
         if self.throttle.allows_line() {
@@ -95,7 +95,8 @@ impl AuthService {
         TokenRefusal::Unavailable
     }
 
-    /// Returns `None` if the service refuses the token.
+    /// Asks the service for the claims of the token. Returns `None` if the service refuses the
+    /// token.
     async fn request_claims(&self, hello: &Hello) -> Result<Option<Claims>, String> {
         let _permit = self.in_flight.acquire().await.map_err(|error| error.to_string())?;
         let body = serde_json::to_vec(&TokenCheckRequest::new(hello));

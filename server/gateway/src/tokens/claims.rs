@@ -23,7 +23,8 @@ impl TokenGrant {
     /// The grant of each login at a gateway that checks no tokens.
     pub(crate) const UNLIMITED: Self = Self { expires_at_s: 0, issued_at_ms: 0 };
 
-    /// Whether the token expired more than [`CLOCK_SKEW_MAX`] ago. Clocks may differ by this time.
+    /// Whether the token expired more than [`CLOCK_SKEW_MAX`] ago. The margin allows for clock
+    /// skew.
     pub(crate) fn has_expired(self, unix_ms: u64) -> bool {
         has_expired(self.expires_at_s, unix_ms)
     }
@@ -104,7 +105,7 @@ impl Claims {
         let grant = TokenGrant {
             // 0 would mean that the token never expires.
             expires_at_s: u32::try_from(expires_at_ms / 1_000).unwrap_or(u32::MAX).max(1),
-            // A token of unknown age counts as older than every revocation.
+            // A token without `iat` counts as older than every revocation.
             issued_at_ms: self.iat.map_or(1, to_ms).max(1),
         };
         require(!grant.has_expired(unix_ms), TokenRefusal::Expired)?;
@@ -120,9 +121,9 @@ impl Claims {
     }
 }
 
-/// Whether a token may have been issued after `unix_ms`, according to its `iat` and if clocks
-/// differ by up to [`CLOCK_SKEW_MAX`]. Its signature is not checked. A token without `iat` counts
-/// as issued in 1970.
+/// Whether a token may have been issued after `unix_ms`, judging by its `iat` and allowing for
+/// [`CLOCK_SKEW_MAX`] of clock skew. The signature is not checked. A token without `iat` counts as
+/// issued in 1970.
 pub(super) fn may_be_issued_after(token: &str, unix_ms: u64) -> bool {
     let claims = token.split('.').nth(1).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
     let claims = claims.and_then(|json| serde_json::from_slice::<Claims>(&json).ok());

@@ -1,4 +1,4 @@
-//! Remembers what valid tokens allow, because devices log in with the same token many times.
+//! Caches the grants of valid tokens, because devices log in with the same token many times.
 
 use std::{fmt, num::NonZeroUsize};
 
@@ -12,7 +12,7 @@ use crate::limits::TOKENS_REMEMBERED_MAX;
 
 type Digest = [u8; 32];
 
-/// Returns the SHA-256 of a token with its user and device.
+/// Returns the cache key: the SHA-256 hash of the token, user and device in `hello`.
 pub(super) fn digest(hello: &Hello) -> Digest {
     let mut context = Context::new(&SHA256);
     context.update(&(hello.user.len() as u64).to_le_bytes());
@@ -24,8 +24,7 @@ pub(super) fn digest(hello: &Hello) -> Digest {
     digest
 }
 
-/// The grants of the most recently used tokens. Each grant has the time at which it is forgotten,
-/// in Unix milliseconds.
+/// An LRU cache of grants. Each entry is stored with its expiry time, in Unix milliseconds.
 pub(super) struct GrantCache(Mutex<LruCache<Digest, (TokenGrant, u64)>>);
 
 impl GrantCache {

@@ -1,4 +1,4 @@
-//! The keys that verify login tokens, and the tokens that they have verified.
+//! The keys that verify login tokens, and a cache of the tokens already verified.
 
 use std::sync::Arc;
 
@@ -19,16 +19,16 @@ use super::{
 };
 use crate::limits::{AUTH_KEYS_MAX, AUTH_KEYS_TRIED_MAX, AUTH_SECRET_BYTES_MIN};
 
-/// Each part of a PEM file begins with this text, followed by its label.
+/// Each PEM block begins with this text, followed by its label.
 const PEM_BEGIN: &str = "-----BEGIN ";
 const PUBLIC_KEY_LABELS: [&str; 2] = ["PUBLIC KEY-----", "RSA PUBLIC KEY-----"];
-/// An RSA key of 2,048 bits, the shortest one that RS256 allows (RFC 7518).
+/// Modulus size of a 2,048-bit RSA key, the shortest key that RS256 allows (RFC 7518).
 const RSA_BYTES_MIN: usize = 256;
-/// An uncompressed point of P-256.
+/// Size of an uncompressed P-256 point.
 const P256_POINT_BYTES: usize = 65;
 
-/// Why a text has no usable keys. The message continues a sentence that begins with the name of the
-/// file or URL.
+/// Why the content of a key file or URL cannot be used. The message is printed after the name of
+/// the file or URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LoginKeyFault {
     /// The text is neither PEM nor JSON.
@@ -46,7 +46,7 @@ pub enum LoginKeyFault {
          which `openssl pkey -in FILE -pubout` prints"
     )]
     Private,
-    /// The key is for another algorithm.
+    /// The key is for an unsupported algorithm.
     #[error("has no key for EdDSA (Ed25519), ES256 (P-256) or RS256 (at least 2,048 bits)")]
     Unsupported,
     /// There are too many keys.
@@ -58,8 +58,8 @@ pub enum LoginKeyFault {
         /// The length of the secret.
         bytes: usize,
     },
-    /// The file for a shared secret has a PEM key, a JWK or a JWKS instead. Whoever knows a public
-    /// key could sign with it as the secret.
+    /// The file for a shared secret has a PEM key, a JWK or a JWKS instead. If a public key were
+    /// used as the secret, anyone who knows it could sign tokens.
     #[error(
         "has a key in PEM or JSON instead of a shared secret: \
          set `auth_keys` (--auth-keys) for a public key"
@@ -113,7 +113,7 @@ impl VerificationKey {
         Ok(vec![Self { id: None, algorithm: Algorithm::HS256, key }])
     }
 
-    /// Reads a part of a PEM file, without [`PEM_BEGIN`].
+    /// Parses one PEM block, whose [`PEM_BEGIN`] prefix has been removed.
     fn from_pem(part: &str) -> Option<Self> {
         let pem = format!("{PEM_BEGIN}{part}");
         let pem = pem.as_bytes();
@@ -164,7 +164,7 @@ impl VerificationKey {
     }
 }
 
-/// Reads the shared secret of a file: its text without white space at both ends.
+/// Returns the shared secret in `file`, with leading and trailing white space trimmed.
 pub(super) fn read_shared_secret(file: &[u8]) -> Result<&[u8], LoginKeyFault> {
     let secret = file.trim_ascii();
     let json: Option<Value> = serde_json::from_slice(secret).ok();
@@ -204,8 +204,8 @@ impl TokenHeader {
     }
 }
 
-/// The current keys of all sources. Each change of the keys creates a new ring, which has verified
-/// no tokens yet. So tokens of a removed key are refused.
+/// The current keys of all sources. Each change of the keys creates a new ring, with an empty token
+/// cache. So tokens signed by a removed key are refused.
 #[derive(Debug)]
 pub(super) struct KeyRing {
     /// The keys of each source.
@@ -218,7 +218,7 @@ impl KeyRing {
         Self { sources, verified_tokens: GrantCache::new() }
     }
 
-    /// Checks a token whose signature was verified before. Returns `None` for any other token.
+    /// Checks a token against the cache of verified tokens. Returns `None` on a cache miss.
     pub(super) fn check_known(
         &self,
         hello: &Hello,
@@ -240,7 +240,7 @@ impl KeyRing {
         Ok(grant)
     }
 
-    /// Returns the claims of a token with a valid signature.
+    /// Verifies the signature of `token`, and returns its claims.
     fn verify(&self, token: &str) -> Result<Claims, TokenRefusal> {
         let (algorithm, id) = TokenHeader::read(token)?;
         let keys = self.sources.iter().flat_map(|keys| keys.iter());
@@ -248,7 +248,8 @@ impl KeyRing {
         if usable.is_empty() {
             return Err(TokenRefusal::Algorithm);
         }
-        // The key that the token names is tried first. Keys without an id may be the right one too.
+        // The key that matches the token's `kid` is tried first. Keys without an id are candidates
+        // too.
         let named = usable.iter().filter(|key| id.is_some() && key.id == id);
         let unnamed = usable.iter().filter(|key| id.is_none() || key.id.is_none());
         let mut refusal = TokenRefusal::UnknownKey;

@@ -79,7 +79,7 @@ pub(super) enum KeySource {
 }
 
 impl KeySource {
-    /// Reads the keys of a file. The keys of a URL are unknown until it is asked.
+    /// Reads the keys of a file source. Returns no keys for a URL, which is fetched later.
     fn read(&self) -> Result<Vec<VerificationKey>, LoginKeyError> {
         let (key, path) = match self {
             Self::File(path) => ("auth_keys", path),
@@ -114,11 +114,11 @@ pub(super) struct LoginKeys {
     ring: RwLock<Arc<KeyRing>>,
     http: Arc<HttpClient>,
     signature_threads: SignatureThreads,
-    /// When a token that no key had signed last caused requests to the URLs. Locked during these
-    /// requests, so that other logins wait for the same answer.
+    /// When a token with an unknown key last triggered a fetch of the key URLs. The lock is held
+    /// during the fetch, so that other logins wait for its result.
     requested_at: tokio::sync::Mutex<Option<Instant>>,
-    /// When the last requests that all URLs have answered began, Unix milliseconds; 0 if there were
-    /// none. The ring has all keys that the URLs served at that time.
+    /// Start time of the last refresh in which every URL answered, in Unix milliseconds; 0 if there
+    /// was none. `ring` has all keys that the URLs served at that time.
     refreshed_at_ms: AtomicU64,
 }
 
@@ -143,10 +143,11 @@ impl LoginKeys {
         })
     }
 
-    /// Checks the token of `hello`. If none of the current keys has signed it, the URLs are asked
-    /// for new keys first, at most once in [`AUTH_KEYS_REQUESTED_INTERVAL`]. Between two requests,
-    /// and while a URL does not answer, a token that is newer than the last answers may have a new
-    /// key, so the device has to try again. An older token has a removed or unknown key.
+    /// Checks the token of `hello`. If no current key has signed it, refreshes the keys from the
+    /// URLs and checks again. Such a refresh happens at most once per
+    /// [`AUTH_KEYS_REQUESTED_INTERVAL`]. If it is skipped or fails, a token issued after
+    /// `refreshed_at_ms` may be signed by a new key, so it gets `KeyNotLoaded` and the device
+    /// retries. An older token is refused, because its key is unknown or was removed.
     pub(super) async fn check(
         &self,
         hello: &Hello,
@@ -159,7 +160,7 @@ impl LoginKeys {
             result => return result,
         };
         let are_keys_current = self.request_keys().await;
-        // Read before the ring, which then has the keys of these answers.
+        // Load the timestamp first, so that `new_ring` is at least as recent as `refreshed_at_ms`.
         let refreshed_at_ms = self.refreshed_at_ms.load(Ordering::Acquire);
         let new_ring = self.ring.read().clone();
         let result = match Arc::ptr_eq(&ring, &new_ring) {
@@ -192,8 +193,9 @@ impl LoginKeys {
         self.signature_threads.run(move || ring.check_new(&hello, &expected, unix_ms())).await
     }
 
-    /// Asks the URLs for new keys, unless another token has caused such requests a moment ago.
-    /// Returns `true` only if it has asked them and all have answered.
+    /// Refreshes the keys from the URLs, unless another token has triggered a refresh within
+    /// `AUTH_KEYS_REQUESTED_INTERVAL`. Returns `true` only if the refresh ran and every URL
+    /// answered.
     async fn request_keys(&self) -> bool {
         let mut requested_at = self.requested_at.lock().await;
         let now = Instant::now();
@@ -204,14 +206,14 @@ impl LoginKeys {
         self.refresh_urls().await
     }
 
-    /// Whether a URL has never served its keys.
+    /// Whether any URL has not been fetched successfully yet.
     fn lacks_keys(&self) -> bool {
         self.ring.read().sources.iter().any(|keys| keys.is_empty())
     }
 
     /// Loads the keys again when they change. Does not return. Files are checked for changes every
-    /// `interval`. URLs are asked regularly, which also removes keys that they no longer serve.
-    /// SIGHUP reloads files and URLs at once.
+    /// `interval`. URLs are fetched periodically, which also removes keys that they no longer
+    /// serve. SIGHUP reloads files and URLs at once.
     pub(super) async fn keep_current(self: Arc<Self>, interval: Duration) {
         let paths = self.sources.iter().filter_map(|source| source.path().cloned()).collect();
         let mut changes = FileChanges::watch(paths, interval);

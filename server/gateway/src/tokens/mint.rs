@@ -21,7 +21,7 @@ use switchboard_api::limits::TOKEN_LIFE_MAX_MS;
 use super::key_ring::{LoginKeyFault, read_shared_secret};
 use crate::clock::unix_ms;
 
-/// Why no token or key was made.
+/// Why minting a token or creating a key failed.
 #[derive(Debug, thiserror::Error)]
 pub enum MintError {
     /// The file cannot be read or written.
@@ -51,10 +51,10 @@ pub enum MintError {
         /// The file.
         path: PathBuf,
     },
-    /// Gateways would refuse the token.
+    /// The requested lifetime is one that gateways would refuse.
     #[error("invalid token lifetime {0:?}: must be from 1 s to 30 days")]
     Life(Duration),
-    /// The system has no randomness for a key.
+    /// The system's random number generator failed during key generation.
     #[error("cannot create a key: the system has no randomness")]
     Randomness,
 }
@@ -82,8 +82,8 @@ struct MintedClaims<'a> {
     user_base64: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     device: Option<u16>,
-    /// Has a fraction with the milliseconds. So a token that is issued right after a revocation,
-    /// within the same second, is valid.
+    /// The issue time in Unix seconds, with millisecond precision. So a token that is issued right
+    /// after a revocation, within the same second, is valid.
     iat: f64,
     exp: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -133,7 +133,7 @@ impl SigningKey {
     /// See [`MintError`]. Existing files are not overwritten.
     pub fn create(path: &Path) -> Result<PathBuf, MintError> {
         let pair = Ed25519KeyPair::generate().map_err(|_| MintError::Randomness)?;
-        // OpenSSL reads version 1 of PKCS #8.
+        // Use version 1 of PKCS #8, which OpenSSL can read.
         let private = pair.to_pkcs8v1().map_err(|_| MintError::Randomness)?;
         let public = pair.public_key().as_der().map_err(|_| MintError::Randomness)?;
         let mut public_path = path.as_os_str().to_owned();

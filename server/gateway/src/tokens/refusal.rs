@@ -39,8 +39,9 @@ pub(crate) enum TokenRefusal {
 }
 
 impl TokenRefusal {
-    /// The code for the device, the reason in metrics, and the message. The message helps the
-    /// developer of the application. It never contains a part of the token.
+    /// Returns the error code for the device, the `reason` label for metrics, and the error
+    /// message. The message helps the developer of the application. It never contains a part of the
+    /// token.
     fn describe(self) -> (Code, &'static str, &'static str) {
         use Code::{ExpiredToken, Invalid, Unauthenticated, Unavailable};
         match self {
@@ -144,7 +145,7 @@ impl TokenRefusal {
         matches!(self, Self::Algorithm | Self::UnknownKey | Self::Signature)
     }
 
-    /// The label in metrics.
+    /// Returns the value of the `reason` label in metrics.
     pub(crate) fn reason(self) -> &'static str {
         self.describe().1
     }

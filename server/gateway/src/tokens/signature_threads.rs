@@ -16,7 +16,7 @@ struct QueuedCheck {
     reply: oneshot::Sender<TokenResult>,
 }
 
-/// The threads end when this value is dropped.
+/// A thread pool for signature verification. The threads exit when the pool is dropped.
 #[derive(Debug)]
 pub(super) struct SignatureThreads {
     queue: mpsc::Sender<QueuedCheck>,
@@ -34,7 +34,8 @@ impl SignatureThreads {
         Ok(Self { queue })
     }
 
-    /// Runs `check` on one of the threads. If the caller stops waiting first, it is skipped.
+    /// Runs `check` on one of the threads. `check` is skipped if the future is dropped before a
+    /// thread gets to it.
     pub(super) async fn run(
         &self,
         check: impl FnOnce() -> TokenResult + Send + 'static,

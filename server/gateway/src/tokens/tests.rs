@@ -125,7 +125,7 @@ async fn each_bad_token_is_refused_with_its_own_reason() {
     // Clocks may differ by a minute.
     checker.check(&hello(&with("exp", json!(now_s() - 50)))).await.unwrap();
     checker.check(&hello(&with("nbf", json!(now_s() as f64 + 50.5)))).await.unwrap();
-    // A token of unknown age can be revoked by every revocation.
+    // A token without `iat` counts as older than every revocation.
     let grant = checker.check(&hello(&with("iat", Value::Null))).await.unwrap();
     assert_eq!(grant.issued_at_ms, 1);
 }
@@ -166,7 +166,7 @@ async fn tokens_of_all_algorithms_are_accepted_from_pem_and_jwk() {
         let path = dir.path().join(format!("{algorithm:?}.key"));
         let token = SigningKey::read(&path).unwrap().mint(&request()).unwrap();
         by_pem.check(&hello(&token)).await.unwrap();
-        // The second login finds the verified token.
+        // The second login hits the cache of verified tokens.
         by_pem.check(&hello(&token)).await.unwrap();
         let other_device = Hello { user: "bob".into(), ..hello(&token) };
         assert_eq!(by_pem.check(&other_device).await, Err(TokenRefusal::OtherUser));
@@ -268,7 +268,7 @@ impl KeyServer {
     }
 }
 
-/// An Ed25519 key that signs tokens with its id.
+/// An Ed25519 key that puts its id into the `kid` header of the tokens that it signs.
 struct NamedKey {
     id: &'static str,
     pem: Vec<u8>,
@@ -299,7 +299,7 @@ impl NamedKey {
     }
 }
 
-/// Lets the time pass after which a token can cause the next request for keys.
+/// Advances time until a token can trigger the next key fetch.
 async fn wait_for_next_request() {
     tokio::time::pause();
     tokio::time::advance(AUTH_KEYS_REQUESTED_INTERVAL).await;
@@ -385,7 +385,7 @@ async fn devices_with_a_removed_key_are_refused_even_while_the_url_is_not_asked_
             assert_eq!(checker.check(&old).await, Err(refusal));
         }
         assert_eq!(server.requests.load(Ordering::Relaxed), requests);
-        // An outage of the URL does not change what it has answered before.
+        // The keys fetched earlier stay in effect while the URL is down.
         *server.served.lock() = None;
         wait_for_next_request().await;
         assert_eq!(checker.check(&old).await, Err(refusal));
@@ -438,7 +438,7 @@ async fn a_service_of_the_application_checks_opaque_tokens() {
     assert_eq!(checker.check(&hello("old")).await, Err(TokenRefusal::Expired));
     assert_eq!(checker.check(&hello("bob's")).await, Err(TokenRefusal::OtherUser));
     assert_eq!(checker.check(&hello("guessed")).await, Err(TokenRefusal::Rejected));
-    // A token that a key has signed needs no request.
+    // A token signed by a configured key causes no request to the service.
     checker.check(&hello(&token_with(&json!({})))).await.unwrap();
     assert_eq!(requests.load(Ordering::Relaxed), 4);
 }

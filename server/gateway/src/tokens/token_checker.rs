@@ -29,7 +29,7 @@ pub enum TokenCheckerError {
 }
 
 impl TokenCheckerError {
-    /// Whether a setting or the content of a file must be corrected before another start.
+    /// Whether a restart can succeed only after a setting or the content of a file is corrected.
     pub(crate) fn is_configuration_error(&self) -> bool {
         match self {
             Self::Keys(LoginKeyError::Keys { .. }) | Self::Url(_) => true,
@@ -40,7 +40,8 @@ impl TokenCheckerError {
     }
 }
 
-/// Checks login tokens with the configured keys and service, and with the check of the application.
+/// Checks login tokens with the configured keys, the service at `auth_url`, and the embedding
+/// application's `TokenVerifier`.
 #[derive(Debug)]
 pub(crate) struct TokenChecker {
     /// The check of an application that embeds the gateway. A token must pass it before the other
@@ -105,7 +106,8 @@ impl TokenChecker {
             (None, Some(service)) => service.check(hello).await?,
             (Some(keys), Some(service)) => match keys.check(hello, &self.expected).await {
                 Err(refusal) if refusal.is_unverifiable() => match service.check(hello).await {
-                    // The token may still have a valid signature.
+                    // The token may be signed by a key that is not loaded yet, so let the device
+                    // retry.
                     Err(TokenRefusal::Rejected) if refusal == TokenRefusal::KeyNotLoaded => {
                         return Err(refusal);
                     }

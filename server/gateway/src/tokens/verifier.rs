@@ -10,7 +10,7 @@ pub enum TokenError {
     /// The token is not valid for this user and device.
     #[error("invalid token for this device")]
     Invalid,
-    /// The token was valid in the past.
+    /// The token has expired.
     #[error("expired token")]
     Expired,
 }
@@ -20,13 +20,14 @@ type TokenCheck = dyn Fn(&Hello) -> Result<(), TokenError> + Send + Sync;
 /// Checks that the token of a Hello is valid for its user and device. A device that renews its
 /// token sends no Hello. The check then gets a Hello that the gateway has made, with the new token.
 ///
-/// If the configuration has keys for tokens, a token must pass this check and the check with the
-/// keys.
+/// If the configuration has keys for tokens, a token must pass this check and also be verified by
+/// those keys.
 #[derive(Clone)]
 pub struct TokenVerifier(Arc<TokenCheck>);
 
 impl TokenVerifier {
-    /// Uses a check of the application. It runs on the connection's task, so it must not block.
+    /// Creates a verifier that calls `check`. `check` runs on the connection's task, so it must not
+    /// block.
     pub fn new(check: impl Fn(&Hello) -> Result<(), TokenError> + Send + Sync + 'static) -> Self {
         Self(Arc::new(check))
     }

@@ -46,7 +46,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> DelimitedSocket<S> {
         self.buffers.as_ref().map_or(0, |buffers| buffers.write.len())
     }
 
-    /// Number of bytes that the stream has taken. The count wraps around.
+    /// Number of bytes written to the underlying stream. The count wraps around.
     pub(super) fn bytes_written(&self) -> u32 {
         self.bytes_written
     }

@@ -9,9 +9,9 @@ use tokio::net::TcpListener;
 use super::quic;
 use crate::{config::GatewayConfig, start_error::GatewayStartError};
 
-/// The application protocol of TLS and QUIC (ALPN) for frames of the device protocol.
+/// The ALPN id of the device protocol over TLS and QUIC.
 const ALPN_FRAMES: &[u8] = b"switchboard.v1";
-/// The application protocol that browsers name before they open a WebSocket.
+/// The ALPN id that browsers offer when they open a WebSocket.
 pub(super) const ALPN_HTTP: &[u8] = b"http/1.1";
 
 /// The protocol of a TCP listener.

@@ -1,5 +1,5 @@
-//! The header of the PROXY protocol, versions 1 and 2, in which a proxy names its client. Follows
-//! <https://www.haproxy.org/download/3.0/doc/proxy-protocol.txt>.
+//! The header of the PROXY protocol, versions 1 and 2, in which a proxy passes on its client's
+//! address. Follows <https://www.haproxy.org/download/3.0/doc/proxy-protocol.txt>.
 
 use std::{
     io,
@@ -14,8 +14,8 @@ const BINARY_SIGNATURE: &[u8] = b"\r\n\r\n\0\r\nQUIT\n";
 
 /// Bytes of the longest header of version 1.
 const TEXT_BYTES_MAX: usize = 107;
-/// Bytes that are read at a time. Headers of proxies are shorter, so that they fit into any TCP
-/// segment.
+/// Number of bytes read at a time. Proxies keep their headers below this size, so that a header
+/// fits into any TCP segment.
 const CHUNK_BYTES: usize = 536;
 
 /// A complete header.
@@ -34,7 +34,7 @@ impl ProxyHeader {
     }
 }
 
-/// What the first bytes of a connection are.
+/// The result of parsing the first bytes of a connection.
 #[derive(Debug, PartialEq, Eq)]
 enum ConnectionStart {
     Header {
@@ -80,7 +80,8 @@ impl ConnectionStart {
         }
     }
 
-    /// `PROXY TCP4 <source> <destination> <source port> <destination port>\r\n`
+    /// Parses a version 1 header: `PROXY TCP4 <source> <destination> <source port> <destination
+    /// port>\r\n`
     fn parse_text(bytes: &[u8]) -> Self {
         let Some(end) = bytes.windows(2).position(|pair| pair == b"\r\n") else {
             return if bytes.len() < TEXT_BYTES_MAX { Self::PartOfHeader } else { Self::Other };
@@ -96,9 +97,9 @@ impl ConnectionStart {
         Self::header(header, end + 2)
     }
 
-    /// `bytes` follow the signature. They begin with the version and command (1 byte), the address
-    /// family and protocol (1 byte), and the length of the rest (2 bytes). The rest has the source
-    /// address, which names the client, the destination address and extensions.
+    /// Parses a version 2 header. `bytes` start after the signature: version and command (1 byte),
+    /// address family and protocol (1 byte), and the length of the rest (2 bytes). The rest holds
+    /// the source (client) address, the destination address and extensions.
     fn parse_binary(bytes: &[u8]) -> Self {
         let Some((&[command, family, high, low], rest)) = bytes.split_first_chunk() else {
             return Self::PartOfHeader;
@@ -126,7 +127,8 @@ impl ConnectionStart {
     }
 }
 
-/// Returns `None` if a field is not exactly as the protocol writes it.
+/// Parses the addresses and ports of a version 1 header. Returns `None` unless each field has
+/// exactly the specified format.
 fn parse_fields<A: FromStr + Into<IpAddr>>(
     source: &str,
     destination: &str,
@@ -149,7 +151,7 @@ mod tests {
         [BINARY_SIGNATURE, &[command, family], &length, rest].concat()
     }
 
-    /// The client of a header that must be complete.
+    /// Parses a header, which must be complete, and returns its client address.
     fn client(bytes: &[u8]) -> Option<String> {
         for length in 0..bytes.len() {
             assert_eq!(

@@ -18,7 +18,7 @@ use super::{delimited::DelimitedSocket, error::SocketError, websocket::WebSocket
 /// What [`DeviceSocket::drive`] has completed.
 #[derive(Debug)]
 pub(crate) enum SocketEvent {
-    /// The frame is empty if the device has sent something else, such as a part of a frame.
+    /// Data has arrived. The frame is empty if the data was not a complete frame.
     Received(ClientFrame),
     /// The device has closed its side.
     Closed,
@@ -37,13 +37,13 @@ enum Framing<S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> DeviceSocket<S> {
-    /// Each frame is prefixed with its length.
+    /// Creates a socket on which each frame is prefixed with its length.
     pub(crate) fn delimited(stream: S) -> Self {
         Self(Framing::Delimited(DelimitedSocket::new(stream)))
     }
 
-    /// Each frame is a binary WebSocket message. `stream` must have completed the WebSocket
-    /// handshake.
+    /// Creates a socket on which each frame is a binary WebSocket message. `stream` must have
+    /// completed the WebSocket handshake.
     pub(crate) async fn websocket(stream: S) -> Self {
         Self(Framing::WebSocket(WebSocket::new(stream).await))
     }
@@ -64,7 +64,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> DeviceSocket<S> {
         }
     }
 
-    /// Number of bytes that the stream has taken. The count wraps around.
+    /// Number of bytes written to the underlying stream. The count wraps around.
     pub(crate) fn bytes_written(&self) -> u32 {
         match &self.0 {
             Framing::Delimited(socket) => socket.bytes_written(),
@@ -93,8 +93,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> DeviceSocket<S> {
         .await
     }
 
-    /// Whether the device has closed the connection, as far as is known without waiting. A frame
-    /// that has arrived is kept.
+    /// Checks, without waiting, whether the device has closed the connection. If the check reads a
+    /// frame, the frame is kept for the next read.
     pub(crate) fn has_ended(&mut self) -> bool {
         let mut cx = Context::from_waker(Waker::noop());
         match &mut self.0 {

@@ -79,7 +79,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream<S> {
         Ok(self.plaintext())
     }
 
-    /// Whether the device has announced HTTP, which carries a WebSocket.
+    /// Whether ALPN has selected HTTP, which means that the device will open a WebSocket.
     pub(crate) fn has_negotiated_http(&self) -> bool {
         self.tls.alpn_protocol() == Some(ALPN_HTTP)
     }
@@ -162,8 +162,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream<S> {
         Ok(())
     }
 
-    /// Lets rustls process `received` until it needs more, then encrypts `write`. Returns how many
-    /// bytes of `received` were consumed.
+    /// Lets rustls process `received` until it needs more input, then encrypts `write`. Returns how
+    /// many bytes of `received` were consumed.
     fn process(&mut self, received: &mut [u8], write: &TlsWrite<'_>) -> io::Result<usize> {
         let mut consumed = 0;
         let Self { tls, buffers, has_ended, .. } = self;

@@ -18,10 +18,11 @@ use tokio_tungstenite::{
 /// The WebSocket subprotocol of the device protocol.
 pub(super) const SUBPROTOCOL: &str = "switchboard.v1";
 
-/// Answers the request at the start of `stream`, which has to arrive by `deadline`. Passes its
-/// headers to `on_headers`. Returns the status if the request was refused.
+/// Answers the HTTP upgrade request at the start of `stream`, which has to arrive by `deadline`.
+/// Passes its headers to `on_headers`. Returns the status if the request was refused.
 ///
-/// `allowed_origins` are the origins of web pages that may connect; empty: all.
+/// `allowed_origins` are the origins of web pages that may connect. An empty list allows all
+/// origins.
 pub(crate) async fn upgrade<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     deadline: Instant,

@@ -32,17 +32,17 @@ const READ_BUFFER_BYTES: usize = 2 * 1024;
 #[derive(Debug)]
 pub(super) struct WebSocket<S> {
     stream: Box<WebSocketStream<ByteCountingStream<S>>>,
-    /// A frame that [`WebSocket::has_ended`] has found.
+    /// A frame that [`WebSocket::has_ended`] has read ahead. `poll_next` returns it first.
     next_frame: Option<Box<ClientFrame>>,
     queued_bytes: usize,
     /// The stream's count of written bytes at the last change of `queued_bytes`.
     bytes_written: u32,
-    /// The stream's count of read bytes at the last frame.
+    /// The stream's count of read bytes when the last frame was returned.
     bytes_read: u32,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
-    /// Continues on a stream after its handshake.
+    /// Wraps a stream that has completed the WebSocket handshake.
     pub(super) async fn new(stream: S) -> Self {
         let config = WebSocketConfig::default()
             .read_buffer_size(READ_BUFFER_BYTES)
@@ -68,8 +68,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
         Ok(())
     }
 
-    /// Subtracts the bytes that the stream has written since the last call. The result is at least
-    /// 1, because only a flush shows that nothing is left.
+    /// Subtracts the bytes written since the last call from `queued_bytes`. Leaves it at 1 or more,
+    /// because only a completed flush proves that the queue is empty.
     fn update_queued_bytes(&mut self) {
         let bytes_written = self.bytes_written();
         let new = bytes_written.wrapping_sub(self.bytes_written) as usize;
@@ -82,7 +82,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
         self.queued_bytes
     }
 
-    /// Number of bytes that the stream has taken. The count wraps around.
+    /// Number of bytes written to the underlying stream. The count wraps around.
     pub(super) fn bytes_written(&self) -> u32 {
         self.stream.get_ref().bytes_written()
     }
@@ -117,7 +117,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
         Poll::Ready(Ok(Some(frame)))
     }
 
-    /// Whether the device has closed the connection. A frame that has arrived is kept.
+    /// Whether the device has closed the connection. If the check reads a frame, the frame is kept
+    /// in `next_frame`.
     pub(super) fn has_ended(&mut self, cx: &mut Context<'_>) -> bool {
         match self.poll_next(cx) {
             Poll::Ready(Ok(Some(frame))) => {

@@ -15,7 +15,7 @@ use switchboard_store::StoreConfig;
 use tempfile::TempDir;
 use tokio::sync::mpsc;
 
-/// Limit for each step of a test. It is far longer than any step takes.
+/// Timeout for each step of a test. It is far longer than any step takes.
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits for a step of a test, and fails if it takes too long.
@@ -210,7 +210,8 @@ impl TestDevice {
         with_timeout("an event", self.events.recv()).await.expect("the device has ended")
     }
 
-    /// Returns the first result of `pick`. Events before it are dropped.
+    /// Waits for the first event for which `pick` returns `Some`, and returns that value. Earlier
+    /// events are dropped.
     pub(crate) async fn wait_for<T>(
         &mut self,
         what: &str,
@@ -226,7 +227,8 @@ impl TestDevice {
         .await
     }
 
-    /// Returns the epoch of the session and the number of messages in the mailbox.
+    /// Waits until the device has logged in. Returns the epoch of the session and the number of
+    /// messages in the mailbox.
     pub(crate) async fn wait_until_online(&mut self) -> (u64, u64) {
         self.wait_for("a welcome", |event| match event {
             Event::Online { epoch, backlog, .. } => Some((epoch, backlog)),

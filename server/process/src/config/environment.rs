@@ -28,7 +28,8 @@ const COMMAND_VARIABLES: &[&str] = &[
 ];
 
 /// Kubernetes and Docker set variables for a service, such as `SWITCHBOARD_SERVICE_HOST` and
-/// `SWITCHBOARD_STORE_PORT_7400_TCP`. They are recognised by these parts of their names.
+/// `SWITCHBOARD_STORE_PORT_7400_TCP`. Such a variable is recognised by one of these substrings in
+/// its name.
 const SERVICE_VARIABLE_PARTS: &[&str] = &["_SERVICE_HOST_", "_SERVICE_PORT_", "_PORT_"];
 
 /// The content of the `SWITCHBOARD_*` variables.

@@ -2,12 +2,12 @@
 
 use std::{fmt, net::SocketAddr};
 
-/// One fault of a configuration.
+/// One problem in a configuration, such as an unknown key or an invalid value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConfigFault {
     /// The key with its section (`limits.ttl_ms`). An unknown key is followed by its source.
     pub key: String,
-    /// Continues a sentence that begins with the key.
+    /// What is wrong. Printed after `key`, so that the two form a sentence.
     pub message: String,
 }
 
@@ -16,7 +16,7 @@ pub struct ConfigFault {
 pub struct Faults(Vec<ConfigFault>);
 
 impl Faults {
-    /// Adds a fault. `message` continues a sentence that begins with the key.
+    /// Adds a fault. `message` is printed after `key`, so the two should form a sentence.
     pub fn add(&mut self, key: &str, message: &str) {
         self.0.push(ConfigFault { key: format!("`{key}`"), message: message.trim().to_owned() });
     }

@@ -1,4 +1,5 @@
-//! Compares values with the valid keys, which are those of the serialized defaults.
+//! Checks configured keys against the valid keys, which are found by serializing the default
+//! configuration.
 
 use std::collections::BTreeMap;
 
@@ -63,7 +64,7 @@ pub(super) fn without_unset_keys(values: Dict) -> Dict {
     values.into_iter().filter_map(keep).collect()
 }
 
-/// Adds a comment for each unset key to `text`, which is `values` as TOML.
+/// Adds a comment for each unset key to `text`, the TOML rendering of `values`.
 pub(super) fn with_unset_keys(text: &str, values: &Dict) -> String {
     // The comments of each section.
     let mut comments = BTreeMap::new();

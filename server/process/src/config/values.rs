@@ -1,4 +1,4 @@
-//! Reads and checks values that several configurations have.
+//! Parsers and checks for value types that several configurations share.
 
 use serde::{Deserialize, Deserializer};
 

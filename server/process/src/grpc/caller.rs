@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::tls::ProcessCertificate;
 
-/// The process that has made a connection. The extensions of each request contain this value.
+/// The identity of the calling process. Available in the extensions of each request.
 #[derive(Clone, Debug)]
 pub enum Caller {
     /// Connected in plain text, which is accepted only where all processes are trusted.

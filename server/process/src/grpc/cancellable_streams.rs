@@ -1,7 +1,7 @@
 //! Ends the streams of a service when the server shuts down.
 //!
-//! A graceful shutdown waits for all calls. A client that watches the health of a server, or
-//! explores its services, would delay the shutdown until its timeout.
+//! A graceful shutdown waits for all calls. A client that watches the health of a server, or keeps
+//! a reflection stream open, would delay the shutdown until its timeout.
 
 use std::convert::Infallible;
 
@@ -69,8 +69,8 @@ where
     }
 }
 
-/// Returns the frames of `body` until `ended` is cancelled, and then the status of a server that
-/// shuts down. Frames that are ready are sent first, because they may contain the health status
+/// Forwards the frames of `body` until `ended` is cancelled, and then ends the response with
+/// UNAVAILABLE. Frames that are ready are sent first, because they may contain the health status
 /// NOT_SERVING.
 fn cancellable_response(body: Body, ended: CancellationToken, end_requests: DropGuard) -> Body {
     let state = (BodyStream::new(body), ended, end_requests);

@@ -11,8 +11,8 @@ use crate::{
     tls::ProcessCertificate,
 };
 
-/// Keeps the metric with the time of the expiry up to date, and logs a warning regularly when less
-/// than a quarter of the validity is left. Does not return.
+/// Keeps the certificate expiry metric up to date. Logs a periodic warning once less than a quarter
+/// of the validity period is left. Does not return.
 pub(super) async fn watch(credentials: Credentials) {
     let throttle = LogThrottle::new(EXPIRY_WARNING_INTERVAL);
     loop {
@@ -31,7 +31,7 @@ pub(super) async fn watch(credentials: Credentials) {
     }
 }
 
-/// Returns `None` while at least a quarter of the validity is left.
+/// Returns the warning to log, or `None` while at least a quarter of the validity period is left.
 fn expiry_warning(certificate: &ProcessCertificate, now: SystemTime) -> Option<&'static str> {
     let now = now.duration_since(UNIX_EPOCH).map_or(0, |now| now.as_secs().cast_signed());
     let validity = certificate.expires_at - certificate.valid_from;

@@ -1,6 +1,6 @@
 //! Accepts the connections of a gRPC server, with TLS if the process has certificates.
 //!
-//! Each handshake has a time limit, and the number of handshakes at a time is limited. So a slow or
+//! Each handshake has a timeout, and the number of concurrent handshakes is limited. So a slow or
 //! malicious client can delay the new connections of other clients, but never their calls.
 
 use std::{
@@ -84,7 +84,7 @@ fn accept_with_limits(
 ) -> impl Stream<Item = Result<AcceptedConnection, Infallible>> + Send {
     let throttle = Arc::new(LogThrottle::new(LOG_THROTTLE_INTERVAL));
     stream::unfold(listener, async |mut listener| {
-        // `accept` waits after an error, for example when too many files are open.
+        // axum's `accept` sleeps and retries after an error, such as too many open files.
         Some((axum::serve::Listener::accept(&mut listener).await, listener))
     })
     .map(move |(tcp, address)| {

@@ -26,11 +26,11 @@ use crate::{
 /// Limits the log lines about refused calls.
 static LOG_THROTTLE: LogThrottle = LogThrottle::new(LOG_THROTTLE_INTERVAL);
 
-/// Checks that the caller of a request has one of these roles. For requests that only some of the
-/// roles with access to their method may make. `call` describes the request in the error.
+/// Checks that the caller of a request has one of these roles. Use this when a particular request
+/// needs a stricter check than its rpc as a whole. `call` describes the request in the error.
 ///
 /// # Errors
-/// PERMISSION_DENIED with the roles of the caller and the ones that are needed. It is also logged.
+/// PERMISSION_DENIED, with the caller's roles and the required roles. The refusal is also logged.
 pub fn check_roles<T>(
     request: &Request<T>,
     roles: &[CertificateRole],
@@ -61,7 +61,8 @@ fn check_caller(
     }
 }
 
-/// The services of a server. A call reaches them only if [`permitted_roles`] allows it.
+/// Wraps the services of a server, and forwards a call only if the caller has one of its
+/// [`permitted_roles`].
 #[derive(Clone, Debug)]
 pub(super) struct PermissionCheck {
     routes: Routes,

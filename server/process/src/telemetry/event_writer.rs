@@ -10,8 +10,8 @@ use super::is_unprintable;
 
 /// The indentation of all lines of an event except the first.
 const INDENT: &str = "    ";
-/// The escape character. Every command to a terminal begins with it. The subscriber only uses
-/// commands that set colours.
+/// The character that starts every ANSI escape sequence. The subscriber emits only sequences that
+/// set colours.
 const ESCAPE: char = '\u{1b}';
 
 /// Writes events to a log. Each write is one event.
@@ -43,7 +43,8 @@ fn indent_event(event: &str) -> String {
     marked + "\n"
 }
 
-/// Whether the text after an escape character completes a command that sets a colour.
+/// Whether `text`, which follows an escape character, starts with the rest of an ANSI colour
+/// sequence.
 fn sets_colour(text: &str) -> bool {
     let parameters = text.strip_prefix('[').unwrap_or_default();
     let command = parameters.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';');

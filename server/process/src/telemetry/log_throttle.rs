@@ -13,7 +13,7 @@ pub struct LogThrottle {
 }
 
 impl LogThrottle {
-    /// Allows a line at once, and then one in each `interval`.
+    /// Creates a throttle that allows the first line immediately, and then one line per `interval`.
     #[must_use]
     pub const fn new(interval: Duration) -> Self {
         Self { interval, last: Mutex::new(None) }

@@ -71,8 +71,8 @@ impl Write for LogWriter {
     }
 }
 
-/// Runs until all writers are dropped. Errors are ignored, so that the queue is emptied even if the
-/// pipe is closed.
+/// Writes queued lines to `out` until every `LogWriter` is dropped. Errors are ignored, so that the
+/// queue is emptied even if the pipe is closed.
 fn write_lines(mut out: impl Write, commands: &Receiver<WriterCommand>, dropped_lines: &AtomicU64) {
     while let Ok(command) = commands.recv() {
         match command {
@@ -98,7 +98,7 @@ mod tests {
 
     use super::*;
 
-    /// A pipe that takes one write for each permit.
+    /// A pipe on which each write blocks until the test sends a permit.
     struct TestPipe {
         permits: Receiver<()>,
         written: Sender<Vec<u8>>,

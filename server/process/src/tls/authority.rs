@@ -45,7 +45,7 @@ pub enum CertificateError {
         /// The error of the system.
         source: io::Error,
     },
-    /// The name cannot be used for files.
+    /// The name is not usable as a file name.
     #[error("invalid certificate name `{0}`: use letters, digits, `-`, `_` and `.`")]
     Name(String),
     /// The request, or the certificate or key of the authority, is not valid.
@@ -129,7 +129,7 @@ impl CertificateAuthority {
         Ok(Self { issuer, certificate })
     }
 
-    /// Returns the path of the certificate of the authority, which clients have to trust.
+    /// Returns the path of the CA certificate, which clients have to trust.
     #[must_use]
     pub fn certificate(&self) -> &Path {
         &self.certificate

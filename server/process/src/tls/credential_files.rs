@@ -10,14 +10,14 @@ use crate::config::Faults;
 /// The files with which a process proves its identity to other processes. Either all of them are
 /// set, or none.
 ///
-/// Part of the configuration of each server, by `#[serde(flatten)]`.
+/// Each server's configuration embeds this struct with `#[serde(flatten)]`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct CredentialFiles {
-    /// PEM file with the certificates of the authorities that issue the certificates of the
-    /// cluster. If it is not set, processes use plain text.
+    /// PEM file with the CA certificates of the cluster. If it is not set, processes use plain
+    /// text.
     pub cluster_ca: Option<PathBuf>,
-    /// PEM file with the certificate of this process, for connections in both directions.
+    /// PEM file with the certificate of this process, for both incoming and outgoing connections.
     pub cluster_cert: Option<PathBuf>,
     /// PEM file with the private key of `cluster_cert`.
     pub cluster_key: Option<PathBuf>,
@@ -45,9 +45,9 @@ impl CredentialsError {
     }
 }
 
-/// Whether the content of a file must be corrected before another attempt. Otherwise the same paths
-/// may work a moment later: a file is not mounted yet, a certificate is replaced before its key, or
-/// the clock is not set yet.
+/// Whether `error` persists until the content of a file is corrected. Other errors may be
+/// transient: a file is not mounted yet, a certificate was replaced before its key, or the clock is
+/// not set yet.
 #[must_use]
 pub fn is_wrong_content(error: &CertificateFileError) -> bool {
     match error {

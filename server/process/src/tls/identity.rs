@@ -33,8 +33,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Loads a chain of certificates, which begins with the certificate of the server, and the
-    /// private key of the server.
+    /// Loads the server's certificate chain, leaf first, and its private key.
     ///
     /// # Errors
     /// See [`CertificateFileError`].
@@ -53,18 +52,19 @@ impl Identity {
         Ok(())
     }
 
-    /// Makes the configuration of a server. `alpn` lists the application protocols, beginning with
-    /// the preferred one. A client is refused if it offers only other protocols.
+    /// Builds a rustls server configuration that uses this identity. `alpn` lists the application
+    /// protocols, beginning with the preferred one. A client is refused if it offers only other
+    /// protocols.
     ///
     /// # Errors
-    /// When the system has no randomness for the keys of session tickets.
+    /// When the random keys for session tickets cannot be generated.
     pub fn server_config(self: &Arc<Self>, alpn: &[&[u8]]) -> Result<ServerConfig, rustls::Error> {
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13])?
             .with_no_client_auth()
             .with_cert_resolver(self.clone());
         config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
-        // Clients keep their sessions in tickets, so the server stores none. Early data stays
+        // Sessions are resumed from tickets, so the server needs no session cache. Early data stays
         // disabled, because it can be replayed.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.ticketer = aws_lc_rs::Ticketer::new()?;

@@ -18,7 +18,7 @@ pub struct ProcessCertificate {
 }
 
 impl ProcessCertificate {
-    /// Reads a certificate in DER, without verifying it. `None` if it is not valid.
+    /// Parses a DER certificate without verifying it. Returns `None` if it is malformed.
     #[must_use]
     pub fn read(der: &[u8]) -> Option<Self> {
         let (_, certificate) = X509Certificate::from_der(der).ok()?;

@@ -5,7 +5,7 @@ use std::{fmt, str::FromStr};
 /// The URI of every role begins with this text.
 const URI_PREFIX: &str = "switchboard://role/";
 
-/// The role in a certificate: a URI among the alternative names of its subject.
+/// The role of a certificate's holder, encoded as a URI in the subject alternative names.
 ///
 /// ```
 /// use switchboard_process::tls::CertificateRole;
@@ -31,7 +31,7 @@ pub enum CertificateRole {
 pub struct UnknownRoleError(String);
 
 impl CertificateRole {
-    /// Returns the name on the command line.
+    /// Returns the role's name as it is written on the command line.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -42,7 +42,7 @@ impl CertificateRole {
         }
     }
 
-    /// Returns the URI in certificates.
+    /// Returns the URI that represents the role in certificates.
     #[must_use]
     pub fn uri(self) -> String {
         format!("{URI_PREFIX}{self}")

@@ -38,13 +38,14 @@ impl Subscription {
         let SubscriptionJson { endpoint, keys } = serde_json::from_str(text).ok()?;
         let endpoint: Uri = endpoint.parse().ok()?;
         let authority = endpoint.authority().filter(|_| endpoint.scheme_str() == Some("https"))?;
-        // With a user name in the endpoint, the device would choose credentials for the request.
+        // Reject URLs with userinfo, which would let the device choose the credentials of the
+        // request.
         if authority.as_str().contains('@') {
             return None;
         }
         let service = hosts.iter().position(|allowed| is_allowed(authority, allowed))?;
         // The origin of a URL is written without the default port (RFC 6454). Push services compare
-        // the text of the origin.
+        // origins as strings.
         let host = authority.host().to_ascii_lowercase();
         let origin = match authority.port_u16() {
             None | Some(443) => format!("https://{host}"),
@@ -59,7 +60,7 @@ impl Subscription {
 }
 
 /// Whether `allowed` permits the host and port of `authority`. `allowed` names a host, and permits
-/// its subdomains too. A `*` in its first part stands for any characters except a full stop.
+/// its subdomains too. A `*` in its first label matches any characters except a dot.
 fn is_allowed(authority: &Authority, allowed: &str) -> bool {
     let host = authority.host().to_ascii_lowercase();
     let (allowed_host, allowed_port) = match allowed.split_once(':') {

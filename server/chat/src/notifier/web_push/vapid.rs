@@ -10,7 +10,8 @@ use rustls::pki_types::{PrivatePkcs8KeyDer, pem::PemObject as _};
 /// How long a token is valid. RFC 8292 allows at most a day.
 const TOKEN_VALIDITY_S: u64 = 12 * 3600;
 
-/// Signs tokens with the key that subscriptions are made for (`applicationServerKey`).
+/// Signs tokens with the VAPID key. Browsers subscribe with its public key
+/// (`applicationServerKey`).
 pub(crate) struct VapidSigner {
     key: EcdsaKeyPair,
     public_key: String,

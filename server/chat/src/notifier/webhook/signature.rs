@@ -7,14 +7,14 @@
 //! ```
 //! The receiver computes the same signature and compares both in constant time. It refuses a
 //! timestamp that differs from its clock by more than [`REPLAY_WINDOW_S`], so that a recorded
-//! request cannot be sent again later. Within this time it detects repeated requests by the `id` in
-//! the body.
+//! request cannot be sent again later. Within that window, the receiver detects repeated requests
+//! by the `id` in the body.
 //!
-//! Two secrets can be in use at a time, so that the operator can replace a secret without an
-//! interruption.
+//! Two secrets can be in use at a time, so that the operator can rotate the secret without
+//! downtime.
 //!
-//! Each request also has the signatures of Standard Webhooks 1.0, so that a receiver can use one of
-//! its libraries:
+//! Each request also has the signatures of Standard Webhooks 1.0, so that a receiver can use an
+//! existing library for that standard:
 //!
 //! ```text
 //! webhook-signature: v1,K5oZfzN9… v1,hnO3f9T8…
@@ -49,7 +49,7 @@ pub enum SecretsError {
     /// A secret is too short.
     #[error("has a secret that is too short: use at least {SECRET_BYTES_MIN} bytes")]
     Short,
-    /// A secret with the prefix of Standard Webhooks has an invalid key.
+    /// A secret starts with `whsec_`, but the rest is not a valid Standard Webhooks key.
     #[error(
         "has an invalid secret: `whsec_` must be followed by {STANDARD_KEY_BYTES_MIN} to \
          {STANDARD_KEY_BYTES_MAX} bytes in base64"
@@ -156,7 +156,7 @@ mod tests {
 
     #[test]
     fn a_library_of_standard_webhooks_verifies_the_signature() {
-        // The example of the specification's libraries.
+        // The test vector from the Standard Webhooks libraries.
         let secret = "whsec_MfKQ9r8GKYqrTwjUPD8ILPZIo2LaLaSw";
         let id = "msg_p5jXN8AQM9LWM0D4loKWxJek";
         let expected = "v1,g0hM9SsE+OTPJTGt/tmIKtSyZlE3uFJELVlNIOLJ1OE=";

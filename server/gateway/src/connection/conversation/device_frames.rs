@@ -55,7 +55,7 @@ impl Conversation {
             client_frame::Frame::Goodbye(_) => {
                 actions.push(ConversationAction::Close(CloseReason::DeviceGone));
             }
-            // The task of the connection handles these frames.
+            // `ConnectionTask` handles these frames itself.
             client_frame::Frame::Renew(_) | client_frame::Frame::KeyRequest(_) => {}
             client_frame::Frame::Hello(_) => {
                 let message = "unexpected Hello: the device is logged in on this connection";

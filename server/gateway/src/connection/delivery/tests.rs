@@ -146,7 +146,7 @@ fn a_push_of_the_next_message_is_delivered_and_any_other_causes_a_fetch() {
     let request = fetch_request(&harness.push(40, 30));
     assert_eq!((request.after_seq, request.min_position), (20, 40));
     assert_eq!(delivered_seqs(&harness.page(request.id, page(&[30, 40], false, 40))), [30, 40]);
-    // The chat does not know the predecessor of 50.
+    // The chat process does not know the `prev_seq` of message 50.
     assert_eq!(fetch_request(&harness.push(50, u64::MAX)).after_seq, 40);
 }
 

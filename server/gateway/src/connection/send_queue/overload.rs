@@ -16,14 +16,15 @@ use crate::{
     seeded_backoff::SeededBackoff,
 };
 
-/// After an OVERLOADED reply, no send goes to a chat during a pause. After the pause, one send may
-/// be in flight. Each stored send then allows one more.
+/// Congestion control for the sends of one connection. An OVERLOADED reply pauses sending and
+/// lowers `in_flight_max` to 1. Each send that is stored raises it by 1.
 #[derive(Debug)]
 pub(super) struct OverloadControl {
     in_flight_max: usize,
     paused_until: Option<Instant>,
     pause_backoff: SeededBackoff,
-    /// When the current overload began. Since then, chats have accepted only a few sends at a time.
+    /// When the current overload began. Cleared when `in_flight_max` has recovered to
+    /// `SENDS_PENDING_OVERLOADED`.
     overloaded_since: Option<Instant>,
 }
 
@@ -58,7 +59,8 @@ impl OverloadControl {
     }
 
     /// Returns how long the device should wait before it repeats a refused send. The time is
-    /// random, from one to two times the duration of the overload, within bounds.
+    /// random, from one to two times the duration of the overload so far, but between
+    /// `SEND_RETRY_AFTER` and `SEND_RETRY_AFTER_MAX`.
     pub(super) fn retry_after(&mut self, now: Instant) -> Duration {
         let since = self.overloaded_since.unwrap_or(now);
         let lasted = now.saturating_duration_since(since);

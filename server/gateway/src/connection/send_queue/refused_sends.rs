@@ -16,7 +16,7 @@ use crate::limits::{
     LATER_SEND_RETRY_AFTER, REFUSED_RECIPIENTS_MAX, REPEAT_GRACE, STORED_IDS_REMEMBERED_MAX,
 };
 
-/// The send to one recipient that the device has to repeat first.
+/// A refused send that the device must repeat before any other send to the same recipient.
 #[derive(Debug)]
 struct AwaitedRepeat {
     message_id: Bytes,
@@ -53,7 +53,8 @@ impl RefusedSends {
         self.awaited.values().map(|awaited| &awaited.message_id)
     }
 
-    /// Fails with a refusal if the send would overtake a refused send.
+    /// Checks that `send` does not overtake a refused send. If it does, returns the reply for the
+    /// device as the error.
     pub(super) fn check_order(&mut self, send: &Send, now: Instant) -> Result<(), SendReply> {
         let Some(awaited) = self.awaited.get(&send.to_user) else { return Ok(()) };
         if awaited.message_id == send.message_id {
@@ -82,8 +83,8 @@ impl RefusedSends {
         if self.awaited.len() >= REFUSED_RECIPIENTS_MAX {
             return SendReply::Close(code);
         }
-        // The repeat of a durable send is not awaited: no send can overtake it, and the device may
-        // never repeat it.
+        // If the refused send is already durable, do not wait for the device to repeat it: no send
+        // can overtake it, and the device may never repeat it.
         let stored = self.stored.as_ref();
         if !stored.is_some_and(|stored| stored.message_ids.contains(&send.message_id)) {
             self.expect_repeats(now);
@@ -104,8 +105,8 @@ impl RefusedSends {
         self.awaited.remove(user);
     }
 
-    /// Called when the device is going to repeat sends that have no reply yet. From now on, the ids
-    /// of sends that become durable are remembered.
+    /// Starts to remember the ids of sends that become durable. Call this when the device is going
+    /// to repeat sends that have no reply yet.
     pub(super) fn expect_repeats(&mut self, now: Instant) {
         let expires_at = now + REPEAT_GRACE;
         let none = || StoredIds { message_ids: VecDeque::new(), expires_at };
@@ -127,7 +128,7 @@ impl RefusedSends {
         self.stored.take_if(|stored| stored.expires_at <= now);
     }
 
-    /// When [`RefusedSends::forget_stored`] has something to forget.
+    /// Returns when the remembered ids expire, so that [`RefusedSends::forget_stored`] drops them.
     pub(super) fn stored_expire_at(&self) -> Option<Instant> {
         self.stored.as_ref().map(|stored| stored.expires_at)
     }

@@ -1,4 +1,4 @@
-//! The device's connections: does the work of a connection's task, and checks what the device
+//! Models the device's connections. Stands in for `ConnectionTask`, and checks what the device
 //! receives.
 
 use std::time::Duration;
@@ -16,7 +16,7 @@ use super::{
 use crate::connection::{CloseReason, ConversationAction, ConversationContext, ConversationInput};
 
 impl ClusterModel<'_> {
-    /// The device leaves its connection and opens a new one to this gateway.
+    /// Makes the device abandon its current connection and connect to `gateway`.
     pub(super) fn connect(&mut self, gateway: usize) {
         let ModelGateway { incarnation, connections, .. } = &self.gateways[gateway];
         self.connections.push(ModelConnection {
@@ -40,7 +40,7 @@ impl ClusterModel<'_> {
         self.current_connection.take_if(|current| *current == index);
     }
 
-    /// The device acknowledges everything that it has received on its connection.
+    /// Makes the device acknowledge everything that it has received on its connection.
     pub(super) fn ack(&mut self) {
         let Some(index) = self.current_connection else { return };
         let up_to_seq = self.connections[index].last_seq;
@@ -133,7 +133,7 @@ impl ClusterModel<'_> {
         }
     }
 
-    /// The device shows a message to its user, if it comes on the connection that the device uses.
+    /// Shows `message` to the user, if connection `index` is the device's current connection.
     fn show(&mut self, index: usize, message: &Message) {
         if self.current_connection != Some(index) {
             return;

@@ -38,7 +38,8 @@ impl ClusterModel<'_> {
         self.check_all_removed();
     }
 
-    /// The window is small, so the device gets further messages only after it acknowledges.
+    /// Acknowledges in several rounds, because the small window lets only a few messages through in
+    /// each round.
     fn ack_repeatedly(&mut self) {
         for _ in 0..20 {
             self.ack();
@@ -55,7 +56,8 @@ impl ClusterModel<'_> {
         }
     }
 
-    /// Every message has been acknowledged, so the mailbox is empty and each message has a receipt.
+    /// Checks that the mailbox is empty and that each message has a receipt. Call this after all
+    /// messages are acknowledged.
     fn check_all_removed(&mut self) {
         let remaining = self.store.mailbox_seqs(&self.bob);
         if !remaining.is_empty() {
@@ -69,7 +71,8 @@ impl ClusterModel<'_> {
     }
 
     fn receive_all(&mut self) {
-        // A run needs far fewer messages, because resends start only after minutes of model time.
+        // A correct run stays far below this bound, because resends start only after minutes of
+        // model time.
         for _ in 0..10_000 {
             if self.in_flight.is_empty() {
                 return;

@@ -1,4 +1,4 @@
-//! Signatures are verified on other threads than the event loop.
+//! Tests that signatures are verified off the event loop.
 
 use std::task::Poll;
 
