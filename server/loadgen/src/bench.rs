@@ -65,7 +65,7 @@ pub enum StoreConnection {
     Unary(Channel),
 }
 
-/// The name under which reports show this kind of connection.
+/// Returns the label that reports use for these connections: `stream` or `unary`.
 fn call_kind(connections: &[StoreConnection]) -> &'static str {
     match connections.first() {
         Some(StoreConnection::Unary(_)) => "unary",
@@ -73,7 +73,7 @@ fn call_kind(connections: &[StoreConnection]) -> &'static str {
     }
 }
 
-/// The name under which a report counts the items of a failed unary call.
+/// Returns the status label under which a report counts the items of a failed unary call.
 fn failed_call_status(status: &tonic::Status) -> &'static str {
     match status.code() {
         tonic::Code::ResourceExhausted => "OVERLOADED",
@@ -84,10 +84,10 @@ fn failed_call_status(status: &tonic::Status) -> &'static str {
     }
 }
 
-/// The name under which a report counts the items of calls that failed for any other reason.
+/// The status label for failed calls that have no more specific label.
 const FAILED: &str = "FAILED";
 
-/// A body that does not compress, like ciphertext.
+/// Generates a random message body, which is incompressible like ciphertext.
 pub(crate) fn random_body(bytes: usize) -> Bytes {
     std::iter::repeat_with(rand::random::<u8>).take(bytes).collect()
 }

@@ -16,16 +16,16 @@ use crate::bench::{
 use crate::load::users::{UserPool, random_id_prefix};
 use crate::load::{LoadPlan, LoadResult, run_load};
 
-/// Temporary users: enough to reach every shard of a usual cluster, and to keep all mailboxes below
-/// their limit at full speed.
+/// Number of temporary users: enough to reach every shard of a typical cluster, and to keep all
+/// mailboxes below their limit at full speed.
 const USERS: u64 = 1_024;
-/// The name of the registration. It is the same in every run, so that the registry has one entry
-/// for all runs.
+/// The gateway name under which the check registers. All runs use the same name, so they share one
+/// registry entry.
 const GATEWAY_NAME: &str = "cluster-check-perf";
 /// Messages that could not be removed expire after this time.
 const TTL: Duration = Duration::from_secs(60);
 const BODY_BYTES: usize = 256;
-/// Items of each call at full speed.
+/// Items per call at full speed.
 const BATCH_AT_FULL_SPEED: usize = 64;
 /// Calls in flight, at a fixed rate and at full speed.
 const IN_FLIGHT_AT_RATE: usize = 64;
@@ -60,7 +60,7 @@ pub struct CheckedLoad {
     pub items_per_s: f64,
     /// The median latency.
     pub p50_ms: f64,
-    /// The latency that one call in a hundred exceeds.
+    /// The 99th percentile of the latency.
     pub p99_ms: f64,
     /// The expected `p99_ms`; `None` at full speed.
     pub p99_ms_expected: Option<f64>,
@@ -157,7 +157,7 @@ async fn measure(
     ]
 }
 
-/// Users whose names contain the number of the run.
+/// Creates a pool of users whose names contain `run`.
 fn temporary_users(run: u64) -> UserPool {
     UserPool::with_prefix(format!("check-perf-{run:016x}-"), USERS)
 }

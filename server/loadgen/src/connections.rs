@@ -87,31 +87,31 @@ pub struct MeasurementOptions {
 /// The devices of one worker process.
 #[derive(Debug, Clone, Copy)]
 pub struct WorkerShare {
-    /// The number of its first device.
+    /// The index of the worker's first device.
     pub first_device: usize,
-    /// The number of its devices.
+    /// How many devices the worker runs.
     pub devices: usize,
-    /// Connections that it opens at the same time.
+    /// Maximum number of connections that the worker opens concurrently.
     pub concurrent_logins: usize,
 }
 
-/// A worker sends this report when it is prepared, when all connections are open, on request, and
-/// at its end.
+/// A worker's status. The worker sends it when it is ready to connect, when all its connections are
+/// open, on request, and before it exits.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 struct WorkerReport {
     open: usize,
     failures: Vec<String>,
-    /// Accepted messages from its devices.
+    /// Number of messages from this worker's devices that gateways accepted.
     accepted: usize,
-    /// Latencies of messages to its devices.
+    /// Latencies of the messages delivered to this worker's devices.
     delivered_us: Vec<u64>,
 }
 
 type ConnectionWorker = WorkerProcess<WorkerReport>;
 
 /// Opens connections from worker processes and measures them. `worker_arguments` returns the
-/// arguments with which this program calls [`run_worker`]. With a store, all users are looked up at
-/// the end.
+/// command-line arguments that make a child process call [`run_worker`]. If a store client is
+/// given, all users are looked up at the end.
 pub async fn measure_connections(
     options: &ConnectionOptions,
     measurement: &MeasurementOptions,
@@ -191,7 +191,7 @@ fn worker_shares(options: &ConnectionOptions, processes: usize) -> Vec<WorkerSha
     (0..options.devices).step_by(devices_each).map(share).collect()
 }
 
-/// Resident memory of all these processes together; `None` without processes.
+/// Returns the total resident memory of the processes in `pids`, or `None` if `pids` is empty.
 fn resident_bytes(pids: &[u32]) -> Result<Option<u64>, LoadError> {
     let usage = |pid: &u32| processes::usage(*pid).ok_or(LoadError::NoSuchProcess(*pid));
     let usages = pids.iter().map(usage).collect::<Result<Vec<_>, _>>()?;
@@ -225,8 +225,8 @@ async fn exchange_messages(
     }
 }
 
-/// Chooses `len` random devices, and returns the recipient of each device. Each recipient is also
-/// one of the chosen devices.
+/// Arranges `len` random devices in a ring. Returns a map from each device to its recipient, the
+/// next device in the ring.
 fn random_ring(devices: usize, len: usize) -> HashMap<usize, usize> {
     let mut random = rand::rng();
     let mut chosen = BTreeSet::new();
@@ -251,7 +251,7 @@ async fn count_located(store: &Client, options: &ConnectionOptions) -> Result<us
     Ok(located)
 }
 
-/// Ends the workers and counts the connections that were open until then.
+/// Stops the workers and returns how many connections were still open.
 async fn finish_workers(mut workers: Vec<ConnectionWorker>) -> Result<usize, LoadError> {
     // All workers close their connections at the same time.
     workers.iter_mut().for_each(ConnectionWorker::finish);

@@ -10,10 +10,10 @@ pub enum LoadError {
     /// A call to the store failed, and the run cannot continue without it.
     #[error("the store failed a request: {0}")]
     Store(#[from] switchboard_sdk::Error),
-    /// The run needs a registration as a gateway, for the sessions that it claims.
+    /// The run could not register as a gateway, which it must do to claim sessions.
     #[error("the store did not register the load generator as a gateway in time")]
     Registration,
-    /// The devices of the run use plain TCP only.
+    /// A gateway address is not plain TCP, the only transport that this benchmark supports.
     #[error("unsupported gateway address `{0}`: `bench message` needs plain TCP")]
     NotPlainTcp(switchboard_device::GatewayAddress),
     /// A device of the run could not log in.
@@ -23,7 +23,7 @@ pub enum LoadError {
         device: usize,
         /// The address that the device connected to.
         gateway: String,
-        /// The error of the connection, or the refusal.
+        /// The connection error, or the gateway's reason for refusing the login.
         source: io::Error,
     },
     /// No login token can be signed.
@@ -50,10 +50,10 @@ pub enum LoadError {
     /// A process whose memory is to be measured does not exist.
     #[error("no process {0}: cannot measure its memory")]
     NoSuchProcess(u32),
-    /// The certificate of the trusted authority cannot be used.
+    /// The CA certificate cannot be used.
     #[error("{0}")]
     Trust(#[from] switchboard_device::TrustError),
-    /// Too few ports for the gateways of the run.
+    /// There are not enough free ports for the gateways that the run starts.
     #[error("cannot find free ports for the gateways: {0}")]
     Ports(io::Error),
     /// A gateway of the run did not start.
@@ -64,7 +64,7 @@ pub enum LoadError {
         /// Why the gateway did not start.
         source: StartupError,
     },
-    /// The registry of the store lacks gateways that are ready.
+    /// Some gateways reported that they are ready, but are missing from the store's registry.
     #[error("the store lists only {listed} of the {started} gateways started")]
     GatewaysUnlisted {
         /// Gateways found in the registry.

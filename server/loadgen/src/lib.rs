@@ -35,23 +35,24 @@ pub use login_tokens::{LoginTokens, TokenSigner};
 
 /// The report of a run. Programs read its serialized form.
 pub trait RunReport: serde::Serialize {
-    /// The report for people.
+    /// Returns the report as human-readable rows.
     fn rows(&self) -> ReportRows;
 
     /// Describes the faults of the run; `None` if there are none.
     fn faults(&self) -> Option<String>;
 }
 
-/// Labels and their values.
+/// The rows of a human-readable report, as `(label, value)` pairs.
 pub type ReportRows = Vec<(String, String)>;
 
-/// The given quantile of sorted values; the default if there are none.
+/// Returns the given quantile of `sorted`, or `T::default()` if the slice is empty.
 fn quantile<T: Copy + Default>(sorted: &[T], quantile: f64) -> T {
     let last = sorted.len().saturating_sub(1) as f64;
     sorted.get((last * quantile) as usize).copied().unwrap_or_default()
 }
 
-/// Joins the faults that occurred, such as "3 connections failed"; `None` if there are none.
+/// Formats `(count, description)` pairs as a list, such as "3 connections failed". Skips zero
+/// counts, and returns `None` if all counts are zero.
 fn join_faults<const N: usize>(faults: [(usize, &str); N]) -> Option<String> {
     let faults: Vec<String> = faults
         .into_iter()

@@ -11,8 +11,8 @@ pub const FAULT_EXAMPLES_MAX: usize = 5;
 pub const PRESENCE_MIN: Duration = Duration::from_millis(300);
 /// Maximum number of messages in flight in one conversation. All of them have the same sender.
 pub const CONVERSATION_IN_FLIGHT_MAX: usize = 16;
-/// First and longest pause of a replayed device between attempts to connect. Both are shorter than
-/// the defaults of the device library, so that devices find a restarted gateway soon.
+/// Initial and maximum reconnect backoff of a device in a replay. Both are shorter than the
+/// defaults of the device library, so that devices find a restarted gateway soon.
 pub const RECONNECT_BACKOFF: (Duration, Duration) =
     (Duration::from_millis(50), Duration::from_secs(1));
 
@@ -22,19 +22,20 @@ pub const LOAD_CONNECTIONS_MAX: usize = 1_024;
 pub const LOAD_IN_FLIGHT_MAX: usize = 4_096;
 /// Maximum number of devices of a benchmark in one process: each needs a file descriptor.
 pub const LOAD_DEVICES_MAX: usize = 19_000;
-/// Maximum number of users of a benchmark: their numbers have ten digits.
+/// Maximum number of users of a benchmark: the number in a user name has ten digits.
 pub const LOAD_USERS_MAX: u64 = 1_000_000_000;
 
-/// Idle connections of one worker: below 20,000, a common limit of open files.
+/// Maximum number of idle connections per worker. Stays below 20,000, a common open-file limit.
 pub const IDLE_CONNECTIONS_PER_WORKER_MAX: usize = 18_000;
-/// Idle connections that all workers together open at a time.
+/// Maximum number of idle connections being opened concurrently, across all workers.
 pub const CONCURRENT_LOGINS_MAX: usize = 1_024;
 
 /// Maximum number of devices in a reconnect storm.
 pub const STORM_DEVICES_MAX: usize = 1_000_000;
 /// Maximum number of gateways killed in a reconnect storm.
 pub const STORM_GATEWAYS_MAX: usize = 64;
-/// Devices of one worker of a reconnect storm: far below 20,000, a common limit of open files.
+/// Maximum number of devices per worker in a reconnect storm. Stays far below 20,000, a common
+/// open-file limit.
 pub const STORM_DEVICES_PER_WORKER_MAX: usize = 10_000;
 
 const _: () = assert!(CONVERSATION_IN_FLIGHT_MAX >= 1);

@@ -10,7 +10,7 @@ use clap::Args;
 use switchboard_api::limits::BODY_BYTES_MAX;
 use switchboard_device::GatewayAddress;
 
-/// Longest time that an option accepts: one day.
+/// Maximum value of a duration option: one day.
 const SECONDS_MAX: f64 = 86_400.0;
 
 /// Where devices connect.

@@ -15,8 +15,8 @@ pub(crate) enum Progress {
 }
 
 impl Progress {
-    /// Shows a bar of this length and style. If there is no terminal, prints lines at this
-    /// interval.
+    /// Creates a progress bar from `length` and `template`. If standard error is not a terminal,
+    /// prints a line every `interval` instead.
     pub(crate) fn new(quiet: bool, length: u64, template: &str, interval: Duration) -> Progress {
         if quiet || !std::io::stderr().is_terminal() {
             return Progress::lines(quiet, interval);
@@ -26,7 +26,7 @@ impl Progress {
         Progress::Bar(ProgressBar::new(length).with_style(style))
     }
 
-    /// Prints lines at this interval, even on a terminal.
+    /// Creates a display that prints a line every `interval`, even on a terminal.
     pub(crate) fn lines(quiet: bool, interval: Duration) -> Progress {
         if quiet { Progress::Hidden } else { Progress::Lines { interval, last: Instant::now() } }
     }

@@ -46,9 +46,9 @@ pub use report::StormReport;
 
 /// How long accepted messages may take to arrive once all devices have reconnected.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Interval between look-ups of some devices of the crowd.
+/// Interval between look-ups that sample the crowd's sessions.
 const SESSION_SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
-/// Devices looked up each time.
+/// Number of devices looked up in each sample.
 const SESSION_SAMPLE_DEVICES: usize = 256;
 /// Interval between lines about the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -84,7 +84,7 @@ pub struct StormOptions {
 }
 
 /// Runs a storm. `gateway_arguments` tell a gateway how to reach the store. `worker_arguments`
-/// returns the arguments with which this program calls [`run_worker`].
+/// returns the command-line arguments that make a child process call [`run_worker`].
 pub async fn run_storm(
     options: &StormOptions,
     tokens: &LoginTokens,
@@ -107,7 +107,7 @@ pub async fn run_storm(
     storm.finish(calls, reconnection).await
 }
 
-/// Everything that runs when the gateways are killed.
+/// A storm that is set up and ready for the kill.
 struct Storm<'a> {
     options: &'a StormOptions,
     store: Client,

@@ -45,7 +45,7 @@ impl<R: DeserializeOwned + Default + Send + Sync + 'static> WorkerProcess<R> {
         Ok(Self { process, reports })
     }
 
-    /// Whether the output has ended.
+    /// Whether the worker's standard output has closed.
     pub(crate) fn has_exited(&self) -> bool {
         self.reports.has_changed().is_err()
     }
@@ -72,7 +72,7 @@ impl<R: DeserializeOwned + Default + Send + Sync + 'static> WorkerProcess<R> {
     }
 }
 
-/// In a worker: the lines that the parent sends. The channel closes at the end of the input.
+/// Called in a worker. Returns a channel of the lines that the parent sends, which closes at EOF.
 pub(crate) fn stdin_lines() -> mpsc::Receiver<String> {
     let (sender, lines) = mpsc::channel(QUEUED_LINES_MAX);
     // A thread reads the input, because a read of standard input cannot be cancelled. The thread
@@ -94,7 +94,7 @@ pub(crate) fn print_report(report: &impl Serialize) -> Result<(), LoadError> {
     writeln!(stdout, "{line}").and_then(|()| stdout.flush()).map_err(LoadError::Report)
 }
 
-/// The system time, which workers and their parent share.
+/// Returns the wall-clock time, which is comparable between workers and their parent.
 pub(crate) fn unix_time() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

@@ -13,8 +13,8 @@ use tonic::Status;
 
 use crate::{errors, peers::membership::hex, store_node::StoreNode};
 
-/// An action that an API key can permit. The number is a bit position in the replicated state, so
-/// it must never change.
+/// An action that an API key can permit. The discriminant is a bit position in the replicated
+/// state, so it must never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
     SendMessages = 0,
@@ -33,7 +33,7 @@ impl Scope {
         Self::ReadCluster,
     ];
 
-    /// The name in requests and in the documentation.
+    /// The scope's name, as used in requests and in the documentation.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::SendMessages => "messages:send",
@@ -49,7 +49,7 @@ impl Scope {
     }
 }
 
-/// A valid key that a request contained.
+/// An API key that a request presented and that passed validation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ValidApiKey {
     id: ApiKeyId,
@@ -95,8 +95,8 @@ fn describe(key: &ApiKeyInfo) -> v1::ApiKey {
 }
 
 impl StoreNode {
-    /// Makes a new key, or uses the hash that the request contains. The leader of the meta group
-    /// stores the hash.
+    /// Generates a new key, unless the request supplies a key's hash. Then asks the leader of the
+    /// meta group to store the hash.
     pub(crate) async fn make_api_key(
         &self,
         mut request: v1::CreateApiKeyRequest,

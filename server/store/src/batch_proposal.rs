@@ -47,11 +47,12 @@ impl BatchProposal {
         let items = items.into_iter();
         let mut replies = Vec::with_capacity(items.size_hint().0);
         let mut by_shard = BTreeMap::<u32, (Vec<usize>, Vec<Command>)>::new();
-        // Space for a quarter more items than the average per shard, so that few lists must grow.
+        // Reserves 25 % more than the average number of items per shard, so that few lists
+        // reallocate.
         let capacity = items.size_hint().0 * 5 / 4 / shards.len().max(1) + 1;
         for item in items {
             let position = replies.len();
-            // A command has this status until its reply arrives.
+            // `Unavailable` is a placeholder until the command's reply arrives.
             replies.push(Err(item.as_ref().err().copied().unwrap_or(ItemStatus::Unavailable)));
             let Ok(command) = item else { continue };
             let Some(user) = user_of(&command).filter(|_| count > 0) else { continue };
@@ -113,14 +114,15 @@ impl BatchProposal {
 }
 
 impl BatchReplies {
-    /// The replies for a call with a single batch. If no command was accepted, the whole call
-    /// fails, so that the client learns when to retry. A batch with only invalid items does not
-    /// fail: a retry would not help.
+    /// Returns the replies for a unary call. If no command was accepted, the whole call fails, so
+    /// that the client learns when to retry. A batch with only invalid items does not fail: a retry
+    /// would not help.
     pub(crate) fn for_call(self) -> Result<Vec<ItemReply>, Status> {
         self.refusal.map_or(Ok(self.replies), Err)
     }
 
-    /// The replies for a request on a stream. There, only items fail, never the whole request.
+    /// Returns the replies for a request on a stream, where items can fail but the request as a
+    /// whole cannot.
     pub(crate) fn for_stream(self) -> Vec<ItemReply> {
         self.replies
     }
@@ -137,8 +139,8 @@ pub(crate) async fn propose_items<I, R>(
     Ok(batch.replies().await.for_call()?.into_iter().map(result).collect())
 }
 
-/// The status of an item whose reply is an error or contains only a status. Any other reply is
-/// unexpected and gives `Unavailable`.
+/// Extracts the item's status from an error or from `Reply::Done`. Any other reply is unexpected
+/// and maps to `Unavailable`.
 pub(crate) fn status_of(reply: &ItemReply) -> ItemStatus {
     match reply {
         Err(status) => *status,

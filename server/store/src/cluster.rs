@@ -1,4 +1,4 @@
-//! Requests of operators that concern the whole cluster.
+//! Cluster-wide operator requests.
 
 mod backup;
 mod bootstrap;

@@ -19,7 +19,7 @@ use crate::limits::LOGINS_PER_CORE_PER_S;
 pub struct StoreConfig {
     /// The data directory, which is created if it does not exist. Required.
     pub data: PathBuf,
-    /// The id of this node, at least 1. It must differ from the ids of all other nodes, also of
+    /// The id of this node, at least 1. It must differ from the ids of all other nodes, including
     /// removed ones. Default 1.
     pub node_id: u64,
     /// Create a one-node cluster at the first start. Default false.
@@ -35,7 +35,7 @@ pub struct StoreConfig {
     /// 127.0.0.1:7401.
     pub http: SocketAddr,
     /// Serve unencrypted connections on addresses other than loopback, and let every client make
-    /// the calls of operators. Default false.
+    /// operator calls. Default false.
     pub insecure: bool,
     /// The certificate of this node, for connections with other processes.
     #[serde(flatten)]
@@ -44,8 +44,8 @@ pub struct StoreConfig {
     /// 1,000 to 600,000.
     pub lease_ms: u64,
     /// Logins per second that all gateways together may accept. The node that leads the meta group
-    /// divides them among the gateways, and allows fewer while proposals wait. Default 0: 10,000
-    /// for each core of that node; at most 1,000,000.
+    /// divides this budget among the gateways, and reduces it as proposals queue up. The default,
+    /// 0, means 10,000 for each core of that node; at most 1,000,000.
     pub logins_per_second: u32,
     /// Bytes of log that a shard writes between two checkpoints. Default 64 MiB; 1 MiB to 16 GiB.
     pub checkpoint_bytes: u64,
@@ -69,11 +69,11 @@ pub struct StoreConfig {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LimitsConfig {
-    /// Messages in a mailbox. Default 10,000; 10 to 1,000,000.
+    /// Maximum number of messages in a mailbox. Default 10,000; 10 to 1,000,000.
     pub mailbox_messages_max: u32,
-    /// Bytes of message bodies in a mailbox. Default 64 MiB; 64 KiB to 16 GiB.
+    /// Maximum total size of the message bodies in a mailbox. Default 64 MiB; 64 KiB to 16 GiB.
     pub mailbox_bytes_max: u64,
-    /// Devices of a user, including the primary one. Default and maximum 16.
+    /// Maximum number of devices per user, including the primary one. Default and maximum 16.
     pub devices_max: u16,
     /// The default and longest time to live of a message, in ms. Default and maximum 30 days.
     pub ttl_ms_max: u64,
@@ -85,10 +85,11 @@ pub struct LimitsConfig {
     /// Drop the oldest messages of a full mailbox to make room, although they were already reported
     /// as sent. If false, new messages are refused (MAILBOX_FULL). Default false.
     pub mailbox_drop_oldest: bool,
-    /// Commands that wait for one shard. Further commands are refused (OVERLOADED). Default 8,192.
+    /// Maximum number of queued commands per shard. Further commands are refused (OVERLOADED).
+    /// Default 8,192.
     pub waiting_items_max: usize,
-    /// Bytes of commands that wait for one shard. Further commands are refused (OVERLOADED).
-    /// Default 32 MiB.
+    /// Maximum total size of the queued commands per shard. Further commands are refused
+    /// (OVERLOADED). Default 32 MiB.
     pub waiting_bytes_max: usize,
 }
 
@@ -146,7 +147,7 @@ impl StoreConfig {
 }
 
 impl LimitsConfig {
-    /// The limits that are replicated state.
+    /// Returns the limits that are part of each shard's replicated state.
     pub(crate) fn rules(&self) -> Rules {
         Rules {
             mailbox_messages_max: self.mailbox_messages_max,

@@ -1,4 +1,4 @@
-//! The public keys of devices, on the leader of the user's shard.
+//! Serves requests for devices' public keys. Runs on the leader of the user's shard.
 
 use std::{collections::BTreeMap, convert::identity};
 
@@ -23,8 +23,8 @@ use crate::{
 };
 
 impl StoreNode {
-    /// Returns an error while older releases may read the log, because they do not know the
-    /// commands for public keys.
+    /// Fails if the cluster's format predates the public-key commands. Older releases may still
+    /// read the log then, and would not understand these commands.
     pub(crate) fn check_keys_possible(&self) -> Result<(), Status> {
         if self.active_format() >= FORMAT_DEVICE_KEYS {
             return Ok(());
@@ -93,8 +93,8 @@ impl StoreNode {
         Ok(v1::ClaimKeysResponse { results: results.into_iter().map(result).collect() })
     }
 
-    /// Reads an assigned key. Returns `None` if the device has published other keys since. A key
-    /// then has to be claimed again.
+    /// Reads the key that `reply` assigned to the caller. Returns `None` if the device has
+    /// published new keys since; the caller must then claim again.
     async fn claimed_key(
         &self,
         device: DeviceId,
@@ -125,7 +125,8 @@ impl StoreNode {
             .map_err(|error| errors::internal(format!("published keys are unreadable: {error}")))?;
         let one_time_key =
             one_time_key.and_then(|number| keys.one_time_keys.get(usize::from(number)));
-        // Copied, because the original bytes can be part of a mapped file, which would stay mapped.
+        // The key is copied, because a reference into a memory-mapped file would keep the file
+        // mapped.
         let key = Bytes::copy_from_slice(one_time_key.unwrap_or(&keys.fallback_key));
         Ok(Some((ItemStatus::Ok, key)))
     }
@@ -172,7 +173,7 @@ impl StoreNode {
     }
 }
 
-/// Returns an error if the call has to be repeated. A repeated call gets the same keys.
+/// Turns a retryable item status into an error for the whole call. A retry gets the same keys.
 fn final_status(status: ItemStatus) -> Result<ItemStatus, Status> {
     match status {
         ItemStatus::Unavailable | ItemStatus::Overloaded => {

@@ -32,7 +32,7 @@ fn status(code: Code, reason: &str, message: String, retry_after: Option<Duratio
 
 // Requests
 
-/// The request as a whole breaks a limit of the API.
+/// The request as a whole violates an API limit.
 pub(crate) fn invalid(fault: &ValidationError) -> Status {
     status(Code::InvalidArgument, fault.reason(), fault.to_string(), None)
 }
@@ -76,7 +76,7 @@ pub(crate) fn not_initialized() -> Status {
     status(Code::Unavailable, "NOT_INITIALIZED", message.to_owned(), Some(RETRY_AFTER))
 }
 
-/// The request needs a condition that is not met yet, but will be met soon.
+/// A precondition of the request is not met yet, but soon will be.
 pub(crate) fn not_yet(condition: &str) -> Status {
     status(Code::Unavailable, "NOT_YET", format!("{condition}: try again"), Some(RETRY_AFTER))
 }
@@ -116,7 +116,7 @@ pub(crate) fn proposal(error: &ProposeError) -> Status {
     }
 }
 
-/// A read cannot be as fresh as requested.
+/// The read barrier failed, so the read cannot have the requested consistency.
 pub(crate) fn barrier(error: &BarrierError) -> Status {
     let message = error.to_string();
     match error {
@@ -139,7 +139,8 @@ pub(crate) fn format_too_old(call: &str, needed: u32) -> Status {
     status(Code::FailedPrecondition, "FORMAT_TOO_OLD", message, None)
 }
 
-/// Returns an error if the engine refused the only command of a call.
+/// Converts the engine's status for a single-command call into an error, if the command was
+/// refused.
 pub(crate) fn check_applied(applied: CommandStatus) -> Result<(), Status> {
     let (code, reason, message) = match applied {
         CommandStatus::Ok | CommandStatus::Duplicate => return Ok(()),
@@ -208,8 +209,7 @@ pub(crate) fn failed_item(error: &ProposeError, index: usize) -> ItemStatus {
 
 // Other nodes
 
-/// No leader of the shard is known, or this node was asked as the leader but does not lead the
-/// shard.
+/// The shard has no known leader, or this node got a request for the leader but is not the leader.
 pub(crate) fn no_leader(shard: u32) -> Status {
     let message = format!("this node knows no leader of shard {shard}");
     status(Code::Unavailable, "NOT_LEADER", message, Some(RETRY_AFTER))
@@ -231,12 +231,12 @@ pub(crate) fn peer_lost(node: u64) -> Status {
     status(Code::Unavailable, "OUTCOME_UNKNOWN", message, None)
 }
 
-/// The error of the node that answered a forwarded request.
+/// Converts the error that another node returned for a forwarded request.
 pub(crate) fn forwarded(error: ForwardedError) -> Status {
     Status::with_details(Code::from_i32(error.code), error.message, error.details)
 }
 
-/// Two nodes cannot connect to each other. `reason` is the reason of a `HandshakeError`.
+/// The handshake between two nodes failed. `reason` comes from `HandshakeError::reason`.
 pub(crate) fn handshake(reason: &str, error: &dyn std::error::Error) -> Status {
     status(Code::FailedPrecondition, reason, error.to_string(), None)
 }
@@ -258,7 +258,7 @@ pub(crate) fn member_unreachable(node: u64, address: &str) -> Status {
     status(Code::Unavailable, "NODE_UNREACHABLE", message, None)
 }
 
-/// The node at an address has another id than expected, or another version of the protocol.
+/// The node at `address` has an unexpected id or a different protocol version.
 pub(crate) fn other_node(node: u64, address: &str, found: u64) -> Status {
     let message = format!(
         "expected node {node} at {address}, found node {found}, or a node of an incompatible \
@@ -272,7 +272,7 @@ pub(crate) fn already_in_cluster(node: u64) -> Status {
     status(Code::FailedPrecondition, "ALREADY_IN_CLUSTER", message, None)
 }
 
-/// The nodes named for a new cluster contain a node twice, or lack this node.
+/// The member list for a new cluster has a duplicate or does not include this node.
 pub(crate) fn invalid_members(node: u64) -> Status {
     let message = format!("the members must include this node, {node}, and name each node once");
     status(Code::InvalidArgument, "PEERS", message, None)
@@ -280,7 +280,7 @@ pub(crate) fn invalid_members(node: u64) -> Status {
 
 pub(crate) fn bootstrap(error: &ClusterBootstrapError) -> Status {
     let message = match error {
-        // Repeating the command would fail with the same error.
+        // No retry is suggested for these errors, because it would fail the same way.
         ClusterBootstrapError::Node(
             BootstrapError::ShardCount { .. }
             | BootstrapError::OtherShardCount { .. }

@@ -23,7 +23,7 @@ pub(crate) enum UpgradeError {
 /// A member and its status, if it answers.
 pub(crate) type MemberStatus = (NodeId, Option<StatusResponse>);
 
-/// The formats that a node reads, according to its report. The first releases report none, and read
+/// Converts the format range that a node reported. Early releases report no range and read only
 /// format 1.
 pub(crate) fn reported_formats(oldest: u32, newest: u32) -> Formats {
     Formats { oldest: oldest.max(1), newest: newest.max(1) }

@@ -41,7 +41,7 @@ use crate::{
     store_node::StoreNode,
 };
 
-/// The description of all routes.
+/// The OpenAPI document that describes all routes.
 const OPENAPI: &str = include_str!("http_api/openapi.json");
 
 type ApiResult = Result<Value, ProblemDetails>;
@@ -95,7 +95,7 @@ struct HttpApi {
     permits: Semaphore,
 }
 
-/// The routes below `/v1`.
+/// Builds the router for the paths under `/v1`.
 pub(crate) fn router(store: Arc<StoreNode>) -> Router {
     let api = Arc::new(HttpApi {
         store,
@@ -120,7 +120,7 @@ pub(crate) fn router(store: Arc<StoreNode>) -> Router {
 impl HttpApi {
     async fn serve(self: Arc<Self>, route: &'static Route, request: Request) -> Response {
         let started = Instant::now();
-        // A shutdown waits for the request.
+        // The guard makes a shutdown wait until this request is done.
         let _call = self.store.shutdown.hold();
         let answer = self.clone().answer(route, request).await;
         metrics::histogram!("switchboard_store_http_api_seconds", "route" => route.path)
@@ -152,7 +152,7 @@ impl HttpApi {
             .unwrap_or_else(|_| Err(ProblemDetails::timeout()))
     }
 
-    /// Checks the key of a request.
+    /// Checks the request's API key.
     fn authenticate(
         &self,
         headers: &axum::http::HeaderMap,

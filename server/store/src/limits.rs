@@ -15,11 +15,11 @@ pub const STREAM_ITEMS_MAX: usize = 4 * limits::ITEMS_PER_BATCH_MAX;
 /// Maximum number of responses that wait for a client to read them. At the maximum, the client's
 /// requests are not read.
 pub const STREAM_RESPONSES_MAX: usize = 64;
-/// Open watches of sessions, processes, moves and shard maps.
+/// Maximum number of open watch streams, for sessions, processes, moves and shard maps together.
 pub const WATCHES_MAX: usize = 4_096;
 /// The retry delay suggested with a temporary error.
 pub const RETRY_AFTER: Duration = Duration::from_millis(100);
-/// Streams on one HTTP/2 connection.
+/// Maximum number of concurrent streams on one HTTP/2 connection.
 pub const HTTP2_STREAMS_MAX: u32 = 4_096;
 /// Interval of pings on an idle connection.
 pub const HTTP2_PING_INTERVAL: Duration = Duration::from_secs(20);
@@ -32,7 +32,8 @@ pub const HTTP2_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 pub const READY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// How often a node that was ready checks whether every shard still has a leader.
 pub const READINESS_INTERVAL: Duration = Duration::from_millis(250);
-/// A node is not ready when a shard has had no leader for this time. Elections are shorter.
+/// A node stops being ready once a shard has had no leader for this long. An election takes less
+/// time.
 pub const LEADERLESS_MAX: Duration = Duration::from_secs(3);
 /// How often a running node checks whether its log has failed.
 pub const LOG_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -49,20 +50,21 @@ pub const RULES_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often leases are checked for expiry.
 pub const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Alarms that are kept of one gateway or chat process.
+/// Maximum number of alarms kept per gateway or chat process.
 pub const ALARMS_MAX: usize = 16;
-/// Bytes of an alarm.
+/// Maximum length of an alarm's text, in bytes.
 pub const ALARM_BYTES_MAX: usize = 512;
-/// How long a claim waits until this node knows the registration of its gateway.
+/// How long a claim waits for its gateway's registration to be replicated to this node.
 pub const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(1);
-/// Default limit for the logins per second of all gateways together, for each core of the node that
-/// leads the meta group. It applies while no proposal waits. A login costs the store about 30 us of
-/// processor time, so most of each core remains for other work.
+/// Default cluster-wide login rate limit, per CPU core of the meta group's leader. The full rate
+/// applies while the proposal queues are empty. A login costs the store about 30 us of processor
+/// time, so most of each core remains for other work.
 pub const LOGINS_PER_CORE_PER_S: u32 = 10_000;
-/// The logins per second of all gateways while the proposal queues are full, so that some devices
-/// can always log in.
+/// Minimum cluster-wide login rate limit, so that some devices can log in even while the proposal
+/// queues are full.
 pub const LOGINS_MIN_PER_S: u32 = 500;
-/// Sessions removed by one sweep command. Other commands are applied between two sweep commands.
+/// Maximum number of sessions removed by one sweep command. Other commands are applied between two
+/// sweep commands.
 pub const SWEEP_SESSIONS_MAX: u32 = 128;
 /// Pause between two sweep commands, so that sweeping does not slow down requests.
 pub const SWEEP_PAUSE: Duration = Duration::from_millis(5);
@@ -77,9 +79,9 @@ pub const KEY_CLAIM_ATTEMPTS_MAX: usize = 3;
 pub const REVOCATION_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout for a notice to a gateway, for example about connections that it has to close.
 pub const GATEWAY_NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Revoked connections in one message to a gateway.
+/// Maximum number of revoked connections in one notice to a gateway.
 pub const REVOCATION_NOTICES_MAX: usize = 1_024;
-/// A gateway that has closed a revoked connection has this time to release its session.
+/// How long a gateway has to release a session after closing its revoked connection.
 pub const REVOCATION_RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Pause before a gateway that did not close its revoked connections is asked again.
 pub const REVOCATION_RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -87,9 +89,9 @@ pub const REVOCATION_RETRY_PAUSE: Duration = Duration::from_secs(1);
 pub const REVOCATION_WAIT_MAX: Duration = Duration::from_secs(5);
 /// How often a call checks whether the revoked sessions have ended.
 pub const REVOCATION_WAIT_PAUSE: Duration = Duration::from_millis(5);
-/// Session events kept for watchers that are behind, or that reconnect and continue.
+/// Maximum number of session events retained for watchers that lag or resume after reconnecting.
 pub const SESSION_EVENTS_MAX: usize = 64 * 1024;
-/// Events copied for a watcher at a time.
+/// Maximum number of events copied from the event log for a watcher at a time.
 pub const WATCH_BATCH_MAX: usize = 256;
 /// Pause before a node subscribes again to the session events of a shard.
 pub const EVENTS_RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -102,9 +104,9 @@ pub const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 pub const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often other nodes are polled for the shards that they lead, while a shard moves.
 pub const LEADER_POLL_INTERVAL_MOVING: Duration = Duration::from_millis(20);
-/// The shortest pause between two polls, if a request was sent to a wrong leader.
+/// Minimum pause between leader polls that are triggered by misrouted requests.
 pub const LEADER_POLL_PAUSE: Duration = Duration::from_millis(10);
-/// Timeout of a poll.
+/// Timeout for asking a node which shards it leads.
 pub const LEADER_POLL_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often the shard map is compared with the last one published.
 pub const SHARD_MAP_INTERVAL: Duration = Duration::from_millis(20);
@@ -113,11 +115,12 @@ pub const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 // The HTTP API
 
-/// Requests in flight. Further requests are refused.
+/// Maximum number of HTTP requests in flight. Further requests are refused.
 pub const API_REQUESTS_MAX: usize = 1_024;
-/// Bytes of a request's body. The largest message fits, even if JSON escapes each of its bytes.
+/// Maximum size of a request body. The largest message fits, even if JSON escapes each of its
+/// bytes.
 pub const API_REQUEST_BYTES_MAX: usize = 512 << 10;
-/// Bytes of the id that a back end gives a message.
+/// Maximum length of a message id supplied by a back end, in bytes.
 pub const REQUEST_ID_BYTES_MAX: usize = 256;
 /// How long a body may take to arrive.
 pub const API_BODY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -128,8 +131,8 @@ pub const API_ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 pub const API_REPEAT_MAX: Duration = Duration::from_secs(9);
 /// How long a chat process may take to store a message, before another one is used.
 pub const ROUTE_TIMEOUT: Duration = Duration::from_secs(4);
-/// Wrong keys per second that are answered with an explanation. Further ones get an error that only
-/// says that there are too many.
+/// Maximum number of requests per second that get a detailed error for an invalid API key. Further
+/// ones are told only that there are too many.
 pub const WRONG_KEYS_PER_S: u32 = 10;
 
 // Connections between nodes
@@ -145,15 +148,15 @@ pub const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
 pub const PEER_PING_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of unanswered calls on one link. At the maximum, a further call fails at once.
 pub const LINK_CALLS_MAX: usize = 8_192;
-/// Bytes of calls that wait to be sent on one link.
+/// Maximum total size of the calls queued for sending on one link.
 pub const LINK_BYTES_MAX: usize = 64 << 20;
-/// A message between nodes is filled with calls until it has this size.
+/// Target size of a message between nodes: calls are batched until the message reaches this size.
 pub const PEER_MESSAGE_BYTES: usize = 1 << 20;
 /// Pause between two requests to other nodes for a newer membership.
 pub const MEMBERSHIP_REFRESH_PAUSE: Duration = Duration::from_secs(1);
-/// Bytes of a snapshot in one message.
+/// Size of the chunks in which a snapshot is sent.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
-/// Chunks of a snapshot that are read or received ahead.
+/// Maximum number of snapshot chunks buffered by the sender or the receiver.
 pub const SNAPSHOT_CHUNKS_AHEAD_MAX: usize = 4;
 /// How fast a snapshot is sent. The rate is limited, because the log and its replication need the
 /// same disk and network.
@@ -163,18 +166,19 @@ pub const SNAPSHOT_BYTES_PER_S: u64 = 64 << 20;
 
 /// How often the mover checks each move.
 pub const MOVE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// Moves in progress in the whole cluster. Each move reads a shard on one node and writes it on
-/// another.
+/// Maximum number of concurrent moves in the whole cluster. Each move reads a shard on one node and
+/// writes it on another.
 pub const MOVES_AT_ONCE_MAX: usize = 4;
-/// Entries that a replica may lack when it becomes a voter: about as many as are in flight.
+/// Maximum lag, in entries, of a learner that may be promoted to voter. Roughly the number of
+/// entries in flight.
 pub const CATCH_UP_ENTRIES_MAX: u64 = 64;
-/// Entries that a replica may lack to become the leader of a shard that moves.
+/// Maximum lag, in entries, of a replica that may take over leadership during a move.
 pub const HAND_OVER_ENTRIES_MAX: u64 = switchboard_raft::limits::BALANCE_ENTRIES_BEHIND_MAX;
 /// A move without progress for this time is reported as stalled.
 pub const MOVE_STALLED_AFTER: Duration = Duration::from_secs(10);
-/// A move with a known obstacle is reported as stalled after this time.
+/// A move that is blocked for a known reason is reported as stalled after this time.
 pub const MOVE_BLOCKED_AFTER: Duration = Duration::from_secs(2);
-/// Voters of the meta group. Other nodes have a replica without a vote.
+/// Maximum number of voters in the meta group. The other nodes are learners.
 pub const META_VOTERS_MAX: usize = 5;
 
 // Operators' calls
@@ -183,16 +187,16 @@ pub const META_VOTERS_MAX: usize = 5;
 pub const READ_POINT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between two attempts to reach a group's leader.
 pub const READ_POINT_PAUSE: Duration = Duration::from_millis(50);
-/// Backups and verifications at the same time on one node. Each reads all data.
+/// Maximum number of concurrent backups and verifications on one node. Each reads all data.
 pub const BACKUPS_MAX: usize = 1;
-/// Bytes of a backup in one message.
+/// Size of the chunks in which a backup is streamed.
 pub const BACKUP_CHUNK_BYTES: usize = 256 << 10;
-/// Messages of a backup that are read ahead.
+/// Maximum number of backup chunks buffered ahead of the client.
 pub const BACKUP_CHUNKS_AHEAD_MAX: usize = 4;
 /// A backup whose client reads nothing for this time is aborted, because no checkpoint of a shard
 /// can be made while it is exported.
 pub const BACKUP_STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// Probes at the same time on one node. Two would distort each other's results.
+/// Maximum number of concurrent probes on one node. Two would distort each other's results.
 pub const PROBES_MAX: usize = 1;
 /// Default number of syncs in a probe.
 pub const PROBE_SYNCS: u32 = 100;
@@ -202,7 +206,7 @@ pub const PROBE_SYNCS_MAX: u32 = 1_000;
 pub const PROBE_CALLS: u32 = 50;
 /// Pause before each sync and after each call of a probe, so that it does not slow down requests.
 pub const PROBE_PAUSE: Duration = Duration::from_millis(20);
-/// How many times replicas are asked for their hashes, until they have a common log index.
+/// Maximum number of attempts to get all replicas' hashes at the same log index.
 pub const COMPARE_TRIES_MAX: u32 = 50;
 /// Pause between two attempts to compare replicas.
 pub const COMPARE_PAUSE: Duration = Duration::from_millis(50);

@@ -55,7 +55,8 @@ pub(crate) struct PeerNodes {
     data_dir: PathBuf,
     /// For connections to other processes.
     pub(crate) credentials: Credentials,
-    /// Cancelled after the server has shut down, because its last calls still need the other nodes.
+    /// Stops all peer connections. Cancelled only after the server has shut down, because calls
+    /// that are still draining need the other nodes.
     stop: CancellationToken,
     /// The lock is never held during I/O.
     table: RwLock<PeerTable>,
@@ -76,7 +77,7 @@ pub(crate) struct PeerNodes {
 /// Bytes sent of each snapshot in flight, by destination and group.
 type SnapshotsInFlight = Arc<Mutex<BTreeMap<(NodeId, GroupId), u64>>>;
 
-/// Removes a snapshot from [`SnapshotsInFlight`] when it is dropped.
+/// When dropped, removes a snapshot from [`SnapshotsInFlight`].
 struct InFlightGuard(SnapshotsInFlight, (NodeId, GroupId));
 
 impl Drop for InFlightGuard {
@@ -298,12 +299,12 @@ impl Transport for PeerNodes {
         });
         Box::pin(async move {
             let Some(pending) = pending else { return Err(TransportError::Unreachable(to)) };
-            // Without a timeout, the link ends the call when it loses its connection.
+            // If `timeout` is `None`, the call still fails when the link loses its connection.
             match tokio::time::timeout(timeout.unwrap_or(Duration::MAX), pending).await {
                 Ok(Some(peer_answer::Answer::Raft(bytes))) => {
                     PeerResponse::decode(bytes).map_err(|_| TransportError::Broken(to))
                 }
-                // The other node does not have the group yet. `Unreachable` makes Raft pause.
+                // The other node does not have the group yet. `Unreachable` makes Raft back off.
                 Ok(Some(_)) => Err(TransportError::Unreachable(to)),
                 Ok(None) => Err(TransportError::Broken(to)),
                 Err(_) => Err(TransportError::Timeout(to)),

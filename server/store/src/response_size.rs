@@ -1,15 +1,15 @@
-//! Keeps responses that grow with the cluster below the default limit of gRPC clients. Only
-//! clusters with tens of thousands of replicas or processes reach this limit.
+//! Keeps responses that grow with the cluster below the default message size limit of gRPC clients.
+//! Only clusters with tens of thousands of replicas or processes reach this limit.
 
 use std::cmp::Reverse;
 
 use prost::Message as _;
 use switchboard_api::{limits::RESPONSE_BYTES_MAX, v1};
 
-/// Bytes for the other fields of a response with a list.
+/// Bytes reserved for a response's fields other than the list.
 const OTHER_FIELDS_BYTES: usize = 64;
-/// Bytes for the tag and the length of an item. The length takes two bytes, because an item has
-/// less than 16 KiB.
+/// Protobuf overhead per list item: the tag and the length prefix. The length takes two bytes,
+/// because an item has less than 16 KiB.
 const ITEM_HEAD_BYTES: usize = 3;
 
 /// Removes processes from the list until it fits into a response, beginning with the process that
@@ -33,8 +33,8 @@ pub(crate) fn fit_processes(processes: &mut Vec<v1::GatewayInfo>) -> u32 {
     u32::try_from(left_out).unwrap_or(u32::MAX)
 }
 
-/// If a list of nodes is too large, removes details from it. A client can get these details from
-/// each node itself.
+/// Shrinks an oversized response by clearing `nodes`, and if necessary `shards`, in each node's
+/// status. A client can still get these fields by asking each node directly.
 pub(crate) fn fit_nodes(list: &mut v1::ListNodesResponse) {
     let remove: [fn(&mut v1::StatusResponse); 2] =
         [|status| status.nodes.clear(), |status| status.shards.clear()];

@@ -67,7 +67,7 @@ pub enum StoreStartError {
 
 impl StoreStartError {
     /// Whether the configuration, or the content of a file that it names, must be corrected before
-    /// another start. A missing file may be mounted later.
+    /// another start. A missing file does not count, because it may be mounted later.
     #[must_use]
     pub fn is_configuration_error(&self) -> bool {
         matches!(self, Self::Credentials(error) if error.is_configuration_error())
@@ -86,7 +86,7 @@ impl StoreStartError {
     }
 }
 
-/// Why a running store ended by itself.
+/// Why a running store stopped without being asked to.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the store has failed: {reason}")]
 pub struct StoreFailure {
@@ -108,8 +108,8 @@ impl std::fmt::Debug for StoreServer {
     }
 }
 
-/// The clock and the disk that a store uses, and further pages that it serves. Tests and simulations
-/// replace clock and disk.
+/// The clock and the disk that a store uses, and extra HTTP routes to serve. Tests and simulations
+/// replace the clock and the disk.
 #[derive(Clone)]
 #[non_exhaustive]
 pub struct Environment {
@@ -117,7 +117,7 @@ pub struct Environment {
     pub clock: Arc<dyn Clock>,
     /// The disk.
     pub files: Arc<dyn Files>,
-    /// Pages for the HTTP address, besides those of the store.
+    /// Extra routes to serve on the HTTP address, in addition to the store's own.
     pub pages: Router,
 }
 
@@ -287,7 +287,7 @@ impl StoreServer {
         let files = self.store.raft_node.options().files.clone();
         let data_dir = self.store.raft_node.options().data_dir.clone();
         drop(self.store);
-        // Connection tasks that have ended release the log a moment later.
+        // Connection tasks may hold the log open for a moment after they have ended.
         let released = async {
             while !Log::is_closed(&*files, &data_dir) {
                 tokio::time::sleep(limits::RELEASE_CHECK_INTERVAL).await;

@@ -1,9 +1,9 @@
 //! Applies the configured limits of mailboxes and devices, and the format of the cluster, to the
 //! shards. Both are part of a shard's replicated state.
 //!
-//! The leader of each shard proposes its own configuration if the shard has other limits. While the
-//! nodes of a cluster are restarted with a new configuration, the limits of a shard may change with
-//! its leader.
+//! The leader of each shard proposes its own configuration if the shard's current limits differ.
+//! While the nodes of a cluster are restarted with a new configuration, the limits of a shard may
+//! change with its leader.
 
 use std::sync::Arc;
 
@@ -43,7 +43,8 @@ pub(crate) async fn run(store: Arc<StoreNode>) {
     }
 }
 
-/// Proposes the configured limits and the format of the cluster if the shard has other values.
+/// Proposes the configured limits and the format of the cluster if the shard's current values
+/// differ.
 pub(crate) async fn set_rules(node: &Node, group: &Group) -> Result<(), SetRulesError> {
     let (rules, format) = (node.options().rules, node.meta().shard().meta(MetaState::format));
     let mut commands = Vec::new();

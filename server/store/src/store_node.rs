@@ -31,8 +31,8 @@ pub(crate) struct StoreNode {
     pub(crate) shards_default: u32,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) leaders: LeaderTable,
-    /// Logins per second that all gateways together may accept. Fewer are allowed while proposals
-    /// wait.
+    /// Logins per second that all gateways together may accept. The budget shrinks as proposals
+    /// queue up.
     pub(crate) logins_per_s: u32,
     /// The latest shard map, for clients that watch it.
     pub(crate) shard_map: watch::Sender<v1::ShardMapResponse>,
@@ -42,7 +42,7 @@ pub(crate) struct StoreNode {
     /// Notified after a revocation, so that its sessions end at once.
     pub(crate) revocation_applied: Notify,
     pub(crate) watch_permits: Arc<Semaphore>,
-    /// For backups and verifications.
+    /// Limits the number of concurrent backups and verifications.
     pub(crate) backup_permits: Arc<Semaphore>,
     pub(crate) probe_permits: Semaphore,
     pub(crate) data_dir: PathBuf,
@@ -74,7 +74,8 @@ impl StoreNode {
         propose(self.raft_node.meta(), command).await
     }
 
-    /// Proposes a command to the meta group. Its reply must be a status without other data.
+    /// Proposes a command to the meta group. The command must be one that replies with
+    /// `Reply::Done`.
     pub(crate) async fn change_meta(&self, command: Command) -> Result<(), Status> {
         match self.propose_meta(command).await? {
             Reply::Done(status) => errors::check_applied(status),
@@ -100,7 +101,7 @@ impl StoreNode {
         self.raft_node.meta().shard().meta(MetaState::format)
     }
 
-    /// Counts one open watch until the permit is dropped.
+    /// Reserves one of the `WATCHES_MAX` watch slots until the permit is dropped.
     pub(crate) fn acquire_watch_permit(&self) -> Result<OwnedSemaphorePermit, Status> {
         let permit = Arc::clone(&self.watch_permits).try_acquire_owned();
         permit.map_err(|_| errors::too_many_watches(crate::limits::WATCHES_MAX))

@@ -65,8 +65,8 @@ impl OutputFormat {
     }
 }
 
-/// Prints a line without control characters. If the reader has closed the pipe, the command ends
-/// without a message.
+/// Prints a line without control characters. If the reader has closed the pipe, the returned error
+/// makes the command exit silently.
 pub(crate) fn print_line(text: &str) -> Result<(), CommandError> {
     let mut out = std::io::stdout().lock();
     writeln!(out, "{}", telemetry::printable(text))
@@ -74,13 +74,13 @@ pub(crate) fn print_line(text: &str) -> Result<(), CommandError> {
         .map_err(|error| CommandError::write_output(&error))
 }
 
-/// Prints one of several JSON objects, on a line of its own.
+/// Prints `object` as one line of JSON lines output.
 pub(crate) fn print_json_line<T: Serialize>(object: &T) -> Result<(), CommandError> {
     print_line(&escape_json(serde_json::to_string(object)?))
 }
 
-/// Escapes the control characters that JSON allows in strings. Outside of strings, JSON has none of
-/// them.
+/// Escapes the unprintable characters that JSON permits unescaped. They can occur only inside
+/// strings, so the result is still valid JSON.
 fn escape_json(json: String) -> String {
     if !json.contains(telemetry::is_unprintable) {
         return json;
@@ -127,7 +127,7 @@ macro_rules! object {
 }
 pub(crate) use object;
 
-/// The cells of a table row: each value as text.
+/// Builds a table row by converting each value to a string.
 macro_rules! row {
     ($($cell:expr),* $(,)?) => { [$($cell.to_string()),*] };
 }
@@ -141,7 +141,7 @@ pub(crate) fn table(columns: impl Into<Row>) -> Table {
     table
 }
 
-/// A table, and below it the alarms.
+/// Formats `table`, followed by the alarms.
 pub(crate) fn with_alarms(table: &Table, alarms: impl IntoIterator<Item = String>) -> String {
     alarms.into_iter().fold(table.to_string(), |text, alarm| format!("{text}\nalarm: {alarm}"))
 }
@@ -153,9 +153,10 @@ pub(crate) fn report_table(title: &str, rows: Vec<(String, String)>) -> Table {
     table
 }
 
-/// Adds to an error a text that says what has failed.
+/// Adds context to an error: a description of the operation that failed.
 pub(crate) trait ErrorContext<T> {
-    /// `failure` says what has failed, such as `cannot start the store`.
+    /// Converts the error to a `CommandError` that includes `failure`, such as `cannot start the
+    /// store`.
     fn context(self, failure: impl Display) -> Result<T, CommandError>;
 }
 
@@ -174,17 +175,17 @@ pub(crate) struct CommandError {
 }
 
 impl CommandError {
-    /// The command failed (exit code 1).
+    /// Creates an error for a failed command (exit code 1).
     pub(crate) fn new(message: impl Display) -> CommandError {
         CommandError { exit_code: 1, message: message.to_string(), help: None }
     }
 
-    /// The arguments or the configuration are invalid (exit code 2).
+    /// Creates an error for invalid arguments or configuration (exit code 2).
     pub(crate) fn usage(message: impl Display) -> CommandError {
         CommandError { exit_code: 2, message: message.to_string(), help: None }
     }
 
-    /// Standard output cannot be written.
+    /// Creates the error for a failed write to standard output.
     pub(crate) fn write_output(error: &std::io::Error) -> CommandError {
         match error.kind() {
             std::io::ErrorKind::BrokenPipe => CommandError::new(""),
@@ -192,7 +193,7 @@ impl CommandError {
         }
     }
 
-    /// Adds a text that says what to do.
+    /// Adds a hint that tells the user what to do.
     pub(crate) fn with_help(mut self, help: impl Into<String>) -> CommandError {
         self.help = Some(help.into());
         self

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand};
 
-/// Each crate with the crates of the workspace that may be in its `[dependencies]`, without the
-/// prefix `switchboard-`.
+/// For each crate, the workspace crates allowed in its `[dependencies]`. Names omit the prefix
+/// `switchboard-`.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("switchboard-engine", &[]),
     ("switchboard-raft", &["engine"]),
@@ -55,8 +55,8 @@ fn metadata() -> Metadata {
         .expect("cargo metadata")
 }
 
-/// Returns the dependencies of each crate, without dependencies of tests, and the crates of the
-/// workspace.
+/// Returns each crate's dependencies, excluding dev-dependencies, and the names of the workspace
+/// members.
 fn dependency_graph() -> (BTreeMap<String, BTreeSet<String>>, BTreeSet<String>) {
     let metadata = metadata();
     let members: BTreeSet<String> =

@@ -22,7 +22,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
 }
 
-/// The files of the repository with one of these endings.
+/// Lists the repository's files whose names end in one of `endings`.
 fn files(endings: &[&str]) -> Vec<PathBuf> {
     let root = root();
     let listed = Command::new("git")
@@ -44,7 +44,7 @@ fn read(file: &Path) -> String {
     std::fs::read_to_string(file).unwrap()
 }
 
-/// Text without its fenced blocks.
+/// Removes the fenced code blocks from `text`.
 fn prose(text: &str) -> String {
     text.split("\n```").step_by(2).collect()
 }

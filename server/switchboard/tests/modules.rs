@@ -126,7 +126,7 @@ fn read(
     let found = references.found;
     for item in &parsed.items {
         let Item::Mod(child) = item else { continue };
-        // Code for some builds only, and files that belong to another folder.
+        // Skips conditionally compiled modules, and modules whose file is in another folder.
         let is_skipped = child
             .attrs
             .iter()

@@ -34,8 +34,8 @@ fn released(list: &str) -> Items {
     text.lines().map(str::to_owned).collect()
 }
 
-/// Checks that all released items are offered. With `UPDATE_RELEASED`, adds new items to the list
-/// instead.
+/// Checks that `offered` contains every item in the file `list`. With `UPDATE_RELEASED`, adds new
+/// items to the file instead.
 fn check(list: &str, offered: &Items) {
     let released = released(list);
     if is_update() {

@@ -1,5 +1,5 @@
-//! Checks that the built files of the web client are current. Nobody who builds Switchboard needs a
-//! compiler for WebAssembly, so these files are committed.
+//! Checks that the web client's build output is up to date. The output is committed, so that
+//! building Switchboard needs no WebAssembly compiler.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
 
-/// What `client/web/build` reads. The script has the same list.
+/// The inputs of `client/web/build`. That script contains the same list.
 const SOURCES: [&str; 7] = [
     "client/api/proto/switchboard/device",
     "client/core/Cargo.toml",

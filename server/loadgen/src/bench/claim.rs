@@ -14,11 +14,11 @@ use crate::LoadError;
 use crate::load::users::UserPool;
 use crate::load::{LoadCallResult, LoadPlan, LoadReport, LoadTarget, run_load};
 
-/// How long the registration as a gateway may take.
+/// Timeout for registering the benchmark as a gateway.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Claims sessions of random users, as a gateway without devices. Deregisters at the end, which
-/// ends these sessions.
+/// Registers as a gateway that has no real devices, and claims sessions for random users.
+/// Deregisters at the end, which ends these sessions.
 pub async fn bench_claim(
     client: &Client,
     connections: Vec<Client>,
@@ -37,7 +37,7 @@ pub async fn bench_claim(
     Ok(LoadReport::new(settings, plan, result))
 }
 
-/// Registers as a gateway. The registration is renewed until it is dropped.
+/// Registers as a gateway. The lease is renewed until the `Registration` is dropped.
 pub async fn register(client: &Client, name: &str) -> Result<(Registration, Lease), LoadError> {
     // Nothing listens on this port: pushes to the claimed sessions fail, which is harmless.
     let registration =
@@ -48,7 +48,7 @@ pub async fn register(client: &Client, name: &str) -> Result<(Registration, Leas
     Ok((registration, held.ok_or(LoadError::Registration)?))
 }
 
-/// Claims for the primary devices of users.
+/// Builds one claim item for the primary device of each user.
 pub(super) fn claim_items(users: impl IntoIterator<Item = Bytes>) -> Vec<Item> {
     let item = |(connection, user): (usize, Bytes)| Item {
         device: Some(DeviceRef { user, device: 1 }),

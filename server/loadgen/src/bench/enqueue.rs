@@ -1,4 +1,4 @@
-//! Measures messages that are enqueued at the store.
+//! Measures the throughput and latency of enqueuing messages at the store.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Messages between connected devices, through gateways, chats and stores.
+//! Measures end-to-end delivery between connected devices, through gateways, chats and stores.
 
 mod tracker;
 
@@ -28,7 +28,7 @@ const DELIVERY_WINDOW: u32 = 256;
 /// Maximum number of devices that log in at the same time.
 const LOGINS_MAX: usize = 64;
 
-/// The devices, and the messages between them.
+/// Options of the end-to-end message benchmark.
 #[derive(Debug, Clone, Args)]
 pub struct MessageOptions {
     /// Where the devices connect.
@@ -114,7 +114,8 @@ struct MessageSender {
 
 impl MessageSender {
     /// Sends a message and waits until it has arrived. If the gateway asks for a retry, the message
-    /// is sent again, as often as necessary. The error is a status for the report.
+    /// is sent again, as often as necessary. On failure, returns the status label under which the
+    /// report counts the message.
     async fn send(&self, id: MessageId, recipient: usize) -> Result<(), &'static str> {
         const DISCONNECTED: &str = "DISCONNECTED";
         let mut arrival = self.tracker.expect_arrival(id, recipient);

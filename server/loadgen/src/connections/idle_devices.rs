@@ -27,7 +27,7 @@ use crate::worker::unix_time;
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of login attempts if the gateway keeps asking the device to retry later.
 const ATTEMPTS_MAX: u32 = 20;
-/// Number of failed attempts that a device may repeat. The next failure is final.
+/// Maximum number of retries after failed login attempts. One more failure is final.
 const RETRIED_FAILURES_MAX: u32 = 2;
 /// Pause between a failed attempt and the next attempt.
 const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(500);
@@ -46,7 +46,7 @@ pub(super) struct IdleDevices {
 /// Maps the number of a sending device to the number of its recipient.
 type Recipients = Arc<HashMap<usize, usize>>;
 
-/// Messages between devices.
+/// Statistics about the messages that the devices exchange.
 #[derive(Debug, Default)]
 struct MessageStats {
     accepted: AtomicUsize,
@@ -124,7 +124,8 @@ pub(super) struct Login {
 }
 
 enum LoginAttempt {
-    /// The connection, and the interval after which the gateway closes it if the device is silent.
+    /// The login succeeded. Holds the connection and its keep-alive interval: the gateway closes a
+    /// connection that is silent for that long.
     Welcome(Box<(Connection, Duration)>),
     RetryAfter(Duration),
 }
@@ -227,7 +228,7 @@ impl IdleDevice {
         Some(client_frame::Frame::Send(send))
     }
 
-    /// Records a frame, and returns the answer to it.
+    /// Updates the statistics for a received frame, and returns the reply to send, if any.
     fn handle_frame(&self, frame: &ServerFrame) -> Option<client_frame::Frame> {
         let up_to_seq = match frame.frame.as_ref()? {
             server_frame::Frame::Accepted(_) => {

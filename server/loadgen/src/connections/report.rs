@@ -1,11 +1,11 @@
-//! The report about idle connections, as JSON and for people.
+//! The report about idle connections, in JSON and human-readable form.
 
 use serde::Serialize;
 
 use crate::usage::kernel::SlabGrowth;
 use crate::{ReportRows, RunReport};
 
-/// Number of slab caches in the report for people.
+/// Number of slab caches listed in the human-readable report.
 const CACHES_SHOWN: usize = 5;
 
 /// The report. Field names are JSON keys.
@@ -17,7 +17,7 @@ pub struct ConnectionReport {
     pub connections: usize,
     /// Connections that could not be opened.
     pub failed: usize,
-    /// Reasons of some of these failures.
+    /// Error messages for some of the failed connections.
     pub failures: Vec<String>,
     /// Connections that ended before the end of the run.
     pub lost: usize,
@@ -29,13 +29,14 @@ pub struct ConnectionReport {
     pub logins_per_second: f64,
     /// How long the connections were idle.
     pub held_seconds: f64,
-    /// Memory of the gateway processes; `None` if they are not measured.
+    /// Gateway memory per connection; `None` if no gateway process was measured.
     pub bytes_per_connection: Option<f64>,
-    /// Memory of the kernel, for both ends of connections within this machine.
+    /// Kernel memory per connection. Includes both ends of a connection if both are on this
+    /// machine.
     pub kernel_bytes_per_connection: Option<f64>,
     #[serde(flatten)]
     pub(super) memory: MemoryReport,
-    /// Messages between some of the devices; `None` if there were none.
+    /// Results of the final message exchange; `None` if no messages were sent.
     pub talked: Option<RingReport>,
     /// Users whose session was found; `None` if they were not looked up.
     pub located: Option<usize>,
@@ -46,7 +47,7 @@ pub struct ConnectionReport {
 pub(super) struct MemoryReport {
     pub(super) rss_before_bytes: Option<u64>,
     pub(super) rss_after_bytes: Option<u64>,
-    /// The change of all slab caches together.
+    /// Total growth of the kernel's slab caches, in bytes.
     pub(super) kernel_bytes: Option<i64>,
     /// The caches that have grown most.
     pub(super) kernel_caches: Vec<SlabGrowth>,
@@ -65,7 +66,7 @@ pub struct RingReport {
     pub arrived: usize,
     /// The median of the latencies.
     pub p50_ms: f64,
-    /// The latency that one in a hundred messages exceeds.
+    /// The 99th percentile of the latency.
     pub p99_ms: f64,
     /// The highest latency.
     pub max_ms: f64,

@@ -1,4 +1,5 @@
-//! A device for load: one connection that sends messages and acknowledges everything it receives.
+//! A minimal device for load tests: one connection that sends messages and acknowledges everything
+//! it receives.
 //!
 //! Unlike the device library, this device stores no messages and resends none, so a message that is
 //! lost on the way is counted as lost. One acknowledgement covers all frames that are read
@@ -29,11 +30,11 @@ const READ_BYTES: usize = 16 * 1024;
 /// Identifies a message of a run.
 pub(crate) type MessageId = [u8; 16];
 
-/// Called by a device while it reads.
+/// Callbacks that a device invokes as it reads frames from its gateway.
 pub(crate) trait DeviceObserver: std::marker::Send + Sync + 'static {
-    /// The gateway has accepted a message of this device: it is durable.
+    /// Called when the gateway has accepted a message from this device, so the message is durable.
     fn on_accepted(&self, id: &MessageId);
-    /// A message has arrived at this device.
+    /// Called when a message arrives at this device.
     fn on_delivered(&self, id: &MessageId);
 }
 
@@ -52,12 +53,12 @@ pub(crate) struct LoadDevice {
 pub(crate) struct SendRefusal {
     /// The name of the error code.
     pub(crate) code: &'static str,
-    /// Zero: do not retry.
+    /// How long to wait before retrying. Zero means that the message must not be retried.
     pub(crate) retry_after: Duration,
 }
 
 impl LoadDevice {
-    /// Connects and logs in. Tasks serve the connection until it ends.
+    /// Connects and logs in. Background tasks then serve the connection until it ends.
     pub(crate) async fn connect(
         address: &str,
         hello: Hello,
@@ -196,7 +197,7 @@ async fn read_frames(
     }
 }
 
-/// Returns the seq to acknowledge; 0 for a frame without one.
+/// Handles a frame from the gateway. Returns the seq to acknowledge, or 0 if there is none.
 fn handle_frame(
     device: &LoadDevice,
     observer: &impl DeviceObserver,

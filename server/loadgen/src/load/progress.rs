@@ -7,7 +7,7 @@ use crate::progress::Progress;
 
 /// Interval between updates.
 pub(crate) const UPDATE_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval between printed lines if there is no terminal.
+/// Interval between progress lines when standard error is not a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Shows the rate since the last update, and totals.

@@ -1,4 +1,4 @@
-//! The report of a load run, as JSON and for people.
+//! The report of a load run, in JSON and human-readable form.
 
 use std::collections::BTreeMap;
 
@@ -22,11 +22,11 @@ pub struct LoadSettings {
     pub connections: usize,
     /// Calls in flight on each connection.
     pub in_flight: usize,
-    /// Items of each call.
+    /// Items per call.
     pub batch: usize,
     /// Number of users that the items refer to.
     pub users: u64,
-    /// Bytes of each body; `None` for items without one.
+    /// Size of each message body in bytes; `None` if the items have no body.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size: Option<usize>,
 }
@@ -39,47 +39,48 @@ pub struct LoadReport {
     pub settings: LoadSettings,
     /// `closed` or `open`.
     pub r#loop: &'static str,
-    /// Seconds before anything was measured.
+    /// Length of the warm-up, which is not measured.
     pub warmup_seconds: f64,
-    /// Seconds that were measured.
+    /// Length of the measured window.
     pub seconds: f64,
-    /// Items done within the measured seconds.
+    /// Items that succeeded within the measured window.
     pub items: u64,
     /// Items done per second.
     pub items_per_s: f64,
     /// Open loop: the requested rate.
     pub offered_per_s: Option<f64>,
-    /// Calls whose latency is included.
+    /// Number of answered calls that the latency statistics cover.
     pub calls_answered: u64,
     /// Open loop: calls that were due and never started.
     pub calls_missed: u64,
     /// Calls that were still not answered ten seconds after the end of the run.
     pub calls_unanswered: u64,
-    /// Items that were not done, by status. Includes items of the warm-up.
+    /// Number of failed items, by status. Includes items of the warm-up.
     pub refused: BTreeMap<&'static str, u64>,
     /// Time from the moment at which a call was due until its answer.
     pub latency_ms: LatencySummary,
-    /// Messages between devices: the time from the first attempt to send a message until the
+    /// Only for `bench message`: the time from the first attempt to send a message until the
     /// gateway had accepted it. Includes messages of the warm-up.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sent_ms: Option<LatencySummary>,
     /// Like `sent_ms`, but from the last attempt.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub taken_ms: Option<LatencySummary>,
-    /// Messages between devices: attempts repeated because a server was overloaded.
+    /// Only for `bench message`: the number of retries caused by an overloaded server.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sent_again: Option<u64>,
-    /// Messages between devices: accepted messages that had not arrived some time after the end.
+    /// Only for `bench message`: accepted messages that were still undelivered after a grace period
+    /// at the end of the run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub safe_and_lost: Option<usize>,
-    /// Buckets of the latency: the upper bound in milliseconds, and the calls between the bound of
-    /// the previous bucket and this one.
+    /// The latency histogram, as pairs of a bucket's upper bound in milliseconds and the number of
+    /// calls in the bucket. The counts are not cumulative.
     pub histogram: Vec<(f64, u64)>,
     /// CPU time of all server processes per item, in microseconds.
     pub server_cpu_us_per_item: Option<f64>,
     /// CPU time of this process per item, in microseconds.
     pub client_cpu_us_per_item: Option<f64>,
-    /// What each server process used.
+    /// CPU and memory usage of each server process.
     pub servers: Vec<UsageDelta>,
 }
 
@@ -162,8 +163,8 @@ impl LoadReport {
     }
 }
 
-/// Returns the buckets. The bound of each is about a tenth higher than the bound of the previous
-/// one.
+/// Converts the histogram to the report's buckets. Each upper bound is about 10 % higher than the
+/// previous one.
 fn buckets(latency_us: &Histogram<u64>) -> Vec<(f64, u64)> {
     latency_us
         .iter_log(100, 1.1)

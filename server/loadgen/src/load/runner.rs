@@ -14,20 +14,20 @@ use crate::limits::LOAD_IN_FLIGHT_MAX;
 use crate::options::{number, seconds};
 use crate::usage::processes::{self, ProcessUsage, UsageDelta};
 
-/// Shortest time that is measured.
+/// Minimum length of the measured window.
 const MEASURED_MIN: Duration = Duration::from_millis(100);
 /// How long calls may take after the end of the run.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause of a worker after a call in which no item was done. Without the pause, a worker would
 /// repeat refused calls in a busy loop.
 const PAUSE_AFTER_REFUSAL: Duration = Duration::from_millis(5);
-/// Maximum number of sets of totals. There are several, so that workers rarely wait for each
-/// other's locks.
+/// Maximum number of `SharedCallTotals` in a run. Using several reduces lock contention between
+/// workers.
 const TOTALS_MAX: usize = 8;
 
 /// A connection over which a benchmark makes its calls.
 pub(crate) trait LoadTarget: Send + Sync + 'static {
-    /// Makes a call. Numbers start at 0 and are unique within the run.
+    /// Makes one call. `number` counts from 0 and is unique within the run.
     fn call(&self, number: u64) -> impl Future<Output = LoadCallResult> + Send;
 }
 
@@ -70,9 +70,9 @@ pub(crate) struct LoadResult {
     pub(crate) calls_missed: u64,
     /// Calls that were not answered within [`DRAIN_TIMEOUT`] after the end.
     pub(crate) calls_unanswered: usize,
-    /// What the server processes used while the run was measured.
+    /// CPU and memory usage of the server processes during the measured window.
     pub(crate) servers: Vec<UsageDelta>,
-    /// CPU seconds of this process in the same time.
+    /// CPU time of this process during the measured window.
     pub(crate) own_cpu_seconds: f64,
 }
 
@@ -139,7 +139,7 @@ async fn make_calls<T: LoadTarget>(
     }
 }
 
-/// Shows progress, and reads the usage of processes at the start and at the end of the window.
+/// Shows progress, and samples CPU and memory usage at both ends of the measured window.
 async fn observe(
     totals: Vec<Arc<SharedCallTotals>>,
     schedule: CallSchedule,

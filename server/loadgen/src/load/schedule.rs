@@ -12,7 +12,7 @@ const PACING_SLEEP_MAX: Duration = Duration::from_millis(50);
 /// A call that may start.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ScheduledCall {
-    /// Counts the calls of all workers from 0.
+    /// Sequence number of the call across all workers, from 0.
     pub(crate) number: u64,
     /// The instant from which the latency of the call is measured.
     pub(crate) due: Instant,
@@ -32,18 +32,18 @@ pub(crate) struct CallSchedule {
 struct Pacer {
     start: Instant,
     interval: Duration,
-    /// One permit for each call that is due and has not started. A thread adds them, because the
-    /// timers of the runtime have a resolution of a millisecond.
+    /// One permit for each call that is due and has not started. A dedicated thread adds the
+    /// permits, because Tokio's timers have only millisecond resolution.
     overdue: Arc<Semaphore>,
 }
 
 impl CallSchedule {
-    /// Closed loop: a call is due whenever a worker asks for one.
+    /// Creates a closed-loop schedule: a call is due whenever a worker asks for one.
     pub(crate) fn closed_loop(end: Instant) -> CallSchedule {
         CallSchedule { next_number: Arc::default(), end, pacer: None }
     }
 
-    /// Open loop: one call is due every `interval` from `start` to `end`.
+    /// Creates an open-loop schedule: one call is due every `interval` from `start` to `end`.
     pub(crate) fn open_loop(start: Instant, end: Instant, interval: Duration) -> CallSchedule {
         let interval = interval.max(Duration::from_nanos(1));
         let overdue = Arc::new(Semaphore::new(0));
@@ -92,7 +92,7 @@ impl Pacer {
             let elapsed = now.min(end).saturating_duration_since(self.start);
             let due = u64::try_from(elapsed.as_nanos() / self.interval.as_nanos()).unwrap_or(0) + 1;
             let new = if now >= self.start { due.saturating_sub(released) } else { 0 };
-            // A semaphore panics above its maximum of permits.
+            // Adding permits beyond `Semaphore::MAX_PERMITS` would panic.
             let capacity = Semaphore::MAX_PERMITS - self.overdue.available_permits();
             self.overdue.add_permits(usize::try_from(new).unwrap_or(usize::MAX).min(capacity));
             released += new;

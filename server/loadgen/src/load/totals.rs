@@ -10,14 +10,14 @@ use switchboard_api::v1::ItemStatus;
 /// Longest latency that a histogram can record, in microseconds. Longer latencies are recorded as
 /// this value.
 const LATENCY_US_MAX: u64 = 600_000_000;
-/// Significant digits of a latency.
+/// Precision of the latency histograms, in significant decimal digits.
 const LATENCY_DIGITS: u8 = 3;
 
 /// The result of one call.
 #[derive(Debug, Default)]
 pub(crate) struct LoadCallResult {
     pub(crate) items_done: u64,
-    /// Number of items that were not done, by status.
+    /// Number of failed items, by status.
     pub(crate) refused: BTreeMap<&'static str, u64>,
 }
 
@@ -30,7 +30,7 @@ impl LoadCallResult {
         }
     }
 
-    /// Counts items that were not done.
+    /// Counts `items` items as failed with `status`.
     pub(crate) fn count_refused(&mut self, status: &'static str, items: u64) {
         *self.refused.entry(status).or_default() += items;
     }
@@ -49,7 +49,7 @@ impl MeasuredWindow {
     }
 }
 
-/// Sums over calls.
+/// Aggregated results of many calls.
 #[derive(Debug, Clone)]
 pub(crate) struct CallTotals {
     /// Items done in the whole run.
@@ -58,7 +58,7 @@ pub(crate) struct CallTotals {
     pub(crate) items: u64,
     /// Calls that were due within the window and were answered.
     pub(crate) calls: u64,
-    /// Items that were not done in the whole run, by status.
+    /// Failed items in the whole run, by status.
     pub(crate) refused: BTreeMap<&'static str, u64>,
     /// Latencies in microseconds, from the time at which a call was due until its answer. Only
     /// calls due within the window are included.
@@ -88,7 +88,7 @@ impl CallTotals {
     }
 }
 
-/// An empty histogram of microseconds.
+/// Creates an empty histogram for latencies in microseconds.
 pub(crate) fn new_latency_histogram() -> Histogram<u64> {
     #[allow(clippy::expect_used, reason = "the bounds are constants, and tests create histograms")]
     Histogram::new_with_bounds(1, LATENCY_US_MAX, LATENCY_DIGITS).expect("the bounds are in order")

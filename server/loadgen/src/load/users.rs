@@ -19,7 +19,7 @@ pub(crate) struct UserPool {
 }
 
 impl UserPool {
-    /// A pool of this number of users, at least one. Their names begin with `bench-`.
+    /// Creates a pool of `users` users, at least one. Their names begin with `bench-`.
     pub(crate) fn new(users: u64) -> UserPool {
         UserPool::with_prefix(BENCH_PREFIX, users)
     }
@@ -29,7 +29,7 @@ impl UserPool {
         UserPool { prefix: prefix.into(), users: users.max(1) }
     }
 
-    /// Pseudorandom users for the items of a call; the same in every run.
+    /// Chooses a pseudorandom user for each item of a call. Every run makes the same choices.
     ///
     /// Their names share one allocation, like the names in a request that a server has received.
     pub(crate) fn choose(&self, call: u64, items: usize) -> impl Iterator<Item = Bytes> + use<> {
@@ -56,12 +56,12 @@ pub fn user_name(number: u64) -> Bytes {
     user_names(Bytes::from_static(BENCH_PREFIX), std::iter::once(number)).next().unwrap_or_default()
 }
 
-/// The name of the user of a device.
+/// Returns the user name `{prefix}-{device}`.
 pub(crate) fn prefixed_user(prefix: &str, device: usize) -> Bytes {
     format!("{prefix}-{device}").into()
 }
 
-/// A pseudorandom index below `len` for a call; the same in every run.
+/// Derives a pseudorandom index below `len` from `call`. Every run gets the same index.
 pub(crate) fn choose_index(call: u64, len: usize) -> usize {
     // The high half of the product is uniform, and needs no division.
     ((u128::from(mix(call)) * len as u128) >> 64) as usize
@@ -82,8 +82,8 @@ fn user_names(prefix: Bytes, numbers: impl Iterator<Item = u64>) -> impl Iterato
     })
 }
 
-/// A random first half for the message ids of a run. It marks them as UUIDs of version 7, because
-/// version 15 is reserved for copies.
+/// Generates the random first 8 bytes shared by a run's message ids. Sets the UUID version bits to
+/// 7, because random bits could give version 15, which is reserved for copies of messages.
 pub(crate) fn random_id_prefix() -> u64 {
     rand::random::<u64>() & !0xf000 | 0x7000
 }
@@ -99,8 +99,8 @@ pub(crate) fn message_ids(id_prefix: u64, call: u64, items: usize) -> impl Itera
     })
 }
 
-/// A permutation of 64-bit numbers without visible order: the finalizer of SplitMix64 (Steele et
-/// al., "Fast splittable pseudorandom number generators", 2014).
+/// Scrambles `number` with a pseudorandom permutation: the finalizer of SplitMix64 (Steele et al.,
+/// "Fast splittable pseudorandom number generators", 2014).
 pub fn mix(number: u64) -> u64 {
     let mixed = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -16,7 +16,7 @@ pub struct ChildProcess {
 }
 
 impl ChildProcess {
-    /// Starts `command`, with the standard streams that are set in it.
+    /// Spawns `command` without changing its stdin, stdout and stderr settings.
     pub fn spawn(command: &mut Command) -> io::Result<ChildProcess> {
         command.spawn().map(|child| ChildProcess { child })
     }
@@ -26,8 +26,7 @@ impl ChildProcess {
         self.child.id()
     }
 
-    /// Calls `on_line` for each line of a piped standard output, on a thread that ends with the
-    /// output.
+    /// Spawns a thread that calls `on_line` for each line of the piped standard output, until EOF.
     pub fn for_each_line(&mut self, mut on_line: impl FnMut(String) + Send + 'static) {
         if let Some(stdout) = self.child.stdout.take() {
             std::thread::spawn(move || {
@@ -36,12 +35,12 @@ impl ChildProcess {
         }
     }
 
-    /// The piped standard output. Only the first call returns it.
+    /// Takes the piped standard output. Later calls return `None`.
     pub fn take_stdout(&mut self) -> Option<ChildStdout> {
         self.child.stdout.take()
     }
 
-    /// The piped standard error. Only the first call returns it.
+    /// Takes the piped standard error. Later calls return `None`.
     pub fn take_stderr(&mut self) -> Option<ChildStderr> {
         self.child.stderr.take()
     }
@@ -64,7 +63,7 @@ impl ChildProcess {
         Ok(kill_process(pid.ok_or(io::ErrorKind::NotFound)?, signal)?)
     }
 
-    /// Whether the process has not exited.
+    /// Whether the process is still running.
     pub fn is_running(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(None))
     }

@@ -10,11 +10,11 @@ const PORT_MIN: u16 = 10_000;
 /// First ephemeral port, if the system does not report it.
 const EPHEMERAL_PORT_MIN_DEFAULT: u16 = 32_768;
 
-/// Loopback addresses whose ports are free.
+/// Finds `count` loopback addresses with free ports.
 ///
 /// The ports lie below the ephemeral range, so that no outgoing connection takes a port while its
-/// server is down. Another server may still take a port first. The start of the intended server
-/// then fails.
+/// server is down. Another server may still take a port first. The intended server then fails to
+/// start.
 pub fn free_addresses(count: usize) -> io::Result<Vec<SocketAddr>> {
     let ephemeral_port_min = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range")
         .ok()

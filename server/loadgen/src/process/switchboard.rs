@@ -18,8 +18,8 @@ use super::ChildProcess;
 #[derive(Debug)]
 pub struct SwitchboardProcess {
     process: ChildProcess,
-    /// Unbounded: a server prints a handful of lines in its life. The mutex only makes this type
-    /// `Sync`; it is never locked.
+    /// Lines of standard output. The channel is unbounded, because a server prints only a few
+    /// lines. The mutex only makes this type `Sync`; it is never locked.
     lines: Mutex<Receiver<String>>,
     addresses: BTreeMap<String, SocketAddr>,
 }
@@ -60,17 +60,17 @@ impl SwitchboardProcess {
         Ok(SwitchboardProcess { process, lines: Mutex::new(lines), addresses: BTreeMap::new() })
     }
 
-    /// The process itself.
+    /// Returns the underlying child process.
     pub fn process(&self) -> &ChildProcess {
         &self.process
     }
 
-    /// The process itself, to write to it or to end it.
+    /// Returns the underlying child process mutably, to write to its input or to stop it.
     pub fn process_mut(&mut self) -> &mut ChildProcess {
         &mut self.process
     }
 
-    /// The next line of standard output.
+    /// Waits up to `timeout` for the next line of standard output.
     pub fn next_line(&mut self, timeout: Duration) -> Result<String, StartupError> {
         let line = self.lines.get_mut().recv_timeout(timeout).map_err(|error| match error {
             RecvTimeoutError::Disconnected => StartupError::Exited,

@@ -6,7 +6,7 @@
 //! it is submitted to the sender's device. A message must not be delivered after a message with a
 //! higher ordinal.
 //!
-//! Times are arguments, in microseconds since the start of the replay.
+//! The caller passes in all times, as microseconds since the start of the replay.
 
 use std::collections::HashMap;
 
@@ -16,7 +16,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::limits::FAULT_EXAMPLES_MAX;
 use crate::load::device::MessageId;
 
-/// A message of the corpus. Users are indices.
+/// A message of the corpus. Users are identified by their index in the corpus.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ExpectedMessage {
     pub(super) from: usize,
@@ -27,7 +27,7 @@ pub(super) struct ExpectedMessage {
     pub(super) is_marked_as_read: bool,
 }
 
-/// Bodies are compared by this hash.
+/// Hashes a message body. The checker compares hashes instead of bodies.
 pub(super) fn body_hash(body: &[u8]) -> u128 {
     xxh3_128(body)
 }
@@ -45,9 +45,9 @@ pub(super) enum MessageFault {
     OutOfOrder,
     /// Delivered to the application again.
     DeliveredTwice,
-    /// Delivered with another body or sender.
+    /// Delivered with the wrong body or sender.
     Altered,
-    /// Delivered to another user.
+    /// Delivered to the wrong user.
     Misdelivered,
     /// Delivered, but the sender got no *delivered* receipt.
     DeliveredReceiptMissing,
@@ -105,8 +105,8 @@ pub(super) struct MessageCounts {
     pub(super) receipts_delivered: u64,
     /// Messages with a *read* receipt.
     pub(super) receipts_read: u64,
-    /// Deliveries and receipts with ids that are not of this replay, such as ids of an earlier
-    /// replay.
+    /// Deliveries and receipts for messages that this replay did not send, such as leftovers from
+    /// an earlier replay.
     pub(super) unknown: u64,
 }
 
@@ -129,7 +129,7 @@ pub(super) struct FaultOccurrences {
     pub(super) examples: Vec<String>,
 }
 
-/// Follows all messages of a replay.
+/// Tracks the progress of every message in a replay.
 #[derive(Debug)]
 pub(super) struct MessageChecker {
     messages: Vec<MessageProgress>,
@@ -143,7 +143,7 @@ pub(super) struct MessageChecker {
 }
 
 impl MessageChecker {
-    /// Methods identify a message by its index in `expected`.
+    /// Creates a checker. Its methods identify a message by its index in `expected`.
     pub(super) fn new(expected: Vec<ExpectedMessage>) -> MessageChecker {
         let reads_expected =
             expected.iter().map(|message| u64::from(message.is_marked_as_read)).sum();
@@ -199,8 +199,8 @@ impl MessageChecker {
         }
     }
 
-    /// Records that a message was shown to `user`. Returns `None` if the message is not of this
-    /// replay or not for this user.
+    /// Records that a message was shown to `user`. Returns `None` if the message was not sent by
+    /// this replay or is not addressed to `user`.
     pub(super) fn on_delivered(
         &mut self,
         user: usize,
@@ -254,9 +254,9 @@ impl MessageChecker {
         });
     }
 
-    /// Records that a receipt from user `by` reached `user`. Returns the message and the time since
-    /// it was submitted. Returns `None` if the receipt is wrong or repeats what an earlier receipt
-    /// said.
+    /// Records that a receipt from user `by` reached `user`. Returns the message's index and the
+    /// time since the message was submitted. Returns `None` if the receipt is wrong or repeats what
+    /// an earlier receipt said.
     pub(super) fn on_receipt(
         &mut self,
         user: usize,

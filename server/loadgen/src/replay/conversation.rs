@@ -37,7 +37,8 @@ pub(super) async fn replay_conversation(
         wait_for_answers(&mut in_flight, in_flight_max).await;
         last_sender = Some(message.from);
         let Some(sender) = replay.users.get(message.from) else { return };
-        // Fails only if the user is dropped, which happens after all conversations.
+        // Fails only if the `ReplayUser` is dropped, which happens after all conversations have
+        // ended.
         let _ = sender.is_present.subscribe().wait_for(|is_present| *is_present).await;
         in_flight.push_back(submit(
             &replay,

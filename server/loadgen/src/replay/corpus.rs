@@ -50,7 +50,8 @@ impl Corpus {
         self.conversations.iter().map(|conversation| conversation.messages.len()).sum()
     }
 
-    /// Keeps the first `messages_max` messages, counted conversation by conversation.
+    /// Truncates the corpus to `messages_max` messages. Keeps conversations in order; the last one
+    /// kept may be cut short.
     pub fn limit(self, messages_max: usize) -> Corpus {
         let mut limited = CorpusBuilder::default();
         let mut remaining = messages_max;
@@ -99,7 +100,7 @@ impl CorpusBuilder {
         self.corpus
     }
 
-    /// The index of a user, who is added if new.
+    /// Returns the index of the user `name`, adding the user if necessary.
     fn user(&mut self, name: &str) -> usize {
         if let Some(index) = self.users.get(name) {
             return *index;
@@ -119,7 +120,7 @@ pub enum CorpusError {
     Read {
         /// The file.
         path: PathBuf,
-        /// The error of the system.
+        /// The underlying I/O error.
         source: std::io::Error,
     },
     /// The file is larger than [`CORPUS_BYTES_MAX`].
@@ -155,7 +156,7 @@ pub enum CorpusError {
     Message {
         /// The name of the conversation.
         conversation: String,
-        /// The position of the message in it.
+        /// The position of the message in the conversation.
         n: u64,
         /// What is wrong.
         reason: &'static str,

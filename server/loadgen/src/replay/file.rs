@@ -147,8 +147,8 @@ fn write_lines(corpus: &Corpus, out: &mut impl Write) -> io::Result<()> {
         }
     }
     lines.sort_by_key(|line| line.at);
-    // Timestamps may go backwards within a conversation. Sorting by conversation then keeps its
-    // messages in order.
+    // Timestamps may go backwards within a conversation. If sorting by time has reordered a
+    // conversation, the lines are sorted by conversation and `n` instead.
     let is_in_order = lines
         .iter()
         .try_fold(HashMap::<&str, u64>::new(), |mut next, line| {
@@ -205,7 +205,7 @@ mod tests {
             encoder.write_all(text.as_bytes()).unwrap();
             encoder.finish().unwrap()
         };
-        // With this limit, 101 bytes are read, which end within a character.
+        // With this limit, 101 bytes are read, so the read ends in the middle of a UTF-8 character.
         let (limit, text) = (100, "é".repeat(100));
         let packed = gzip(&text, Compression::default());
         let stored = gzip(&text, Compression::none());

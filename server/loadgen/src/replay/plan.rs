@@ -13,7 +13,7 @@ use super::corpus::{Corpus, RecordedConversation};
 use crate::limits::PRESENCE_MIN;
 use crate::options::{number, seconds};
 
-/// Only 1 in 440,000 offline periods is longer than the mean length times this number.
+/// The longest expected offline period, as a multiple of the mean. Only 1 in 440,000 is longer.
 const OFFLINE_MEANS_MAX: u32 = 13;
 
 /// The timing of a replay.
@@ -88,8 +88,8 @@ fn pauses(conversation: &RecordedConversation, options: &PlanOptions) -> Vec<Dur
     first.into_iter().chain(later).collect()
 }
 
-/// Whether each message of a conversation is read. A message counts as read if its recipient writes
-/// something later in the same conversation.
+/// Decides which messages of a conversation are marked as read. A message counts as read if its
+/// recipient writes something later in the same conversation.
 pub(super) fn plan_reads(conversation: &RecordedConversation) -> Vec<bool> {
     let messages = conversation.messages.iter().enumerate();
     let last_by_sender: HashMap<usize, usize> =
@@ -121,7 +121,7 @@ pub(super) struct PresencePlan {
 }
 
 impl PresencePlan {
-    /// `None` if users are always online.
+    /// Creates the plan for `user`. Returns `None` if the options keep users always online.
     pub(super) fn new(options: &PlanOptions, user: u64) -> Option<PresencePlan> {
         let fraction = options.offline_fraction;
         if fraction <= 0.0 {

@@ -1,8 +1,8 @@
 //! The record of a replay: the checker, the connections of devices, and latencies.
 //!
-//! Times are arguments, in microseconds since the start of the replay. A latency counts only if the
-//! connections that it depends on have lasted since the message was submitted. Otherwise it would
-//! measure how long users were offline.
+//! The caller passes in all times, as microseconds since the start of the replay. A latency is
+//! recorded only if the devices involved have stayed connected since the message was submitted.
+//! Otherwise the latency would measure how long users were offline.
 
 use hdrhistogram::Histogram;
 use switchboard_device::ReceiptState;
@@ -54,7 +54,7 @@ pub(super) struct ReplayRecord {
 }
 
 impl ReplayRecord {
-    /// A record for users who are all offline.
+    /// Creates a record in which all users start offline.
     pub(super) fn new(users: usize, expected: Vec<ExpectedMessage>) -> ReplayRecord {
         let users_of: Vec<_> = expected.iter().map(|message| (message.from, message.to)).collect();
         let offline = ConnectionHistory { offline_since_us: Some(0), ..Default::default() };
@@ -76,7 +76,7 @@ impl ReplayRecord {
         &self.checker
     }
 
-    /// The device of `user` has connected.
+    /// Records that the device of `user` has connected.
     pub(super) fn on_connected(&mut self, user: usize, now_us: u64) {
         let (from_us, to_us) = (self.measured_from_us, self.measured_to_us);
         let Some(connection) = self.connections.get_mut(user) else { return };
@@ -86,7 +86,7 @@ impl ReplayRecord {
         }
     }
 
-    /// The device of `user` has no connection.
+    /// Records that the device of `user` is disconnected.
     pub(super) fn on_disconnected(&mut self, user: usize, now_us: u64) {
         if let Some(connection) = self.connections.get_mut(user) {
             connection.offline_since_us.get_or_insert(now_us);
@@ -123,8 +123,8 @@ impl ReplayRecord {
         if let Some(latency_us) = self.checker.on_accepted(message, now_us) {
             self.accepted_us.saturating_record(latency_us);
         }
-        // The recipient may have been online in between. This is rare, and the count is only
-        // informative.
+        // The recipient may have been briefly online between submission and acceptance. Ignoring
+        // that is fine: it is rare, and `enqueued_offline` is only informative.
         let before = self.connections_at_submission.get(message).map_or(0, |at| at.recipient);
         let was_offline = before == 0 && self.current_connections(message).recipient == 0;
         self.enqueued_offline += u64::from(was_offline);
@@ -217,7 +217,7 @@ impl ReplayRecord {
     }
 }
 
-/// The part of the time from `since_us` to `until_us` that lies within the measured time.
+/// Returns how much of `since_us..until_us` lies within the measured window `from_us..to_us`.
 fn overlap(since_us: u64, until_us: u64, from_us: u64, to_us: Option<u64>) -> u64 {
     until_us.min(to_us.unwrap_or(u64::MAX)).saturating_sub(since_us.max(from_us))
 }

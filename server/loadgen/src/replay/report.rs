@@ -1,4 +1,4 @@
-//! The report of a replay, as JSON and for people, and the verdict.
+//! The report of a replay, in JSON and human-readable form, and its pass/fail verdict.
 
 use serde::Serialize;
 
@@ -22,13 +22,13 @@ pub struct ReplayReport {
     pub out_of_order: u64,
     /// Messages shown again.
     pub shown_twice: u64,
-    /// Messages shown with another body or sender.
+    /// Messages shown with the wrong body or sender.
     pub body_mismatches: u64,
     /// The sum of `repeats_dropped` and `duplicates_answered`.
     pub repeats: u64,
     /// Repeated deliveries that devices dropped.
     pub repeats_dropped: u64,
-    /// Repeated sends that the store recognised.
+    /// Resent messages that the store recognised as duplicates.
     pub duplicates_answered: u64,
     /// Repeated receipts that devices dropped.
     pub receipt_repeats: u64,
@@ -45,13 +45,13 @@ pub struct ReplayReport {
     pub receipts_read_missing: u64,
     /// Receipts from or for the wrong user, or for a message that was not delivered or not read.
     pub receipts_wrong: u64,
-    /// Messages shown to another user.
+    /// Messages shown to the wrong user.
     pub misdelivered: u64,
     /// Messages refused permanently.
     pub refused: u64,
     /// Messages submitted but neither accepted nor refused.
     pub unaccepted: u64,
-    /// Deliveries and receipts with ids that are not of this replay.
+    /// Deliveries and receipts for messages that this replay did not send.
     pub strangers: u64,
     /// Share of the time that users were offline. The measurement ends when the last message is
     /// submitted.
@@ -62,7 +62,7 @@ pub struct ReplayReport {
     pub reconnects: u64,
     /// Length of the replay.
     pub seconds: f64,
-    /// Time after the last message was submitted, which is included in `seconds`.
+    /// Time from the last submission to the end of the replay. Included in `seconds`.
     pub drain_seconds: f64,
     /// Time from submission to acceptance. Includes the time that the sender was offline.
     pub sent_ms: LatencySummary,
@@ -84,7 +84,7 @@ pub struct ReplayReport {
     pub drained: bool,
     /// Whether there are no `failures`.
     pub passed: bool,
-    /// What went wrong, in words.
+    /// A description of each failure.
     pub failures: Vec<String>,
 }
 

@@ -30,11 +30,11 @@ use crate::options::{GatewayOptions, seconds};
 use crate::progress::Progress;
 use crate::{LoadError, LoginTokens};
 
-/// Interval at which progress is shown and the end is checked.
+/// How often progress is updated and the replay is checked for completion.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The bar that shows progress on a terminal.
 const PROGRESS_TEMPLATE: &str = "{elapsed_precise} {wide_bar} {msg}";
-/// Interval between lines about the progress where there is no terminal.
+/// Interval between progress lines when standard error is not a terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// How a corpus is replayed.
@@ -62,7 +62,8 @@ pub struct ReplayOptions {
     pub quiet: bool,
 }
 
-/// Replays a corpus. Fails if not all devices connect; every later fault is in the report.
+/// Replays a corpus. Returns an error if a device cannot connect at the start. Later faults are
+/// listed in the report instead.
 pub async fn run_replay(
     corpus: Corpus,
     options: &ReplayOptions,
@@ -169,7 +170,7 @@ async fn wait_until_connected(replay: &Replay, timeout: Duration) -> Result<(), 
     let mut abort_reason = replay.abort_reason.subscribe();
     let all_connected = async {
         for user in &replay.users {
-            // Fails only if the user is dropped, which happens later.
+            // Fails only if the `ReplayUser` is dropped, which happens later.
             let _ = user.is_connected.subscribe().wait_for(|connected| *connected).await;
         }
     };

@@ -16,7 +16,7 @@ use super::record::ReplayRecord;
 #[derive(Debug)]
 pub(super) struct ReplayUser {
     pub(super) device: Device,
-    /// Whether the user may write. A connection that breaks does not change this.
+    /// Whether the user is in an online period and may write. Unaffected by connection failures.
     pub(super) is_present: watch::Sender<bool>,
     pub(super) is_connected: watch::Sender<bool>,
 }
@@ -104,7 +104,7 @@ pub(super) struct ReplayStatus {
     pub(super) users_online: usize,
     pub(super) repeats: u64,
     pub(super) reconnects: u64,
-    /// Time since the last message was submitted; 0 before that.
+    /// Time since the final message was submitted; 0 while messages remain to be submitted.
     pub(super) draining_us: u64,
 }
 

@@ -20,8 +20,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// Messages to mark as read, with their senders.
 type PendingReads = Vec<(Bytes, MessageId)>;
 
-/// The application of a user: records events, acknowledges messages, and marks them as read if the
-/// plan says so.
+/// Simulates a user's application: records events, acknowledges messages, and marks them as read if
+/// the plan says so.
 pub(super) async fn run_application(
     replay: Arc<Replay>,
     user: usize,
@@ -89,7 +89,8 @@ fn mark_as_read(replay: &Replay, user: usize, reads: &mut PendingReads) {
     reads.clear();
 }
 
-/// Follows the plan of a user until `stay_online` is cancelled, and then stays online.
+/// Takes the user offline and online as planned. Once `stay_online` is cancelled, the user stays
+/// online.
 pub(super) async fn follow_presence(
     replay: Arc<Replay>,
     user: usize,

@@ -28,7 +28,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const IN_FLIGHT_MAX: usize = 256;
 /// Longest time for which calls are scheduled.
 const SCHEDULE_MAX: Duration = Duration::from_secs(3_600);
-/// This bit is set in the numbers of messages to the crowd.
+/// Set in a message's number if its recipient belongs to the crowd.
 const TO_CROWD_BIT: u64 = 1 << 63;
 /// Bytes of each body.
 const BODY_BYTES: usize = 256;
@@ -51,7 +51,7 @@ pub(super) struct Bystanders {
     pending: Arc<PendingMessages>,
     user_prefix: String,
     id_prefix: u64,
-    /// The prefix of the crowd's users, and the number of its devices.
+    /// The crowd's user name prefix and device count.
     crowd: (String, usize),
     /// Numbers of accepted messages to the crowd. Locked to add a number, or to copy all.
     accepted_messages_to_crowd: Mutex<Vec<u64>>,
@@ -192,7 +192,7 @@ impl Bystanders {
 }
 
 impl PeriodicCalls {
-    /// Starts no further call, waits for the calls in flight, and returns all calls.
+    /// Stops starting calls, waits for those in flight, and returns the timings of all calls.
     pub(super) async fn stop(mut self) -> Vec<TimedCall> {
         self.schedule.close();
         while self.workers.join_next().await.is_some() {}

@@ -13,7 +13,7 @@ use crate::{LoadError, LoginTokens};
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(600);
 /// Interval at which the status of the crowd is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long workers may take to confirm the announcement of the kill.
+/// How long workers may take to acknowledge that the kill is about to happen.
 const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a worker may take for its last report.
 const RESULTS_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,7 +38,7 @@ pub(super) struct CrowdStatus {
 }
 
 impl Crowd {
-    /// Starts workers for all devices of `options`, each with a share of them.
+    /// Starts the workers and divides the devices of `options` among them.
     pub(super) fn start(
         options: &CrowdOptions,
         tokens: &LoginTokens,
@@ -72,8 +72,8 @@ impl Crowd {
         })
     }
 
-    /// Waits until the condition holds, and calls `on_poll` meanwhile. Returns false after the
-    /// timeout.
+    /// Polls the crowd's status until `condition` holds, calling `on_poll` after each unsuccessful
+    /// poll. Returns false on timeout.
     pub(super) async fn wait_until(
         &self,
         timeout: Duration,

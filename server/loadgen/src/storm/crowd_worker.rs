@@ -18,11 +18,12 @@ use crate::{LoadError, LoginTokens};
 /// Workers run with a lower priority than servers, because in a real system devices run on other
 /// machines.
 const WORKER_NICENESS: i32 = 15;
-/// Maximum number of first logins in progress.
+/// Maximum number of concurrent initial logins.
 const LOGINS_MAX: usize = 256;
 /// Interval between reports.
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
-/// Number of message ids that a device remembers. In a storm, a device gets far fewer messages.
+/// Number of message ids that a device remembers to detect duplicates. In a storm, a device gets
+/// far fewer messages.
 const SEEN_MAX: usize = 4_096;
 
 /// Devices of a storm.
@@ -49,7 +50,7 @@ pub(super) struct CrowdReport {
     pub(super) received: usize,
     /// Whether the worker has received the announcement of the kill.
     pub(super) is_prepared: bool,
-    /// Only in the last report.
+    /// Set only in the worker's final report.
     pub(super) results: Option<CrowdResults>,
 }
 
@@ -185,7 +186,8 @@ async fn record_events(
     drop(login_permit);
 }
 
-/// Removes the address at the beginning of a reason, so that equal reasons are counted together.
+/// Strips the leading address from a failure reason, so that the same failure at different gateways
+/// is counted together.
 fn strip_address(reason: &str) -> &str {
     reason.split_once(": ").map_or(reason, |(_, rest)| rest)
 }

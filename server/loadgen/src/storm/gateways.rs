@@ -21,8 +21,8 @@ pub(super) struct StormGateway {
 }
 
 impl StormGateway {
-    /// Starts a gateway at which devices connect to `address`, and waits until it is ready. Settings
-    /// that are not among the arguments come from the environment of this process.
+    /// Starts a gateway that listens for devices on `address`, and waits until it is ready.
+    /// Settings that are not among the arguments come from the environment of this process.
     pub(super) async fn start(
         arguments: &[String],
         name: String,
@@ -62,7 +62,7 @@ fn gateway_command(
     command.arg("gateway").args(arguments).args(["--name", name]);
     command.args(["--listen", ANY_PORT, "--http", ANY_PORT, "--listen-ws", ANY_PORT]);
     command.args(["--listen-tcp", &address.to_string()]);
-    // Warnings about many devices at a time are expected here.
+    // Only errors are logged, because warnings about the flood of devices are expected.
     command.env("SWITCHBOARD_LOG__FILTER", "error").stdin(Stdio::null());
     Ok(command)
 }

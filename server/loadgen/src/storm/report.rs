@@ -1,4 +1,4 @@
-//! The report of a storm, as JSON and for people.
+//! The report of a storm, in JSON and human-readable form.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::time::Instant;
@@ -8,9 +8,9 @@ use serde::Serialize;
 use super::bystanders::TimedCall;
 use crate::{ReportRows, RunReport};
 
-/// Reconnects are counted in steps of this length.
+/// Width of the time buckets (steps) in which reconnects are counted.
 pub(super) const RECONNECT_STEP_MS: u64 = 100;
-/// The p99 of calls of bystanders is computed for steps of this length.
+/// Width of the time buckets (steps) for the bystanders' p99 latency.
 pub(super) const BYSTANDER_STEP_MS: u64 = 500;
 
 /// The report. Field names are JSON keys.
@@ -46,13 +46,13 @@ pub struct StormReport {
     pub others_step_ms: u64,
     /// Latencies of bystanders in each step. Steps are relative to the kill.
     pub others_by_step: Vec<LatencyStep>,
-    /// Look-ups of some devices of the crowd while the crowd reconnected.
+    /// Samples of the crowd's sessions, taken while the crowd reconnected.
     pub ghosts_by_time: Vec<StaleSessionSample>,
     /// Time from the kill until look-ups stopped returning sessions on killed gateways.
     pub ghosts_gone_ms: Option<u64>,
-    /// Sessions on killed gateways in a look-up of the whole crowd at the end.
+    /// Sessions still on killed gateways, according to the final look-up of the whole crowd.
     pub ghosts: usize,
-    /// Devices with a session on another gateway in the same look-up.
+    /// Devices with a session on a surviving gateway, according to the final look-up.
     pub found: usize,
     /// Accepted messages to the crowd, before and after the kill.
     pub sent: usize,
@@ -64,24 +64,25 @@ pub struct StormReport {
     pub shown_twice: usize,
 }
 
-/// Quantiles of times, in milliseconds.
+/// Quantiles of a set of durations, in milliseconds.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct TimeSummary {
-    /// The number of times.
+    /// The number of samples.
     pub count: usize,
-    /// The number of failed calls. Their times are included.
+    /// The number of failed calls. Their durations are included in the quantiles.
     pub failed: usize,
     /// The median.
     pub p50: f64,
-    /// 90 % of the times are at most this long.
+    /// The 90th percentile.
     pub p90: f64,
-    /// 99 % of the times are at most this long.
+    /// The 99th percentile.
     pub p99: f64,
     /// The longest.
     pub max: f64,
 }
 
-/// Calls of bystanders before the kill, and from the kill until all devices had reconnected.
+/// The bystanders' latency before the kill, compared with their latency between the kill and the
+/// last reconnect.
 #[derive(Debug, Serialize)]
 pub struct LatencyComparison {
     /// Before the kill.
@@ -92,7 +93,7 @@ pub struct LatencyComparison {
     pub p99_ratio: Option<f64>,
 }
 
-/// Calls of bystanders in one step.
+/// The bystanders' latency in one time bucket (step).
 #[derive(Debug, Serialize)]
 pub struct LatencyStep {
     /// The start of the step, relative to the kill.
@@ -103,7 +104,7 @@ pub struct LatencyStep {
     pub message_p99_ms: Option<f64>,
 }
 
-/// One look-up of some devices of the crowd.
+/// The result of looking up a sample of the crowd's devices.
 #[derive(Debug, Serialize)]
 pub struct StaleSessionSample {
     /// When the look-up was made, relative to the kill.
@@ -112,7 +113,7 @@ pub struct StaleSessionSample {
     pub asked: usize,
     /// Sessions on killed gateways.
     pub ghosts: usize,
-    /// Devices with a session on another gateway.
+    /// Devices with a session on a surviving gateway.
     pub live: usize,
 }
 
@@ -124,8 +125,8 @@ impl TimeSummary {
         TimeSummary { count: times_ms.len(), failed, p50, p90, p99, max }
     }
 
-    /// Includes failed calls with the time until they failed: leaving them out would make a failing
-    /// server look fast.
+    /// Summarizes the latencies of `calls`. Failed calls count with their time to failure: leaving
+    /// them out would make a failing server look fast.
     fn of_calls<'a>(calls: impl Iterator<Item = &'a TimedCall>) -> TimeSummary {
         let (mut times_ms, mut failed) = (Vec::new(), 0);
         for call in calls {
@@ -194,7 +195,7 @@ pub(super) fn compute_latency_steps(
         .collect()
 }
 
-/// Reconnects in each step after the kill, and a summary of their times.
+/// Counts the reconnects in each step after the kill, and summarizes how long they took.
 pub(super) fn reconnects(
     reconnected_unix_ms: &[u64],
     killed_unix_ms: u64,

@@ -18,7 +18,7 @@ pub(super) struct KilledGateways(HashSet<(u32, u64)>);
 pub(super) struct SessionCounts {
     /// Sessions on a killed gateway.
     pub(super) stale: usize,
-    /// Users with a session on another gateway.
+    /// Users with a session on a surviving gateway.
     pub(super) live: usize,
 }
 

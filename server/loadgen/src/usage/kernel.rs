@@ -19,7 +19,7 @@ pub struct SlabCaches {
 pub struct SlabGrowth {
     /// The name of the cache.
     pub cache: String,
-    /// By how much it has grown.
+    /// Growth of the cache, in bytes.
     pub bytes: u64,
 }
 
@@ -37,7 +37,8 @@ pub fn available_bytes() -> Option<u64> {
 }
 
 impl SlabCaches {
-    /// The change of all caches together since `before`, and the caches that have grown most.
+    /// Returns the total growth of all caches since `before`, in bytes, and the caches that grew
+    /// most.
     pub fn growth_since(&self, before: &SlabCaches) -> (i64, Vec<SlabGrowth>) {
         let sum = |caches: &SlabCaches| caches.bytes.values().sum::<u64>() as i64;
         let mut growths: Vec<SlabGrowth> = self
@@ -55,8 +56,8 @@ impl SlabCaches {
     }
 }
 
-/// Each line holds: name, active objects, objects, bytes per object, objects per slab, pages per
-/// slab.
+/// Parses `/proc/slabinfo`. Each line holds: name, active objects, objects, bytes per object,
+/// objects per slab, pages per slab.
 fn parse(text: &str) -> SlabCaches {
     let parse_line = |line: &str| {
         let mut fields = line.split_whitespace();

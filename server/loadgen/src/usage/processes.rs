@@ -9,7 +9,7 @@ use serde::Serialize;
 /// The state of a listening socket in `/proc/net/tcp`.
 const SOCKET_STATE_LISTEN: &str = "0A";
 
-/// What a process has used up to one moment.
+/// A sample of a process's CPU time and memory.
 #[derive(Debug, Clone)]
 pub struct ProcessUsage {
     /// The process id.
@@ -22,18 +22,18 @@ pub struct ProcessUsage {
     pub rss_bytes: u64,
 }
 
-/// What a process used between two moments. Field names are JSON keys.
+/// A process's resource usage between two samples. Field names are JSON keys.
 #[derive(Debug, Clone, Serialize)]
 pub struct UsageDelta {
     /// The process id.
     pub pid: u32,
     /// The name of its program.
     pub name: String,
-    /// User and system time between the two moments.
+    /// User and system CPU time between the two samples.
     pub cpu_seconds: f64,
-    /// Resident memory at the first moment.
+    /// Resident memory in the first sample.
     pub rss_bytes_before: u64,
-    /// Resident memory at the second moment.
+    /// Resident memory in the second sample.
     pub rss_bytes: u64,
 }
 
@@ -47,12 +47,12 @@ pub fn usage(pid: u32) -> Option<ProcessUsage> {
     Some(ProcessUsage { pid, name, cpu, rss_bytes: rss_bytes(&status)? })
 }
 
-/// The usage of each process that exists.
+/// Samples the usage of each process in `pids`, skipping those that do not exist.
 pub fn usages(pids: &[u32]) -> Vec<ProcessUsage> {
     pids.iter().filter_map(|pid| usage(*pid)).collect()
 }
 
-/// The difference for each process that is in both lists.
+/// Computes the change in usage of each process that is in both `before` and `after`.
 pub fn deltas(before: &[ProcessUsage], after: &[ProcessUsage]) -> Vec<UsageDelta> {
     let delta = |before: &ProcessUsage| {
         let after = after.iter().find(|after| after.pid == before.pid)?;
@@ -67,8 +67,8 @@ pub fn deltas(before: &[ProcessUsage], after: &[ProcessUsage]) -> Vec<UsageDelta
     before.iter().filter_map(delta).collect()
 }
 
-/// The other processes of this machine that listen on the ports of these `host:port` addresses.
-/// Processes of other users are found only if this process runs as root.
+/// Returns the pids of other local processes that listen on the ports of these `host:port`
+/// addresses. Processes of other users are found only if this process runs as root.
 pub fn listening_on(addresses: &[String]) -> Vec<u32> {
     let ports: BTreeSet<u16> =
         addresses.iter().filter_map(|address| address.rsplit_once(':')?.1.parse().ok()).collect();
@@ -108,8 +108,8 @@ fn has_socket(pid: u32, inodes: &HashSet<String>) -> bool {
     })
 }
 
-/// User and system time: fields 14 and 15. They are counted from the end of the name, which may
-/// itself contain spaces.
+/// Returns user plus system CPU time from fields 14 and 15 of `/proc/PID/stat`. Parsing starts
+/// after the process name, which may contain spaces.
 fn cpu_ticks(stat: &str) -> Option<u64> {
     let (_, rest) = stat.rsplit_once(')')?;
     let mut fields = rest.split_whitespace().skip(11);

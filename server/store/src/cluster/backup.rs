@@ -112,8 +112,8 @@ impl StoreNode {
         Ok(v1::ReadPointResponse { index: fresh.applied.map_or(0, |log_id| log_id.index) })
     }
 
-    /// Reads every message of the named groups, and reports what is unreadable. Without names, it
-    /// reads all groups that have a replica on this node.
+    /// Reads every message of the named groups, and reports what is unreadable. If the request
+    /// names no groups, reads all groups that have a replica on this node.
     pub(crate) fn verify(
         self: &Arc<Self>,
         groups: Vec<GroupId>,
@@ -210,8 +210,8 @@ impl GroupExport {
         self.send(Content::End(v1::backup_response::PartEnd { bytes }))
     }
 
-    /// Sends the buffered bytes. Before the first chunk it sends the log id of the export, which it
-    /// reads from the header in that chunk.
+    /// Sends the buffered bytes as a chunk. The first chunk is preceded by the export's log id,
+    /// which is parsed from the header in that chunk.
     fn send_chunk(&mut self) -> io::Result<()> {
         if self.chunk.is_empty() {
             return Ok(());

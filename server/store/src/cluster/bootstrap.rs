@@ -57,8 +57,8 @@ impl StoreNode {
             self.invite_node(member, &membership).await?;
         }
         self.raft_node.add_cluster_members().await.map_err(|error| errors::bootstrap(&error))?;
-        // A new cluster never has to return to an older release. So it begins in the newest format
-        // that all its nodes read.
+        // A new cluster never has to roll back to an older release, so it starts with the newest
+        // format that all its nodes read.
         if let Err(status) = self.upgrade(v1::UpgradeRequest::default()).await {
             tracing::info!(reason = status.message(), "the cluster begins in an older format");
         }
@@ -66,8 +66,8 @@ impl StoreNode {
         Ok(v1::InitClusterResponse { cluster_id: hex(&membership.cluster_id), shards })
     }
 
-    /// Identifies the nodes of a new cluster. Refuses nodes that belong to another cluster. Also
-    /// returns another node that was already invited to this cluster, or `None`.
+    /// Asks each node of a new cluster for its identity. Fails if one belongs to another cluster.
+    /// Returns the members and, if some other node has already joined this cluster, that node's id.
     async fn identify_members(
         &self,
         nodes: &[v1::NodeInfo],

@@ -44,7 +44,7 @@ impl StoreNode {
         Replica { node_id, index, hash: hex(&hash), unreachable }
     }
 
-    /// The hash of the replica on this node.
+    /// Hashes the state of this node's replica.
     pub(crate) async fn state_hash(
         &self,
         request: v1::StateHashRequest,
@@ -52,7 +52,7 @@ impl StoreNode {
         let group = self.raft_node.group(group_of_shard(request.shard));
         let group = group.ok_or_else(|| errors::unknown_shard(request.shard))?;
         let shard = group.shard().clone();
-        // Reads the whole state, which takes long.
+        // Hashing reads the whole state, so it runs on a blocking thread.
         let hashed = tokio::task::spawn_blocking(move || shard.state_hash()).await;
         let (log_id, hash) = hashed.map_err(|error| errors::internal(error.to_string()))?;
         let hash = hash.to_be_bytes().to_vec().into();
@@ -83,7 +83,7 @@ async fn compare<F: Future<Output = Replica>>(
     }
 }
 
-/// Returns `Unknown` if the replicas have different indexes.
+/// Compares the replicas' hashes. Returns `Unknown` if they were taken at different log indexes.
 fn compare_hashes(replicas: &[&Replica]) -> Outcome {
     let Some(first) = replicas.first().filter(|first| first.index > 0) else {
         return Outcome::Unknown;

@@ -31,7 +31,7 @@ impl StoreNode {
         )
     }
 
-    /// This node's identity and the membership that it knows, for other nodes.
+    /// Builds the `Identify` response: this node's identity and the membership that it knows.
     pub(crate) fn identity(&self) -> v1::IdentifyResponse {
         let membership = self.peers.membership();
         let cluster_id =

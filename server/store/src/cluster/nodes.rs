@@ -54,7 +54,7 @@ impl StoreNode {
         }
     }
 
-    /// The problems of this node that an operator has to correct.
+    /// Returns the problems on this node that need an operator's attention.
     fn alarms(&self) -> Vec<String> {
         let mut alarms = self.peers.alarms();
         let own = self
@@ -81,7 +81,7 @@ impl StoreNode {
         alarms
     }
 
-    /// Every member, with its status if it answers.
+    /// Lists every member, with its status if the member responds.
     pub(crate) async fn list_nodes(&self) -> v1::ListNodesResponse {
         let members = self.raft_node.known_nodes();
         let nodes = members.into_iter().map(|member| async move {
@@ -107,13 +107,13 @@ impl StoreNode {
         v1::ListNodesResponse { nodes: join_all(nodes).await }
     }
 
-    /// The status of a node, unless it takes longer than [`limits::STATUS_TIMEOUT`].
+    /// Asks `node` for its status. Returns `None` on an error or after [`limits::STATUS_TIMEOUT`].
     pub(crate) async fn poll_status(&self, node: NodeId) -> Option<v1::StatusResponse> {
         let status = self.ask_node(node, v1::StatusRequest {});
         tokio::time::timeout(limits::STATUS_TIMEOUT, status).await.ok()?.ok()
     }
 
-    /// Returns those nodes of the list that do not answer in time.
+    /// Polls the given nodes and returns those that do not respond in time.
     pub(crate) async fn find_unresponsive(
         &self,
         nodes: impl IntoIterator<Item = NodeId>,

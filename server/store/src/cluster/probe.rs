@@ -44,8 +44,8 @@ impl StoreNode {
         Ok(v1::ProbeResponse { node_id: own_id, sync_us, peers })
     }
 
-    /// Measures round trips to another node, on the connection for forwarded requests, and the
-    /// difference of the clocks.
+    /// Measures the round-trip time and clock offset to another node, over the link for forwarded
+    /// requests.
     async fn probe_peer(&self, node_id: NodeId) -> probe_response::Peer {
         let mut peer = probe_response::Peer { node_id, ..Default::default() };
         let mut shortest = Duration::MAX;
@@ -54,8 +54,7 @@ impl StoreNode {
             let Ok(clock) = self.forward(node_id, v1::ClockRequest {}).await else { break };
             let (round_trip, after_ms) = (started.elapsed(), self.clock.unix_ms());
             peer.round_trip_us.push(as_us(round_trip));
-            // The clock difference is taken from the shortest round trip, because its error is the
-            // smallest.
+            // The shortest round trip gives the most accurate estimate of the clock offset.
             if round_trip < shortest {
                 shortest = round_trip;
                 let middle_ms = before_ms.midpoint(after_ms);

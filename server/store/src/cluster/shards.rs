@@ -64,7 +64,7 @@ impl StoreNode {
         }
     }
 
-    /// Every shard, with the status that the nodes of its replicas report.
+    /// Lists every shard, with the status reported by each node that hosts one of its replicas.
     pub(crate) async fn list_shards(&self) -> v1::ListShardsResponse {
         let nodes = self.list_nodes().await.nodes;
         let status_of = |node: NodeId, shard: u32| {

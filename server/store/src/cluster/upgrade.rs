@@ -22,8 +22,8 @@ impl StoreNode {
         request: v1::UpgradeRequest,
     ) -> Result<v1::UpgradeResponse, Status> {
         let v1::UpgradeRequest { to_format, dry_run } = request;
-        // Other nodes may have been added while this node was down. Their formats must be checked
-        // too.
+        // Catches up with the meta group first: nodes may have been added while this node was down,
+        // and their formats must be checked too.
         self.wait_for_read_point(self.raft_node.meta()).await?;
         let nodes = self.list_nodes().await.nodes.into_iter();
         let (infos, statuses): (Vec<_>, Vec<MemberStatus>) = nodes

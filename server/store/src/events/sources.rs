@@ -63,8 +63,8 @@ async fn follow_after_bootstrap(store: Arc<StoreNode>) {
     }
 }
 
-/// The entries that a replica applies from now on. `None` for a learner, which still applies old
-/// entries.
+/// Subscribes to the entries that a replica applies from now on. Returns `None` for a learner,
+/// which is still catching up on old entries.
 fn applied_entries(group: &Group) -> Option<AppliedEntries> {
     (!group.is_learner()).then(|| group.applied_events())
 }
@@ -92,7 +92,7 @@ async fn follow_shard(store: Arc<StoreNode>, shard: u32, mut entries: Option<App
     }
 }
 
-/// Follows a replica on this node until it is removed.
+/// Adds a local replica's events to the event log until the replica is removed.
 async fn follow_entries(store: Arc<StoreNode>, mut entries: AppliedEntries) {
     loop {
         match entries.recv().await {
@@ -103,7 +103,8 @@ async fn follow_entries(store: Arc<StoreNode>, mut entries: AppliedEntries) {
     }
 }
 
-/// Follows a shard through a node that has a replica, until the stream ends.
+/// Adds a shard's events to the event log, streaming them from a node that has a replica. Returns
+/// when the stream ends.
 async fn follow_remote_shard(store: &StoreNode, shard: u32) -> Result<(), Status> {
     let node = store.remote_shard_leader(shard, None).ok_or_else(|| errors::no_leader(shard))?;
     let mut events = store.peers.watch_shard(node, shard).await?;

@@ -81,7 +81,7 @@ struct SessionWatcher {
     gateway_id: u32,
     /// The live sessions of the watched users by user and device. The end of an incarnation is a
     /// single event in the log, and this map is needed to find the sessions that it ends. The size
-    /// is bounded by the users of a request and the devices of a user.
+    /// is bounded by the limits on users per request and devices per user.
     sessions: BTreeMap<(Bytes, u32), SessionInfo>,
 }
 

@@ -20,11 +20,12 @@ pub(crate) trait BatchRequest: NodeRequest + Clone {
     fn into_results(response: Self::Response) -> Vec<Self::ItemResult>;
     fn into_response(results: Vec<Self::ItemResult>) -> Self::Response;
 
-    /// A result that contains only a status.
+    /// Builds an item result that contains only `status`.
     fn status_only_result(status: ItemStatus) -> Self::ItemResult;
 }
 
-/// Declares each request with its list of items, and how to get the user of an item.
+/// Implements `BatchRequest` for each request type, given its item list and how to get an item's
+/// user.
 macro_rules! batch_requests {
     ($($request:ident { $items:ident: $item:ty }, |$it:ident| $user:expr
         => $response:ident($response_module:ident),)*) => {
@@ -152,7 +153,7 @@ impl<T> MergedResults<T> {
         }
     }
 
-    /// Every result in the order of the items, with `missing` where no node answered.
+    /// Returns the results in item order. Calls `missing` for each item that no node answered.
     pub(crate) fn into_vec(self, missing: impl Fn() -> T) -> Vec<T> {
         self.0.into_iter().map(|result| result.unwrap_or_else(&missing)).collect()
     }
@@ -186,8 +187,8 @@ impl StoreNode {
         self.answer_divided(request, &absent.collect::<Vec<_>>()).await
     }
 
-    /// Gets the results from this node and from `leaders`. If a node fails, only its items fail. If
-    /// that node had all items, the whole call fails.
+    /// Splits the batch between this node and `leaders`, and merges the results. If a node fails,
+    /// only its items fail, unless it had the entire batch: then the call fails.
     async fn answer_divided<R: BatchRequest>(
         &self,
         mut request: R,

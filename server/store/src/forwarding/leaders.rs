@@ -112,15 +112,16 @@ impl StoreNode {
         }
     }
 
-    /// The interval is shorter while a shard moves, because its leader may change. Until this node
-    /// knows the new leader, it forwards every request for the shard to the wrong node.
+    /// Returns the interval between leader polls. It is shorter while a shard moves, because the
+    /// shard's leader may change. Until this node knows the new leader, it forwards every request
+    /// for the shard to the wrong node.
     fn leader_poll_interval(&self) -> Duration {
         let is_moving =
             self.raft_node.meta().shard().meta(|meta| meta.placement().moves().next().is_some());
         if is_moving { limits::LEADER_POLL_INTERVAL_MOVING } else { limits::LEADER_POLL_INTERVAL }
     }
 
-    /// The shards that a node leads; none if it does not answer in time.
+    /// Asks `node` which shards it leads. The list is empty if the node does not respond in time.
     async fn poll_led_shards(&self, node: NodeId) -> (NodeId, v1::LeadsResponse) {
         let response = self.forward(node, v1::LeadsRequest {});
         let response = tokio::time::timeout(limits::LEADER_POLL_TIMEOUT, response).await;
@@ -146,7 +147,8 @@ impl StoreNode {
         connected.or(replicas.first()).copied()
     }
 
-    /// Shards whose replica on this node is being added or removed, or is missing in the placement.
+    /// Returns the shards whose local replica is being added or removed, or is not listed in the
+    /// placement.
     fn shards_in_transition(&self) -> BTreeSet<u32> {
         let node = self.raft_node.node_id();
         let here = self.shard_replicas().into_iter().map(|group| group.id() - 1);
@@ -162,8 +164,8 @@ impl StoreNode {
         })
     }
 
-    /// The nodes to ask for leaders. For some shards, this node has no replica that knows the
-    /// leader. Returns the other nodes that have a replica of such a shard, or will get one.
+    /// Returns the nodes to poll for leaders: those that host, or are about to host, a shard whose
+    /// leader this node cannot learn from a local replica.
     fn nodes_to_poll(&self) -> BTreeSet<NodeId> {
         let table = self.raft_node.shard_table();
         let knows_leader =

@@ -14,10 +14,10 @@ use crate::{errors, store_node::StoreNode};
 pub(crate) trait NodeRequest: Sized + Send {
     type Response: Send;
 
-    /// Wraps the request for another node.
+    /// Wraps the request in a `Call` for forwarding.
     fn into_call(self) -> Call;
 
-    /// Unwraps another node's response; `None` if it answers a different request.
+    /// Unwraps another node's response; `None` if it is for a different request type.
     fn unwrap_answer(answer: ForwardedReply) -> Option<Self::Response>;
 
     /// Answers the request from the replicas of this node.
@@ -27,7 +27,7 @@ pub(crate) trait NodeRequest: Sized + Send {
     ) -> impl Future<Output = Result<Self::Response, Status>> + Send;
 }
 
-/// Declares each request with its response and the method that answers it.
+/// Implements `NodeRequest` for each request type, given its response type and its handler.
 macro_rules! node_requests {
     ($($kind:ident($request:ident) -> $response:ident: |$store:ident, $message:ident| $answer:expr,)*) => {
         $(impl NodeRequest for v1::$request {
@@ -130,7 +130,8 @@ impl StoreNode {
         async move { R::unwrap_answer(answer.await?).ok_or_else(|| errors::peer_unreachable(to)) }
     }
 
-    /// Gets the response of a node, which may be this one.
+    /// Sends a request to a node and returns the response. A request for this node is handled
+    /// locally.
     pub(crate) async fn ask_node<R: NodeRequest>(
         &self,
         node: NodeId,
@@ -142,7 +143,7 @@ impl StoreNode {
         self.forward(node, request).await
     }
 
-    /// Gets the response of the last known leader of the meta group.
+    /// Sends a request to the last known leader of the meta group and returns the response.
     pub(crate) async fn ask_meta_leader<R: NodeRequest>(
         &self,
         request: R,

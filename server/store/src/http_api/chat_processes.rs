@@ -23,7 +23,7 @@ use crate::{limits, store_node::StoreNode};
 /// Connections to the chat processes, which are opened when they are needed.
 #[derive(Default)]
 pub(super) struct ChatProcesses {
-    /// By address. The lock is held for one look-up or change.
+    /// gRPC channels by address. The lock is held for one look-up or change.
     channels: Mutex<HashMap<String, Channel>>,
     next_process: AtomicUsize,
 }
@@ -68,8 +68,8 @@ impl ChatProcesses {
         check_result(&result, is_repeated)
     }
 
-    /// The addresses of up to two live chat processes. Successive calls begin with different chat
-    /// processes, so that all of them get requests.
+    /// Picks the addresses of up to two live chat processes, in round-robin order to spread the
+    /// load.
     fn choose(&self, store: &StoreNode) -> Vec<String> {
         let mut addresses: Vec<String> = store.raft_node.meta().shard().meta(|meta| {
             let live = meta.gateways().filter(|chat| chat.kind == GatewayKind::Chat && chat.live);
@@ -84,7 +84,7 @@ impl ChatProcesses {
         addresses
     }
 
-    /// Opens a Route stream for one message.
+    /// Sends one message to a chat process, over a new `Route` stream.
     async fn route(
         &self,
         store: &StoreNode,

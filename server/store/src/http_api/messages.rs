@@ -69,13 +69,13 @@ pub(super) async fn send(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
     }))
 }
 
-/// Makes a message id from the id that the caller chose. A UUID is used unchanged. Other text is
-/// hashed together with the recipient: the store recognises repeats by sender and message id only,
-/// and would take a message with the same text for another user of the shard for a repeat. Without
-/// an id, makes a new one.
+/// Derives a message id from the caller's `id`, or generates one if `id` is `None`. A UUID is used
+/// unchanged. Any other string is hashed together with the recipient. The store deduplicates by
+/// sender and message id only, so it would otherwise drop a message with the same `id` to a second
+/// user in the same shard.
 ///
-/// Nodes that cannot read [`FORMAT_DEVICE_KEYS`] hash the text alone. While the cluster may have
-/// such nodes, all nodes do the same, because a request may be repeated at any node.
+/// Nodes that cannot read [`FORMAT_DEVICE_KEYS`] hash `id` without the recipient. While the cluster
+/// may have such nodes, all nodes omit the recipient, because a retry may reach any node.
 fn message_id(id: Option<String>, to: &[u8], active_format: u32) -> Result<Uuid, ProblemDetails> {
     let Some(id) = id else { return Ok(Uuid::now_v7()) };
     let (field, length, min, max) = ("id", id.len(), 1, REQUEST_ID_BYTES_MAX);
@@ -86,7 +86,7 @@ fn message_id(id: Option<String>, to: &[u8], active_format: u32) -> Result<Uuid,
     Ok(Uuid::parse_str(&id).unwrap_or_else(|_| {
         let mut sha256 = digest::Context::new(&digest::SHA256);
         if active_format >= FORMAT_DEVICE_KEYS {
-            // The length separates the recipient from the id.
+            // The length prefix makes the boundary between `to` and `id` unambiguous.
             sha256.update(&(to.len() as u64).to_le_bytes());
             sha256.update(to);
         }
@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn during_an_upgrade_all_nodes_give_a_text_the_same_message_id() {
-        // The id that a node gives if format 2 is its newest.
+        // The id derived by a release whose newest format is 2.
         let released = "326b6f65-e1b3-87b8-9818-d0fa0d99bc90";
         for format in 1..FORMAT_DEVICE_KEYS {
             assert_eq!(message_id_in(format, "order 4711", "bob"), released);

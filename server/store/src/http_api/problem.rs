@@ -1,7 +1,7 @@
 //! Errors of the HTTP API, in the format of RFC 9457.
 //!
-//! `reason` has the same values as in gRPC errors. `type` is a link to the reason in the
-//! description of the API.
+//! `reason` has the same values as in gRPC errors. `type` is a link to the reason in the API's
+//! documentation.
 
 use std::time::Duration;
 
@@ -34,14 +34,14 @@ impl ProblemDetails {
         Self { status, reason: reason.to_owned(), detail: detail.into(), retry_after }
     }
 
-    /// Counts this error of a route.
+    /// Counts this error in the metrics for `route`.
     pub(super) fn count(&self, route: &'static str) {
         let reason = self.reason.clone();
         counter!("switchboard_store_http_api_errors_total", "route" => route, "reason" => reason)
             .increment(1);
     }
 
-    /// Replaces the time after which the request may be repeated.
+    /// Sets the delay for the `Retry-After` header.
     pub(super) fn retry_after(self, wait: Duration) -> Self {
         Self { retry_after: Some(wait), ..self }
     }
@@ -208,7 +208,7 @@ impl IntoResponse for ProblemDetails {
             headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         if let Some(wait) = retry_after {
-            // The header contains whole seconds, so the time is rounded up.
+            // `Retry-After` takes whole seconds, so the delay is rounded up.
             let seconds = wait.as_secs() + u64::from(wait.subsec_nanos() > 0);
             headers.insert(header::RETRY_AFTER, HeaderValue::from(seconds));
         }

@@ -1,4 +1,4 @@
-//! A request whose key is valid.
+//! An authenticated request.
 
 use std::borrow::Cow;
 
@@ -21,14 +21,13 @@ pub(super) struct ApiRequest {
 
 impl ApiRequest {
     pub(super) fn new(uri: &Uri, body: Bytes) -> Self {
-        // The user is read without an extractor of axum, because extractors refuse ids that are not
-        // UTF-8.
+        // The path is parsed by hand, because axum's extractors reject user ids that are not UTF-8.
         let user = uri.path().strip_prefix("/v1/users/").and_then(|rest| rest.split('/').next());
         let user = Cow::from(percent_decode_str(user.unwrap_or_default()));
         Self { user: Bytes::copy_from_slice(&user), body }
     }
 
-    /// The user in the path.
+    /// Returns the user id from the URL path.
     pub(super) fn user(&self) -> Result<Bytes, ProblemDetails> {
         validate::user(&self.user).map_err(|fault| ProblemDetails::invalid(&fault))?;
         Ok(self.user.clone())
@@ -38,7 +37,7 @@ impl ApiRequest {
         !self.body.is_empty()
     }
 
-    /// The JSON in the body.
+    /// Parses the body as JSON.
     pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, ProblemDetails> {
         serde_json::from_slice(&self.body).map_err(|error| ProblemDetails::json(&error))
     }

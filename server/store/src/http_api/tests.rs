@@ -1,4 +1,4 @@
-//! Compares the description of the API with its routes.
+//! Checks that `openapi.json` matches the implemented routes.
 
 #[path = "../../tests/store/json_schema.rs"]
 mod json_schema;
@@ -14,7 +14,7 @@ fn description() -> Value {
     serde_json::from_str(OPENAPI).unwrap()
 }
 
-/// Each route of the description, with the scope that it needs.
+/// Returns each route in the OpenAPI document, with its required scope.
 fn described_routes(description: &Value) -> BTreeSet<(String, String, String)> {
     let paths = description["paths"].as_object().unwrap();
     let routes = paths.iter().flat_map(|(path, methods)| {

@@ -75,7 +75,7 @@ pub(super) async fn revoke(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult 
     }
     api.store.check_revocations_possible()?;
     let request = v1::RevokeRequest { devices: vec![to_revoke] };
-    // A result with a time is from a revocation that was applied.
+    // A non-zero `revoked_at_ms` means that the revocation was applied, even with `Unavailable`.
     let is_answer = |result: &revoke_response::Result| {
         result.status() != ItemStatus::Unavailable || result.revoked_at_ms > 0
     };
@@ -95,7 +95,7 @@ pub(super) async fn erase(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
     let user = request.user()?;
     api.store.check_revocations_possible()?;
     let request = v1::EraseRequest { users: vec![user] };
-    // A user who is still connected had at least one device.
+    // `Unavailable` with `devices > 0` means that the user was erased but is still connected.
     let is_answer = |result: &erase_response::Result| {
         result.status() != ItemStatus::Unavailable || result.devices > 0
     };
@@ -107,9 +107,9 @@ pub(super) async fn erase(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
     }
 }
 
-/// Gets the result of a request about one user from the leader of the user's shard. While no leader
-/// answers, for example because it has just died, repeats the request for up to
-/// [`limits::API_REPEAT_MAX`]. The request must therefore be harmless to repeat.
+/// Sends a single-user request to the leader of the user's shard. If no leader answers, for example
+/// because it has just crashed, retries for up to [`limits::API_REPEAT_MAX`]. The request must
+/// therefore be safe to retry.
 async fn ask_leader<R: BatchRequest>(
     store: &StoreNode,
     request: R,

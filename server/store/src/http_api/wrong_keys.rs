@@ -10,16 +10,16 @@ use crate::limits::WRONG_KEYS_PER_S;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The wrong keys of the current second.
+/// Counts invalid API keys in one-second windows.
 #[derive(Default)]
 pub(super) struct WrongKeys {
-    /// When the second began, and how many wrong keys it has had. Locked only while a key is
-    /// counted.
+    /// The start of the current window, and the number of invalid keys in it. Locked only while a
+    /// key is counted.
     current: Mutex<Option<(Instant, u32)>>,
 }
 
 impl WrongKeys {
-    /// Counts a wrong key and returns the answer to it.
+    /// Counts a request with an invalid key and returns the error response for it.
     pub(super) fn count(&self) -> ProblemDetails {
         metrics::counter!("switchboard_store_http_api_wrong_keys_total").increment(1);
         if self.exceeds_limit(Instant::now()) {

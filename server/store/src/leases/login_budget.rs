@@ -16,7 +16,7 @@ impl StoreNode {
 
     /// The number of gateways that renewed their lease recently. A gateway that missed its last
     /// renewal has probably failed. Its devices then connect to the other gateways, which need its
-    /// share.
+    /// share of the login budget.
     fn active_gateways(&self, now: Duration) -> usize {
         let is_active = |gateway: &&GatewayInfo| {
             let GatewayInfo { gateway_id, incarnation, live, kind, .. } = **gateway;
@@ -26,7 +26,7 @@ impl StoreNode {
         self.raft_node.meta().shard().meta(|meta| meta.gateways().filter(is_active).count())
     }
 
-    /// How full the fullest proposal queue on this node is, from 0 to 1.
+    /// Returns the highest utilization of any proposal queue on this node, from 0 to 1.
     fn proposer_fullness(&self) -> f64 {
         let options = self.raft_node.options();
         let fullness = |waiting: usize, max: usize| waiting as f64 / max.max(1) as f64;
@@ -39,8 +39,8 @@ impl StoreNode {
     }
 }
 
-/// Reduces the total budget by the fullness of the queues, and divides it equally among the
-/// gateways.
+/// Scales `total` by `1 - fullness`, but not below `LOGINS_MIN_PER_S`, and divides the result
+/// equally among the gateways.
 fn budget_per_gateway(total: u32, fullness: f64, gateways: usize) -> u32 {
     let free = 1.0 - fullness.clamp(0.0, 1.0);
     let available = (f64::from(total) * free) as u32;

@@ -89,8 +89,8 @@ impl StoreNode {
         v1::ListResponse { gateways, left_out }
     }
 
-    /// Sends the list of live processes of a kind at once and whenever a process is added or
-    /// removed.
+    /// Streams the list of live processes of the requested kind: first immediately, then whenever a
+    /// process is added or removed.
     pub(crate) async fn serve_process_list(
         &self,
         kind: Kind,
@@ -153,7 +153,7 @@ impl StoreNode {
     }
 }
 
-/// The first [`limits::ALARM_BYTES_MAX`] bytes of an alarm.
+/// Truncates an alarm to at most [`limits::ALARM_BYTES_MAX`] bytes.
 fn shorten_alarm(mut alarm: String) -> String {
     alarm.truncate(alarm.floor_char_boundary(limits::ALARM_BYTES_MAX));
     alarm

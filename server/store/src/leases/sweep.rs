@@ -60,8 +60,8 @@ fn ended_incarnations(store: &StoreNode) -> Vec<(u32, u64)> {
     })
 }
 
-/// Returns whether the whole shard was swept. If not, another node leads it, or this node shuts
-/// down.
+/// Removes a gateway's sessions, up to `up_to_incarnation`, from one shard. Returns false if the
+/// sweep is incomplete because another node leads the shard or this node is shutting down.
 async fn sweep_shard(group: &Group, gateway_id: u32, up_to_incarnation: u64) -> bool {
     if !group.is_leader() {
         return false;

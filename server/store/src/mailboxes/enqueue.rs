@@ -74,7 +74,7 @@ impl StoreNode {
 
     /// Proposes messages to their shards, in order, without waiting.
     fn propose_enqueues(&self, request: v1::EnqueueRequest) -> BatchProposal {
-        // Before this format, no user has a list of devices, so there is nothing to check.
+        // Before `FORMAT_DEVICE_KEYS`, no user has a device list, so there is nothing to check.
         let can_check_devices = self.active_format() >= FORMAT_DEVICE_KEYS;
         let commands = request.items.into_iter().map(|item| {
             validate::enqueue_item(&item).map_err(|fault| fault.status())?;

@@ -60,8 +60,8 @@ impl StoreNode {
         }
     }
 
-    /// Enqueues the messages of one request before it returns. The returned future waits for the
-    /// response.
+    /// Proposes or forwards a request's messages immediately. The returned future only waits for
+    /// the response.
     fn answer_on_stream(
         self: Arc<Self>,
         request: v1::EnqueueStreamRequest,

@@ -47,7 +47,7 @@ impl StoreNode {
         })
     }
 
-    /// Describes mailboxes as the replicas on this node know them.
+    /// Returns mailbox statistics from this node's replicas.
     pub(crate) fn stat(&self, request: v1::StatRequest) -> v1::StatResponse {
         // Push tokens may be long. If some do not fit into the response, the client has to ask for
         // them again.

@@ -54,7 +54,7 @@ impl HandshakeError {
     }
 }
 
-/// The first message that this node sends to another member.
+/// Builds the `PeerHello` with which this node opens a stream to another member.
 pub(crate) fn hello(
     membership: &Membership,
     node_id: NodeId,
@@ -75,7 +75,7 @@ pub(crate) fn hello(
     }
 }
 
-/// Checks the first message of another node. `node_id` and `disk_id` are those of this node.
+/// Validates another node's `PeerHello`. `node_id` and `disk_id` identify this node.
 pub(crate) fn check_hello(
     hello: &PeerHello,
     membership: Option<&Membership>,

@@ -86,7 +86,8 @@ impl PeerLink {
         let (id, receiver) = self.source.with_queue(|queue| queue.push(call))?;
         let pending = AnswerReceiver { id, source: self.source.clone(), receiver };
         Some(async move {
-            // Moves the whole value into the future, so that dropping the future removes the call.
+            // Captures all of `pending`, not just its `receiver`, so that dropping the future
+            // unregisters the call.
             let mut pending = pending;
             (&mut pending.receiver).await.ok()
         })

@@ -61,7 +61,7 @@ pub(crate) struct Membership {
 struct MembershipFile {
     version: u32,
     cluster_id: String,
-    /// Missing in files of the first releases.
+    /// Absent in files written by early releases.
     #[serde(default)]
     as_of: u64,
     members: Vec<MemberInFile>,
@@ -93,7 +93,7 @@ impl Membership {
         Some(Self { cluster_id: cluster_id.try_into().ok()?, as_of, members })
     }
 
-    /// The members, to be sent to another node.
+    /// Converts the members to protobuf messages for another node.
     pub(crate) fn to_messages(&self) -> Vec<v1::Member> {
         let message = |member: &NodeInfo| v1::Member {
             node_id: member.node_id,

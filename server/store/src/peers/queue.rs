@@ -88,7 +88,7 @@ impl RequestQueue for PeerCallQueue {
         self.hello.is_some() || !self.waiting.is_empty()
     }
 
-    /// The next message: as many waiting calls as fit, in order.
+    /// Builds the next message from as many queued calls as fit, in order.
     fn next_request(&mut self) -> Option<PeerCalls> {
         if !self.has_request() {
             return None;

@@ -26,7 +26,7 @@ use tonic::{Status, Streaming};
 use super::link::PeerTarget;
 use crate::{errors, limits};
 
-/// Identifies a snapshot: the run of the node that sends it, and its number within that run.
+/// Identifies a snapshot by the sender's `run_id` and a sequence number within that run.
 pub(crate) type SnapshotId = (u64, u64);
 
 /// Snapshots received in part, one per group. The lock is held for one look-up or change.
@@ -73,7 +73,8 @@ pub(super) async fn send(
     let (hello, number) = (Some(target.hello), snapshot.number());
     let request =
         v1::SnapshotOffsetRequest { hello: hello.clone(), group, sender_life: sender_run, number };
-    // Releases without this call keep no partial snapshots, so an error means offset 0.
+    // Older releases lack `SnapshotOffset` and keep no partial snapshots, so an error means offset
+    // 0.
     let offset = timeout(limits::PEER_CONNECT_TIMEOUT, client.snapshot_offset(request)).await;
     let offset = offset.ok().and_then(Result::ok).map_or(0, |offset| offset.into_inner().offset);
     let vote = encode_vote(&vote);
@@ -94,8 +95,8 @@ pub(super) async fn send(
     decode_vote(&response?.into_inner().vote).map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Sends the header and the file, no faster than the limit. If the file cannot be read, the stream
-/// ends without the last message, and the receiver does not install the snapshot.
+/// Sends the header and the file, at no more than `SNAPSHOT_BYTES_PER_S`. If the file cannot be
+/// read, the stream ends without the last message, and the receiver does not install the snapshot.
 async fn send_chunks(
     header: v1::InstallSnapshotRequest,
     snapshot: SnapshotFile,
@@ -129,7 +130,7 @@ async fn send_chunks(
     }
 }
 
-/// Reads the file from `offset` on. The last chunk is empty, or an error.
+/// Reads the file from `offset` into `chunks`. Ends with an empty chunk at EOF, or with an error.
 fn read_file(snapshot: &SnapshotFile, offset: u64, chunks: &mpsc::Sender<io::Result<Bytes>>) {
     let mut reader = match snapshot.reader_from(offset) {
         Ok(reader) => reader,

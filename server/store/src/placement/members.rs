@@ -64,7 +64,7 @@ impl StoreNode {
     }
 
     /// Readmits a member with a new disk. An operator may repeat the command until the readmission
-    /// is complete. `known` then already contains the new disk.
+    /// is complete. On such a retry, `known` already has the new disk id.
     async fn readmit_node(
         &self,
         known: &NodeInfo,

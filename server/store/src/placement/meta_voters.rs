@@ -18,7 +18,7 @@ use crate::{
 };
 
 impl StoreNode {
-    /// Takes the next step, if any, towards the right replicas and voters of the meta group.
+    /// Takes one step, if needed, to bring the meta group's replicas and voters to the desired set.
     pub(super) async fn update_meta_members(&self) {
         let meta = self.raft_node.meta();
         let status = meta.status();
@@ -42,7 +42,8 @@ impl StoreNode {
                 if choose_voters(&voters, &candidates) == voters {
                     return;
                 }
-                // Responsive nodes come first, because there can be more candidates than votes.
+                // Responsive nodes come first, because there can be more candidates than voter
+                // slots.
                 let unresponsive = self.find_unresponsive(candidates.clone()).await;
                 candidates.sort_by_key(|node| unresponsive.contains(node));
                 let chosen = choose_voters(&voters, &candidates);
@@ -56,7 +57,7 @@ impl StoreNode {
                     return;
                 }
                 if !chosen.contains(&self.raft_node.node_id()) {
-                    // The new leader then removes the vote of this node.
+                    // The new leader then demotes this node.
                     return self.transfer_meta_leadership(&chosen).await;
                 }
                 meta.change_voters(&chosen).await
@@ -81,7 +82,7 @@ impl StoreNode {
         }
     }
 
-    /// Removes the vote of a node that is about to be removed. Called on the leader of the meta
+    /// Demotes a meta group voter before the node is removed. Called on the leader of the meta
     /// group.
     pub(super) async fn remove_meta_voter(&self, node_id: NodeId) -> Result<(), Status> {
         let meta = self.raft_node.meta();
@@ -106,7 +107,7 @@ impl StoreNode {
     }
 }
 
-/// Chooses the voters of the meta group. Candidates that vote already are preferred.
+/// Chooses the voters of the meta group. Current voters are preferred.
 fn choose_voters(voters: &BTreeSet<NodeId>, candidates: &[NodeId]) -> BTreeSet<NodeId> {
     let count = match candidates.len().min(META_VOTERS_MAX) {
         even @ (4 | 6 | 8) => even - 1,

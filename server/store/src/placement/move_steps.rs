@@ -18,8 +18,8 @@ use crate::{
 type StepResult = Result<v1::AdvanceMoveResponse, String>;
 
 impl StoreNode {
-    /// Takes the next step of a move. If the request does not allow that step yet, only returns
-    /// which step is next.
+    /// Takes the next step of a move. If `request.allowed` does not cover that step yet, reports
+    /// the step without taking it.
     pub(crate) async fn advance_move(
         &self,
         request: v1::AdvanceMoveRequest,
@@ -50,7 +50,7 @@ impl StoreNode {
         if from != 0 && voters.contains(&from) {
             return self.remove_replica(group, allowed, from, to, voters).await;
         }
-        // Completes a change of voters that was interrupted. Otherwise it does nothing.
+        // Completes an interrupted voter change, if there is one.
         group.finish_voter_change().await.map_err(|error| error.to_string())?;
         let unaware = group.voters_without_latest_membership();
         if !unaware.is_empty() {
@@ -60,7 +60,7 @@ impl StoreNode {
         Ok(v1::AdvanceMoveResponse { done: true, ..at_step(MoveStep::MoveRemoving) })
     }
 
-    /// Replicates to the new replica until it has almost all entries, then makes it a voter.
+    /// Replicates to the new replica until it has nearly caught up, then promotes it to voter.
     async fn add_replica(
         &self,
         group: &Group,
@@ -145,9 +145,9 @@ impl StoreNode {
     }
 }
 
-/// Transfers the leadership of a shard to the preferred node if it has almost all entries.
-/// Otherwise transfers it to the voter with the most entries. The shard accepts no writes until the
-/// new leader has all entries.
+/// Transfers the leadership of a shard to the preferred node if that node has nearly caught up, or
+/// else to the most up-to-date voter. The shard accepts no writes until the new leader has all
+/// entries.
 async fn transfer_to_best(
     group: &Group,
     preferred: NodeId,

@@ -54,8 +54,8 @@ async fn advance_until_shutdown(store: Arc<StoreNode>, moving: ActiveMove) {
     store.move_progress.end_task(shard);
 }
 
-/// The moves that have begun, and as many waiting ones as the limit permits. Stalled moves do not
-/// count towards the limit.
+/// Selects the moves to run: all that have begun, plus waiting moves up to `MOVES_AT_ONCE_MAX`.
+/// Stalled moves do not count towards the limit.
 fn select_moves(moves: Vec<ActiveMove>) -> Vec<ActiveMove> {
     let (begun, mut waiting): (Vec<_>, Vec<_>) =
         moves.into_iter().partition(|moving| moving.step > MoveStep::Waiting || moving.aborting);
@@ -99,8 +99,7 @@ impl StoreNode {
         })
     }
 
-    /// Records the placement of shards that have no recorded placement, because the first releases
-    /// did not record it.
+    /// Backfills the placement of shards created by early releases, which did not record it.
     async fn record_placement(&self) {
         let unrecorded: Vec<u32> = self.raft_node.meta().shard().meta(|meta| {
             let is_recorded = |shard: &u32| meta.placement().replicas(*shard).is_some();
@@ -115,7 +114,7 @@ impl StoreNode {
         }
     }
 
-    /// Begins moves of replicas on draining nodes.
+    /// Starts moving replicas off draining nodes.
     async fn move_from_draining_nodes(&self) {
         let plan = |without_room: &BTreeSet<NodeId>| {
             self.raft_node.meta().shard().meta(|meta| {
@@ -152,7 +151,7 @@ impl StoreNode {
         }
     }
 
-    /// Takes steps of a move until one has to wait.
+    /// Advances a move step by step until it has to wait.
     async fn advance(&self, moving: ActiveMove) {
         let mut next = Some(moving);
         while let Some(moving) = next {

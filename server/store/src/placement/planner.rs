@@ -37,7 +37,8 @@ pub(super) struct PlacementShard {
     pub(super) moving: Option<ReplicaMove>,
 }
 
-/// The planner's input from the recorded placement. Nodes in `without_room` take no replicas.
+/// Builds the planner's input from the recorded placement. Nodes in `without_room` take no
+/// replicas.
 pub(super) fn collect_input(
     meta: &MetaState,
     without_room: &BTreeSet<NodeId>,
@@ -67,7 +68,8 @@ pub(super) fn plan(nodes: &[PlacementNode], shards: &[PlacementShard]) -> Vec<Re
     layout.moves
 }
 
-/// The shards with more replicas on draining nodes than other nodes can take.
+/// Returns the shards that cannot be fully moved off draining nodes, because too few other nodes
+/// can take a replica.
 pub(super) fn stuck_shards(nodes: &[PlacementNode], shards: &[PlacementShard]) -> Vec<u32> {
     let stays = |id: &NodeId| nodes.iter().any(|node| node.node_id == *id && node.keeps_replicas);
     let is_stuck = |shard: &&PlacementShard| {
@@ -85,7 +87,7 @@ struct ReplicaLayout {
     nodes: BTreeMap<NodeId, PlacementNode>,
     replicas: BTreeMap<u32, Vec<NodeId>>,
     replica_counts: BTreeMap<NodeId, usize>,
-    /// Shards that have a move.
+    /// Shards that already have a running or planned move.
     moving: BTreeSet<u32>,
     moves: Vec<ReplicaMove>,
 }
@@ -161,7 +163,7 @@ impl ReplicaLayout {
         self.moves.push(ReplicaMove { shard, from, to });
     }
 
-    /// The shards that can still get a move.
+    /// Returns the shards that have no running or planned move yet.
     fn movable_shards(&self) -> Vec<u32> {
         self.replicas.keys().copied().filter(|shard| !self.moving.contains(shard)).collect()
     }
@@ -197,15 +199,16 @@ impl ReplicaLayout {
         }
     }
 
-    /// The loop terminates, because each move reduces the sum of the squares of the replica counts.
+    /// Plans moves that even out the replica counts of the nodes. The loop terminates, because each
+    /// move reduces the sum of the squares of the replica counts.
     fn balance_counts(&mut self) {
         while let Some((shard, from, to)) = self.find_balancing_move() {
             self.add_move(shard, from, to);
         }
     }
 
-    /// A move between the nodes whose replica counts differ most. It must not reduce the number of
-    /// zones with a replica of the shard.
+    /// Finds a move between the nodes whose replica counts differ most. The move must not leave the
+    /// shard in fewer zones.
     fn find_balancing_move(&self) -> Option<(u32, NodeId, NodeId)> {
         let ids = |is_selected: fn(&PlacementNode) -> bool| -> Vec<NodeId> {
             self.nodes.values().filter(|node| is_selected(node)).map(|node| node.node_id).collect()

@@ -39,7 +39,7 @@ impl StoreNode {
         join_all(nodes).await.into_iter().flatten().collect()
     }
 
-    /// Sends the progress of the moves of some shards until all of them have ended.
+    /// Streams the progress of the given shards' moves until all of these moves have ended.
     pub(crate) async fn serve_move_progress(
         &self,
         shards: BTreeSet<u32>,

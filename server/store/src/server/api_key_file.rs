@@ -11,7 +11,7 @@ use switchboard_api::v1;
 
 use super::StoreServer;
 
-/// Why a file has no valid API key.
+/// Why a valid API key could not be written to a file.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiKeyFileError {
     /// The file cannot be written.

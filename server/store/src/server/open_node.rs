@@ -45,7 +45,7 @@ pub(super) async fn open_node(
     }
 }
 
-/// Creates or continues a one-node cluster. Does nothing on a new node that is to join a larger
+/// Creates or reopens a one-node cluster. Does nothing on a new node that is to join a larger
 /// cluster.
 async fn open_single(node: &Node, config: &StoreConfig) -> Result<(), StoreStartError> {
     let is_new = node.log().group_state(META_GROUP).last.is_none() && node.shard_count().is_none();

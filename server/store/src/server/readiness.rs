@@ -15,8 +15,8 @@ pub(super) async fn wait(store: &StoreNode) {
     }
 }
 
-/// Keeps `readiness` up to date until the shutdown. An election does not change it: requests wait
-/// for the new leader.
+/// Keeps `readiness` up to date until the shutdown. The node stays ready during an election,
+/// because requests wait for the new leader.
 pub(super) async fn update(store: Arc<StoreNode>, readiness: Readiness) {
     let update = async {
         wait(&store).await;

@@ -17,8 +17,8 @@ impl GatewayService for StoreApi {
         &self,
         request: Request<v1::RegisterRequest>,
     ) -> GrpcResult<v1::RegisterResponse> {
-        // Other processes send messages to registered processes, so the certificate must allow the
-        // role.
+        // A registered process receives messages from other processes, so the caller's certificate
+        // must permit the role that it registers for.
         let (role, call) = match request.get_ref().kind() {
             Kind::Gateway => (CertificateRole::Gateway, "registering a gateway"),
             Kind::Chat => (CertificateRole::Chat, "registering a chat process"),

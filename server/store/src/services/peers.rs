@@ -29,8 +29,8 @@ impl PeerService for StoreApi {
         let first = calls.message().await?.unwrap_or_default();
         self.0.check_peer(first.hello.as_ref())?;
         let (answers, receiver) = mpsc::channel(limits::STREAM_RESPONSES_MAX);
-        // A shutdown does not wait for this task. The task must continue until all calls of clients
-        // are answered, because nodes need each other's answers for these calls.
+        // A shutdown does not wait for this task, which must keep running until all client calls
+        // are answered: those calls depend on traffic between nodes.
         tokio::spawn(peer_exchange::serve(self.0.clone(), first, calls, answers));
         Ok(Response::new(ReceiverStream::new(receiver)))
     }

@@ -155,8 +155,9 @@ impl StoreNode {
         Ok(v1::UnregisterResponse { results: results.await? })
     }
 
-    /// Waits until this node knows an incarnation, which another node may have registered a moment
-    /// ago. After the timeout, the claim is refused as if the gateway had not registered.
+    /// Waits until this node has applied the registration of `incarnation`, which may have just
+    /// been made through another node. After the timeout, the claim is refused as if the gateway
+    /// had not registered.
     async fn wait_for_registration(&self, gateway_id: u32, incarnation: u64) {
         if self.peers.is_alone() {
             return;

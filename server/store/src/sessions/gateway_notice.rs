@@ -1,4 +1,4 @@
-//! Notices of the store to gateways about the connections of devices.
+//! Notifications that the store sends to gateways about connected devices.
 
 use std::sync::Arc;
 

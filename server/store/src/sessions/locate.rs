@@ -55,7 +55,7 @@ impl StoreNode {
         LocateResults { users: request.users, located, staleness_ms }
     }
 
-    /// Answers a request of another node. Uses only the replicas on this node.
+    /// Answers a forwarded request, using only the replicas on this node.
     pub(crate) async fn locate_locally(&self, request: v1::LocateRequest) -> v1::LocateResponse {
         let mut located = vec![UserSessions::default(); request.users.len()];
         let by_shard = self.group_by_shard(&request.users, &mut located);
@@ -140,7 +140,7 @@ impl StoreNode {
     }
 }
 
-/// Returns the parts whose replicas are as fresh as asked for, and how stale they may be, in ms.
+/// Returns the parts whose replicas satisfy `consistency`, and their maximum staleness in ms.
 async fn check_freshness(parts: Vec<LocalPart>, consistency: Consistency) -> (Vec<LocalPart>, u64) {
     let mut checks: FuturesUnordered<_> = parts
         .into_iter()

@@ -127,7 +127,7 @@ const SESSION_DEVICE: u32 = 1;
 const DEVICE_USER: u32 = 1;
 const DEVICE_NUMBER: u32 = 2;
 
-/// The field number and value of each integer of a session, in ascending order of field numbers.
+/// Returns the session's integer fields as `(field number, value)` pairs, in field order.
 fn session_integers(session: &SessionRecord) -> [(u32, u64); 5] {
     [
         (2, u64::from(session.gateway_id)),
@@ -158,8 +158,8 @@ fn put_session(session: &SessionRecord, user: &Bytes, out: &mut BytesMut) {
     }
 }
 
-/// The length of an integer with its key, which takes one byte, because all field numbers are below
-/// 16. Protobuf omits zeros.
+/// Returns the encoded length of an integer field, including its key. The key takes one byte,
+/// because all field numbers are below 16. Protobuf omits fields whose value is zero.
 fn varint_len(value: u64) -> usize {
     if value == 0 { 0 } else { 1 + encoded_len_varint(value) }
 }
@@ -212,8 +212,7 @@ mod tests {
         for status in [ItemStatus::Ok, ItemStatus::Unavailable, ItemStatus::Invalid] {
             located.push(UserSessions::Refused(status));
         }
-        // The users have from 1 byte to the maximum length, so that nested messages have many
-        // lengths.
+        // User ids range from 1 byte to the maximum length, to cover many sizes of nested messages.
         let users = (0..located.len()).map(|n| Bytes::from(vec![b'u'; 1 + n * 63 / 12])).collect();
         LocateResults { users, located, staleness_ms }
     }

@@ -21,8 +21,8 @@ use crate::{
 };
 
 impl StoreNode {
-    /// Returns an error while older releases may read the log, because they do not know the
-    /// commands that revoke and erase.
+    /// Fails if the cluster's format predates the revoke and erase commands. Older releases may
+    /// still read the log then, and would not understand these commands.
     pub(crate) fn check_revocations_possible(&self) -> Result<(), Status> {
         if self.active_format() >= FORMAT_REVOCATIONS {
             return Ok(());

@@ -5,8 +5,8 @@
 //!         ▲                                         │ and release the sessions
 //!         └───── release of remaining sessions ◀────┘
 //! ```
-//! The sessions stay in the state of their shard until they are released. So this work goes on
-//! without the caller of the revocation, and the next leader continues it.
+//! The sessions stay in the state of their shard until they are released. So the work does not
+//! depend on the client that requested the revocation, and the next leader continues it.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -32,7 +32,8 @@ pub(crate) async fn run(store: Arc<StoreNode>) {
     let token = store.shutdown.token();
     let mut checks = interval(limits::REVOCATION_CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    // For each group, the position up to which the sessions of all revocations have ended.
+    // For each group, the log position up to which revocations are complete: all their sessions
+    // have ended.
     let mut settled = HashMap::new();
     // One task for each gateway, so that a gateway that does not answer does not delay the others.
     let (mut closing, mut busy) = (FuturesUnordered::new(), HashSet::new());
@@ -115,7 +116,8 @@ fn build_notice((sessions, id): (&[Session], u64)) -> DeliverRequest {
     for Session { device, connection_id, epoch, .. } in sessions {
         let (device, connection_id) = (Some(convert::device_ref(device.clone())), *connection_id);
         revoked.push(Revoked { device: device.clone(), connection_id, epoch: *epoch });
-        // An older gateway ignores `revoked`, and closes the connection because of this entry.
+        // Older gateways ignore `revoked`, so an entry in `replaced` makes them close the
+        // connection.
         replaced.push(Replaced { device, connection_id, epoch: *epoch, gone: false });
     }
     DeliverRequest { id, revoked, replaced, ..DeliverRequest::default() }

@@ -12,9 +12,8 @@ use tokio::sync::watch;
 
 use crate::limits;
 
-/// The versions of a run begin at its start time in ms, shifted left by this number of bits. So
-/// they are lower than all versions of the next run, unless there are more than 2^20 events per
-/// millisecond.
+/// Versions start at the process's start time in ms, shifted left by this many bits. So they keep
+/// increasing across restarts, unless there are more than 2^20 events per millisecond.
 const VERSION_SHIFT: u32 = 20;
 
 /// Makes an event. Its version is assigned when it is added to a log.
@@ -61,7 +60,7 @@ pub(crate) struct SessionEventLog {
 }
 
 impl SessionEventLog {
-    /// An empty log of a node that started at this Unix time.
+    /// Creates an empty log for a node that started at Unix time `started_at_ms`.
     pub(crate) fn new(started_at_ms: u64) -> Self {
         let latest_version = started_at_ms << VERSION_SHIFT;
         Self {
@@ -101,13 +100,13 @@ impl SessionEventLog {
         self.ring.lock().after(version, max)
     }
 
-    /// Whether the log has the end of an incarnation after `version`.
+    /// Whether any event after `version` ends an incarnation.
     pub(crate) fn has_incarnation_end_after(&self, version: u64) -> bool {
         let ring = self.ring.lock();
         ring.after(version, usize::MAX).is_some_and(|events| events.iter().any(is_incarnation_end))
     }
 
-    /// Follows the version of the latest event.
+    /// Subscribes to the version of the latest event.
     pub(crate) fn watch_version(&self) -> watch::Receiver<u64> {
         self.latest_version.subscribe()
     }

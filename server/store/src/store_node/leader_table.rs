@@ -36,13 +36,13 @@ impl LeaderTable {
     /// leader that this node's replica knows.
     pub(crate) fn latest(&self, shard: u32, known_here: Option<(u64, NodeId)>) -> Option<NodeId> {
         let reported = self.reported.read().get(&shard).copied();
-        // In the same term the report is right: it comes from the leader itself.
+        // If the terms are equal, the report wins, because it comes from the leader itself.
         let is_later = |here: &(u64, NodeId)| reported.is_none_or(|reported| here.0 > reported.0);
         known_here.filter(is_later).or(reported).map(|(_, node)| node)
     }
 
-    /// Replaces what a node reported before. A deposed leader may not know yet that it was deposed,
-    /// so the later term wins.
+    /// Records that `node` leads the shards in `led`, replacing its previous report. A deposed
+    /// leader may not know yet that it was deposed, so the later term wins.
     pub(crate) fn update(&self, node: NodeId, led: &[LedShard]) {
         let mut reported = self.reported.write();
         reported.retain(|shard, (_, leader)| {

@@ -1,7 +1,7 @@
 //! The leases of gateway and chat processes, timed by this node's monotonic clock.
 //!
 //! Only the end of an incarnation is replicated, not its renewals. A node that has just started or
-//! has just been elected therefore grants every live incarnation a whole lease. It may end an
+//! has just been elected therefore grants every live incarnation a full lease. It may end an
 //! incarnation too late, but never too early.
 //!
 //! Invariants:
@@ -50,13 +50,13 @@ impl LeaseTable {
         Self { duration, leases: Mutex::default() }
     }
 
-    /// The duration of a whole lease.
+    /// The full duration of a lease.
     pub(crate) fn duration(&self) -> Duration {
         self.duration
     }
 
-    /// Grants a whole lease from `now` on and returns its duration; `None` if the lease has
-    /// expired.
+    /// Extends a lease to its full duration from `now`, and returns that duration. Returns `None`
+    /// if the lease has already expired.
     pub(crate) fn renew(
         &self,
         incarnation: Incarnation,
@@ -72,8 +72,8 @@ impl LeaseTable {
         Some(self.duration)
     }
 
-    /// The time left of a lease and the last report. A process that has not renewed since
-    /// this node started has a whole lease.
+    /// Returns the time left on a lease, and the process's last report. A process that has not
+    /// renewed since this node started counts as having a full lease.
     pub(crate) fn time_left(
         &self,
         incarnation: Incarnation,
@@ -85,7 +85,7 @@ impl LeaseTable {
         })
     }
 
-    /// Removes all leases, so that every live incarnation gets a whole one again. Called after an
+    /// Removes all leases, so that every live incarnation gets a full lease again. Called after an
     /// election or a pause of this process, when renewals may have been missed.
     pub(crate) fn clear(&self) {
         self.leases.lock().clear();

@@ -68,7 +68,8 @@ impl MoveProgressTable {
     }
 }
 
-/// Ignores the index of the leader's last entry: it also grows when the move is stuck.
+/// Whether a move advanced between two responses. Ignores the leader's last log index, which grows
+/// even when the move is stuck.
 fn has_progressed(before: &AdvanceMoveResponse, after: &AdvanceMoveResponse) -> bool {
     (before.step, before.matched_index, before.snapshot_bytes, before.done)
         != (after.step, after.matched_index, after.snapshot_bytes, after.done)
@@ -92,7 +93,8 @@ pub(crate) fn stall_reason(
         response.blocked.clone()
     } else {
         let seconds = limits::MOVE_STALLED_AFTER.as_secs();
-        // Only in this step does the new replica receive data. An abort also reports this step.
+        // The new replica receives data only in `MoveCatchingUp`. An aborting move also reports
+        // that step, so it is excluded.
         if response.step() == v1::MoveStep::MoveCatchingUp && !moving.aborting {
             format!("node {} has received nothing for {seconds} s", moving.replica.to)
         } else {

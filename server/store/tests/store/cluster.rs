@@ -236,8 +236,8 @@ async fn a_node_that_shuts_down_completes_all_accepted_calls() {
     assert!(stopping.server.shutdown().await, "no call was cut off");
     for caller in callers {
         let status = caller.await.expect("the client ends");
-        // A status with a source comes from the client itself: the connection was closed before the
-        // request was sent.
+        // A `Status` with a `source()` was created by the client, not the server: the connection
+        // was closed before the request was sent.
         let is_refused =
             status.code() == Code::Unavailable || std::error::Error::source(&status).is_some();
         assert!(is_refused, "{status:?}");

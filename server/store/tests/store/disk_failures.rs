@@ -101,8 +101,8 @@ fn is_overloaded(error: &Status) -> bool {
     true
 }
 
-/// While syncs are blocked, no request succeeds, and those above the limit are refused with a retry
-/// delay.
+/// While syncs are blocked, no request succeeds, and those above the queue limit are refused with a
+/// retry delay.
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_above_the_queue_limit_are_refused_with_a_retry_delay() {
     const BATCHES: u64 = 5;
@@ -167,7 +167,7 @@ async fn requests_above_the_queue_limit_are_refused_with_a_retry_delay() {
     store.server.shutdown().await;
 }
 
-/// The power fails at many different points. Messages without a response may be stored or not.
+/// The power fails at many different points. Messages without a response may or may not be stored.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_acknowledged_message_is_lost_in_a_power_failure() {
     for seed in 0..12 {

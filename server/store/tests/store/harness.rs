@@ -29,7 +29,7 @@ pub(crate) struct TestStore {
     pub(crate) channel: Channel,
 }
 
-/// The configuration of a one-node cluster with few shards on free ports.
+/// Returns the configuration for a one-node cluster that has few shards and listens on free ports.
 pub(crate) fn config(data: &Path) -> StoreConfig {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let mut config = StoreConfig {
@@ -94,7 +94,7 @@ async fn connect(server: StoreServer) -> TestStore {
     }
 }
 
-/// A bound address of a store, by its name.
+/// Returns the address of the store's listener `name`.
 pub(crate) fn address(server: &StoreServer, name: &str) -> SocketAddr {
     let address = server.addresses().iter().find(|(known, _)| *known == name);
     address.expect("the store has this address").1

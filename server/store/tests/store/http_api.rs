@@ -53,7 +53,7 @@ impl BackEnd {
         self.request("POST", "/v1/messages", &message.to_string()).await
     }
 
-    /// The status and reason of a request that fails.
+    /// Sends a request that must fail, and returns its HTTP status and reason.
     async fn refusal(&self, method: &str, path: &str, body: &str) -> (u16, String) {
         let response = self.request(method, path, body).await;
         let ApiResponse { status, head, json } = response;
@@ -66,7 +66,7 @@ impl BackEnd {
     }
 }
 
-/// Checks a response against its schema in the description of the API.
+/// Checks a response against its schema in `openapi.json`.
 #[track_caller]
 fn assert_valid(schema: &str, json: &Value) {
     let description = include_str!("../../src/http_api/openapi.json");
@@ -122,7 +122,7 @@ async fn messages_with_the_same_id_reach_each_recipient() {
     let dir = tempfile::tempdir().unwrap();
     let store = start(dir.path()).await;
     let (shop, _) = create_back_end(&store, &[]).await;
-    // There are more users than shards, because each shard recognises ids for all of its users.
+    // Ids are deduplicated per shard. With more users than shards, some users must share a shard.
     for user in (0..12).map(|n| format!("user-{n}")) {
         let sent = shop.send(json!({ "to": user, "text": "welcome", "id": "welcome" })).await;
         assert_eq!((sent.status, &sent.json["duplicate"]), (200, &json!(false)), "{user}");

@@ -1,10 +1,9 @@
-//! Checks JSON against a schema. Knows only the keywords of JSON Schema that the description of the
-//! HTTP API uses.
+//! Checks JSON against a schema. Supports only the JSON Schema keywords that `openapi.json` uses.
 
 use serde_json::Value;
 
-/// Returns the faults of `value`, each with its position. References in `schema` refer to parts of
-/// `description`.
+/// Validates `value` against `schema` and returns each violation with its location. A `$ref` is
+/// resolved in `description`.
 pub(crate) fn find_faults(description: &Value, schema: &Value, value: &Value) -> Vec<String> {
     let mut faults = Vec::new();
     check(description, schema, value, "", &mut faults);

@@ -39,7 +39,7 @@ pub(crate) async fn retry_unavailable<R>(mut call: impl AsyncFnMut() -> Result<R
     .await
 }
 
-/// The error of a call that must fail. Repeats the call while it fails with UNAVAILABLE.
+/// Makes a call that must fail, and returns its error. Retries while the error is UNAVAILABLE.
 pub(crate) async fn expect_refusal<R>(mut call: impl AsyncFnMut() -> Result<R, Status>) -> Status {
     retry_unavailable(async || match call().await {
         Ok(_) => panic!("the call must be refused"),

@@ -194,7 +194,7 @@ async fn no_message_is_lost_when_shards_move_under_load() {
     let mut nodes = start_with_spare_node().await;
     let load = SendLoad::start(&nodes.stores);
     for shard in 0..2 {
-        // Some of these replicas lead.
+        // Some of the moved replicas are leaders.
         let from = u64::from(shard) % 3 + 1;
         move_shard(&mut nodes.stores[2], replica_move(shard, from, 4)).await;
         let moved = |replicas: &[u64]| replicas.contains(&4) && !replicas.contains(&from);
@@ -258,8 +258,8 @@ async fn a_node_that_gets_a_replica_continues_to_forward_to_the_leader() {
         let refused = sender.await.expect("the sender ends");
         let is_same = leader_and_term(&mut nodes, 0).await == before;
         move_shard(&mut nodes.stores[2], replica_move(0, 4, from)).await;
-        // While the leader changes, requests may be refused for a moment. The test then starts
-        // again.
+        // A leader change may briefly cause refusals, so the attempt is repeated if the leader
+        // changed.
         if is_same {
             assert!(refused.is_empty(), "{} refused, as {:?}", refused.len(), refused[0]);
             break;
@@ -479,7 +479,8 @@ async fn a_node_without_replicas_answers_every_request() {
             })
             .await;
         }
-        // If the claim came before the node followed the shard, the watcher gets COMPACTED instead.
+        // If the claim happened before the node subscribed to the shard's events, the watcher gets
+        // COMPACTED instead of the claim's event.
         let event_or_gap = async {
             loop {
                 let event = events.message().await.unwrap().expect("the stream continues");

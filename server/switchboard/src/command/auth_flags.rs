@@ -1,4 +1,4 @@
-//! The flags for login tokens, which all servers with a gateway have.
+//! The login token flags, shared by all commands that run a gateway.
 
 use std::path::PathBuf;
 

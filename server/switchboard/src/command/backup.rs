@@ -52,7 +52,7 @@ fn format_group(group: u32) -> String {
     }
 }
 
-/// The groups of a backup as JSON objects, and as a table.
+/// Formats the groups of a backup both as JSON objects and as a table.
 fn describe_groups(groups: &[VerifiedGroup]) -> (Vec<impl Serialize + use<>>, Table) {
     let mut table = table(["group", "index", "generation", "users", "messages"]);
     let describe = |VerifiedGroup { part, stats }: &VerifiedGroup| {
@@ -64,7 +64,6 @@ fn describe_groups(groups: &[VerifiedGroup]) -> (Vec<impl Serialize + use<>>, Ta
     (groups.iter().map(describe).collect(), table)
 }
 
-/// The messages in all groups of a backup.
 fn count_messages(groups: &[VerifiedGroup]) -> u64 {
     groups.iter().map(|group| group.stats.messages).sum()
 }

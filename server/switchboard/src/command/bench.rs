@@ -71,7 +71,7 @@ impl From<LoadError> for CommandError {
     }
 }
 
-/// The arguments with which this program runs as a worker of `bench COMMAND`.
+/// Builds the command-line arguments that start a worker process for `bench COMMAND`.
 fn worker_arguments<const N: usize>(command: &str, options: [(&str, String); N]) -> Vec<String> {
     let options = options.into_iter().flat_map(|(flag, value)| [flag.to_owned(), value]);
     ["bench".to_owned(), command.to_owned()].into_iter().chain(options).collect()

@@ -133,8 +133,8 @@ impl InitAuthority {
 
 impl IssueCertificate {
     fn run(self) -> Result<WrittenCertificate, CertificateError> {
-        // A gateway can also use its certificate for devices. Nothing warns before a certificate
-        // for devices expires, so certificates for gateways are valid for longer.
+        // A gateway may also present this certificate to devices. There is no expiry warning for
+        // device-facing certificates, so gateway certificates are valid for longer.
         let days_default = if self.role == [CertificateRole::Gateway] { 365 } else { 90 };
         let request = CertificateRequest {
             name: self.name,

@@ -14,7 +14,7 @@ use super::node::{NodeStatus, list_nodes, node_table};
 use super::store_client::StoreArgs;
 use crate::output::{CommandError, OutputFormat, row, with_alarms};
 
-/// How long the creation of a cluster may take: its shards get their members one after the other.
+/// Timeout for creating a cluster. It is long, because members are added to one shard at a time.
 const INIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Create a cluster of store nodes, check it, or upgrade its format
@@ -125,7 +125,7 @@ impl ShowStatus {
             let id = node.node_id;
             node.alarms.iter().map(move |alarm| format!("node {id}: {alarm}")).collect::<Vec<_>>()
         };
-        // While the meta group has no leader, the processes are unknown.
+        // Gateways and chats cannot be listed while the meta group has no leader.
         let processes = list_processes(&client, false).await.unwrap_or_default();
         let of_processes = processes.iter().flat_map(RegisteredProcess::format_alarms);
         let status = ClusterStatus {

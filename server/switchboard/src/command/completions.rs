@@ -17,7 +17,7 @@ pub(crate) struct CompletionsCommand {
 }
 
 impl CompletionsCommand {
-    /// `cli` describes the command line that the script completes.
+    /// Prints the completion script for `cli`.
     pub(crate) fn run(self, mut cli: clap::Command) -> Result<(), CommandError> {
         let mut script = Vec::new();
         clap_complete::generate(self.shell, &mut cli, "switchboard", &mut script);

@@ -28,14 +28,14 @@ pub(crate) struct CredentialArgs {
 }
 
 impl CredentialArgs {
-    /// Loads the files, if they are given.
+    /// Loads the certificate and key files, if any are given.
     pub(crate) fn load(&self) -> Result<Credentials, CommandError> {
         let CredentialArgs { cluster_ca, cluster_cert, cluster_key } = self.clone();
         let files = CredentialFiles { cluster_ca, cluster_cert, cluster_key };
         files.load().map_err(|error| CommandError::usage(error.to_string()))
     }
 
-    /// The same flags, for a process that this command starts.
+    /// Converts these options back to command-line flags, for a child process.
     pub(crate) fn arguments(&self) -> Vec<String> {
         let CredentialArgs { cluster_ca, cluster_cert, cluster_key } = self;
         let flags = [

@@ -211,8 +211,9 @@ impl Config for DevConfig {
 }
 
 impl DevConfig {
-    /// Ignores the certificate in the environment if it is not for servers. Operators set
-    /// `SWITCHBOARD_CLUSTER_CERT` for their commands, and `dev` must also run in their shells.
+    /// Ignores a certificate set through environment variables if it lacks the server roles.
+    /// Operators set `SWITCHBOARD_CLUSTER_CERT` for their commands, and `dev` must also run in
+    /// their shells.
     fn ignore_certificate_for_commands(&mut self) {
         let in_environment = std::env::var_os("SWITCHBOARD_CLUSTER_CERT").map(PathBuf::from);
         let is_from_environment =
@@ -232,7 +233,7 @@ impl DevConfig {
         }
     }
 
-    /// The gateway's configuration of login tokens.
+    /// Builds a gateway configuration with the login token settings.
     fn gateway(&self) -> GatewayConfig {
         GatewayConfig {
             auth_keys: self.auth_keys.clone(),
@@ -247,8 +248,8 @@ impl DevConfig {
     }
 }
 
-/// A directory for application data of the user, or the current directory if there is no home
-/// directory.
+/// Returns a path in the user's application data directory, or in the current directory if there is
+/// no home directory.
 fn default_data_dir() -> PathBuf {
     let variable =
         |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
@@ -261,7 +262,8 @@ fn default_data_dir() -> PathBuf {
 }
 
 impl DevFlags {
-    /// Sets each address that has no flag to port 0 of loopback.
+    /// Sets every address not given by a flag to loopback port 0, so that the system picks a free
+    /// port.
     fn use_free_ports(&mut self) {
         for address in [
             &mut self.listen_tcp,
@@ -393,10 +395,9 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
     failure.map_or(Ok(()), |failure| Err(CommandError::new(failure)))
 }
 
-/// Returns the file with the key that signs login tokens for the printed instructions; `None` if
-/// the gateway requires no tokens. The key is the shared secret, if there is one. Otherwise it is a
-/// key in the data directory. This key is created if missing, and the gateway is configured to
-/// accept it.
+/// Returns the path of the token signing key to use in the printed instructions, or `None` if the
+/// gateway requires no tokens. Uses the shared secret if one is configured. Otherwise uses a key in
+/// the data directory, creates it if missing, and configures the gateway to accept it.
 fn prepare_token_key(
     gateway: &mut GatewayConfig,
     data: &Path,
@@ -445,12 +446,12 @@ fn issue_certificate(
     authority.issue(&request)?.replace(&dir, "gateway")
 }
 
-/// The address of a listener.
 fn address_of(listeners: &[(&'static str, SocketAddr)], listener: &str) -> Option<SocketAddr> {
     listeners.iter().find(|(name, _)| *name == listener).map(|(_, address)| *address)
 }
 
-/// `token_key` is the file with the key that signs login tokens; `None` if no tokens are required.
+/// Prints instructions for getting started. `token_key` is the path of the token signing key, or
+/// `None` if no tokens are required.
 fn print_instructions(
     config: &DevConfig,
     data: &Path,
@@ -480,8 +481,8 @@ fn print_instructions(
     ));
 }
 
-/// Returns the flag `--token` for `switchboard device`. The shell that runs the command mints the
-/// token.
+/// Formats the `--token` flag for a printed `switchboard device` command. The value is a shell
+/// command substitution that mints the token.
 fn token_flag(config: &DevConfig, user: &str, key: &Path) -> String {
     let claim = |flag, value: &Option<String>| {
         value

@@ -119,7 +119,7 @@ impl DeviceCommand {
 /// How a device logs in.
 struct DeviceLogin {
     options: DeviceOptions,
-    /// If set, tokens are read from this file, and the token of the options is ignored.
+    /// If set, tokens are read from this file, and the token in `options` is ignored.
     token_file: Option<PathBuf>,
 }
 
@@ -157,8 +157,8 @@ fn device_stopped_error() -> CommandError {
     CommandError::new("the device stopped unexpectedly")
 }
 
-/// The message for a failed connection. `code` is the code in the gateway's answer, or `None` if
-/// the gateway did not answer.
+/// Builds the error for a failed connection. `code` is the error code in the gateway's answer, or
+/// `None` if the gateway did not answer.
 fn connection_error(reason: &str, code: Option<Code>) -> CommandError {
     let error = CommandError::new(reason);
     match code {

@@ -44,7 +44,7 @@ pub(crate) fn parse_user(name: &str) -> Result<Bytes, String> {
     Ok(Bytes::copy_from_slice(name.as_bytes()))
 }
 
-/// A user as text, or `base64:…` if the bytes are not printable.
+/// Formats a user id as text, or as `base64:…` if it is not printable.
 pub(crate) fn format_user(user: &[u8]) -> String {
     match std::str::from_utf8(user) {
         Ok(text) if !text.chars().any(char::is_control) => text.to_owned(),
@@ -52,7 +52,7 @@ pub(crate) fn format_user(user: &[u8]) -> String {
     }
 }
 
-/// `USER` for a primary device, or else `USER/DEV`.
+/// Formats a device as `USER/DEV`, or as just `USER` for the primary device.
 pub(crate) fn format_device(user: &[u8], device: u32) -> String {
     match device {
         1 => format_user(user),
@@ -60,7 +60,7 @@ pub(crate) fn format_device(user: &[u8], device: u32) -> String {
     }
 }
 
-/// An id of 16 bytes as a UUID.
+/// Formats a 16-byte id as a UUID.
 pub(crate) fn format_id(id: &[u8]) -> String {
     match Uuid::from_slice(id) {
         Ok(uuid) => uuid.to_string(),
@@ -91,7 +91,7 @@ fn format_time_as(unix_ms: u64, format: &str) -> String {
         .map_or_else(|| "-".to_owned(), |time| time.format(format).to_string())
 }
 
-/// An argument of a command for a shell, in quotes if it needs them.
+/// Quotes `text` as a shell argument, if it needs quoting.
 pub(crate) fn quote_argument(text: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "/._-:@+,".contains(c);
     match !text.is_empty() && text.chars().all(is_plain) {
@@ -110,7 +110,7 @@ pub(crate) fn format_option(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-/// An error followed by its causes. Causes that its message already contains are left out.
+/// Formats an error followed by its causes. Causes that its message already contains are left out.
 pub(crate) fn format_with_causes(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

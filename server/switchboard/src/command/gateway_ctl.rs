@@ -86,7 +86,6 @@ pub(super) async fn list_processes(
     Ok(processes)
 }
 
-/// The name of a kind of process.
 pub(super) fn kind_name(kind: Kind) -> &'static str {
     match kind {
         Kind::Gateway => "gateway",
@@ -112,7 +111,7 @@ impl RegisteredProcess {
         }
     }
 
-    /// The alarms, each with the name of the process.
+    /// Formats each alarm together with the name of its process.
     pub(super) fn format_alarms(&self) -> impl Iterator<Item = String> {
         self.alarms.iter().map(|alarm| format!("{} `{}`: {alarm}", self.kind, self.name))
     }

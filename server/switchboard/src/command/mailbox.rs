@@ -141,7 +141,7 @@ impl PeekMailbox {
         Ok(())
     }
 
-    /// A message as a JSON object, and as a row of the table.
+    /// Formats a message both as a JSON object and as a table row.
     fn to_json_and_row(&self, message: &v1::Message) -> (impl Serialize + use<>, Vec<String>) {
         let kind = match message.kind() {
             message::Kind::Content => "content",

@@ -97,18 +97,18 @@ impl std::fmt::Display for PlannedMove {
 }
 
 impl PlannedMove {
-    /// The two nodes as text, such as `1 -> 4`.
+    /// Formats the source and destination nodes, such as `1 -> 4`.
     pub(super) fn format_nodes(self) -> String {
         format!("{} -> {}", format_node(self.from), format_node(self.to))
     }
 
-    /// Whether the replicas of the shard are where this move puts them.
+    /// Whether `replicas`, the shard's current nodes, show that this move is complete.
     fn is_done(self, replicas: &[u64]) -> bool {
         (self.to == 0 || replicas.contains(&self.to)) && !replicas.contains(&self.from)
     }
 }
 
-/// The current step of a move.
+/// Returns the name of a move's current step.
 pub(super) fn step_name(info: &v1::MoveInfo) -> &'static str {
     if info.aborting {
         return "being undone";
@@ -122,7 +122,7 @@ pub(super) fn step_name(info: &v1::MoveInfo) -> &'static str {
     }
 }
 
-/// The error of a command that ends before its moves.
+/// Builds the error for a command that exits while its moves are still running.
 fn unfinished_moves_error(reason: &str) -> CommandError {
     CommandError::new(format!("{reason}; the moves continue")).with_help(
         "`switchboard shard list` shows their progress; `switchboard shard abort` undoes moves \
@@ -130,7 +130,7 @@ fn unfinished_moves_error(reason: &str) -> CommandError {
     )
 }
 
-/// Follows moves until all have ended or Ctrl-C is pressed.
+/// Shows the progress of moves until all have ended or Ctrl-C is pressed.
 pub(super) async fn follow_moves(
     client: &Client,
     moves: &[PlannedMove],
@@ -149,7 +149,7 @@ async fn poll_moves(
     moves: &[PlannedMove],
     progress: &mut MoveProgress,
 ) -> Result<EndedMoves, CommandError> {
-    // Each open move, with the number of consecutive polls that did not list it.
+    // Each unfinished move, with the number of consecutive polls that did not list it.
     let mut open: BTreeMap<PlannedMove, u32> = moves.iter().map(|planned| (*planned, 0)).collect();
     let mut ended = EndedMoves::default();
     let mut tolerance = FailureTolerance::new();
@@ -222,8 +222,8 @@ impl FailureTolerance {
     }
 }
 
-/// Follows the drain of a node until the node is empty or Ctrl-C is pressed. Returns the number of
-/// replicas that the node had.
+/// Shows the progress of a node's drain until the node is empty or Ctrl-C is pressed. Returns the
+/// number of replicas that the node had.
 pub(super) async fn follow_node_drain(
     client: &Client,
     node_id: u64,
@@ -281,7 +281,7 @@ async fn poll_drain(
 }
 
 struct DrainProgress {
-    /// Moves away from the node.
+    /// The moves that take a replica off the node.
     moves: Vec<v1::MoveInfo>,
     /// Shards that have a replica on the node.
     shards: Vec<u32>,

@@ -134,14 +134,15 @@ pub(super) fn state_name(state: NodeState) -> &'static str {
     }
 }
 
-/// What is wrong with a node.
+/// Describes what is wrong with a node, if anything.
 pub(super) fn node_fault(
     is_returning: bool,
     is_reachable: bool,
     is_disk_almost_full: bool,
 ) -> Option<&'static str> {
     match (is_returning, is_reachable, is_disk_almost_full) {
-        // A returning node gets no requests yet, so it never counts as reachable.
+        // A node that is being readmitted after losing its disk gets no requests yet, so it never
+        // counts as reachable.
         (true, _, _) => Some("replicas of its lost disk are being removed"),
         (_, false, _) => Some("unreachable"),
         (_, true, true) => Some("disk almost full"),

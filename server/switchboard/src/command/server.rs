@@ -58,8 +58,8 @@ fn config_error(error: &ConfigError) -> CommandError {
     }
 }
 
-/// The error of a server that has not started. Supervisors do not start a server again that exits
-/// because of its configuration.
+/// Builds the error for a server that failed to start. Configuration errors have their own exit
+/// code, so that supervisors do not restart the server.
 pub(super) fn start_error(
     server: &str,
     error: impl Display,
@@ -74,7 +74,7 @@ pub(super) fn start_error(
 
 /// A running store, chat or gateway.
 pub(crate) trait RunningServer {
-    /// Its name in messages.
+    /// The server's name in messages to the user.
     const NAME: &'static str;
 
     /// The addresses of its listeners, by name.
@@ -165,13 +165,14 @@ pub(crate) fn announce_addresses(server: &impl RunningServer) {
     }
 }
 
-/// Starts a server and runs it until a signal asks it to stop. `on_start` gets its addresses.
+/// Starts a server and runs it until a signal asks it to stop. Calls `on_start` with the bound
+/// addresses.
 pub(crate) async fn run_server<S: RunningServer>(
     start: impl Future<Output = Result<S, CommandError>>,
     on_start: impl FnOnce(&[(&'static str, SocketAddr)]),
 ) -> Result<(), CommandError> {
-    // Signals are handled from the beginning, because a start may take long and SIGHUP must not end
-    // the process.
+    // Signal handlers are installed first, because startup can be slow and SIGHUP must not end the
+    // process.
     let shutdown = shutdown_on_signals()?;
     let Some(started) = shutdown.token().run_until_cancelled(start).await else { return Ok(()) };
     let mut server = started?;
@@ -193,7 +194,8 @@ pub(crate) async fn run_server<S: RunningServer>(
     }
 }
 
-/// A shutdown that SIGTERM and SIGINT trigger. After this call, SIGHUP does not end the process.
+/// Returns a `Shutdown` that is triggered by SIGTERM or SIGINT. After this call, SIGHUP does not
+/// end the process.
 pub(crate) fn shutdown_on_signals() -> Result<Shutdown, CommandError> {
     let shutdown = Shutdown::new();
     shutdown.trigger_on_signals().context("cannot handle signals")?;

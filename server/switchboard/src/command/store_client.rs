@@ -49,12 +49,12 @@ impl StoreArgs {
         [vec!["--store".to_owned(), self.addresses()], self.credentials.arguments()].concat()
     }
 
-    /// The certificate of the operator.
+    /// Loads the operator's certificate.
     pub(crate) fn credentials(&self) -> Result<Credentials, CommandError> {
         self.credentials.load()
     }
 
-    /// A client that connects in the background.
+    /// Creates a client that connects in the background.
     pub(crate) fn client(&self, call_timeout: Duration) -> Result<Client, CommandError> {
         let options = ClientOptions::default()
             .with_deadline(call_timeout)
@@ -64,12 +64,12 @@ impl StoreArgs {
         })
     }
 
-    /// A connected client.
+    /// Creates a client and waits until it is connected.
     pub(crate) async fn connect(&self) -> Result<Client, CommandError> {
         self.connect_with_timeout(CALL_TIMEOUT).await
     }
 
-    /// A connected client for calls that take long.
+    /// Like `connect`, but with a custom timeout for slow calls.
     pub(crate) async fn connect_with_timeout(
         &self,
         call_timeout: Duration,
@@ -125,13 +125,14 @@ impl StoreArgs {
         without_cluster.map(|address| no_cluster_error(address))
     }
 
-    /// A channel to the first node, for calls that must reach this node.
+    /// Opens a channel to the first node in `--store`, for calls that must reach that particular
+    /// node.
     pub(crate) async fn first_channel(&self) -> Result<Channel, CommandError> {
         channel(self.first_address(), &self.credentials()?).await
     }
 }
 
-/// A channel to one node.
+/// Opens a gRPC channel to one node.
 pub(crate) async fn channel(
     address: &str,
     credentials: &Credentials,
@@ -206,7 +207,7 @@ impl From<Error> for CommandError {
     }
 }
 
-/// Says what to do about a temporary error; `None` if the message of the error already says it.
+/// Returns advice for a temporary error, or `None` if the error message already includes advice.
 fn retry_help(reason: &str) -> Option<&'static str> {
     match reason {
         "NO_CONNECTION" | "NOT_LEADER" | "NO_QUORUM" => Some(

@@ -98,7 +98,7 @@ impl CreateSigningKey {
     }
 }
 
-/// Reads a time such as `90s`, `15m`, `1h` or `7d`.
+/// Parses a token lifetime such as `90s`, `15m`, `1h` or `7d`.
 fn parse_life(text: &str) -> Result<Duration, String> {
     let units = [('s', 1), ('m', 60), ('h', 3_600), ('d', 86_400)];
     let seconds = units.iter().find_map(|(unit, seconds)| {

@@ -130,8 +130,9 @@ async fn is_confirmed(
     Ok(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
 }
 
-/// `is_applied` says whether the store has made the change. It may be true before all gateways have
-/// closed their connections.
+/// Converts the status of a revocation or erasure to the command's result. `is_applied` says
+/// whether the store has made the change. It may be true before all gateways have closed their
+/// connections.
 fn check_result(status: ItemStatus, is_applied: bool) -> Result<(), CommandError> {
     if status == ItemStatus::Unavailable && is_applied {
         let message = "the login is revoked, but a gateway has not closed its connection yet";

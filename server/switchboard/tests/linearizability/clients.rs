@@ -27,7 +27,7 @@ const DEVICE: u32 = 1;
 /// How long a client waits for an answer. Most pauses of a node are longer, so that some requests
 /// are still processed after their client has given up.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1_000);
-/// How long an operation is repeated.
+/// How long an operation is retried.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(4);
 /// Pause before each operation and each repetition.
 const PAUSE_MS: std::ops::Range<u64> = 0..20;
@@ -44,7 +44,7 @@ pub(crate) struct ClaimingGateway {
 pub(crate) enum ReadMode {
     /// LEASE or LINEARIZABLE. The checker assumes that all look-ups are linearizable.
     Linearizable,
-    /// LOCAL, whose stale reads the checker must find.
+    /// LOCAL. Such reads can be stale, which the checker must detect.
     Local,
 }
 
@@ -373,7 +373,7 @@ fn item_result<A, R>(
     }
 }
 
-/// A read has no effect, whether it was answered or not.
+/// Treats a read with an unknown outcome as `NoEffect`, because reads change nothing.
 fn read_result(result: AttemptResult) -> AttemptResult {
     if let AttemptResult::Unknown = result { AttemptResult::NoEffect } else { result }
 }

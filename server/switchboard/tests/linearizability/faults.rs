@@ -1,4 +1,4 @@
-//! Faults of store nodes during a round: one after the other, each repaired before the next.
+//! Injects faults into store nodes during a round. Each fault is repaired before the next begins.
 
 use std::time::{Duration, Instant};
 

@@ -102,7 +102,7 @@ impl TestSystem {
     }
 }
 
-/// Checks the histories of all users. Returns how many could not be decided, or the first
+/// Checks the histories of all users. Returns the number of inconclusive checks, or the first
 /// violation.
 fn check_users(history: &History) -> Result<usize, String> {
     let mut undecided = 0;

@@ -276,7 +276,7 @@ pub(crate) fn request_api(address: &str, key: &str, request_line: &str, body: &s
     response
 }
 
-/// The JSON of a response, whose status must be 200.
+/// Asserts that the response has status 200, and parses its JSON body.
 pub(crate) fn read_api_response(response: &str) -> serde_json::Value {
     let (head, body) = response.split_once("\r\n\r\n").unwrap();
     assert!(head.contains(" 200 "), "{response}");
@@ -310,7 +310,7 @@ fn a_back_end_reaches_a_connected_device_at_once() {
     assert_eq!(parse_json(&listed)[0]["name"], "dev");
 }
 
-/// Asks an example of a back end for a token, and returns its whole response.
+/// Requests a token from an example back end, and returns the raw HTTP response.
 fn request_token(url: &str, body: &str) -> String {
     let address = url.trim_start_matches("http://").trim_end_matches("/token");
     let mut stream = TcpStream::connect(address).unwrap();

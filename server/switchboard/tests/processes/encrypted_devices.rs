@@ -128,7 +128,8 @@ fn a_user_who_lost_all_devices_starts_again() {
     let refused = run(devices.args("bob/2", &["remove", "2"]));
     assert!(text(&refused.stderr).contains("this device"), "{}", text(&refused.stderr));
 
-    // `send` has told Alice about the new key. Each chat repeats it until she has compared it.
+    // `send` has warned Alice about Bob's new key. Each chat repeats the warning until she has
+    // viewed the safety number.
     let warning = "the key of bob has changed";
     for is_seen in [false, true] {
         let mut alice = TestProcess::start(devices.args("alice", &["chat", "bob"]));
@@ -216,7 +217,7 @@ fn commands_with_one_directory_share_a_connection() {
 
 #[test]
 fn a_chat_shows_all_messages_that_another_chat_has_received_at_once() {
-    // The other chat shows the messages too, or has another conversation.
+    // The chat that holds the connection is either also with Bob, or with a different user.
     for user in ["bob", "carol"] {
         let devices = LinkedDevices::start();
         devices.receive("bob");
@@ -227,7 +228,7 @@ fn a_chat_shows_all_messages_that_another_chat_has_received_at_once() {
         let mut waiting = TestProcess::start(devices.args("alice", &["chat", "bob"]));
         waiting.write_line("two");
         waiting.wait_for_line("✓ two");
-        // The messages wait until the first chat continues.
+        // Bob's messages pile up while the connected chat is stopped.
         connected.signal(Signal::STOP);
         let mut bob = TestProcess::start(devices.args("bob", &["chat", "alice"]));
         let texts: Vec<String> = (0..50).map(|n| format!("message {n:02}")).collect();
@@ -252,7 +253,7 @@ fn the_other_devices_know_of_a_removal_when_the_command_ends() {
         new
     };
     assert!(link("bob/2", "bob").terminate().code().is_none_or(|code| code == 0));
-    // The first device needs a key before it can write to this one.
+    // `bob/1` has to obtain a key of `bob/3` before it can write to that device.
     let third = link("bob/3", "bob/2");
     devices.run("bob", &["remove", "2"]);
     third.wait_for_message("bob has removed a device: 2");
@@ -274,7 +275,7 @@ fn no_command_waits_for_a_missing_server_or_contact() {
         &["remove", "2"],
         &["reset"],
     ] {
-        // No server listens on port 1, because only root could.
+        // No server listens on port 1, because only root can bind it.
         let device = ["device", "--as", "alice", "--gateway", "127.0.0.1:1", "--data", &data];
         let failed = run([&device[..], command].concat());
         assert_eq!(failed.status.code(), Some(1), "{command:?}");

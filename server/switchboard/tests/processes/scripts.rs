@@ -1,4 +1,4 @@
-//! The functions that the scripts for tests under failures share.
+//! Tests the shell functions that the fault-injection scripts share.
 
 use std::process::Command;
 

@@ -105,7 +105,7 @@ fn a_second_process_on_the_same_directory_is_refused() {
 fn an_incomplete_write_is_truncated_and_no_message_is_lost() {
     let data = data_with_messages();
     let (file, used) = last_segment(data.path());
-    // A crash during a sync leaves a part of a frame that was not acknowledged.
+    // Simulates a crash during a sync, which leaves a torn, unacknowledged frame.
     let garbage: Vec<u8> = (0..700u32).map(|n| (n * 31 + 7) as u8).collect();
     OpenOptions::new().write(true).open(&file).unwrap().write_all_at(&garbage, used).unwrap();
     assert_eq!(count_received(data.path()), 10);

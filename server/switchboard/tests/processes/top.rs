@@ -59,7 +59,7 @@ fn one_sample_shows_nodes_shards_and_processes() {
 
 #[test]
 fn an_unreachable_store_is_an_error_with_help() {
-    // No server listens on port 1, because only root could.
+    // No server listens on port 1, because only root can bind it.
     let output = run(["top", "--once", "--store", "127.0.0.1:1"]);
     assert_eq!(output.status.code(), Some(1));
     assert!(text(&output.stderr).contains("switchboard dev"), "{}", text(&output.stderr));

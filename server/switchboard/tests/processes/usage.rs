@@ -48,7 +48,7 @@ fn a_server_exits_with_1_if_a_key_file_is_missing_and_with_2_if_its_content_is_w
 
 #[test]
 fn an_unreachable_server_exits_with_1_and_help() {
-    // No server listens on port 1, because only root could.
+    // No server listens on port 1, because only root can bind it.
     for args in [
         vec!["device", "--as", "alice", "--gateway", "127.0.0.1:1", "send", "bob", "hi"],
         vec!["session", "locate", "alice", "--store", "127.0.0.1:1"],

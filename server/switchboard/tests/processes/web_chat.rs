@@ -6,7 +6,7 @@ use std::net::TcpStream;
 
 use crate::dev::{DevServer, parse_json};
 
-/// The head and the body of a response.
+/// Sends a GET request and returns the response's head and body.
 fn get(dev: &DevServer, path: &str) -> (String, String) {
     let mut stream = TcpStream::connect(dev.address("store-http")).unwrap();
     write!(stream, "GET {path} HTTP/1.0\r\n\r\n").unwrap();
@@ -26,7 +26,8 @@ fn linked_files(path: &str, body: &str) -> Vec<String> {
     let quoted = body.split(['"', '\'']);
     let is_file = |text: &&str| {
         let endings = [".js", ".css", ".svg", ".wasm", ".json"];
-        // The WebAssembly module calls its imports by the name of this file, which does not exist.
+        // The `_bg.js` name is only the namespace of the WebAssembly module's imports. No such file
+        // exists.
         let is_import_name = text.ends_with("_bg.js");
         endings.iter().any(|ending| text.ends_with(ending)) && !is_import_name
     };

@@ -23,7 +23,7 @@ pub(crate) struct TestServer {
     pub(crate) kind: &'static str,
     args: Vec<String>,
     pub(crate) process: TestProcess,
-    /// How often it was killed.
+    /// How many times the server has been killed.
     pub(crate) kills: u32,
     /// `None` if the server runs in the network namespace of the test.
     namespace: Option<Namespace>,
@@ -66,7 +66,7 @@ impl TestServer {
         self.namespace.as_ref()
     }
 
-    /// The value of one of its flags.
+    /// Returns the value of `flag` on the server's command line.
     pub(crate) fn arg(&self, flag: &str) -> String {
         let index = self.args.iter().position(|arg| arg == flag).expect("the flag was passed");
         self.args[index + 1].clone()
@@ -101,8 +101,8 @@ fn spawn(kind: &str, args: &[String], namespace: Option<&Namespace>) -> TestProc
     TestProcess::spawn(&mut command, log_file(kind, address))
 }
 
-/// The file with the output of a server over all its restarts, in the directory that
-/// `SWITCHBOARD_TEST_LOGS` names. `None` if the variable is not set.
+/// Opens the file in the `SWITCHBOARD_TEST_LOGS` directory that collects a server's output across
+/// restarts. Returns `None` if the variable is not set.
 fn log_file(kind: &str, address: &str) -> Option<File> {
     let dir = std::env::var_os("SWITCHBOARD_TEST_LOGS")?;
     let name = format!("{kind}-{}.log", address.replace(':', "-"));
@@ -146,7 +146,7 @@ pub(crate) fn start_stores(settings: &str, data: &Path) -> Vec<TestServer> {
     (1..=NODES).map(start).collect()
 }
 
-/// Makes a cluster of these stores. `flags` are further flags of the command.
+/// Runs `cluster init` for the stores, with `flags` as extra arguments.
 pub(crate) fn init_cluster(
     mut stores: Vec<TestServer>,
     shards: u32,

@@ -41,7 +41,7 @@ pub(crate) fn command<S: AsRef<std::ffi::OsStr>>(args: impl IntoIterator<Item = 
     command
 }
 
-/// Runs the binary to its end.
+/// Runs the binary and waits for it to exit.
 pub(crate) fn run<S: AsRef<std::ffi::OsStr>>(args: impl IntoIterator<Item = S>) -> Output {
     command(args).stdin(Stdio::null()).output().expect("the binary starts")
 }
@@ -56,7 +56,7 @@ pub(crate) fn run_successfully<S: AsRef<std::ffi::OsStr>>(
     stdout
 }
 
-/// Bytes of an output as text.
+/// Converts a process's output to a string.
 pub(crate) fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
@@ -215,7 +215,7 @@ pub(crate) fn wait_until(condition: &str, mut is_met: impl FnMut() -> bool) {
     }
 }
 
-/// The arguments of a `dev` on free ports.
+/// Returns the arguments that run `switchboard dev` on free ports.
 pub(crate) fn dev_args(data: &Path) -> Vec<String> {
     vec!["dev".into(), "--free-ports".into(), "--data".into(), data.display().to_string()]
 }

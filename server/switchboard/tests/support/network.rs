@@ -94,7 +94,7 @@ impl Namespace {
         Self { network, node }
     }
 
-    /// The address of the node for other namespaces.
+    /// The address at which other namespaces reach this node.
     pub(crate) fn address(&self) -> String {
         format!("{}:{PORT}", self.network.host(self.node))
     }

@@ -15,10 +15,9 @@ use crate::load::{LatencySummary, LoadReport, new_latency_histogram};
 
 /// How long accepted messages may take to arrive after the end of the run.
 const LATE_DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Interval at which late arrivals are checked.
+/// Polling interval while waiting for late deliveries.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The data of all devices is spread over this number of locks, so that devices rarely wait for
-/// each other.
+/// Number of separately locked partitions of the tracker's data, to reduce lock contention.
 const PARTITIONS: usize = 8;
 
 type PartitionedHistogram = [Mutex<Histogram<u64>>; PARTITIONS];
@@ -37,7 +36,8 @@ pub(super) struct MessageTracker {
     incomplete: [Mutex<HashMap<MessageId, MessageEvent>>; PARTITIONS],
 }
 
-/// The two events of a message, which may come in any order. The second one completes the message.
+/// Acceptance or delivery of a message. They may be observed in either order, and the message is
+/// complete after both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum MessageEvent {
     Accepted,
@@ -107,7 +107,7 @@ impl MessageTracker {
         }
     }
 
-    /// Adds the figures of messages to a report, after waiting for late deliveries.
+    /// Waits for late deliveries, then adds the message statistics to `report`.
     pub(super) async fn complete(&self, report: &mut LoadReport) {
         report.sent_ms = Some(summarize(&self.accepted_us));
         report.taken_ms = Some(summarize(&self.accepted_since_last_attempt_us));
@@ -115,7 +115,8 @@ impl MessageTracker {
         report.safe_and_lost = Some(self.wait_for_late_deliveries().await);
     }
 
-    /// Returns the number of accepted messages that have still not arrived.
+    /// Waits up to `LATE_DELIVERY_TIMEOUT` for accepted messages to arrive. Returns how many are
+    /// still missing.
     async fn wait_for_late_deliveries(&self) -> usize {
         let deadline = Instant::now() + LATE_DELIVERY_TIMEOUT;
         loop {

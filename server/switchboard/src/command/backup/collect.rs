@@ -90,7 +90,7 @@ struct IncompleteGroup {
 }
 
 struct PartialBackup<'a> {
-    /// `None` once `writer` owns it.
+    /// The output file; `None` once it has been moved into `writer`.
     out: Option<&'a mut BufWriter<File>>,
     /// `None` until the first node has sent the manifest.
     writer: Option<(Manifest, BackupWriter<'a>)>,
@@ -153,7 +153,8 @@ impl PartialBackup<'_> {
         }
     }
 
-    /// Writes a response of the stream, and returns the group that is still incomplete afterwards.
+    /// Writes one response from the backup stream to the file. Returns the group that is now partly
+    /// written, if any.
     fn write(
         &mut self,
         content: Content,

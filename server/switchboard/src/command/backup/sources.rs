@@ -46,8 +46,8 @@ impl BackupSources {
         shards.chain([META_GROUP]).collect()
     }
 
-    /// Returns the next node, and the missing groups to read from it. Nodes that have failed are
-    /// not used. `None` if no node is left for one of the groups.
+    /// Picks the next node to read from, and the missing groups to request from it. Skips nodes
+    /// that have failed. Returns `None` if some group has no node left.
     ///
     /// The chosen node is read after all others. The meta group is read last, so that the backup
     /// contains every gateway that a session refers to.
@@ -70,8 +70,9 @@ impl BackupSources {
         Some(BackupSource { node_id, address: self.addresses.get(&node_id)?.clone(), groups })
     }
 
-    /// The chosen node if it has a replica, or else the follower that has applied the most entries.
-    /// The leader is the last choice, because it has the most other work.
+    /// Picks the node to read a shard from: the operator's chosen node if it has a replica, or else
+    /// the follower that has applied the most entries. The leader is the last choice, because it
+    /// has the most other work.
     fn node_for_shard(
         &self,
         shard: &list_shards_response::Shard,
@@ -88,7 +89,7 @@ impl BackupSources {
         replicas.max_by_key(preference).map(|replica| replica.node_id)
     }
 
-    /// Every node has the meta group.
+    /// Picks the node to read the meta group from. Every node has a replica of that group.
     fn node_for_meta_group(&self, failed: &BTreeSet<u64>) -> Option<u64> {
         let nodes = self.addresses.keys().copied().filter(|node| !failed.contains(node));
         nodes.max_by_key(|node| *node == self.chosen)

@@ -22,13 +22,13 @@ pub(super) struct LoadArgs {
 }
 
 impl LoadArgs {
-    /// The plan of the load. Without `--pid`, the report includes the CPU time and memory of the
+    /// Builds the `LoadPlan`. Without `--pid`, the report includes the CPU time and memory of the
     /// store nodes on this machine, and of the servers of the given kinds.
     pub(super) async fn plan(&self, client: &Client, kinds: &[Kind]) -> LoadPlan {
         let mut plan = self.plan.clone();
         if plan.server_pids.is_empty() {
-            // If the store does not answer, the benchmark still runs, but the report lacks the
-            // servers.
+            // If the store does not answer, the benchmark still runs, but the report omits the
+            // servers' CPU and memory usage.
             let map = client.shard_map().await.unwrap_or_default();
             let mut addresses: Vec<_> = map.nodes.into_iter().map(|node| node.address).collect();
             for kind in kinds {

@@ -11,7 +11,7 @@ use super::tokens::TokenArgs;
 use crate::command::store_client::StoreArgs;
 use crate::output::{CommandError, OutputFormat};
 
-/// How long the store may take to name the servers whose CPU time is reported.
+/// Timeout for asking the store for the list of servers whose CPU time is reported.
 const SERVER_LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Send messages between connected devices, and report throughput and latency

@@ -23,7 +23,7 @@ struct StoreLoadArgs {
 }
 
 impl StoreLoadArgs {
-    /// Connects to the store. If `unary` is set, each connection leads to the first node only.
+    /// Connects to the store. If `unary` is set, all connections go to the first node in `--store`.
     async fn connect(&self, unary: bool) -> Result<Vec<StoreConnection>, CommandError> {
         let mut connections = Vec::new();
         for _ in 0..self.batch.connections {

@@ -33,7 +33,7 @@ pub(super) struct TokenArgs {
 }
 
 impl TokenArgs {
-    /// Reads the key, if there is one.
+    /// Creates the token source, reading the signing key if `--token-key` is set.
     pub(super) fn load(&self) -> Result<LoginTokens, CommandError> {
         let TokenArgs { token, token_key, token_issuer, token_audience } = self.clone();
         let Some(path) = token_key else { return Ok(LoginTokens::Shared(token)) };

@@ -1,4 +1,4 @@
-//! The web chat: static files, the address of the gateway, and the devices of a user.
+//! Serves the web chat's static files, the gateway's address, and the device list of a user.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -36,14 +36,14 @@ files! {
     "client/switchboard_web_bg.wasm": "application/wasm" = "dist/switchboard_web_bg.wasm",
 }
 
-/// What the pages need of the running servers.
+/// The running servers that the web chat's routes depend on.
 pub(super) struct Servers {
     /// The address of the gateway's WebSocket listener.
     pub(super) websocket: SocketAddr,
     pub(super) store: Client,
 }
 
-/// It is set when the servers have started.
+/// Empty until the servers have started.
 pub(super) type RunningServers = Arc<OnceLock<Servers>>;
 
 /// The routes of the web chat.
@@ -80,8 +80,8 @@ async fn serve_devices(
     }
 }
 
-/// The devices of a user that encrypt. A new browser takes another number. `None` if the store does
-/// not answer.
+/// Returns the device numbers in the user's signed device list, so that a new browser can pick an
+/// unused number. Returns `None` if the store does not answer.
 async fn devices_of(servers: &RunningServers, user: String) -> Option<Vec<u16>> {
     let request = v1::DevicesRequest { user: user.clone().into() };
     let list = servers.get()?.store.devices(request).await.ok()?.device_list;
@@ -98,13 +98,14 @@ fn gateway_url(servers: &RunningServers, headers: &HeaderMap) -> Option<String> 
     if !address.ip().is_unspecified() {
         return Some(format!("ws://{address}"));
     }
-    // The gateway listens on all addresses, so the one with which the browser gets this page works.
+    // The gateway listens on all interfaces, so the host in the browser's `Host` header reaches it
+    // too.
     let host = headers.get(header::HOST)?.to_str().ok()?;
     let host = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
         _ => host,
     };
-    // The host becomes a part of a header.
+    // The host is validated, because it is copied into the `Content-Security-Policy` header.
     let is_valid =
         host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-:[]".contains(&byte));
     is_valid.then(|| format!("ws://{host}:{}", address.port()))
@@ -114,9 +115,9 @@ fn serve_file(path: &str, gateway: &str) -> Response {
     let Some((_, kind, contents)) = FILES.iter().find(|(known, ..)| *known == path) else {
         return (StatusCode::NOT_FOUND, "no such file\n").into_response();
     };
-    // A page that another release has loaded must not mix its files with these.
+    // Caching is disabled, so that a browser does not mix files from different releases.
     let headers = [(header::CONTENT_TYPE, *kind), (header::CACHE_CONTROL, "no-store")];
-    // WebAssembly needs `wasm-unsafe-eval`, which does not allow scripts in texts.
+    // WebAssembly needs `wasm-unsafe-eval`, which does not permit JavaScript's `eval`.
     let policy = format!(
         "default-src 'none'; script-src 'self' 'wasm-unsafe-eval'; style-src 'self'; img-src 'self'; \
          connect-src 'self' {gateway}; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"

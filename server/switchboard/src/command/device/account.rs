@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-/// Add another device of this user to the account, and pass the earlier messages to it
+/// Add another device of this user to the account, and send it the message history
 ///
 /// The new device shows its code when it connects for the first time.
 #[derive(Debug, Args)]
@@ -16,7 +16,7 @@ pub(super) struct LinkDevice {
 
 /// Remove another device of this user, for example a lost one
 ///
-/// It is logged out, and gets no further messages.
+/// The removed device is logged out and gets no further messages.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard device --as alice --data ./alice remove 2")]
@@ -36,8 +36,8 @@ pub(super) struct ResetAccount {}
 
 /// Search the messages on this device and print them as JSON, one per line, newest first
 ///
-/// `state` says how far a message has come: waiting, sent, delivered, read or refused. A received
-/// message is unread or read.
+/// `state` is the delivery status: waiting, sent, delivered, read or refused. A received message is
+/// unread or read.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard device --as alice --data ./alice search 'train station'

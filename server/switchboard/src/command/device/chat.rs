@@ -23,11 +23,11 @@ use crate::output::{CommandError, print_line};
 
 /// Maximum number of characters of a sent message that are shown beside its mark.
 const QUOTED_CHARS_MAX: usize = 40;
-/// Begins each further line of a message.
+/// Starts each continuation line of a multi-line message.
 const LINE_BREAK: &str = "\n  | ";
-/// Codes of new devices begin with this.
+/// Prefix of the link code that a new device shows.
 const LINK_CODE_PREFIX: &str = "switchboard-link:";
-/// Typed lines that wait to be sent.
+/// Maximum number of typed lines that wait to be sent.
 const QUEUED_LINES_MAX: usize = 16;
 
 /// Chat with a user: type a line and press Enter
@@ -63,12 +63,13 @@ impl MessageMark {
     }
 }
 
-/// Messages of the user by id: the text, and the last mark shown.
+/// The messages that the user has sent, by id, each with its text and the last mark shown.
 #[derive(Debug, Default)]
 struct SentMessages(HashMap<[u8; 16], (String, Option<MessageMark>)>);
 
 impl SentMessages {
-    /// Returns the line to show, or `None` if this mark or a later mark was shown before.
+    /// Records a message's new mark. Returns the line to show, or `None` if this mark or a later
+    /// mark was shown before.
     fn mark(&mut self, id: &[u8; 16], mark: MessageMark) -> Option<String> {
         let (text, last_mark) = self.0.get_mut(id)?;
         if *last_mark >= Some(mark) {
@@ -79,21 +80,21 @@ impl SentMessages {
     }
 }
 
-/// The beginning of a message, in one line.
+/// Shortens a message to a one-line excerpt.
 pub(super) fn shorten(text: &str) -> String {
     let short: String = text.chars().take(QUOTED_CHARS_MAX).collect();
     let end = if short.len() < text.len() { "…" } else { "" };
     short.replace('\n', " ") + end
 }
 
-/// The text of a message for the terminal. Its sender can neither control the terminal nor imitate
-/// other lines of the chat.
+/// Sanitizes a message body for display, so that the sender can neither control the terminal nor
+/// forge other lines of the chat.
 pub(super) fn format_body(body: &[u8]) -> String {
     let text = String::from_utf8_lossy(body).replace("\r\n", "\n");
     telemetry::printable(&text).replace('\n', LINE_BREAK)
 }
 
-/// The text that a typed line sends, or why nothing is sent.
+/// Returns the message text for a typed line, or an error that says why nothing is sent.
 pub(super) fn text_to_send(line: &str) -> Result<&str, String> {
     if line.contains(LINK_CODE_PREFIX) {
         return Err("not sent: the code of a new device is secret".to_owned());
@@ -108,8 +109,8 @@ pub(super) fn text_to_send(line: &str) -> Result<&str, String> {
     }
 }
 
-/// Lines of standard input. A thread reads them, because a blocked read cannot be cancelled and
-/// must not keep the command from ending.
+/// Returns a channel of the lines of standard input. A separate thread reads them, because a
+/// blocked read cannot be cancelled and must not keep the command from ending.
 pub(super) fn read_typed_lines() -> mpsc::Receiver<std::io::Result<String>> {
     let (sender, lines) = mpsc::channel(QUEUED_LINES_MAX);
     std::thread::spawn(move || {

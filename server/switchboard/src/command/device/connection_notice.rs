@@ -2,7 +2,7 @@
 
 use switchboard_process::telemetry;
 
-/// Prints one line for the end of a connection, and none for the failed attempts that follow.
+/// Prints one line when the connection is lost, and nothing for the failed reconnects that follow.
 #[derive(Debug, Default)]
 pub(super) struct ConnectionNotice {
     is_disconnected: bool,

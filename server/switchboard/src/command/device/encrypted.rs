@@ -1,7 +1,7 @@
 //! `device --data DIR`: a device that encrypts its messages and keeps them in a database.
 //!
-//! Several commands can use one directory at the same time. One of them is connected, see
-//! [`ConnectionTurn`], and the others work with the database.
+//! Several commands can use one directory at the same time. Only one of them connects to the
+//! gateway (see [`ConnectionTurn`]); the others just read and write the database.
 
 mod account;
 mod chat;
@@ -29,9 +29,10 @@ use super::{
 };
 use crate::output::CommandError;
 
-/// The file with the database, in the directory of the device.
+/// Name of the database file in the device's data directory.
 const DATABASE: &str = "messages.db";
-/// How long a command waits for another one that is connected. Many commands end soon.
+/// How long a command waits for another command to give up the connection. Many commands hold it
+/// only briefly.
 const TURN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A device with a database, and its connection to a gateway. It connects when the command waits for
@@ -70,7 +71,7 @@ impl EncryptedDevice {
     }
 
     /// Returns the next update, and prints a notice if the user should know about it. Fails if the
-    /// device cannot continue. Can be cancelled.
+    /// device cannot continue. Cancel safe.
     async fn next_update(&mut self) -> Result<Update, CommandError> {
         let update = loop {
             tokio::select! {
@@ -107,7 +108,8 @@ impl EncryptedDevice {
         }
     }
 
-    /// Waits until no other command is connected. Returns false if that takes too long.
+    /// Waits until this command holds the directory lock and may connect. Returns false after
+    /// `TURN_TIMEOUT`.
     async fn wait_for_turn(&mut self) -> bool {
         let turn = async {
             while !self.turn.is_taken() {
@@ -125,7 +127,7 @@ fn replaced_error() -> CommandError {
     )
 }
 
-/// The error code of the gateway, with which the reason for the end of a connection begins.
+/// Parses the gateway's error code from the start of a disconnect reason.
 fn code_in(reason: &str) -> Option<Code> {
     Code::from_str_name(reason.split(':').next()?)
 }

@@ -15,11 +15,12 @@ use crate::output::CommandError;
 pub(super) struct EncryptedMessageCounter(u32);
 
 impl EncryptedMessageCounter {
-    /// The number of unacknowledged messages that a command has to request. At this limit, the
-    /// gateway delivers no further message.
+    /// The delivery window that a command must request. Once this many messages are unacknowledged,
+    /// the gateway stops delivering.
     pub(super) const WINDOW: u32 = WINDOW_MAX;
 
-    /// Counts a message, and tells the user about it. Fails if no further message can arrive.
+    /// Counts a message, and tells the user about it. Fails once encrypted messages fill the
+    /// delivery window.
     pub(super) fn add(&mut self, message: &Incoming) -> Result<(), CommandError> {
         self.0 += 1;
         let from = format_user(&message.from_user);

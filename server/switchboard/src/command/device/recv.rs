@@ -46,7 +46,7 @@ pub(super) struct PrintedMessage {
 }
 
 impl PrintedMessage {
-    /// A message that is not encrypted.
+    /// Converts an unencrypted message.
     fn new(message: &Incoming) -> PrintedMessage {
         let text = std::str::from_utf8(&message.body).ok();
         PrintedMessage {
@@ -62,7 +62,7 @@ impl PrintedMessage {
         }
     }
 
-    /// A message from the database of the device. The database does not store the seq.
+    /// Converts a message from the device's database. The database does not store the seq.
     pub(super) fn from_stored(message: &StoredMessage) -> PrintedMessage {
         let (text, data) = match &message.body {
             MessageBody::Text(text) => (Some(text.clone()), None),

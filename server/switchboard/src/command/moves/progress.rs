@@ -69,12 +69,12 @@ impl MoveProgress {
             OutputFormat::Table if std::io::stderr().is_terminal() => ProgressDisplay::bars(total),
             OutputFormat::Table => ProgressDisplay::Lines { last: BTreeMap::new() },
         };
-        // If no node answers, only the estimates are missing.
+        // Errors are ignored: the node list is needed only for the size estimates.
         let nodes = client.list_nodes().await.unwrap_or_default();
         MoveProgress { display, total, ended: 0, shard_bytes: shard_bytes(&nodes) }
     }
 
-    /// Sets how many of its `initial` replicas a drained node still has.
+    /// Sets how many of its `initial` replicas a draining node still has.
     pub(super) fn set_remaining(&mut self, remaining: usize, initial: usize) {
         self.total = initial;
         if let ProgressDisplay::Bars { total, .. } = &self.display {

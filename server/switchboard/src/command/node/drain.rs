@@ -51,7 +51,7 @@ impl DrainNode {
             event: "end", node_id, state, placement_version, placement_version_str, moved, seconds,
         };
         if output == OutputFormat::Json {
-            // With `--wait`, this object is the last of several lines.
+            // With `--wait`, the output is JSON lines, and this object is the last line.
             return print_json_line(&drained);
         }
         let moved = moved.map_or_else(String::new, |moved| moved.to_string());

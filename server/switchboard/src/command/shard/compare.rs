@@ -12,7 +12,7 @@ use crate::output::{CommandError, OutputFormat, object, row};
 /// How long a comparison may take: every replica reads its whole state. This is repeated until all
 /// replicas have read it at the same index.
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(300);
-/// Characters of a hash that a table shows.
+/// Number of characters of each hash shown in the table.
 const HASH_CHARS_SHOWN: usize = 12;
 
 /// Compare the replicas of each shard by a hash of their state; fails unless all are equal
@@ -47,7 +47,7 @@ impl CompareReplicas {
     }
 }
 
-/// A shard as a JSON object, and as a row of the table.
+/// Formats a shard both as a JSON object and as a table row.
 fn to_json_and_row(compared: Shard) -> (impl Serialize, [String; 3]) {
     let outcome = match compared.outcome() {
         Outcome::Equal => "equal",

@@ -37,7 +37,7 @@ impl ListShards {
     }
 }
 
-/// A shard as a JSON object, and as a row of the table.
+/// Formats a shard both as a JSON object and as a table row.
 fn to_json_and_row(listed: Shard, moves: &[v1::MoveInfo]) -> (impl Serialize + use<>, [String; 7]) {
     let Shard { shard, leader_node_id: leader, term, messages, sessions, replicas } = listed;
     let mut statuses = moves.iter().map(MoveStatus::from);

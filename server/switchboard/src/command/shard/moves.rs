@@ -72,7 +72,7 @@ impl AbortMoves {
         };
         let (mut moves, mut continuing) = (Vec::new(), 0);
         for shard in shards {
-            // Why the move continues; empty if it does not.
+            // Why the abort was rejected; empty if it was accepted.
             let why = match client.abort_move(shard).await {
                 Ok(()) => String::new(),
                 Err(Error::Rejected { message, .. }) => message,

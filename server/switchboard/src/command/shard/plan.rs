@@ -102,8 +102,8 @@ impl ApplyPlan {
     }
 }
 
-/// Starts moves and waits until they have ended. If `placement_version` is 0, the placement may
-/// have changed since the moves were planned.
+/// Starts moves and waits until they have ended. A `placement_version` of 0 skips the check that
+/// the placement is unchanged since planning.
 pub(super) async fn execute_moves(
     client: &Client,
     placement_version: u64,
@@ -121,7 +121,7 @@ pub(super) async fn execute_moves(
     let seconds = started.elapsed().as_secs_f64();
     let executed = object! { event: "end", done: done.len(), undone: undone.len(), seconds };
     match output {
-        // This is the last of several lines. Each line is a JSON object.
+        // The output is JSON lines, and this object is the last line.
         OutputFormat::Json => print_json_line(&executed)?,
         OutputFormat::Table => {
             let row = row![done.len(), undone.len(), format!("{seconds:.1}")];
@@ -189,7 +189,7 @@ mod tests {
     fn a_file_above_the_limit_is_refused_by_its_size_wherever_it_is_cut() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("plan.json");
-        // One byte more than the limit is read, which ends within a character.
+        // The read stops one byte past the limit, in the middle of a UTF-8 character.
         std::fs::write(&path, "é".repeat(PLAN_BYTES_MAX as usize)).unwrap();
         let error = MovePlan::read(&path).unwrap_err();
         assert!(error.message().contains("larger than"), "{}", error.message());

@@ -1,4 +1,4 @@
-//! The parts of the view as tables of text, for a terminal and for a printed sample.
+//! Builds each pane as a table of text, for both the live view and a printed sample.
 
 use super::rates::ApplyRates;
 use super::sample::{ClusterSample, NodeSample, ProcessSample, ShardSample};
@@ -20,7 +20,7 @@ pub(super) enum RowStyle {
     Normal,
     /// The node, shard or move in this row has a fault.
     Alarm,
-    /// There was no answer: the row shows the last figures.
+    /// There was no answer, so the row shows the last known values.
     Stale,
 }
 

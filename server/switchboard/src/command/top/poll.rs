@@ -11,17 +11,17 @@ use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use crate::output::CommandError;
 
-/// How long the list of nodes may take. The node that receives the request waits about 3 s for the
-/// other nodes.
+/// Timeout for listing the nodes. The node that receives the request waits about 3 s for the other
+/// nodes.
 pub(super) const NODES_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long lists from the meta group may take. It is short, so that nodes are shown while this
-/// group has no leader.
+/// Timeout for the requests that the meta group answers. It is short, so that nodes are still shown
+/// while the meta group has no leader.
 const META_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The answers for one sample, or the reasons why there are none.
+/// The response or error of each request for one sample.
 #[derive(Debug, Clone)]
 pub(super) struct PollResult {
-    /// Time from the first poll until the answers had arrived.
+    /// When the responses arrived, measured from the first poll.
     pub(super) at: Duration,
     pub(super) cluster: Result<ClusterState, String>,
     pub(super) gateways: Result<Vec<v1::GatewayInfo>, String>,
@@ -35,7 +35,6 @@ pub(super) struct ClusterState {
     pub(super) placement: Vec<v1::ShardInfo>,
 }
 
-/// Polls once.
 pub(super) async fn poll(client: &Client, first_poll: Instant) -> PollResult {
     let cluster = async {
         let (nodes, map) = tokio::try_join!(client.list_nodes(), client.shard_map())

@@ -6,10 +6,10 @@ use std::time::Duration;
 use super::sample::{ClusterSample, NodeSample, ShardSample};
 
 /// Entries applied per second. There is no rate after a restart, after a missing answer, or if the
-/// figures of a shard come from another replica than before.
+/// figures of a shard come from a different replica than in the previous sample.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct ApplyRates {
-    /// Sums over the replicas of each node.
+    /// The rate of each node, summed over its replicas.
     pub(super) nodes: BTreeMap<u64, f64>,
     pub(super) shards: BTreeMap<u32, f64>,
 }
@@ -41,7 +41,7 @@ fn node_rate(before: &NodeSample, after: &NodeSample) -> Option<f64> {
 }
 
 fn shard_rate(before: &ShardSample, after: &ShardSample) -> Option<f64> {
-    // Figures of two different replicas give no rate: the replicas are rarely at the same index.
+    // A rate cannot be computed across two different replicas, which are rarely at the same index.
     let is_same_source = (before.reporting_node, before.term) == (after.reporting_node, after.term);
     if !is_same_source || after.reporting_node == 0 {
         return None;

@@ -1,8 +1,8 @@
 //! One sample of a cluster.
 //!
 //! Sessions and messages of a shard are counted once, as its leader reports them. Without a leader,
-//! the figures come from the replica that has applied the most entries. A shard without any answer
-//! is not counted and causes an alarm.
+//! the figures come from the replica that has applied the most entries. If no replica of a shard
+//! answers, the shard is not counted and causes an alarm.
 
 #[cfg(test)]
 mod tests;
@@ -33,7 +33,7 @@ pub(super) struct ClusterSample {
     pub(super) faults: SampleFaults,
 }
 
-/// Why answers are missing.
+/// The errors of the requests that failed in this sample.
 #[derive(Debug, Clone, Default, Serialize)]
 pub(super) struct SampleFaults {
     pub(super) store: Option<String>,
@@ -41,7 +41,7 @@ pub(super) struct SampleFaults {
     pub(super) moves: Option<String>,
 }
 
-/// The figures of a store node. If the node does not answer, these are its last figures.
+/// A store node's statistics. If the node does not answer, these are the last known values.
 #[derive(Debug, Clone, Default, Serialize)]
 pub(super) struct NodeSample {
     pub(super) node_id: u64,
@@ -108,12 +108,13 @@ pub(super) struct ProcessSample {
 }
 
 impl ClusterSample {
-    /// The first sample.
+    /// Builds the first sample from a poll.
     pub(super) fn new(result: PollResult) -> ClusterSample {
         ClusterSample::default().next(result)
     }
 
-    /// The next sample. Figures without a new answer are copied from this sample.
+    /// Builds the next sample from `result`. Values that `result` lacks are carried over from
+    /// `self`.
     pub(super) fn next(&self, result: PollResult) -> ClusterSample {
         let mut next = match result.cluster {
             Ok(state) => self.with_cluster_state(&state, result.at),

@@ -21,7 +21,8 @@ use crate::output::{CommandError, ErrorContext};
 const KEY_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long the drawing thread may take to end: several times [`KEY_TIMEOUT`].
 const END_TIMEOUT: Duration = Duration::from_secs(1);
-/// Results that wait to be drawn. With more than one, a slow terminal would show old figures.
+/// Maximum number of poll results that wait to be drawn. With more than one, a slow terminal would
+/// show old figures.
 const QUEUED_RESULTS_MAX: usize = 1;
 
 /// Shows the view until the user quits.
@@ -50,7 +51,7 @@ pub(super) async fn run(store: &StoreArgs, interval: Duration) -> Result<(), Com
 }
 
 /// Resolves if the drawing thread has not ended in time. The thread never ends if the terminal was
-/// closed: crossterm then reads the end of its input again and again.
+/// closed: crossterm then loops forever on EOF.
 async fn abandon_thread(stop: &CancellationToken) {
     stop.cancelled().await;
     tokio::time::sleep(END_TIMEOUT).await;
@@ -59,7 +60,7 @@ async fn abandon_thread(stop: &CancellationToken) {
 }
 
 /// Cancels `stop` on a signal. Without a handler, a signal would end the process and leave the
-/// terminal in raw mode. Ctrl-C on the terminal is a key in this mode, not a signal.
+/// terminal in raw mode. In raw mode, Ctrl-C arrives as a key press, not as a signal.
 async fn stop_on_signals(stop: CancellationToken) {
     let received = |kind: SignalKind| async move {
         match signal(kind) {
@@ -85,7 +86,7 @@ fn use_terminal(
     let result = ratatui::try_init().and_then(|mut terminal| {
         let result = draw_until_quit(&mut terminal, &mut view, &mut results, stop);
         let cursor_shown = terminal.show_cursor();
-        // If the terminal was closed, dropping this value would try to print an error, and panic.
+        // If the terminal was closed, dropping `terminal` would try to print an error, and panic.
         std::mem::forget(terminal);
         result.and(cursor_shown)
     });

@@ -1,4 +1,4 @@
-//! Answers of a cluster for tests: two shards, each with a replica on every node.
+//! Fake poll results for tests. The cluster has two shards, each with a replica on every node.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ impl TestNode {
         TestNode { up_ms, ..self }
     }
 
-    /// The node does not answer.
+    /// Makes the node unresponsive.
     pub(super) fn silent(self) -> TestNode {
         TestNode { is_silent: true, ..self }
     }
@@ -72,7 +72,7 @@ impl TestNode {
     }
 }
 
-/// The answers of a cluster of these nodes, with one gateway and a stalled move.
+/// Builds the poll result for a cluster of `nodes`, with one gateway and a stalled move.
 pub(super) fn poll_result(at_s: u64, nodes: &[TestNode]) -> PollResult {
     let ids: Vec<u64> = nodes.iter().map(|node| node.id).collect();
     let shard = |shard| v1::ShardInfo { shard, leader_node_id: 1, replica_node_ids: ids.clone() };

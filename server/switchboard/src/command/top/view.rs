@@ -1,5 +1,4 @@
-//! The layout of the terminal, and the effect of keys. The view draws into a frame of any size and
-//! needs no terminal.
+//! Screen layout and key handling. The view draws into a frame of any size and needs no terminal.
 //!
 //! ```text
 //!  header   two lines of totals, one line of alarms
@@ -29,7 +28,7 @@ const HEADER_LINES: u16 = 3;
 /// Lines of a pane above its rows: the title and the column names.
 const PANE_HEADER_LINES: u16 = 2;
 
-/// The effect of a key on the command.
+/// What the command should do after a key press.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum KeyAction {
     Continue,
@@ -61,7 +60,7 @@ struct ScrollPosition {
 }
 
 impl View {
-    /// A view without a sample.
+    /// Creates a view that has no sample yet.
     pub(super) fn new(store_addresses: String) -> View {
         View {
             store_addresses,
@@ -75,7 +74,7 @@ impl View {
         }
     }
 
-    /// Takes the result of a poll, unless the view is paused.
+    /// Updates the view with the result of a poll, unless the view is paused.
     pub(super) fn update(&mut self, result: PollResult, now: Duration) {
         if self.is_paused {
             return;

@@ -7,18 +7,19 @@ use super::probe::ProbedNode;
 /// A disk is reported as slow if the median time of its syncs is longer than this. Every write
 /// waits for syncs on a majority of the disks.
 const SYNC_P50_MS_MAX: f64 = 2.0;
-/// A slow sync delays the heartbeats of a node. Other nodes start an election after 250 ms without
-/// a heartbeat.
+/// Highest acceptable p99 sync time. A slow sync delays a node's heartbeats. Other nodes start an
+/// election after 250 ms without a heartbeat.
 const SYNC_P99_MS_MAX: f64 = 50.0;
-/// Leaders send heartbeats every 100 ms, so nodes must be near each other.
+/// Highest acceptable median round-trip time. Leaders send heartbeats every 100 ms, so nodes must
+/// be near each other.
 const ROUND_TRIP_P50_MS_MAX: f64 = 10.0;
-/// A node raises an alarm if its clock differs from the median of all clocks by more than twice
-/// this.
+/// Highest acceptable clock offset between two nodes. A node raises its own alarm when it is more
+/// than twice this far from the median of all clocks.
 const CLOCK_OFFSET_MS_MAX: i64 = 250;
 /// A node is reported as slower than the others if its times are longer by this factor, and by more
 /// than [`SLOWER_DIFFERENCE_MS`].
 const SLOWER_FACTOR: f64 = 3.0;
-/// Smaller differences are not reported, whatever their factor is.
+/// Differences between nodes below this value are not reported, however large their ratio.
 const SLOWER_DIFFERENCE_MS: f64 = 0.5;
 
 /// Describes everything that slows the cluster down.
@@ -75,8 +76,8 @@ fn check_disk(node: &ProbedNode, nodes: &[ProbedNode], problems: &mut Vec<String
     }
 }
 
-/// Checks a node by the round trips to it and from it: a single slow round trip does not show which
-/// of the two nodes is slow.
+/// Checks a node's network latency, using the round trips both to and from it: a single slow round
+/// trip does not show which of the two nodes is slow.
 fn check_round_trips(node: &ProbedNode, nodes: &[ProbedNode], problems: &mut Vec<String>) {
     let id = node.node_id;
     let round_trips = |is_included: &dyn Fn(u64, u64) -> bool| {
@@ -105,7 +106,8 @@ fn check_round_trips(node: &ProbedNode, nodes: &[ProbedNode], problems: &mut Vec
     }
 }
 
-/// Reports each pair of nodes once, for the node whose clock is ahead.
+/// Reports excessive clock offsets. Each pair of nodes is reported once, under the node whose clock
+/// is ahead.
 fn check_clocks(nodes: &[ProbedNode], problems: &mut Vec<String>) {
     for node in nodes {
         for peer in node.peers.iter().filter(|peer| peer.round_trip_ms.is_some()) {

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use crate::command::store_client::channel;
 use crate::output::CommandError;
 
-/// How long a node may take: enough for 100 syncs of half a second each.
+/// Timeout for probing one node: enough for 100 syncs of half a second each.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The measurements of one node.
@@ -22,7 +22,7 @@ pub(super) struct ProbedNode {
     pub(super) address: String,
     /// Why the node was not measured; empty if it was.
     pub(super) fault: String,
-    /// The time for a write of 4 KiB with its sync.
+    /// The time to write and sync 4 KiB.
     pub(super) sync_ms: Option<ProbeQuantiles>,
     pub(super) peers: Vec<ProbedPeer>,
 }
@@ -44,7 +44,7 @@ pub(super) struct ProbeQuantiles {
 }
 
 impl ProbeQuantiles {
-    /// `None` if there are no samples.
+    /// Computes the quantiles of `samples_us`. Returns `None` if there are no samples.
     fn new(samples_us: &[u32]) -> Option<ProbeQuantiles> {
         let mut sorted = samples_us.to_vec();
         sorted.sort_unstable();

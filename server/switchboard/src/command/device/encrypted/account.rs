@@ -14,7 +14,7 @@ use crate::output::{CommandError, OutputFormat, object};
 
 /// How long a command waits for the store.
 const STORE_TIMEOUT: Duration = Duration::from_secs(30);
-/// How often a command checks whether everything was sent. No update reports it.
+/// How often a command polls whether everything has been sent. There is no `Update` for that event.
 const SENT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl EncryptedDevice {
@@ -78,8 +78,8 @@ impl EncryptedDevice {
         })
     }
 
-    /// Disconnects when the user's other devices are told about the change. If that fails, they learn
-    /// of it when they connect.
+    /// Waits until the change has been sent to the user's other devices, then disconnects. If
+    /// sending fails, they learn of the change when they connect.
     async fn finish(&mut self) {
         let sent = async {
             while self.messenger.is_sending().await? {
@@ -135,7 +135,7 @@ impl EncryptedDevice {
         Ok(self.messenger.devices(self.messenger.user()).await?.contains(&device))
     }
 
-    /// Fails if the number is that of this device, which cannot remove itself.
+    /// Fails if `device` is this device, which cannot remove itself.
     fn check_other_device(&self, device: u16) -> Result<(), CommandError> {
         match device == self.device {
             true => Err(CommandError::usage(
@@ -145,7 +145,7 @@ impl EncryptedDevice {
         }
     }
 
-    /// Fails if this device cannot remove another one.
+    /// Fails unless `device` is another linked device of this user.
     pub(super) async fn check_removable(&self, device: u16) -> Result<(), CommandError> {
         self.check_other_device(device)?;
         if !self.has_device(device).await? {

@@ -1,7 +1,7 @@
 //! `device --data DIR chat TO`: an encrypted chat whose history is kept in a database.
 //!
-//! The chat shows one conversation of the database, also what other commands with the same directory
-//! write and receive.
+//! The chat shows one conversation from the database, including messages sent or received by other
+//! commands that share the directory.
 
 use std::{collections::BTreeSet, io::IsTerminal as _, time::Duration};
 
@@ -21,25 +21,27 @@ use super::{
 use crate::command::format::format_user;
 use crate::output::{CommandError, ErrorContext as _, print_line};
 
-/// Messages that are shown at the start, and by each `/history`.
+/// Number of messages shown at the start and by each `/history`.
 const HISTORY_SHOWN: usize = 20;
-/// Messages that `/search` shows.
+/// Maximum number of results that `/search` shows.
 const FOUND_SHOWN: usize = 20;
-/// How long a chat waits at its end for the next of its messages to be sent.
+/// When the user quits, the chat waits for unsent messages. It gives up after this long without
+/// progress.
 const END_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// See the module documentation.
+/// The state of an interactive encrypted chat with one user.
 struct EncryptedChat {
     device: EncryptedDevice,
     /// The other user.
     with: Vec<u8>,
     shown: ShownMessages,
-    /// Where `/history` continues. `None` if there is nothing earlier.
+    /// The paging cursor for the next `/history`; `None` if there are no earlier messages.
     earlier: Option<i64>,
     /// Whether nothing can be sent now, because this device is not linked, or because the other user
     /// has no device that encrypts.
     is_blocked: bool,
-    /// When the store last answered a message, or when the user ended the chat.
+    /// When the store last accepted or refused a message, or when the user quit. `END_TIMEOUT`
+    /// counts from here.
     progress_at: Instant,
 }
 
@@ -48,7 +50,7 @@ impl EncryptedDevice {
         if chat.to.device.is_some() {
             return Err(CommandError::usage("with --data, a chat is with all devices of a user"));
         }
-        // Messages can be written without a connection.
+        // A failed connection does not end the chat, because the user can write messages offline.
         self.reconnects = true;
         let mut chat = EncryptedChat {
             device: self,
@@ -97,8 +99,9 @@ impl EncryptedChat {
         Ok(())
     }
 
-    /// The newest messages of this conversation, back to one that was shown, and all that are unread.
-    /// `unread` has the unread messages of all conversations.
+    /// Loads the newest page of this conversation, and earlier pages until there is no gap to the
+    /// messages already shown. Also includes this conversation's messages from `unread`, which
+    /// covers all conversations.
     async fn newest_messages(&self, unread: Vec<StoredMessage>) -> Result<Page, CommandError> {
         let mut page = self.messenger().page(&self.with[..], None, HISTORY_SHOWN).await?;
         while self.shown.has_gap_before(&page.messages) && page.before.is_some() {
@@ -192,7 +195,7 @@ impl EncryptedChat {
         })
     }
 
-    /// The messages before those that were shown last.
+    /// Loads the next page of older messages for `/history`, and returns the lines to show.
     async fn earlier_messages(&mut self) -> Result<Vec<String>, CommandError> {
         let mut messages = Vec::new();
         if self.earlier.is_some() {
@@ -223,7 +226,8 @@ impl EncryptedChat {
         Ok(())
     }
 
-    /// The message of this conversation that an event is about.
+    /// Handles `event`, and returns the message that it adds or changes in this conversation, if
+    /// any.
     async fn changed_message(
         &mut self,
         event: MessengerEvent,

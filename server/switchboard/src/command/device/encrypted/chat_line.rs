@@ -29,7 +29,7 @@ pub(super) enum ChatLine<'a> {
 }
 
 impl<'a> ChatLine<'a> {
-    /// Returns an error for the user if the line has no effect.
+    /// Parses a typed line. If the line would do nothing, returns an error to show to the user.
     pub(super) fn parse(line: &'a str) -> Result<Self, String> {
         let trimmed = line.trim();
         let (command, argument) = trimmed.split_once(char::is_whitespace).unwrap_or((trimmed, ""));

@@ -1,8 +1,9 @@
-//! Decides which of several commands that use one directory is connected.
+//! Decides which command connects to the gateway when several commands share a data directory.
 //!
-//! The gateway serves one connection of a device, so a second one would end the first. Instead, the
-//! connected command holds a lock of the directory. It also sends what the others write to the
-//! database. When it ends, one of the others connects.
+//! The gateway allows one connection per device, so a second connection would replace the first.
+//! Therefore only the command that holds a lock on the directory connects. It also sends the
+//! messages that the other commands write to the database. When it exits, another command takes
+//! over.
 
 use std::{
     fs::{File, TryLockError},
@@ -15,13 +16,13 @@ use tokio::time::{Interval, MissedTickBehavior, interval};
 
 use crate::output::{CommandError, ErrorContext as _};
 
-/// How often a command tries to connect, and looks for what other commands have written.
+/// How often a command tries to take the lock and checks the database for other commands' changes.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
-/// See the module documentation.
+/// The directory lock that entitles a command to connect.
 #[derive(Debug)]
 pub(super) struct ConnectionTurn {
-    /// The lock ends when this is closed, also if the process is killed.
+    /// Closing this handle releases the lock, even if the process is killed.
     directory: File,
     is_taken: bool,
     checks: Interval,
@@ -35,24 +36,24 @@ impl ConnectionTurn {
         Ok(Self { directory, is_taken: false, checks })
     }
 
-    /// Whether this command may be connected.
+    /// Whether this command holds the lock and so may connect.
     pub(super) fn is_taken(&self) -> bool {
         self.is_taken
     }
 
-    /// Waits until the next check is due. Then connects if no other command is connected, and lets
-    /// the messenger notice what others have written: an update reports it. Can be cancelled.
+    /// Waits for the next tick, then connects if the lock is free. Also makes the messenger check
+    /// the database for other commands' changes, which it reports as an `Update`. Cancel safe.
     pub(super) async fn check(&mut self, messenger: &Messenger) {
         self.checks.tick().await;
         if !self.is_taken {
-            // Without support for locks, each command connects.
+            // If the file system does not support locks, every command connects.
             self.is_taken = !matches!(self.directory.try_lock(), Err(TryLockError::WouldBlock));
             if self.is_taken {
                 messenger.connection().go_online();
             }
         }
-        // Before each call, the messenger compares its state with the database. If the call fails,
-        // an update says why.
+        // Called only for its side effect: any call makes the messenger compare its state with the
+        // database. A failure is reported as an `Update`.
         let _ = messenger.is_linked().await;
     }
 }

@@ -1,4 +1,4 @@
-//! Adds to the errors of a device with a database what the user can do.
+//! Adds advice for the user to the errors of `device --data` commands.
 
 use std::path::Path;
 

@@ -1,7 +1,7 @@
 //! The key of a device's database, in the file `key` beside it.
 //!
-//! An application should keep the key where its platform keeps secrets. A command line has no such
-//! place, so only the permissions of the file protect it.
+//! An application should keep the key in its platform's secret store. This command has none, so
+//! only the file's permissions protect the key.
 
 use std::{
     fs::{self, File},
@@ -21,8 +21,8 @@ pub(super) fn read_or_create(data: &Path) -> Result<DatabaseKey, CommandError> {
     let cannot_create = || format!("cannot create {}", data.display());
     fs::DirBuilder::new().recursive(true).mode(0o700).create(data).context(cannot_create())?;
     let path = data.join("key");
-    // Another process may be creating both files. The key comes first, so the database has to be
-    // looked up before the key.
+    // Another process may be creating both files. It creates the key first, so checking in the
+    // opposite order avoids seeing a database without a key.
     let has_database = data.join(DATABASE).exists();
     let mut read = fs::read(&path);
     if read.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
@@ -46,8 +46,8 @@ pub(super) fn read_or_create(data: &Path) -> Result<DatabaseKey, CommandError> {
     })
 }
 
-/// Creates a key, unless another process has just created one. The file never has a part of a key,
-/// even if the disk is full or the process is killed.
+/// Creates a key, unless another process has just created one. The key file is never left partly
+/// written, even if the disk is full or the process is killed.
 fn create(data: &Path, path: &Path) -> io::Result<()> {
     let mut file = NamedTempFile::new_in(data)?;
     file.write_all(&DatabaseKey::create().to_bytes())?;

@@ -18,7 +18,7 @@ use super::{
 use crate::command::format::{format_id, format_time, format_user};
 use crate::output::{CommandError, OutputFormat, object, print_json_line, row};
 
-/// What happens to messages that were written, but not sent.
+/// Advice shown when a message was stored locally but not sent.
 pub(super) const WAITING_ADVICE: &str = "do not write it again: the text is stored, and is sent \
     when this device is linked and connected, and the recipient has a device that encrypts";
 
@@ -57,8 +57,8 @@ impl EncryptedDevice {
         output.print_row(&object! { message_id, at_ms, duplicate: false }, ["sent", "at"], row)
     }
 
-    /// Waits until the store has accepted or refused a message of this device. This command or
-    /// another one with the same directory sends it.
+    /// Waits until the store has accepted or refused a message of this device. The message is sent
+    /// by whichever command holds the connection.
     async fn wait_until_answered(&mut self, id: [u8; 16]) -> Result<StoredMessage, CommandError> {
         loop {
             let message = self.messenger.sent_message(id).await?;
@@ -84,8 +84,8 @@ impl EncryptedDevice {
         result
     }
 
-    /// Prints messages until the command is interrupted. Without `follow`, it ends when the mailbox
-    /// is empty, the device is linked, and a new device has the history.
+    /// Prints messages until the command is interrupted. Without `follow`, returns once the mailbox
+    /// is empty and the device is linked. A newly linked device also waits for its message history.
     async fn receive_until_done(&mut self, follow: bool) -> Result<(), CommandError> {
         let (mut is_mailbox_read, mut awaits_history) = (false, false);
         while follow || !is_mailbox_read || awaits_history || !self.messenger.is_linked().await? {
@@ -133,7 +133,8 @@ impl EncryptedDevice {
     }
 }
 
-/// A JSON value. A message that this user has sent is `read` when its recipient has read it.
+/// Returns the name of `state` in JSON output. A message that this user has sent is `read` when its
+/// recipient has read it.
 fn state_name(state: MessageState) -> &'static str {
     match state {
         MessageState::Waiting => "waiting",

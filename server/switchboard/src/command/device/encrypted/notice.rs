@@ -1,4 +1,4 @@
-//! What the user is told about events of the account and of contacts.
+//! Notices that tell the user about changes to their account and their contacts.
 
 use std::path::Path;
 
@@ -59,7 +59,7 @@ fn not_linked_notice(
     let this_device = quote_argument(&format_device(user, number.into()));
     let data = quote_argument(&data.display().to_string());
     let user = format_user(user);
-    // A device cannot link another one with its own number.
+    // The suggested command must run on a device whose number differs from the new device's.
     let other_device = match number {
         1 => format!("{user}/DEV"),
         _ => user.clone(),

@@ -1,4 +1,4 @@
-//! What a chat shows of its messages.
+//! Tracks which messages a chat has shown, and formats them.
 
 use std::collections::BTreeMap;
 
@@ -15,13 +15,14 @@ pub(super) struct ShownMessages {
 }
 
 impl ShownMessages {
-    /// Adds a message whose text the user knows. Its mark is shown.
+    /// Records a message whose text the user has already seen, so that only its delivery marks are
+    /// shown.
     pub(super) fn add_known(&mut self, key: MessageKey) {
         self.states.entry(key).or_insert(MessageState::Waiting);
     }
 
-    /// Returns the line for a message that was not shown, or for its new mark. `None` if the user
-    /// has seen both.
+    /// Records `message` as shown and returns the line to print: the whole message if it is new, or
+    /// its mark if its state has advanced. Otherwise returns `None`.
     pub(super) fn update(&mut self, message: &StoredMessage) -> Option<String> {
         let seen = self.states.get(&message.key).copied();
         if seen.is_some_and(|seen| seen >= message.state) {
@@ -34,19 +35,20 @@ impl ShownMessages {
         }
     }
 
-    /// Whether messages were shown, but none of these. Then there may be others in between.
+    /// Whether messages may be missing between those already shown and `messages`, because the two
+    /// sets do not overlap. False if nothing has been shown yet.
     pub(super) fn has_gap_before(&self, messages: &[StoredMessage]) -> bool {
         let is_shown = |message: &StoredMessage| self.states.contains_key(&message.key);
         !self.states.is_empty() && !messages.iter().any(is_shown)
     }
 
-    /// The number of messages that wait on this device.
+    /// Counts the shown messages that have not been sent yet.
     pub(super) fn count_waiting(&self) -> usize {
         self.states.values().filter(|state| **state == MessageState::Waiting).count()
     }
 }
 
-/// A message with its sender and its mark.
+/// Formats a message with its sender and its delivery mark.
 fn format_message(message: &StoredMessage) -> String {
     format_with_sender(&format_user(&message.key.from_user), message)
 }
@@ -77,8 +79,8 @@ fn format_with_sender(sender: &str, message: &StoredMessage) -> String {
     format!("{sender}{warning}: {text}{progress}")
 }
 
-/// The mark of a message of this user, with the beginning of its text. `None` for a received
-/// message.
+/// Formats the delivery mark of an outgoing message, with an excerpt of its text. Returns `None`
+/// for a received message.
 fn format_progress(message: &StoredMessage) -> Option<String> {
     let text = body_text(message, |body| shorten(&String::from_utf8_lossy(body)));
     match message.state {

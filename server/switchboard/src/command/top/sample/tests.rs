@@ -1,4 +1,5 @@
-//! Which figures are counted, which node leads, and which figures a silent node keeps.
+//! Tests which replica's values are counted, which node is shown as leader, and which values an
+//! unresponsive node keeps.
 
 use super::super::test_cluster::{TestNode, no_answer, poll_result};
 use super::*;

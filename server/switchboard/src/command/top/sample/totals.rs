@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::{ClusterSample, ProcessSample};
 use crate::command::moves::MoveStatus;
 
-/// Sums over everything that answers.
+/// Cluster-wide totals, computed from the nodes and processes that answered.
 #[derive(Debug, Clone, Default, Serialize)]
 pub(in crate::command::top) struct ClusterTotals {
     pub(in crate::command::top) nodes: usize,

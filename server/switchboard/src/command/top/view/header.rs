@@ -63,7 +63,8 @@ fn alarm_line(view: &View, totals: &ClusterTotals, now: Duration) -> Line<'stati
     }
 }
 
-/// The first figures that fit entirely. A figure that is cut off would show a wrong number.
+/// Builds a line from as many leading `figures` as fit entirely in `width`. A truncated figure
+/// would show a wrong number.
 fn fit<const N: usize>(figures: [Span<'static>; N], width: u16) -> Line<'static> {
     let mut used = 0;
     let fitting = figures.into_iter().take_while(|figure| {

@@ -12,7 +12,7 @@ use crate::command::top::sample::ClusterSample;
 
 /// Spaces between columns.
 const COLUMN_SPACING: u16 = 2;
-/// Smallest width of a column that is cut, in characters.
+/// Minimum width of a truncated column, in characters.
 const CUT_WIDTH_MIN: u16 = 4;
 
 /// How a pane looks.
@@ -20,7 +20,7 @@ pub(super) struct PaneStyle {
     pub(super) title: &'static str,
     /// Whether keys scroll this pane.
     pub(super) is_selected: bool,
-    /// Whether the store does not answer.
+    /// Whether the data is outdated because the store does not answer.
     pub(super) is_stale: bool,
     /// Shown if there are no rows.
     pub(super) placeholder: String,
@@ -47,7 +47,7 @@ pub(super) fn draw(
         return;
     }
     let widths = fit_columns(column_widths(content), area.width);
-    // Cells are cut here, because Ratatui does not mark where it cuts.
+    // Cells are truncated here, because Ratatui would truncate them without an ellipsis.
     let header = content.header.iter().zip(&widths).map(|(name, width)| cut(name, *width));
     let header = Row::new(header).style(Style::new().underlined());
     let row = |row_style: RowStyle, cells: &[String]| {
