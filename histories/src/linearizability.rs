@@ -121,7 +121,7 @@ struct SearchNode {
     placed: PlacedOperations,
     placed_count: usize,
     /// All operations before this index have been placed.
-    first_open: usize,
+    first_unplaced: usize,
     user: UserModel,
     candidates: Vec<usize>,
 }
@@ -131,7 +131,7 @@ impl Search<'_> {
         let words = self.operations.len().div_ceil(64);
         let mut path = vec![self.create_node(vec![0; words], 0, 0, UserModel::default())];
         while let Some(node) = path.last_mut() {
-            let is_complete = (node.first_open..self.operations.len())
+            let is_complete = (node.first_unplaced..self.operations.len())
                 .all(|at| is_placed(&node.placed, at) || self.operations[at].is_optional());
             if is_complete {
                 return Linearizability::Linearizable;
@@ -147,7 +147,7 @@ impl Search<'_> {
             }
             let mut placed = node.placed.clone();
             placed[candidate / 64] |= 1 << (candidate % 64);
-            let (placed_count, first_open) = (node.placed_count + 1, node.first_open);
+            let (placed_count, first_unplaced) = (node.placed_count + 1, node.first_unplaced);
             if !self.visited.insert((placed.clone(), user.clone())) {
                 continue;
             }
@@ -155,7 +155,7 @@ impl Search<'_> {
             if self.configurations > CONFIGURATIONS_MAX {
                 return Linearizability::Undecided;
             }
-            let node = self.create_node(placed, placed_count, first_open, user);
+            let node = self.create_node(placed, placed_count, first_unplaced, user);
             path.push(node);
         }
         Linearizability::Violated(self.longest_valid_order.1)
@@ -167,13 +167,13 @@ impl Search<'_> {
         &mut self,
         placed: PlacedOperations,
         placed_count: usize,
-        mut first_open: usize,
+        mut first_unplaced: usize,
         user: UserModel,
     ) -> SearchNode {
-        while first_open < self.operations.len() && is_placed(&placed, first_open) {
-            first_open += 1;
+        while first_unplaced < self.operations.len() && is_placed(&placed, first_unplaced) {
+            first_unplaced += 1;
         }
-        let open = (first_open..self.operations.len()).filter(|at| !is_placed(&placed, *at));
+        let open = (first_unplaced..self.operations.len()).filter(|at| !is_placed(&placed, *at));
         let mut first_return = u64::MAX;
         let mut candidates = Vec::new();
         for at in open {
@@ -199,7 +199,7 @@ impl Search<'_> {
             let description = format!("after {placed_count} operations: {user:?}; next {next:?}");
             self.longest_valid_order = (placed_count, description);
         }
-        SearchNode { placed, placed_count, first_open, user, candidates }
+        SearchNode { placed, placed_count, first_unplaced, user, candidates }
     }
 }
 

@@ -77,7 +77,7 @@ impl Shard {
     }
 
     /// Writes a snapshot with all files that it refers to and records the checkpoint in the log.
-    /// Everything is durable when this returns. `is_new_state` means that the snapshot was imported
+    /// Everything is durable when this returns. `is_imported` means that the snapshot was imported
     /// and does not continue the previous checkpoint. Then no id file of the previous checkpoint is
     /// reused.
     pub(super) fn write_checkpoint(
@@ -85,14 +85,14 @@ impl Shard {
         snapshot: &StateSnapshot,
         at: LogId,
         body_files_to_rewrite: BTreeSet<u32>,
-        is_new_state: bool,
+        is_imported: bool,
     ) -> Result<WrittenCheckpoint, CheckpointError> {
         let written = self.checkpoint_files.write(at.index, |sections| {
             write_header(sections, &snapshot.header)?;
             write_user_count(sections, snapshot.users)?;
             let writer = SnapshotWriter::new(self, snapshot, body_files_to_rewrite);
             let users = writer.write_users(sections)?;
-            let id_files = self.id_files.write(&snapshot.dedup, is_new_state)?;
+            let id_files = self.id_files.write(&snapshot.dedup, is_imported)?;
             write_dedup_index(sections, &snapshot.dedup, &id_files)?;
             write_revocations(sections, &snapshot.revocations)?;
             write_meta(sections, &snapshot.meta)?;

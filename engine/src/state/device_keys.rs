@@ -40,7 +40,7 @@ impl ReplicatedState {
             }
             let device = user.device_or_insert(command.device.device);
             // A repeated command must not make assigned keys available again.
-            if !device.keys.as_ref().is_some_and(|keys| keys.has_same_record(&record)) {
+            if !device.keys.as_ref().is_some_and(|keys| keys.has_same_crc_and_length(&record)) {
                 let keys = DeviceKeys::new(record, command.one_time_keys);
                 device.keys = Some(Box::new(keys));
             }

@@ -32,7 +32,7 @@ pub(crate) struct StoreUnderTest {
     reference: ReferenceShard,
     applied: u64,
     /// The timestamp and commands of a call that has not returned successfully.
-    unreturned_call: Option<(u64, Vec<Command>)>,
+    in_flight_call: Option<(u64, Vec<Command>)>,
     commands: CommandGenerator,
 }
 
@@ -51,7 +51,7 @@ impl SystemUnderTest for StoreUnderTest {
             store: None,
             reference: ReferenceShard::new(GROUP),
             applied: 0,
-            unreturned_call: Some((START_MS, vec![init])),
+            in_flight_call: Some((START_MS, vec![init])),
             commands: CommandGenerator::default(),
         }
     }
@@ -83,10 +83,10 @@ impl SystemUnderTest for StoreUnderTest {
         let store = opened
             .map_err(|error| RunFailure::wrong_data(format!("cannot open the store: {error}")))?;
         self.crash_trigger.begin_work();
-        if self.unreturned_call.is_some() && store.state_hash() != self.reference.hash() {
+        if self.in_flight_call.is_some() && store.state_hash() != self.reference.hash() {
             self.apply_unreturned_call();
         }
-        self.unreturned_call = None;
+        self.in_flight_call = None;
         if store.state_hash() != self.reference.hash() {
             let (found, expected) = (store.state_hash(), self.reference.hash());
             let what = format!("the state is {found:?}, expected {expected:?}");
@@ -104,7 +104,7 @@ impl SystemUnderTest for StoreUnderTest {
         }
         let commands =
             self.commands.generate(&self.reference.shard, CommandSet::Store, &mut self.random);
-        self.unreturned_call = Some((self.clock.unix_ms(), commands.clone()));
+        self.in_flight_call = Some((self.clock.unix_ms(), commands.clone()));
         let replies = call(self.store(), &commands);
         match replies {
             Ok(replies) => {
@@ -129,9 +129,9 @@ impl StoreUnderTest {
         self.store.as_ref().expect("opened before it is used")
     }
 
-    /// Applies the commands in `unreturned_call` to the reference shard.
+    /// Applies the commands in `in_flight_call` to the reference shard.
     fn apply_unreturned_call(&mut self) -> Vec<Reply> {
-        let Some((stamp_ms, commands)) = self.unreturned_call.take() else { return Vec::new() };
+        let Some((stamp_ms, commands)) = self.in_flight_call.take() else { return Vec::new() };
         self.applied += 1;
         self.reference.apply(LogId::new(1, self.applied), &payload(stamp_ms, &commands))
     }
@@ -155,16 +155,16 @@ impl StoreUnderTest {
             // Before it reads, the store commits a tick if a message may have expired.
             let now_ms = self.clock.unix_ms();
             if now_ms.saturating_sub(self.reference.shard.log_time_ms()) >= 1_000 {
-                self.unreturned_call = Some((now_ms, vec![Command::Tick]));
+                self.in_flight_call = Some((now_ms, vec![Command::Tick]));
             }
             let page = match self.store().fetch(&device, 0, 1_024) {
                 Ok(page) => page,
                 Err(error) => return self.fail_unless_down(&error),
             };
-            if self.unreturned_call.is_some() && self.store().state_hash().0.index > self.applied {
+            if self.in_flight_call.is_some() && self.store().state_hash().0.index > self.applied {
                 self.apply_unreturned_call();
             }
-            self.unreturned_call = None;
+            self.in_flight_call = None;
             let expected = self.reference.shard.fetch(&device, 0, 1_024, usize::MAX);
             let expected = expected.expect("the reference shard is readable");
             if page != expected {

@@ -66,7 +66,7 @@ struct CheckpointCandidate {
     /// Bytes of log that the group has written since its last checkpoint.
     written_bytes: u64,
     /// Whether the group has an entry in the oldest segment.
-    has_oldest_segment: bool,
+    pins_oldest_segment: bool,
 }
 
 /// The group to checkpoint, and why.
@@ -100,7 +100,7 @@ fn choose_candidate(
         return Some(CheckpointChoice::Written(most.group));
     }
     let is_too_long = log_bytes >= policy.log_bytes;
-    let in_oldest = candidates.iter().filter(|group| is_too_long && group.has_oldest_segment);
+    let in_oldest = candidates.iter().filter(|group| is_too_long && group.pins_oldest_segment);
     let most = in_oldest.max_by_key(|group| group.written_bytes)?;
     Some(CheckpointChoice::HasOldestSegment(most.group))
 }
@@ -159,7 +159,7 @@ impl<F: Fn() -> Vec<Arc<Group>>> Checkpointer<F> {
                 candidates.push(CheckpointCandidate {
                     group: group.id(),
                     written_bytes: retained - *unpurged,
-                    has_oldest_segment: oldest.contains(&group.id()),
+                    pins_oldest_segment: oldest.contains(&group.id()),
                 });
             }
         }
@@ -265,9 +265,9 @@ mod tests {
     fn candidate(
         group: GroupId,
         written_bytes: u64,
-        has_oldest_segment: bool,
+        pins_oldest_segment: bool,
     ) -> CheckpointCandidate {
-        CheckpointCandidate { group, written_bytes, has_oldest_segment }
+        CheckpointCandidate { group, written_bytes, pins_oldest_segment }
     }
 
     #[test]

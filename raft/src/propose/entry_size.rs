@@ -10,9 +10,9 @@ use std::time::Duration;
 use crate::limits::{ENTRY_BYTES_MAX, ENTRY_BYTES_SLOW, SLOW_COMMIT};
 
 /// The current entry size limit, in bytes. An entry that has reached it accepts no more commands.
-pub(super) struct EntrySize(AtomicUsize);
+pub(super) struct EntrySizeLimit(AtomicUsize);
 
-impl EntrySize {
+impl EntrySizeLimit {
     pub(super) fn new() -> Self {
         Self(AtomicUsize::new(ENTRY_BYTES_MAX))
     }
@@ -42,7 +42,7 @@ mod tests {
 
     #[test]
     fn entries_shrink_while_commits_are_slow_and_grow_again() {
-        let size = EntrySize::new();
+        let size = EntrySizeLimit::new();
         size.adapt(SLOW_COMMIT);
         assert_eq!(size.bytes_max(), ENTRY_BYTES_MAX);
         size.adapt(SLOW_COMMIT * 2);

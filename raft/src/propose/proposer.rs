@@ -27,7 +27,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use super::entry_sink::{CommitFuture, EntryInFlight, EntryOutcome, EntrySink};
-use super::entry_size::EntrySize;
+use super::entry_size::EntrySizeLimit;
 use super::queue_usage::{QueueBounds, QueueUsage};
 use super::queued_proposal::{FilledEntry, QueuedProposal, fill_entry, report_outcome};
 use super::replies::PendingReplies;
@@ -65,7 +65,7 @@ pub(crate) struct Proposer {
     wake: Notify,
     bounds: QueueBounds,
     log_time: Arc<LogTime>,
-    entry_size: EntrySize,
+    entry_size: EntrySizeLimit,
     counters: ProposerCounters,
 }
 
@@ -95,7 +95,7 @@ impl Proposer {
             wake: Notify::new(),
             bounds,
             log_time,
-            entry_size: EntrySize::new(),
+            entry_size: EntrySizeLimit::new(),
             counters: ProposerCounters::default(),
         }
     }

@@ -137,11 +137,11 @@ impl ObservedLogTime {
     /// tolerance of `CLOCK_JUMP_MAX_MS`.
     fn keeps_pace(self, stamp_ms: u64, now: Duration) -> bool {
         let earliest_ms = self.expected_ms(now).saturating_sub(CLOCK_JUMP_MAX_MS);
-        stamp_ms >= earliest_ms && !self.is_too_late(stamp_ms, now)
+        stamp_ms >= earliest_ms && !self.is_too_far_ahead(stamp_ms, now)
     }
 
     /// Whether a stamp is higher than any that a leader could have made by `now`.
-    fn is_too_late(self, stamp_ms: u64, now: Duration) -> bool {
+    fn is_too_far_ahead(self, stamp_ms: u64, now: Duration) -> bool {
         stamp_ms > self.latest_ms(now).saturating_add(CLOCK_JUMP_MAX_MS)
     }
 
@@ -222,7 +222,7 @@ impl LogTime {
         if clock_ms.is_some_and(|clock_ms| clock_ms.abs_diff(stamp_ms) <= CLOCK_JUMP_MAX_MS) {
             return state.confirm(now);
         }
-        if state.confirmed.is_some_and(|confirmed| confirmed.is_too_late(stamp_ms, now)) {
+        if state.confirmed.is_some_and(|confirmed| confirmed.is_too_far_ahead(stamp_ms, now)) {
             state.confirmed = None;
         }
         let earlier = state.confirmed.or(state.unconfirmed);

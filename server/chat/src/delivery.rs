@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::{
     metrics::PushMetrics,
-    push::{GatewayIncarnation, make_pushes},
+    push::{TargetGateway, make_pushes},
     push_sender::PushSender,
 };
 use crate::{
@@ -35,7 +35,7 @@ type GatewayWatch = watch::Receiver<Arc<Vec<GatewayInfo>>>;
 /// Passes each push to the sender of its gateway.
 pub(crate) struct PushDispatcher {
     /// The map is read for each push, and changed only when a gateway starts or ends.
-    senders: RwLock<HashMap<GatewayIncarnation, Arc<PushSender>>>,
+    senders: RwLock<HashMap<TargetGateway, Arc<PushSender>>>,
     gateways: GatewayWatch,
     credentials: Credentials,
     metrics: Arc<PushMetrics>,
@@ -82,7 +82,7 @@ impl PushDispatcher {
         }
     }
 
-    fn push(self: &Arc<Self>, gateway: GatewayIncarnation, push: Push) {
+    fn push(self: &Arc<Self>, gateway: TargetGateway, push: Push) {
         let known = self.senders.read().get(&gateway).cloned();
         match known.or_else(|| self.find_or_create_sender(gateway)) {
             Some(sender) => sender.push(push),
@@ -106,10 +106,7 @@ impl PushDispatcher {
 
     /// Returns the sender for a gateway incarnation, and creates it if necessary. Returns `None` if
     /// there are too many gateways, or if the process is shutting down.
-    fn find_or_create_sender(
-        self: &Arc<Self>,
-        gateway: GatewayIncarnation,
-    ) -> Option<Arc<PushSender>> {
+    fn find_or_create_sender(self: &Arc<Self>, gateway: TargetGateway) -> Option<Arc<PushSender>> {
         let mut senders = self.senders.write();
         if let Some(sender) = senders.get(&gateway) {
             return Some(sender.clone());
@@ -131,7 +128,7 @@ impl PushDispatcher {
     }
 
     /// Keeps the stream to a gateway open until its incarnation ends.
-    async fn run_sender(&self, gateway: GatewayIncarnation, sender: &PushSender) {
+    async fn run_sender(&self, gateway: TargetGateway, sender: &PushSender) {
         let mut gateways = self.gateways.clone();
         let shown = gateways.wait_for(|live| find_gateway(live, gateway).is_some());
         let address = match timeout(GATEWAY_REPORT_WAIT_MAX, shown).await {
@@ -148,10 +145,10 @@ impl PushDispatcher {
     }
 }
 
-fn incarnation_of(gateway: &GatewayInfo) -> GatewayIncarnation {
-    GatewayIncarnation { gateway_id: gateway.gateway_id, incarnation: gateway.incarnation }
+fn incarnation_of(gateway: &GatewayInfo) -> TargetGateway {
+    TargetGateway { gateway_id: gateway.gateway_id, incarnation: gateway.incarnation }
 }
 
-fn find_gateway(live: &[GatewayInfo], gateway: GatewayIncarnation) -> Option<&GatewayInfo> {
+fn find_gateway(live: &[GatewayInfo], gateway: TargetGateway) -> Option<&GatewayInfo> {
     live.iter().find(|info| incarnation_of(info) == gateway)
 }

@@ -26,9 +26,9 @@ use crate::connection::{
 const MESSAGES_MAX: u64 = 400;
 
 /// The remaining bytes of the fuzzer's input. After the last byte, it returns zeros.
-struct FuzzInput<'a>(&'a [u8]);
+struct RemainingInput<'a>(&'a [u8]);
 
-impl FuzzInput<'_> {
+impl RemainingInput<'_> {
     fn next(&mut self) -> u8 {
         let Some((first, rest)) = self.0.split_first() else { return 0 };
         self.0 = rest;
@@ -71,7 +71,7 @@ struct ConversationFuzzer {
 /// # Panics
 /// If the conversation violates one of its properties.
 pub fn run_conversation(bytes: &[u8]) {
-    let mut input = FuzzInput(bytes);
+    let mut input = RemainingInput(bytes);
     let window = 1 + input.next_below(16);
     let mut fuzzer = ConversationFuzzer::new(window, input.next_below(8));
     fuzzer.poll();
@@ -138,7 +138,7 @@ impl ConversationFuzzer {
         Some(message)
     }
 
-    fn step(&mut self, input: &mut FuzzInput<'_>) {
+    fn step(&mut self, input: &mut RemainingInput<'_>) {
         match input.next() % 12 {
             0..2 => {
                 let message = self.store_message();
@@ -161,7 +161,7 @@ impl ConversationFuzzer {
         }
     }
 
-    fn complete_fetch(&mut self, input: &mut FuzzInput<'_>) {
+    fn complete_fetch(&mut self, input: &mut RemainingInput<'_>) {
         if self.fetches.is_empty() {
             return;
         }
@@ -177,7 +177,7 @@ impl ConversationFuzzer {
         FetchedPage { messages, more: found.next().is_some(), tail: self.tail() }
     }
 
-    fn answer_send(&mut self, input: &mut FuzzInput<'_>) {
+    fn answer_send(&mut self, input: &mut RemainingInput<'_>) {
         if !self.sends.is_empty() {
             let id = self.sends.swap_remove(input.next_below(self.sends.len()));
             let reply = arbitrary_reply(input);
@@ -185,7 +185,7 @@ impl ConversationFuzzer {
         }
     }
 
-    fn answer_receipts(&mut self, input: &mut FuzzInput<'_>) {
+    fn answer_receipts(&mut self, input: &mut RemainingInput<'_>) {
         let Some((id, batch)) = self.receipts.pop_first() else { return };
         let reply = arbitrary_reply(input);
         if let ReceiptPurpose::AckMailbox(seqs) = &batch.purpose
@@ -196,7 +196,7 @@ impl ConversationFuzzer {
         self.handle(ConversationInput::ChatReplied { id, reply });
     }
 
-    fn answer_ack(&mut self, input: &mut FuzzInput<'_>) {
+    fn answer_ack(&mut self, input: &mut RemainingInput<'_>) {
         let Some((id, seqs)) = self.acks.pop_first() else { return };
         let status =
             if input.next().is_multiple_of(4) { ItemStatus::Unavailable } else { ItemStatus::Ok };
@@ -208,7 +208,7 @@ impl ConversationFuzzer {
         self.handle(ConversationInput::AckCompleted { id, status });
     }
 
-    fn acknowledge(&mut self, input: &mut FuzzInput<'_>) {
+    fn acknowledge(&mut self, input: &mut RemainingInput<'_>) {
         let unacked: Vec<u64> = self.unacked.iter().copied().collect();
         let ack = match unacked.get(input.next_below(unacked.len())) {
             Some(seq) if input.next().is_multiple_of(2) => Ack { up_to_seq: *seq, seqs: vec![] },
@@ -319,8 +319,8 @@ impl ConversationFuzzer {
                 self.handle(ConversationInput::ChatReplied { id, reply });
             }
             // These bytes select a successful answer.
-            self.answer_receipts(&mut FuzzInput(&[0]));
-            self.answer_ack(&mut FuzzInput(&[1]));
+            self.answer_receipts(&mut RemainingInput(&[0]));
+            self.answer_ack(&mut RemainingInput(&[1]));
             if let Some(up_to_seq) = self.unacked.last().copied() {
                 let ack = Ack { up_to_seq, seqs: vec![] };
                 self.handle(ConversationInput::Frame(client_frame::Frame::Ack(ack)));
@@ -330,7 +330,7 @@ impl ConversationFuzzer {
     }
 }
 
-fn arbitrary_reply(input: &mut FuzzInput<'_>) -> ChatReply {
+fn arbitrary_reply(input: &mut RemainingInput<'_>) -> ChatReply {
     let status = match input.next() % 6 {
         0..3 => ItemStatus::Ok,
         3 => ItemStatus::Duplicate,
@@ -340,8 +340,8 @@ fn arbitrary_reply(input: &mut FuzzInput<'_>) -> ChatReply {
     ChatReply { status, at_ms: 1, retry_after_ms: u64::from(input.next()) }
 }
 
-fn arbitrary_frame(input: &mut FuzzInput<'_>) -> client_frame::Frame {
-    let message_id = |input: &mut FuzzInput<'_>| {
+fn arbitrary_frame(input: &mut RemainingInput<'_>) -> client_frame::Frame {
+    let message_id = |input: &mut RemainingInput<'_>| {
         let length = if input.next().is_multiple_of(16) { 3 } else { 16 };
         Bytes::from(vec![input.next(); length])
     };

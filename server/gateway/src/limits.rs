@@ -68,7 +68,7 @@ pub(crate) const AUTH_KEYS_REFRESH_INTERVAL: Duration = Duration::from_secs(600)
 /// Interval at which keys are fetched from a URL until the first fetch succeeds.
 pub(crate) const AUTH_KEYS_MISSING_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum interval between key fetches that are triggered by tokens with an unknown key.
-pub(crate) const AUTH_KEYS_REQUESTED_INTERVAL: Duration = Duration::from_secs(10);
+pub(crate) const AUTH_KEYS_REFETCH_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout of a key fetch or a request to `auth_url`, including the time spent queued.
 pub(crate) const AUTH_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Requests to `auth_url` in flight.
@@ -78,7 +78,7 @@ pub(crate) const AUTH_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum size of a response from `auth_url`.
 pub(crate) const AUTH_ANSWER_BYTES_MAX: usize = 16 * 1024;
 /// How long a response from `auth_url` is cached, in milliseconds.
-pub(crate) const AUTH_ANSWER_REMEMBERED_MS: u64 = 60_000;
+pub(crate) const AUTH_CACHE_TTL_MS: u64 = 60_000;
 /// The longest retry time for a device whose token could not be checked.
 pub(crate) const AUTH_RETRY_AFTER: Duration = Duration::from_secs(4);
 /// Capacity of the cache of valid tokens, which avoids verifying a signature twice.
@@ -139,7 +139,7 @@ pub(crate) const RETRY_MAX: Duration = Duration::from_secs(1);
 /// Maximum number of unanswered sends per connection.
 pub(crate) const SENDS_PENDING_MAX: usize = 512;
 /// The limit on unanswered sends drops as low as this while chats are overloaded.
-pub(crate) const SENDS_PENDING_OVERLOADED: usize = 16;
+pub(crate) const SENDS_PENDING_LIMIT_MIN: usize = 16;
 /// Maximum total size of the unanswered sends of a connection.
 pub(crate) const SEND_BYTES_PENDING_MAX: usize = 2 * 1024 * 1024;
 /// How long the gateway itself retries a failed send before it tells the device to repeat it.

@@ -25,7 +25,7 @@ use crate::{
 impl StoreNode {
     /// Fails if the cluster's format predates the public-key commands. Older releases may still
     /// read the log then, and would not understand these commands.
-    pub(crate) fn check_keys_possible(&self) -> Result<(), Status> {
+    pub(crate) fn check_format_supports_keys(&self) -> Result<(), Status> {
         if self.active_format() >= FORMAT_DEVICE_KEYS {
             return Ok(());
         }
@@ -47,7 +47,7 @@ impl StoreNode {
         let commands = keys.into_iter().chain(list).collect();
         let replies = propose_items(&self.raft_node, commands, Ok, identity).await?;
         let status = replies.iter().map(status_of).find(|status| *status != ItemStatus::Ok);
-        let status = final_status(status.unwrap_or(ItemStatus::Ok))?;
+        let status = fail_if_retryable(status.unwrap_or(ItemStatus::Ok))?;
         Ok(v1::PublishKeysResponse { status: status.into() })
     }
 
@@ -85,7 +85,7 @@ impl StoreNode {
             }
         }
         if !devices.is_empty() {
-            final_status(ItemStatus::Unavailable)?;
+            fail_if_retryable(ItemStatus::Unavailable)?;
         }
         let result = |(device, (status, key)): (u32, (ItemStatus, Bytes))| {
             claim_keys_response::Result { device, status: status.into(), key }
@@ -105,7 +105,7 @@ impl StoreNode {
             Ok(Reply::KeyClaimed(KeyClaimReply { status, key: _ })) => {
                 return Ok(Some((errors::item_status(status), Bytes::new())));
             }
-            other => return Ok(Some((final_status(status_of(&other))?, Bytes::new()))),
+            other => return Ok(Some((fail_if_retryable(status_of(&other))?, Bytes::new()))),
         };
         let ClaimedKey { published_at, one_time_key, one_time_keys_left, is_new } = claimed;
         if is_new && one_time_keys_left == KEYS_LOW {
@@ -169,12 +169,12 @@ impl StoreNode {
             });
             status = replies.await?.first().copied().unwrap_or(ItemStatus::Unavailable);
         }
-        Ok(v1::RemoveDeviceResponse { status: final_status(status)?.into() })
+        Ok(v1::RemoveDeviceResponse { status: fail_if_retryable(status)?.into() })
     }
 }
 
 /// Turns a retryable item status into an error for the whole call. A retry gets the same keys.
-fn final_status(status: ItemStatus) -> Result<ItemStatus, Status> {
+fn fail_if_retryable(status: ItemStatus) -> Result<ItemStatus, Status> {
     match status {
         ItemStatus::Unavailable | ItemStatus::Overloaded => {
             Err(Status::unavailable("the store cannot answer a request about keys: repeat it"))

@@ -14,7 +14,7 @@ impl Client {
     ) -> Result<v1::PublishKeysResponse, Error> {
         let user = user_of(request.device.as_ref());
         self.core
-            .call_node_of(user, RetryPolicy::AfterFailure, |node| {
+            .call_shard_leader(user, RetryPolicy::AfterFailure, |node| {
                 let request = request.clone();
                 async move { Ok(node.keys().publish(request).await?.into_inner()) }
             })
@@ -27,7 +27,7 @@ impl Client {
         request: v1::ClaimKeysRequest,
     ) -> Result<v1::ClaimKeysResponse, Error> {
         self.core
-            .call_node_of(&request.user, RetryPolicy::WhenSlow, |node| {
+            .call_shard_leader(&request.user, RetryPolicy::WhenSlow, |node| {
                 let request = request.clone();
                 async move { Ok(node.keys().claim(request).await?.into_inner()) }
             })
@@ -37,7 +37,7 @@ impl Client {
     /// Returns the signed list of a user's devices. See `KeyService.Devices`.
     pub async fn devices(&self, request: v1::DevicesRequest) -> Result<v1::DevicesResponse, Error> {
         self.core
-            .call_node_of(&request.user, RetryPolicy::WhenSlow, |node| {
+            .call_shard_leader(&request.user, RetryPolicy::WhenSlow, |node| {
                 let request = request.clone();
                 async move { Ok(node.keys().devices(request).await?.into_inner()) }
             })
@@ -51,7 +51,7 @@ impl Client {
     ) -> Result<v1::RemoveDeviceResponse, Error> {
         let user = user_of(request.device.as_ref());
         self.core
-            .call_node_of(user, RetryPolicy::AfterFailure, |node| {
+            .call_shard_leader(user, RetryPolicy::AfterFailure, |node| {
                 let request = request.clone();
                 async move { Ok(node.keys().remove(request).await?.into_inner()) }
             })

@@ -115,7 +115,7 @@ impl Client {
     pub async fn fetch(&self, request: v1::FetchRequest) -> Result<v1::FetchResponse, Error> {
         let user = user_of(request.device.as_ref());
         self.core
-            .call_node_of(user, RetryPolicy::WhenSlow, |node| {
+            .call_shard_leader(user, RetryPolicy::WhenSlow, |node| {
                 let request = request.clone();
                 async move { Ok(node.mailboxes().fetch(request).await?.into_inner()) }
             })
@@ -167,7 +167,7 @@ impl Client {
         let user = device.user.clone();
         let request = v1::PurgeRequest { device: Some(device), reason: reason.into() };
         self.core
-            .call_node_of(&user, RetryPolicy::IfNotExecuted, |node| {
+            .call_shard_leader(&user, RetryPolicy::IfNotExecuted, |node| {
                 let request = request.clone();
                 async move { Ok(node.mailboxes().purge(request).await?.into_inner()) }
             })

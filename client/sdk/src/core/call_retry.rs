@@ -39,7 +39,7 @@ impl ClientCore {
     }
 
     /// Calls the leader of the user's shard. Each retry goes to the next node.
-    pub(crate) async fn call_node_of<R, F>(
+    pub(crate) async fn call_shard_leader<R, F>(
         &self,
         user: &[u8],
         policy: RetryPolicy,

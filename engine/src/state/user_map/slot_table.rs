@@ -23,7 +23,7 @@ mod write;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 pub(super) use layout::HEAD_WORDS;
-use layout::{BLOCK_NUMBERS, TableLayout};
+use layout::{BLOCK_NUMBERS_START, TableLayout};
 
 use super::{
     arena::{Arena, BlockSize, LARGE_BLOCK_SLOTS, SMALL_BLOCK_SLOTS},
@@ -73,7 +73,7 @@ impl<'a> SlotTable<'a> {
     /// Translates the index of a block in this table to its block number in the arena.
     #[inline]
     fn block_number(self, block: usize) -> Option<u32> {
-        let word = self.head.get(BLOCK_NUMBERS + block / 2)?.load(Relaxed);
+        let word = self.head.get(BLOCK_NUMBERS_START + block / 2)?.load(Relaxed);
         Some((word >> (32 * (block % 2))) as u32)
     }
 

@@ -52,7 +52,7 @@ impl DeviceKeys {
     }
 
     /// Whether `record` holds the same keys as the stored record, judged by CRC and length.
-    pub(crate) fn has_same_record(&self, record: &QueuedMessage) -> bool {
+    pub(crate) fn has_same_crc_and_length(&self, record: &QueuedMessage) -> bool {
         let fields = |it: &QueuedMessage| (it.crc, it.record_len());
         fields(&self.record) == fields(record)
     }

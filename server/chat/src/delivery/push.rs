@@ -6,7 +6,7 @@ use switchboard_api::v1::{
 
 /// One incarnation of a gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct GatewayIncarnation {
+pub(crate) struct TargetGateway {
     pub(crate) gateway_id: u32,
     pub(crate) incarnation: u64,
 }
@@ -18,7 +18,7 @@ pub(crate) struct GatewayIncarnation {
 pub(crate) fn make_pushes<'a>(
     item: &'a enqueue_request::Item,
     result: &'a enqueue_response::Result,
-) -> impl Iterator<Item = (GatewayIncarnation, Push)> + 'a {
+) -> impl Iterator<Item = (TargetGateway, Push)> + 'a {
     result.sessions.iter().filter_map(move |session| {
         let device = session.device.as_ref()?;
         let stored = result.stored.iter().find(|stored| stored.device == device.device)?;
@@ -41,7 +41,7 @@ pub(crate) fn make_pushes<'a>(
             prev_seq,
         };
         let gateway =
-            GatewayIncarnation { gateway_id: session.gateway_id, incarnation: session.incarnation };
+            TargetGateway { gateway_id: session.gateway_id, incarnation: session.incarnation };
         let push = Push {
             device: session.device.clone(),
             connection_id: session.connection_id,

@@ -68,7 +68,7 @@ impl AckQueue {
     }
 
     /// Recreates the empty queue of an idle connection. Ack ids continue after `last_ack_id`.
-    pub(crate) fn try_resume(device: DeviceRef, epoch: u64, last_ack_id: u64, seed: u64) -> Self {
+    pub(crate) fn resume(device: DeviceRef, epoch: u64, last_ack_id: u64, seed: u64) -> Self {
         Self { last_ack_id, ..Self::new(device, epoch, seed) }
     }
 

@@ -132,10 +132,10 @@ impl Conversation {
         })
     }
 
-    pub(crate) fn try_resume(idle: IdleConversation, device: DeviceRef, seed: u64) -> Self {
+    pub(crate) fn resume(idle: IdleConversation, device: DeviceRef, seed: u64) -> Self {
         Self {
-            acks: AckQueue::try_resume(device, idle.delivery.epoch, idle.last_ack_id, seed),
-            delivery: Delivery::try_resume(idle.delivery, seed),
+            acks: AckQueue::resume(device, idle.delivery.epoch, idle.last_ack_id, seed),
+            delivery: Delivery::resume(idle.delivery, seed),
             receipts: ReceiptQueue::new(seed),
             sends: SendQueue::new(seed),
             last_request_id: idle.last_request_id,

@@ -137,7 +137,7 @@ impl Delivery {
         })
     }
 
-    pub(crate) fn try_resume(idle: IdleDelivery, seed: u64) -> Self {
+    pub(crate) fn resume(idle: IdleDelivery, seed: u64) -> Self {
         let session = ClaimedSession { epoch: idle.epoch, tail: idle.delivered_up_to };
         Self {
             delivered_up_to: idle.delivered_up_to,

@@ -18,7 +18,7 @@ impl ConnectionState {
     /// Returns the conversation, and restores it first if it is compacted.
     pub(crate) fn activate(&mut self, device: impl FnOnce() -> DeviceRef) -> &mut Conversation {
         if let Self::Idle(idle) = *self {
-            let resumed = Conversation::try_resume(idle, device(), rand::random());
+            let resumed = Conversation::resume(idle, device(), rand::random());
             *self = Self::Active(Box::new(resumed));
         }
         match self {

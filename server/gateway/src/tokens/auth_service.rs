@@ -19,7 +19,7 @@ use super::{
 use crate::{
     clock::unix_ms,
     limits::{
-        AUTH_ANSWER_BYTES_MAX, AUTH_ANSWER_REMEMBERED_MS, AUTH_REQUEST_TIMEOUT,
+        AUTH_ANSWER_BYTES_MAX, AUTH_CACHE_TTL_MS, AUTH_REQUEST_TIMEOUT,
         AUTH_REQUESTS_IN_FLIGHT_MAX, AUTH_WARNING_INTERVAL,
     },
     metrics::GatewayMetrics,
@@ -81,7 +81,7 @@ impl AuthService {
             // revocations so far.
             grant.issued_at_ms = now_ms;
         }
-        self.answers.insert(digest, grant, now_ms + AUTH_ANSWER_REMEMBERED_MS);
+        self.answers.insert(digest, grant, now_ms + AUTH_CACHE_TTL_MS);
         Ok(grant)
     }
 

@@ -219,7 +219,7 @@ impl KeyRing {
     }
 
     /// Checks a token against the cache of verified tokens. Returns `None` on a cache miss.
-    pub(super) fn check_known(
+    pub(super) fn check_cached(
         &self,
         hello: &Hello,
         unix_ms: u64,

@@ -33,8 +33,8 @@ use super::{
 use crate::{
     clock::unix_ms,
     limits::{
-        AUTH_KEYS_BYTES_MAX, AUTH_KEYS_MISSING_INTERVAL, AUTH_KEYS_REFRESH_INTERVAL,
-        AUTH_KEYS_REQUESTED_INTERVAL, AUTH_REQUEST_TIMEOUT,
+        AUTH_KEYS_BYTES_MAX, AUTH_KEYS_MISSING_INTERVAL, AUTH_KEYS_REFETCH_INTERVAL,
+        AUTH_KEYS_REFRESH_INTERVAL, AUTH_REQUEST_TIMEOUT,
     },
     metrics::GatewayMetrics,
 };
@@ -145,7 +145,7 @@ impl LoginKeys {
 
     /// Checks the token of `hello`. If no current key has signed it, refreshes the keys from the
     /// URLs and checks again. Such a refresh happens at most once per
-    /// [`AUTH_KEYS_REQUESTED_INTERVAL`]. If it is skipped or fails, a token issued after
+    /// [`AUTH_KEYS_REFETCH_INTERVAL`]. If it is skipped or fails, a token issued after
     /// `refreshed_at_ms` may be signed by a new key, so it gets `KeyNotLoaded` and the device
     /// retries. An older token is refused, because its key is unknown or was removed.
     pub(super) async fn check(
@@ -156,7 +156,7 @@ impl LoginKeys {
         let has_urls = self.sources.iter().any(|source| matches!(source, KeySource::Url(_)));
         let ring = self.ring.read().clone();
         let refusal = match self.check_with(&ring, hello, expected).await {
-            Err(refusal) if has_urls && refusal.has_other_signer() => refusal,
+            Err(refusal) if has_urls && refusal.may_have_unknown_key() => refusal,
             result => return result,
         };
         let are_keys_current = self.request_keys().await;
@@ -170,7 +170,7 @@ impl LoginKeys {
         match result {
             Err(refusal)
                 if !are_keys_current
-                    && refusal.has_other_signer()
+                    && refusal.may_have_unknown_key()
                     && may_be_issued_after(&hello.token, refreshed_at_ms) =>
             {
                 Err(TokenRefusal::KeyNotLoaded)
@@ -186,7 +186,7 @@ impl LoginKeys {
         hello: &Hello,
         expected: &ExpectedClaims,
     ) -> Result<TokenGrant, TokenRefusal> {
-        if let Some(checked) = ring.check_known(hello, unix_ms()) {
+        if let Some(checked) = ring.check_cached(hello, unix_ms()) {
             return checked;
         }
         let (ring, hello, expected) = (ring.clone(), hello.clone(), expected.clone());
@@ -194,12 +194,12 @@ impl LoginKeys {
     }
 
     /// Refreshes the keys from the URLs, unless another token has triggered a refresh within
-    /// `AUTH_KEYS_REQUESTED_INTERVAL`. Returns `true` only if the refresh ran and every URL
+    /// `AUTH_KEYS_REFETCH_INTERVAL`. Returns `true` only if the refresh ran and every URL
     /// answered.
     async fn request_keys(&self) -> bool {
         let mut requested_at = self.requested_at.lock().await;
         let now = Instant::now();
-        if requested_at.is_some_and(|then| now < then + AUTH_KEYS_REQUESTED_INTERVAL) {
+        if requested_at.is_some_and(|then| now < then + AUTH_KEYS_REFETCH_INTERVAL) {
             return false;
         }
         *requested_at = Some(now);

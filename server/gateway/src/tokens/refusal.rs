@@ -137,11 +137,11 @@ impl TokenRefusal {
     /// Whether the token was refused because none of the gateway's keys can verify it.
     pub(crate) fn is_unverifiable(self) -> bool {
         use TokenRefusal::{KeyNotLoaded, Malformed, Unsigned};
-        matches!(self, Malformed | Unsigned | KeyNotLoaded) || self.has_other_signer()
+        matches!(self, Malformed | Unsigned | KeyNotLoaded) || self.may_have_unknown_key()
     }
 
     /// Whether the token may be signed with a key that the gateway does not have.
-    pub(super) fn has_other_signer(self) -> bool {
+    pub(super) fn may_have_unknown_key(self) -> bool {
         matches!(self, Self::Algorithm | Self::UnknownKey | Self::Signature)
     }
 

@@ -28,7 +28,7 @@ use super::{
     token_checker::TokenChecker,
     verifier::TokenVerifier,
 };
-use crate::{clock::unix_ms, config::GatewayConfig, limits::AUTH_KEYS_REQUESTED_INTERVAL};
+use crate::{clock::unix_ms, config::GatewayConfig, limits::AUTH_KEYS_REFETCH_INTERVAL};
 
 const SECRET: &str = "a shared secret of more than 32 bytes";
 
@@ -302,7 +302,7 @@ impl NamedKey {
 /// Advances time until a token can trigger the next key fetch.
 async fn wait_for_next_request() {
     tokio::time::pause();
-    tokio::time::advance(AUTH_KEYS_REQUESTED_INTERVAL).await;
+    tokio::time::advance(AUTH_KEYS_REFETCH_INTERVAL).await;
     tokio::time::resume();
 }
 

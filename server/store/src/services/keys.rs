@@ -17,7 +17,7 @@ impl KeyService for StoreApi {
     ) -> GrpcResult<v1::PublishKeysResponse> {
         let request = request.into_inner();
         validate::publish_keys(&request).map_err(|fault| errors::invalid(&fault))?;
-        self.0.check_keys_possible()?;
+        self.0.check_format_supports_keys()?;
         let leader = self.0.node_for_user(user_of(&request.device))?;
         self.0.ask_node(leader, request).await.map(Response::new)
     }
@@ -28,7 +28,7 @@ impl KeyService for StoreApi {
     ) -> GrpcResult<v1::ClaimKeysResponse> {
         let request = request.into_inner();
         validate::claim_keys(&request).map_err(|fault| errors::invalid(&fault))?;
-        self.0.check_keys_possible()?;
+        self.0.check_format_supports_keys()?;
         let leader = self.0.node_for_user(&request.user)?;
         self.0.ask_node(leader, request).await.map(Response::new)
     }
@@ -39,7 +39,7 @@ impl KeyService for StoreApi {
     ) -> GrpcResult<v1::DevicesResponse> {
         let request = request.into_inner();
         validate::user(&request.user).map_err(|fault| errors::invalid(&fault))?;
-        self.0.check_keys_possible()?;
+        self.0.check_format_supports_keys()?;
         let leader = self.0.node_for_user(&request.user)?;
         self.0.ask_node(leader, request).await.map(Response::new)
     }
@@ -50,7 +50,7 @@ impl KeyService for StoreApi {
     ) -> GrpcResult<v1::RemoveDeviceResponse> {
         let request = request.into_inner();
         validate::remove_device(&request).map_err(|fault| errors::invalid(&fault))?;
-        self.0.check_keys_possible()?;
+        self.0.check_format_supports_keys()?;
         let leader = self.0.node_for_user(user_of(&request.device))?;
         self.0.ask_node(leader, request).await.map(Response::new)
     }

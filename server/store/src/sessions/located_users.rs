@@ -52,10 +52,10 @@ impl UserSessions {
 
     fn encoded_len(&self, user: &Bytes) -> usize {
         match self {
-            Self::Refused(status) => varint_len(*status as u64),
+            Self::Refused(status) => varint_field_len(*status as u64),
             Self::PrimaryOnly(session) => {
                 let session = session.map_or(0, |session| nested_len(session_len(&session, user)));
-                varint_len(ItemStatus::Ok as u64)
+                varint_field_len(ItemStatus::Ok as u64)
                     + session
                     + nested_len(encoded_len_varint(u64::from(PRIMARY_DEVICE)))
             }
@@ -107,7 +107,7 @@ impl LocateResults {
         let each = || self.located.iter().zip(&self.users);
         let lens: Vec<usize> = each().map(|(located, user)| located.encoded_len(user)).collect();
         let results: usize = lens.iter().map(|len| nested_len(*len)).sum();
-        let mut out = BytesMut::with_capacity(results + varint_len(self.staleness_ms));
+        let mut out = BytesMut::with_capacity(results + varint_field_len(self.staleness_ms));
         for ((located, user), len) in each().zip(lens) {
             put_nested(RESULTS, len, &mut out);
             located.encode(user, &mut out);
@@ -139,11 +139,11 @@ fn session_integers(session: &SessionRecord) -> [(u32, u64); 5] {
 }
 
 fn device_len(user: &Bytes) -> usize {
-    nested_len(user.len()) + varint_len(u64::from(PRIMARY_DEVICE))
+    nested_len(user.len()) + varint_field_len(u64::from(PRIMARY_DEVICE))
 }
 
 fn session_len(session: &SessionRecord, user: &Bytes) -> usize {
-    let integers = session_integers(session).into_iter().map(|(_, value)| varint_len(value));
+    let integers = session_integers(session).into_iter().map(|(_, value)| varint_field_len(value));
     nested_len(device_len(user)) + integers.sum::<usize>()
 }
 
@@ -160,7 +160,7 @@ fn put_session(session: &SessionRecord, user: &Bytes, out: &mut BytesMut) {
 
 /// Returns the encoded length of an integer field, including its key. The key takes one byte,
 /// because all field numbers are below 16. Protobuf omits fields whose value is zero.
-fn varint_len(value: u64) -> usize {
+fn varint_field_len(value: u64) -> usize {
     if value == 0 { 0 } else { 1 + encoded_len_varint(value) }
 }
 

@@ -37,7 +37,7 @@ pub(crate) struct MintToken {
     #[arg(long, value_name = "DEV", value_parser = clap::value_parser!(u16).range(1..))]
     device: Option<u16>,
     /// How long the token is valid: a number with s, m, h or d; at most 30d
-    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_life)]
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_lifetime)]
     ttl: Duration,
     /// Private key in PEM for EdDSA, ES256 or RS256, or the secret of --auth-secret-file for HS256
     #[arg(long, value_name = "FILE")]
@@ -99,7 +99,7 @@ impl CreateSigningKey {
 }
 
 /// Parses a token lifetime such as `90s`, `15m`, `1h` or `7d`.
-fn parse_life(text: &str) -> Result<Duration, String> {
+fn parse_lifetime(text: &str) -> Result<Duration, String> {
     let units = [('s', 1), ('m', 60), ('h', 3_600), ('d', 86_400)];
     let seconds = units.iter().find_map(|(unit, seconds)| {
         let count: u64 = text.strip_suffix(*unit)?.parse().ok()?;
@@ -115,10 +115,10 @@ mod tests {
 
     #[test]
     fn the_life_of_a_token_has_a_unit() {
-        assert_eq!(parse_life("90s"), Ok(Duration::from_secs(90)));
-        assert_eq!(parse_life("7d"), Ok(Duration::from_secs(604_800)));
+        assert_eq!(parse_lifetime("90s"), Ok(Duration::from_secs(90)));
+        assert_eq!(parse_lifetime("7d"), Ok(Duration::from_secs(604_800)));
         for invalid in ["", "h", "1", "0s", "-1h", "1w", "99999999999999999999d"] {
-            assert!(parse_life(invalid).is_err(), "{invalid}");
+            assert!(parse_lifetime(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -5,13 +5,13 @@ use crate::state::user_map::arena::{BlockSize, LARGE_BLOCK_SLOTS, SMALL_BLOCK_SL
 /// Size of a table's head in words. The head holds the version, the layout and the block numbers.
 pub(in crate::state::user_map) const HEAD_WORDS: usize = 64;
 /// Index of the first head word that holds block numbers, packed two per word.
-pub(super) const BLOCK_NUMBERS: usize = 2;
-const BLOCKS_MAX: usize = (HEAD_WORDS - BLOCK_NUMBERS) * 2;
+pub(super) const BLOCK_NUMBERS_START: usize = 2;
+const BLOCKS_MAX: usize = (HEAD_WORDS - BLOCK_NUMBERS_START) * 2;
 /// A table that would need more small blocks than this uses large blocks.
 const SMALL_BLOCKS_MAX: usize = 32;
 
 /// At most 7 of 8 slots are occupied.
-const OCCUPIED_MAX: (usize, usize) = (7, 8);
+const LOAD_FACTOR_MAX: (usize, usize) = (7, 8);
 
 /// The bit in the layout word that selects large blocks. The bits below it are the number of
 /// blocks.
@@ -67,6 +67,6 @@ impl TableLayout {
     }
 
     pub(super) fn has_room_for(self, users: usize) -> bool {
-        users * OCCUPIED_MAX.1 <= self.slots() * OCCUPIED_MAX.0
+        users * LOAD_FACTOR_MAX.1 <= self.slots() * LOAD_FACTOR_MAX.0
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::{BLOCK_NUMBERS, OVERFLOW_BIT, SlotPosition, SlotTable, TableLayout};
+use super::{BLOCK_NUMBERS_START, OVERFLOW_BIT, SlotPosition, SlotTable, TableLayout};
 use crate::state::user_map::{
     seqlock,
     slot::{SLOT_WORDS, SlotKey, SlotWords, load_words, sort_hash_of, store_words},
@@ -152,7 +152,7 @@ impl SlotTable<'_> {
         let overflow = self.head[1].load(Relaxed) & OVERFLOW_BIT;
         seqlock::write(self.version(), || {
             self.head[1].store(layout.pack() | overflow, Relaxed);
-            for (word, pair) in self.head[BLOCK_NUMBERS..].iter().zip(blocks.chunks(2)) {
+            for (word, pair) in self.head[BLOCK_NUMBERS_START..].iter().zip(blocks.chunks(2)) {
                 let second = pair.get(1).copied().unwrap_or(0);
                 word.store(u64::from(pair[0]) | u64::from(second) << 32, Relaxed);
             }

@@ -10,8 +10,8 @@ use switchboard_api::v1::ItemStatus;
 use crate::{
     connection::chat_reply::ChatReply,
     limits::{
-        RETRY_MAX, RETRY_MIN, SEND_RETRY_AFTER, SEND_RETRY_AFTER_MAX, SENDS_PENDING_MAX,
-        SENDS_PENDING_OVERLOADED,
+        RETRY_MAX, RETRY_MIN, SEND_RETRY_AFTER, SEND_RETRY_AFTER_MAX, SENDS_PENDING_LIMIT_MIN,
+        SENDS_PENDING_MAX,
     },
     seeded_backoff::SeededBackoff,
 };
@@ -24,7 +24,7 @@ pub(super) struct OverloadControl {
     paused_until: Option<Instant>,
     pause_backoff: SeededBackoff,
     /// When the current overload began. Cleared when `in_flight_max` has recovered to
-    /// `SENDS_PENDING_OVERLOADED`.
+    /// `SENDS_PENDING_LIMIT_MIN`.
     overloaded_since: Option<Instant>,
 }
 
@@ -45,7 +45,7 @@ impl OverloadControl {
 
     /// How many unanswered sends the connection may have, including those in flight.
     pub(super) fn pending_max(&self) -> usize {
-        self.in_flight_max.saturating_mul(4).clamp(SENDS_PENDING_OVERLOADED, SENDS_PENDING_MAX)
+        self.in_flight_max.saturating_mul(4).clamp(SENDS_PENDING_LIMIT_MIN, SENDS_PENDING_MAX)
     }
 
     pub(super) fn paused_until(&self) -> Option<Instant> {
@@ -79,7 +79,7 @@ impl OverloadControl {
             }
             ItemStatus::Ok | ItemStatus::Duplicate => {
                 self.in_flight_max = (self.in_flight_max + 1).min(SENDS_PENDING_MAX);
-                if self.in_flight_max >= SENDS_PENDING_OVERLOADED {
+                if self.in_flight_max >= SENDS_PENDING_LIMIT_MIN {
                     self.overloaded_since = None;
                 }
                 self.pause_backoff.reset();

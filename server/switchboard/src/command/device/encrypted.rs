@@ -1,12 +1,12 @@
 //! `device --data DIR`: a device that encrypts its messages and keeps them in a database.
 //!
 //! Several commands can use one directory at the same time. Only one of them connects to the
-//! gateway (see [`ConnectionTurn`]); the others just read and write the database.
+//! gateway (see [`ConnectionLock`]); the others just read and write the database.
 
 mod account;
 mod chat;
 mod chat_line;
-mod connection_turn;
+mod connection_lock;
 mod error;
 mod key_file;
 mod messages;
@@ -23,7 +23,7 @@ use switchboard_messenger::{Messenger, Update};
 use switchboard_process::telemetry;
 use tokio::{sync::mpsc, time::timeout};
 
-use self::connection_turn::ConnectionTurn;
+use self::connection_lock::ConnectionLock;
 use super::{
     DeviceLogin, connection_error, connection_notice::ConnectionNotice, device_stopped_error,
 };
@@ -43,7 +43,7 @@ pub(super) struct EncryptedDevice {
     /// The number of this device.
     device: u16,
     data: PathBuf,
-    turn: ConnectionTurn,
+    turn: ConnectionLock,
     /// Whether the device connects again after a failure. Otherwise, the command fails.
     reconnects: bool,
     connection_notice: ConnectionNotice,
@@ -55,7 +55,7 @@ impl EncryptedDevice {
         let (user, device) = (login.options.user.to_vec(), login.options.device);
         login.options.start_online = false;
         let key = key_file::read_or_create(data)?;
-        let turn = ConnectionTurn::new(data)?;
+        let turn = ConnectionLock::new(data)?;
         let opened = Messenger::open(user, device, &data.join(DATABASE), &key, login.start()).await;
         let (messenger, updates) = opened.map_err(|error| error::cannot_open(data, &error))?;
         Ok(Self {
@@ -86,7 +86,7 @@ impl EncryptedDevice {
             }
             Update::Offline { replaced: true, .. } => return Err(replaced_error()),
             Update::Offline { reason, fatal, .. } if *fatal || !self.reconnects => {
-                return Err(connection_error(reason, code_in(reason)));
+                return Err(connection_error(reason, parse_error_code(reason)));
             }
             Update::Offline { reason, .. } => self.connection_notice.disconnected(reason),
             Update::StorageFailed { reason } => self.notify(format!("not stored: {reason}")),
@@ -128,7 +128,7 @@ fn replaced_error() -> CommandError {
 }
 
 /// Parses the gateway's error code from the start of a disconnect reason.
-fn code_in(reason: &str) -> Option<Code> {
+fn parse_error_code(reason: &str) -> Option<Code> {
     Code::from_str_name(reason.split(':').next()?)
 }
 
@@ -145,7 +145,10 @@ mod tests {
             message: "log in again: now".to_owned(),
             ..Default::default()
         };
-        assert_eq!(code_in(&Disconnect::from_error(&error).reason), Some(Code::ExpiredToken));
-        assert_eq!(code_in("cannot connect: Connection refused"), None);
+        assert_eq!(
+            parse_error_code(&Disconnect::from_error(&error).reason),
+            Some(Code::ExpiredToken)
+        );
+        assert_eq!(parse_error_code("cannot connect: Connection refused"), None);
     }
 }

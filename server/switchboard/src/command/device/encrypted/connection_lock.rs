@@ -21,14 +21,14 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The directory lock that entitles a command to connect.
 #[derive(Debug)]
-pub(super) struct ConnectionTurn {
+pub(super) struct ConnectionLock {
     /// Closing this handle releases the lock, even if the process is killed.
     directory: File,
     is_taken: bool,
     checks: Interval,
 }
 
-impl ConnectionTurn {
+impl ConnectionLock {
     pub(super) fn new(data: &Path) -> Result<Self, CommandError> {
         let directory = File::open(data).context(format!("cannot open {}", data.display()))?;
         let mut checks = interval(CHECK_INTERVAL);
