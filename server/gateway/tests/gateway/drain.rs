@@ -1,10 +1,8 @@
 //! An operator drains a gateway: its devices move to another one, unless the drain is aborted.
 
-mod support;
-
 use std::time::Duration;
 
-use support::{TestCluster, TestDevice, start_gateway_named, with_timeout};
+use crate::support::{TestCluster, TestDevice, start_gateway_named, with_timeout};
 use switchboard_api::v1::{DrainRequest, DrainResponse, drain_service_client::DrainServiceClient};
 use tonic::{Code, Streaming};
 

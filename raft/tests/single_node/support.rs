@@ -1,5 +1,4 @@
 //! Helpers for tests with one node: a simulated disk, commands, and mailbox contents.
-#![allow(dead_code, unreachable_pub, missing_docs)]
 
 use std::sync::Arc;
 
@@ -12,14 +11,14 @@ use switchboard_engine::{
 use switchboard_raft::{Group, Node, NodeOptions};
 
 /// The Unix time at which every test starts.
-pub const START_MS: u64 = 1_700_000_000_000;
+pub(crate) const START_MS: u64 = 1_700_000_000_000;
 
 /// A simulated disk. Which unsynced writes survive a crash depends on `seed`.
-pub fn sim_disk(seed: u64) -> SimFiles {
+pub(crate) fn sim_disk(seed: u64) -> SimFiles {
     SimFiles::new(seed)
 }
 
-pub fn options(disk: &SimFiles) -> NodeOptions {
+pub(crate) fn options(disk: &SimFiles) -> NodeOptions {
     let mut options = NodeOptions::new("/data", 1, "127.0.0.1:7400");
     options.files = Arc::new(disk.clone());
     options.clock = Arc::new(ManualClock::at_unix_ms(START_MS));
@@ -28,11 +27,11 @@ pub fn options(disk: &SimFiles) -> NodeOptions {
     options
 }
 
-pub async fn open_node(disk: &SimFiles) -> Node {
+pub(crate) async fn open_node(disk: &SimFiles) -> Node {
     Node::open(options(disk)).await.expect("opens")
 }
 
-pub fn claim(user: &str, connection_id: u64) -> Command {
+pub(crate) fn claim(user: &str, connection_id: u64) -> Command {
     Command::Claim(Claim {
         device: device(user),
         gateway_id: 1,
@@ -42,7 +41,7 @@ pub fn claim(user: &str, connection_id: u64) -> Command {
     })
 }
 
-pub fn enqueue(user: &str, number: u64, body: &str) -> Command {
+pub(crate) fn enqueue(user: &str, number: u64, body: &str) -> Command {
     let mut message_id = [0; 16];
     message_id[..8].copy_from_slice(&number.to_le_bytes());
     Command::Enqueue(Enqueue {
@@ -56,15 +55,15 @@ pub fn enqueue(user: &str, number: u64, body: &str) -> Command {
     })
 }
 
-pub fn ack(user: &str, up_to_seq: u64) -> Command {
+pub(crate) fn ack(user: &str, up_to_seq: u64) -> Command {
     Command::Ack(Ack { device: device(user), epoch: 0, up_to_seq, seqs: Vec::new() })
 }
 
-pub fn device(user: &str) -> DeviceId {
+pub(crate) fn device(user: &str) -> DeviceId {
     DeviceId::new(user.as_bytes().to_vec(), 1)
 }
 
-pub fn status(reply: &Reply) -> CommandStatus {
+pub(crate) fn status(reply: &Reply) -> CommandStatus {
     match reply {
         Reply::Done(status) | Reply::Ended(status) => *status,
         Reply::Claimed(reply) => reply.status,
@@ -83,7 +82,7 @@ pub fn status(reply: &Reply) -> CommandStatus {
 
 /// The hash of a group's state, without the log id. A new leader appends a blank entry, which
 /// changes the log id but not the state.
-pub fn state_hash(group: &Group) -> u128 {
+pub(crate) fn state_hash(group: &Group) -> u128 {
     let (_, hash): (LogId, u128) = group.shard().state_hash();
     hash
 }
@@ -97,11 +96,11 @@ fn fetch(group: &Group, user: &str) -> Vec<(u64, String)> {
 }
 
 /// The seqs of the messages in a user's mailbox.
-pub fn seqs(group: &Group, user: &str) -> Vec<u64> {
+pub(crate) fn seqs(group: &Group, user: &str) -> Vec<u64> {
     fetch(group, user).into_iter().map(|(seq, _)| seq).collect()
 }
 
 /// The bodies of the messages in a user's mailbox.
-pub fn bodies(group: &Group, user: &str) -> Vec<String> {
+pub(crate) fn bodies(group: &Group, user: &str) -> Vec<String> {
     fetch(group, user).into_iter().map(|(_, body)| body).collect()
 }

@@ -1,17 +1,15 @@
 //! Invalid data from devices, over real sockets: each kind gets its error code, and other devices
 //! are not affected.
 
-mod support;
-
-use bytes::Bytes;
-use futures::{SinkExt as _, StreamExt as _};
-use prost::Message as _;
-use support::{
+use crate::support::{
     TestCluster, TestDevice,
     login_tokens::{secret_file, token},
     raw_device::{RawDevice, hello},
     with_timeout,
 };
+use bytes::Bytes;
+use futures::{SinkExt as _, StreamExt as _};
+use prost::Message as _;
 use switchboard_api::{
     device::v1::{
         Ack, Hello, Ping, Renew, Send, ServerFrame, client_frame, error::Code, server_frame::Frame,
@@ -229,8 +227,8 @@ async fn a_refused_token_gets_its_error_code() {
         "old" => Err(TokenError::Expired),
         _ => Err(TokenError::Invalid),
     });
-    let config = support::gateway_config(cluster.store_address, "gateway-2");
-    let strict = support::start_gateway_with(config, verifier).await;
+    let config = crate::support::gateway_config(cluster.store_address, "gateway-2");
+    let strict = crate::support::start_gateway_with(config, verifier).await;
     for (token, code) in [
         ("good", None),
         ("old", Some(Code::ExpiredToken)),

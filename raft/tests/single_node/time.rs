@@ -1,11 +1,9 @@
 //! Log time while the clock is wrong, and ticks.
 
-mod support;
-
 use std::sync::Arc;
 use std::time::Duration;
 
-use support::{START_MS, enqueue, options, sim_disk};
+use crate::support::{START_MS, enqueue, options, sim_disk};
 use switchboard_engine::command::Enqueue;
 use switchboard_engine::fs::sim::SimFiles;
 use switchboard_engine::{Command, ManualClock, Reply};

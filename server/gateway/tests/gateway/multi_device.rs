@@ -1,10 +1,8 @@
 //! Users with several devices.
 
-mod support;
-
 use std::collections::BTreeSet;
 
-use support::{TestCluster, TestDevice, outgoing, with_timeout};
+use crate::support::{TestCluster, TestDevice, outgoing, with_timeout};
 use switchboard_api::device::v1::error::Code;
 use switchboard_device::{Event, Incoming, ReceiptState, SendError, new_message_id};
 

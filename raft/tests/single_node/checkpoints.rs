@@ -1,10 +1,8 @@
 //! Checkpoints that are triggered by the size of the log.
 
-mod support;
-
 use std::time::Duration;
 
-use support::{ack, bodies, enqueue, options, seqs, sim_disk, state_hash};
+use crate::support::{ack, bodies, enqueue, options, seqs, sim_disk, state_hash};
 use switchboard_engine::fs::sim::SimFiles;
 use switchboard_raft::{Group, GroupStatus, Node, NodeOptions};
 

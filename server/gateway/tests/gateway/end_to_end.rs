@@ -1,7 +1,5 @@
 //! Messages between devices, through a gateway, a chat and a store in one process.
 
-mod support;
-
 use std::{
     collections::HashSet,
     sync::{
@@ -10,7 +8,7 @@ use std::{
     },
 };
 
-use support::{
+use crate::support::{
     TestCluster, TestDevice,
     login_tokens::{secret_file, token},
     outgoing, with_timeout,
@@ -104,8 +102,11 @@ async fn the_backlog_is_delivered_first_and_in_order() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_new_connection_replaces_the_old_one() {
     let cluster = TestCluster::start().await;
-    let other =
-        support::start_gateway(support::gateway_config(cluster.store_address, "gateway-2")).await;
+    let other = crate::support::start_gateway(crate::support::gateway_config(
+        cluster.store_address,
+        "gateway-2",
+    ))
+    .await;
     let mut first = TestDevice::start("bob", vec![cluster.gateway.tcp_address()]);
     let (first_epoch, _) = first.wait_until_online().await;
     for gateway in [&other, &cluster.gateway, &cluster.gateway] {

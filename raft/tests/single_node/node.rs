@@ -1,11 +1,9 @@
 //! A single node: bootstrap, proposals, reads, restarts.
 
-mod support;
-
 use std::path::Path;
 use std::time::Duration;
 
-use support::{ack, claim, enqueue, open_node, options, sim_disk, state_hash};
+use crate::support::{ack, claim, enqueue, open_node, options, sim_disk, state_hash};
 use switchboard_engine::{Command, CommandStatus, Reply};
 use switchboard_raft::{
     BarrierError, BootstrapError, Consistency, Node, NodeOpenError, ProposeError, ReplicaRole,
@@ -13,7 +11,7 @@ use switchboard_raft::{
 use tokio::time::Instant;
 
 fn statuses(replies: &[Reply]) -> Vec<CommandStatus> {
-    replies.iter().map(support::status).collect()
+    replies.iter().map(crate::support::status).collect()
 }
 
 #[tokio::test]
@@ -59,7 +57,7 @@ async fn commands_are_applied_in_order_and_each_has_a_reply() {
     assert_eq!(enqueued.sessions.len(), 1, "the claim was applied first");
     let replies = second.await.expect("applied");
     let Reply::Enqueued(enqueued) = &replies[0] else { panic!("{replies:?}") };
-    let seqs = support::seqs(&group, "alice");
+    let seqs = crate::support::seqs(&group, "alice");
     assert_eq!(seqs.len(), 2);
     assert_eq!((enqueued.stored[0].prev_seq, enqueued.stored[0].seq), (seqs[0], seqs[1]));
     node.shutdown().await;
@@ -140,7 +138,7 @@ async fn a_restarted_node_has_all_data_and_leads_again() {
         assert!(group.status().term > term, "it knows the last term, and starts a new one");
     }
     assert_eq!(
-        support::bodies(&node.shard_for(b"bob").expect("a replica on this node"), "bob"),
+        crate::support::bodies(&node.shard_for(b"bob").expect("a replica on this node"), "bob"),
         ["hello", "again"]
     );
     node.shutdown().await;

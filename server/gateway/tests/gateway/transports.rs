@@ -1,12 +1,12 @@
 //! Every transport: TCP, TLS, QUIC, and WebSocket with and without TLS.
 
-mod support;
-
 use std::time::Duration;
 
+use crate::support::{
+    TestCluster, TestDevice, certificates::Certificates, gateway_config, with_timeout,
+};
 use bytes::BytesMut;
 use prost::Message as _;
-use support::{TestCluster, TestDevice, certificates::Certificates, gateway_config, with_timeout};
 use switchboard_api::{
     device::v1::{
         ClientFrame, Hello, Ping, ServerFrame, client_frame,
@@ -240,7 +240,7 @@ async fn invalid_silent_and_replayed_tls_connections_are_closed() {
     // default timeout, because her login may take long on a slow machine.
     let mut config = gateway_config(cluster.store_address, "gateway-2");
     certificates.configure(&mut config);
-    let second = support::start_gateway(config).await;
+    let second = crate::support::start_gateway(config).await;
     let address = second.socket("gateway-tls");
     let (recorded, recorder) = start_recording_relay(address).await;
     let through = GatewayAddress::Tls(recorded);
@@ -291,7 +291,7 @@ async fn a_gateway_can_listen_on_quic_only() {
     let mut config = gateway_config(cluster.store_address, "gateway-2");
     certificates.configure(&mut config);
     (config.listen_tcp, config.listen_ws, config.listen_tls) = (None, None, None);
-    let second = support::start_gateway(config).await;
+    let second = crate::support::start_gateway(config).await;
     let (mut alice, _) = log_in(&second.secure_address("quic"), &certificates, "alice").await;
     check_gateway_answers(&mut alice).await;
     with_timeout("the shutdown", second.server.shutdown()).await;

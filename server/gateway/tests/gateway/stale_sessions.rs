@@ -1,11 +1,9 @@
 //! Tests stale sessions: a session without a connection, a session replaced by a connection that
 //! has already ended, and a session whose login was revoked.
 
-mod support;
-
 use std::time::Duration;
 
-use support::{TestCluster, TestDevice, raw_device::RawDevice, with_timeout};
+use crate::support::{TestCluster, TestDevice, raw_device::RawDevice, with_timeout};
 use switchboard_api::{
     device::v1::{error::Code, redirect::Reason, server_frame::Frame},
     v1::{

@@ -1,5 +1,4 @@
 //! A store, a chat, gateways and devices in one process, on free loopback ports.
-#![allow(dead_code)]
 
 pub(crate) mod certificates;
 pub(crate) mod login_tokens;

@@ -1,11 +1,9 @@
 //! A node with a faulty disk. Acknowledged messages are never lost, and damaged messages are never
 //! served.
 
-mod support;
-
 use std::time::Duration;
 
-use support::{bodies, claim, enqueue, open_node, options, sim_disk};
+use crate::support::{bodies, claim, enqueue, open_node, options, sim_disk};
 use switchboard_engine::Command;
 use switchboard_engine::fs::sim::SimFiles;
 use switchboard_raft::{Group, Node, NodeFailure, OverloadReason, Overloaded, ProposeError};
@@ -263,8 +261,8 @@ async fn an_almost_full_disk_refuses_messages_and_accepts_commands_that_free_spa
     disk.set_capacity(Some(disk.used() + (8 << 20)));
     let overloaded = send_until(&group, true, 1_000).await.expect("refused");
     assert_eq!(overloaded.reason, OverloadReason::DiskReserve);
-    let seqs = support::seqs(&group, "alice");
-    let ack = support::ack("alice", *seqs.last().expect("at least one"));
+    let seqs = crate::support::seqs(&group, "alice");
+    let ack = crate::support::ack("alice", *seqs.last().expect("at least one"));
     group.propose(vec![ack]).expect("accepted into the reserve").await.expect("applied");
     assert!(bodies(&group, "alice").is_empty());
 

@@ -1,15 +1,13 @@
 //! Devices that misuse the gateway for a long time, over real sockets. Each is refused or
 //! disconnected, while two other devices exchange messages without a disturbance.
 
-mod support;
-
 use std::{net::SocketAddr, time::Duration};
 
-use bytes::Bytes;
-use support::{
+use crate::support::{
     TEST_TIMEOUT, TestCluster, TestDevice, certificates::Certificates, raw_device::RawDevice,
     with_timeout,
 };
+use bytes::Bytes;
 use switchboard_api::device::v1::{
     Ack, ClientFrame, Send, client_frame, error::Code, server_frame::Frame,
 };
@@ -133,10 +131,10 @@ async fn connections_from_one_address_are_limited() {
     const LIMIT: u32 = 200;
     let cluster = TestCluster::start().await;
     let mut pair = DevicePair::connect(&cluster).await;
-    let mut config = support::gateway_config(cluster.store_address, "gateway-2");
+    let mut config = crate::support::gateway_config(cluster.store_address, "gateway-2");
     config.connections_per_address_max = LIMIT;
     config.limit_loopback = true;
-    let second = support::start_gateway(config).await;
+    let second = crate::support::start_gateway(config).await;
     let address = second.socket("gateway-tcp");
     let (mut open, mut refused) = (Vec::new(), 0);
     for n in 0..2_000_u32 {
@@ -163,7 +161,8 @@ async fn connections_from_one_address_are_limited() {
         loop {
             let mut raw =
                 RawDevice::from_stream(tokio::net::TcpStream::connect(address).await.unwrap());
-            raw.write_frame(client_frame::Frame::Hello(support::raw_device::hello("late"))).await;
+            raw.write_frame(client_frame::Frame::Hello(crate::support::raw_device::hello("late")))
+                .await;
             if matches!(raw.next_frame().await, Some(Frame::Welcome(_))) {
                 return;
             }
@@ -193,7 +192,7 @@ async fn log_in(gateway: &str, trust: &Trust, user: &str) -> Result<Connection, 
     let gateway = gateway.parse().unwrap();
     let connecting = Connection::connect_with(&gateway, Some(trust), TEST_TIMEOUT);
     let mut connection = connecting.await.unwrap();
-    let hello = client_frame::Frame::Hello(support::raw_device::hello(user));
+    let hello = client_frame::Frame::Hello(crate::support::raw_device::hello(user));
     connection.send(&ClientFrame { frame: Some(hello) }).await.unwrap();
     match with_timeout("an answer", connection.next()).await.unwrap().unwrap().frame {
         Some(Frame::Welcome(_)) => Ok(connection),
@@ -294,12 +293,14 @@ async fn a_device_cannot_misuse_the_ids_of_another() {
     mallory.check_gateway_answers().await;
     drop(bert);
     let mut back = RawDevice::connect(&cluster).await;
-    back.write_frame(client_frame::Frame::Hello(support::raw_device::hello("bert"))).await;
+    back.write_frame(client_frame::Frame::Hello(crate::support::raw_device::hello("bert"))).await;
     let Some(Frame::Welcome(welcome)) = back.next_frame().await else { panic!("no welcome") };
     assert_eq!(welcome.backlog, 2, "both messages are still in bert's mailbox");
 
     // A second Hello, for another user, closes the connection.
-    mallory.write_frame(client_frame::Frame::Hello(support::raw_device::hello("alice"))).await;
+    mallory
+        .write_frame(client_frame::Frame::Hello(crate::support::raw_device::hello("alice")))
+        .await;
     mallory.expect_close(Code::Protocol).await;
     alice.check_gateway_answers().await;
     pair.exchange_messages().await;

@@ -1,0 +1,7 @@
+//! Tests of one node on a simulated disk.
+
+mod checkpoints;
+mod faults;
+mod node;
+mod support;
+mod time;

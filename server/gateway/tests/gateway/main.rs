@@ -1,0 +1,10 @@
+//! Tests of gateways with a real store, a chat process and devices.
+
+mod drain;
+mod end_to_end;
+mod misbehaving_devices;
+mod multi_device;
+mod protocol_errors;
+mod stale_sessions;
+mod support;
+mod transports;
