@@ -22,8 +22,8 @@
 //! - After a failed write or sync, the log writes nothing until it is opened again.
 //! - The entries of a group have consecutive indexes. A read that starts after a purge never
 //!   returns purged entries.
-//! - Callers must maintain `purged ≤ checkpoint ≤ applied ≤ committed ≤ flushed tail`. The flushed
-//!   tail is the last durable entry.
+//! - Callers must maintain `purged ≤ checkpoint ≤ applied ≤ committed`, and flush the log before
+//!   they write a checkpoint.
 //!
 //! | to see | start at |
 //! |---|---|

@@ -87,6 +87,10 @@ impl Shard {
         body_files_to_rewrite: BTreeSet<u32>,
         is_imported: bool,
     ) -> Result<WrittenCheckpoint, CheckpointError> {
+        // As soon as the file has its final name, a restart loads it and continues with the log. So
+        // the log must be durable first: a follower applies entries before it has synced them, and
+        // its disk may still have the entries that they replace.
+        self.log.flush()?;
         let written = self.checkpoint_files.write(at.index, |sections| {
             write_header(sections, &snapshot.header)?;
             write_user_count(sections, snapshot.users)?;

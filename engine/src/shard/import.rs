@@ -160,10 +160,6 @@ impl Shard {
         // below, and would be lost when the state is replaced.
         let _guard = self.apply_lock.lock();
         self.check_not_behind(Some(at))?;
-        // As soon as the checkpoint file has its final name, a restart loads it and applies the log
-        // entries after it. Truncations of the log must be durable before that. Otherwise the
-        // restart would apply truncated entries.
-        self.log.flush().map_err(CheckpointError::from)?;
         let written = self.write_checkpoint(&snapshot, at, BTreeSet::new(), true)?;
         let membership = snapshot.header.membership.clone();
         drop(snapshot);

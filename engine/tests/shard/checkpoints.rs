@@ -434,3 +434,28 @@ fn files_of_the_previous_checkpoint_stay_until_the_next_one_is_durable() {
         assert_eq!(replica.fetch(&bob).messages[0].body, "second", "seed {seed}");
     }
 }
+
+/// A follower applies committed entries before its own log has synced them.
+#[test]
+fn a_checkpoint_is_never_durable_before_the_truncation_that_precedes_it() {
+    let entry = |log_id| Record::Entry { group: GROUP, log_id, payload: EntryPayload::Blank };
+    let (outdated, replacement) = (LogId::new(1, 2), LogId::new(2, 2));
+    for operations in 1.. {
+        let replica = TestReplica::new(operations, ShardOptions::default());
+        LogDriver::initialize(&[&replica], Rules::default());
+        replica.log.append_wait(vec![entry(outdated)]).unwrap();
+        let truncation = Record::Truncate { group: GROUP, after: Some(LogId::new(1, 1)) };
+        replica.log.append(vec![truncation, entry(replacement)], Box::new(|_| {}));
+        replica.shard.apply(replacement, &EntryPayload::Blank).unwrap();
+
+        replica.files.crash_at(replica.files.operations() + operations);
+        let is_complete = replica.shard.checkpoint().is_ok();
+        let replica = replica.reopen_after_power_cut();
+        let (applied, last) = (replica.shard.applied(), replica.log.group_state(GROUP).last);
+        assert!(applied <= last, "crash at {operations}: {applied:?} is ahead of {last:?}");
+        if is_complete {
+            assert_eq!(applied, Some(replacement));
+            break;
+        }
+    }
+}
