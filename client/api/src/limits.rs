@@ -80,6 +80,12 @@ pub const ROUTE_ITEMS_MAX: usize = 1_024;
 pub const DEVICE_FRAME_BYTES_MAX: usize = 128 * 1024;
 /// Message ids in a `Read` frame.
 pub const READ_IDS_MAX: usize = 256;
+/// Bytes of the body of a signal.
+pub const SIGNAL_BYTES_MAX: usize = 512;
+/// Signals of one connection per second, sustained. They do not count as sends.
+pub const SIGNALS_PER_SECOND: u32 = 5;
+/// Signals of one connection in a burst.
+pub const SIGNALS_BURST: u32 = 40;
 /// Unacknowledged deliveries on a connection if the device requests no window.
 pub const WINDOW_DEFAULT: u32 = 64;
 /// Unacknowledged deliveries on a connection.

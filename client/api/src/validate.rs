@@ -14,7 +14,7 @@ mod store_requests;
 mod tests;
 
 pub use self::{
-    device_frames::{ack, hello, read, route_receipts, route_send, send, window},
+    device_frames::{ack, hello, read, route_receipts, route_send, send, signal, window},
     store_requests::{
         ack_item, api_key_name, claim_item, claim_keys, enqueue_item, enqueue_request, items,
         page_bytes, page_messages, publish_keys, purge_reason, register, release_item,
@@ -69,6 +69,12 @@ pub enum ValidationError {
     /// A body is too large.
     #[error("body has {length} bytes: the limit is {}", limits::BODY_BYTES_MAX)]
     BodyTooLarge {
+        /// The value in the request.
+        length: usize,
+    },
+    /// The body of a signal is too large.
+    #[error("signal has {length} bytes: the limit is {}", limits::SIGNAL_BYTES_MAX)]
+    SignalTooLarge {
         /// The value in the request.
         length: usize,
     },
@@ -142,6 +148,7 @@ impl ValidationError {
     pub fn status(&self) -> ItemStatus {
         match self {
             Self::BodyTooLarge { .. }
+            | Self::SignalTooLarge { .. }
             | Self::KeysTooLarge { .. }
             | Self::RequestTooLarge { .. } => ItemStatus::TooLarge,
             _ => ItemStatus::Invalid,
@@ -158,7 +165,7 @@ impl ValidationError {
             Self::MessageIdLength { .. } => "MESSAGE_ID_LENGTH",
             Self::NoCopyId => "NO_COPY_ID",
             Self::CopyId => "COPY_ID",
-            Self::BodyTooLarge { .. } => "BODY_TOO_LARGE",
+            Self::BodyTooLarge { .. } | Self::SignalTooLarge { .. } => "BODY_TOO_LARGE",
             Self::KeysTooLarge { .. } => "KEYS_TOO_LARGE",
             Self::DeviceListMissing => "DEVICE_LIST_MISSING",
             Self::TooMany { .. } => "TOO_MANY_ITEMS",

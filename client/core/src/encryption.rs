@@ -12,6 +12,7 @@
 //! | `keyring` | the keys of a device: it encrypts and decrypts |
 //! | `ratchets` | the sessions with one other device |
 //! | `envelope`, `content` | the format of an encrypted message, and of what it contains |
+//! | `signal` | the format and the keys of an encrypted signal |
 //! | `compression` | makes texts shorter |
 //! | `padding` | hides the length of a message |
 //! | `device_list` | the devices of a user, signed with the user's key |
@@ -28,6 +29,7 @@ mod keyring;
 mod padding;
 mod ratchets;
 mod safety_number;
+mod signal;
 
 pub use content::{Content, ContentKind, HistoryPart, KnownContact, UserKeyTransfer};
 pub use device_list::{DeviceList, SignedDeviceList, UserKey};
@@ -37,3 +39,4 @@ pub use header::MessageHeader;
 pub use identity::{DeviceIdentity, OneTimeKey};
 pub use keyring::{Keyring, StoredRecord};
 pub use safety_number::SafetyNumber;
+pub(crate) use signal::{SignalContent, SignalKind};

@@ -66,7 +66,33 @@ pub const ANSWER_TIMEOUT: Duration = Duration::from_secs(120);
 /// The longest pause that a gateway can request.
 pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 
+/// Signals that wait for the connection. Beyond that, the oldest one is dropped.
+pub const UNSENT_SIGNALS_MAX: usize = 64;
+
+/// A signal is ignored if its time differs more than this from the clock of this device.
+pub const SIGNAL_CLOCK_SKEW_MAX_MS: u64 = 5 * 60 * 1000;
+
+/// While its user types, a device sends one signal in this time.
+pub const TYPING_INTERVAL_MS: u64 = 3_000;
+
+/// A user counts as typing for this time after a signal.
+pub const TYPING_LIFE_MS: u64 = 6_000;
+
+/// How often a device asks whether the watched users are present.
+pub const PRESENCE_INTERVAL_MS: u64 = 20_000;
+
+/// A user counts as present for this time after a signal.
+pub const PRESENCE_LIFE_MS: u64 = 50_000;
+
+/// Users whose presence a device watches.
+pub const WATCHED_USERS_MAX: usize = 16;
+
 const _: () = {
+    assert!(TYPING_INTERVAL_MS < TYPING_LIFE_MS);
+    // One lost signal does not end a presence.
+    assert!(2 * PRESENCE_INTERVAL_MS < PRESENCE_LIFE_MS);
+    // A device can ask all watched users at once, and answer them.
+    assert!(2 * WATCHED_USERS_MAX < switchboard_api::limits::SIGNALS_BURST as usize);
     // The text, and up to 1 KiB for the other fields of the message.
     assert!(MESSAGE_BYTES_MAX + 1024 <= HISTORY_MESSAGE_BYTES_MAX);
     assert!(IN_FLIGHT_MAX <= OUTBOX_MAX);

@@ -12,6 +12,10 @@
 //! | `incoming` | decrypts messages, and stores them |
 //! | `missing_messages` | requests messages again that this device could not decrypt |
 //! | `resends` | sends messages again to devices that could not decrypt them |
+//! | `read_notices` | tells the user's other devices which messages were read |
+//! | `signals` | sends and receives the signals for typing and presence |
+//! | `activities` | who is typing or present, and until when |
+//! | `presence_consent` | who may see that this device is present |
 //! | `account` | what this device stores about its user's account |
 //! | `own_devices` | publishes the keys of this device, and the list of the user's devices |
 //! | `link_code` | the text with which another device links this one |
@@ -28,6 +32,7 @@
 
 mod account;
 mod account_reset;
+mod activities;
 mod contact;
 mod held_messages;
 mod incoming;
@@ -37,11 +42,14 @@ mod new_device;
 mod outgoing;
 mod output;
 mod own_devices;
+mod presence_consent;
+mod read_notices;
 mod resends;
 mod restore;
+mod signals;
 mod stored_message;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use switchboard_api::{
     device::v1::{key_request::Request, key_response::Response},
@@ -50,7 +58,8 @@ use switchboard_api::{
 
 use self::{
     account::AccountState, contact::Contact, missing_messages::MissingMessage,
-    new_device::NewDeviceSetup, outgoing::OutgoingQueue, resends::ResendRequest,
+    new_device::NewDeviceSetup, outgoing::OutgoingQueue, presence_consent::PresenceConsent,
+    read_notices::ReadNotice, resends::ResendRequest, signals::SignalState,
 };
 pub use self::{
     held_messages::{HeldMessages, ReceivedMessage, ReceivedReceipt},
@@ -58,6 +67,7 @@ pub use self::{
     outgoing::WriteError,
     output::{Action, Change, EncryptedMessage, MessengerEvent, MessengerOutput},
     own_devices::RemoveDeviceError,
+    signals::WatchPresenceError,
     stored_message::{MessageBody, MessageKey, MessageState, StoredMessage},
 };
 use crate::{
@@ -80,8 +90,14 @@ pub struct MessengerState {
     outgoing: BTreeMap<Vec<u8>, OutgoingQueue>,
     held: HeldMessages,
     missing: BTreeMap<MessageKey, MissingMessage>,
+    /// The messages in the state [`MessageState::Unsupported`].
+    unsupported: BTreeSet<MessageKey>,
     /// By the id of the message that answers the request.
     resend_requests: BTreeMap<[u8; 16], ResendRequest>,
+    /// By the id of the message that carries the notice.
+    read_notices: BTreeMap<[u8; 16], ReadNotice>,
+    presence_consent: PresenceConsent,
+    signals: SignalState,
     /// New devices of this user that have not yet received the user's key and the whole history.
     setups: BTreeMap<u16, NewDeviceSetup>,
     /// The state of this device's keys at the store.
@@ -132,7 +148,11 @@ impl MessengerState {
             outgoing: BTreeMap::new(),
             held: HeldMessages::default(),
             missing: BTreeMap::new(),
+            unsupported: BTreeSet::new(),
             resend_requests: BTreeMap::new(),
+            read_notices: BTreeMap::new(),
+            presence_consent: PresenceConsent::default(),
+            signals: SignalState::default(),
             setups: BTreeMap::new(),
             key_status: KeyStatus::default(),
             is_publishing: false,
@@ -230,6 +250,7 @@ impl MessengerState {
     /// The connection has ended.
     pub fn disconnected(&mut self) {
         self.is_online = false;
+        self.signals.end_connection();
     }
 
     /// Retries what waits for the keys of other users. Call it once or twice a minute.
@@ -249,6 +270,7 @@ impl MessengerState {
         }
         self.held.senders().iter().for_each(|user| self.request_devices(user));
         self.load_requested_messages();
+        self.queue_read_notices();
         self.send_all_waiting();
         self.continue_setups();
     }
@@ -360,6 +382,7 @@ impl MessengerState {
     fn call(&mut self, now_ms: u64, run: impl FnOnce(&mut Self)) -> MessengerOutput {
         self.now_ms = now_ms;
         run(self);
+        self.update_signals();
         let keys = self.keyring.take_changes().into_iter().chain(self.account.take_change());
         self.output.changes.extend(keys.map(Change::PutRecord));
         std::mem::take(&mut self.output)

@@ -26,10 +26,11 @@ use std::{collections::VecDeque, time::Duration};
 use bytes::Bytes;
 use switchboard_api::{
     device::v1::{
-        ClientFrame, Error, Receipt, Send, ServerFrame, client_frame, error::Code, key_request,
-        key_response, receipt, server_frame,
+        ClientFrame, Error, Receipt, Send, SendSignal, ServerFrame, Signal, client_frame,
+        error::Code, key_request, key_response, receipt, server_frame,
     },
     v1::Message,
+    validate::{self, ValidationError},
 };
 
 use self::{
@@ -42,6 +43,7 @@ pub use self::{
     event::{Accepted, DeviceStats, Event, Incoming, KeyStatus, SendError},
     outbox::{Outgoing, SendOptions},
 };
+use crate::limits::UNSENT_SIGNALS_MAX;
 
 /// The protocol state of a device, across connections.
 #[derive(Debug)]
@@ -51,6 +53,8 @@ pub struct DeviceProtocol {
     outbox: Outbox,
     read_receipts: ReadReceipts,
     key_requests: KeyRequests,
+    /// Signals to send. `None` unless the device is connected to a gateway that accepts signals.
+    signals: Option<VecDeque<SendSignal>>,
     acks: AckTracker,
     duplicates: DuplicateFilter,
     /// Events for the application. An event can have a seq, which may be acknowledged as soon as
@@ -71,6 +75,7 @@ impl DeviceProtocol {
             outbox: Outbox::default(),
             read_receipts: ReadReceipts::default(),
             key_requests: KeyRequests::default(),
+            signals: None,
             acks: AckTracker::default(),
             duplicates: DuplicateFilter::new(seen_max),
             events: VecDeque::new(),
@@ -103,6 +108,29 @@ impl DeviceProtocol {
     /// Adds read receipts for messages of `from_user`.
     pub fn read(&mut self, from_user: &Bytes, ids: Vec<[u8; 16]>) {
         self.read_receipts.push(from_user, ids);
+    }
+
+    /// Sends a signal to the connected devices of a user. It may be lost. It is dropped unless
+    /// [`Self::enable_signals`] was called for the current connection.
+    ///
+    /// # Errors
+    /// When the user id is invalid or the body is too large.
+    pub fn signal(&mut self, to_user: Bytes, body: Bytes) -> Result<(), ValidationError> {
+        let signal = SendSignal { to_user, body };
+        validate::signal(&signal)?;
+        if let Some(signals) = &mut self.signals {
+            if signals.len() >= UNSENT_SIGNALS_MAX {
+                signals.pop_front();
+            }
+            signals.push_back(signal);
+        }
+        Ok(())
+    }
+
+    /// Allows signals on this connection. Call it after [`Self::start_connection`] if the `Welcome`
+    /// says that the gateway accepts them.
+    pub fn enable_signals(&mut self) {
+        self.signals.get_or_insert_default();
     }
 
     /// Whether the application acknowledges messages itself.
@@ -178,6 +206,8 @@ impl DeviceProtocol {
             client_frame::Frame::Read(read)
         } else if let Some(request) = self.key_requests.next_to_send(now) {
             client_frame::Frame::KeyRequest(request)
+        } else if let Some(signal) = self.signals.as_mut().and_then(VecDeque::pop_front) {
+            client_frame::Frame::Signal(signal)
         } else {
             let (outgoing, options) = self.outbox.next_to_send(now)?;
             client_frame::Frame::Send(Send {
@@ -254,6 +284,7 @@ impl DeviceProtocol {
                 let one_time_keys = notice.one_time_keys;
                 self.events.push_back((Event::KeysLow { one_time_keys }, None));
             }
+            Some(Frame::Signal(signal)) => self.receive_signal(signal),
             Some(Frame::Drained(_)) => self.events.push_back((Event::Drained, None)),
             Some(Frame::Error(error)) => return self.receive_error(error, now),
             Some(Frame::Redirect(redirect)) => {
@@ -269,6 +300,7 @@ impl DeviceProtocol {
         self.outbox.restart();
         self.read_receipts.restart();
         self.key_requests.restart();
+        self.signals = None;
         self.acks.restart();
     }
 
@@ -306,6 +338,12 @@ impl DeviceProtocol {
         };
         let seq_to_settle = (!self.manual_ack).then_some(message.seq);
         self.events.push_back((Event::Message(incoming), seq_to_settle));
+    }
+
+    fn receive_signal(&mut self, signal: Signal) {
+        let Signal { from: Some(from), body } = signal else { return };
+        let Ok(from_device) = u16::try_from(from.device) else { return };
+        self.events.push_back((Event::Signal { from_user: from.user, from_device, body }, None));
     }
 
     fn receive_receipt(&mut self, receipt: &Receipt) {

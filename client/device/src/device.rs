@@ -16,7 +16,10 @@ use std::{fmt, future::Future, sync::Arc};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use switchboard_api::device::v1::{key_request, key_response};
+use switchboard_api::{
+    device::v1::{key_request, key_response},
+    validate::ValidationError,
+};
 use switchboard_core::protocol::{
     Accepted, Callback, DeviceProtocol, DeviceStats, Event, KeyStatus, Outgoing, SendError,
     SendOptions,
@@ -189,6 +192,17 @@ impl Device {
     pub fn read(&self, from_user: &Bytes, ids: Vec<[u8; 16]>) {
         self.shared.protocol.lock().read(from_user, ids);
         self.shared.protocol_changed.notify_one();
+    }
+
+    /// Sends a signal to the connected devices of a user, which get [`Event::Signal`]. A signal is
+    /// never stored, wakes no device and may be lost. While this device is offline, it is dropped.
+    ///
+    /// # Errors
+    /// When the user id is invalid or the body has more than 512 bytes.
+    pub fn signal(&self, to_user: Bytes, body: Bytes) -> Result<(), ValidationError> {
+        self.shared.protocol.lock().signal(to_user, body)?;
+        self.shared.protocol_changed.notify_one();
+        Ok(())
     }
 
     /// Whether the device was started with [`DeviceOptions::manual_ack`].

@@ -1,6 +1,8 @@
 //! The errors of a messenger.
 
-use switchboard_core::messenger::{LinkCodeError, RemoveDeviceError, WriteError};
+use switchboard_core::messenger::{
+    LinkCodeError, RemoveDeviceError, WatchPresenceError, WriteError,
+};
 use thiserror::Error;
 
 use crate::database::DatabaseError;
@@ -31,6 +33,9 @@ pub enum MessengerError {
     /// A message was not written.
     #[error(transparent)]
     Write(#[from] WriteError),
+    /// The watched users were not changed.
+    #[error(transparent)]
+    WatchPresence(#[from] WatchPresenceError),
     /// The database could not be written, and nothing was changed.
     #[error("not stored: {reason}")]
     NotStored {

@@ -26,7 +26,7 @@ pub use error::MessengerError;
 pub use messenger::Messenger;
 pub use switchboard_core::messenger::{
     LinkCodeError, MessageBody, MessageKey, MessageState, MessengerEvent, RemoveDeviceError,
-    StoredMessage, WriteError,
+    StoredMessage, WatchPresenceError, WriteError,
 };
 pub use switchboard_core::{SafetyNumber, limits::MESSAGE_BYTES_MAX};
 pub use worker::Update;

@@ -146,7 +146,7 @@ impl Messenger {
         Ok(id)
     }
 
-    /// Reports messages of a user as read.
+    /// Reports messages of a user as read, to that user and to the other devices of this user.
     pub async fn show(
         &self,
         from_user: impl Into<Vec<u8>>,
@@ -154,6 +154,34 @@ impl Messenger {
     ) -> Result<(), MessengerError> {
         let from_user = from_user.into();
         self.call(move |state, now_ms| Ok(state.show(&from_user, message_ids, now_ms))).await
+    }
+
+    /// Tells a user whether this user is typing. Call it with `true` at every key press. See
+    /// [`MessengerState::set_typing`].
+    pub async fn set_typing(
+        &self,
+        to_user: impl Into<Vec<u8>>,
+        is_typing: bool,
+    ) -> Result<(), MessengerError> {
+        let to_user = to_user.into();
+        self.call(move |state, now_ms| Ok(state.set_typing(&to_user, is_typing, now_ms))).await
+    }
+
+    /// Sets whether this device shows its presence and sees that of others. See
+    /// [`MessengerState::allow_presence`].
+    pub async fn allow_presence(&self, is_allowed: bool) -> Result<(), MessengerError> {
+        self.call(move |state, now_ms| Ok(state.allow_presence(is_allowed, now_ms))).await
+    }
+
+    /// The setting of [`Self::allow_presence`]. It is off by default.
+    pub async fn is_presence_allowed(&self) -> Result<bool, MessengerError> {
+        self.ask(MessengerState::is_presence_allowed).await
+    }
+
+    /// Replaces the users for whom [`MessengerEvent::Presence`](crate::MessengerEvent) is reported.
+    /// At most 16.
+    pub async fn watch_presence(&self, users: Vec<Vec<u8>>) -> Result<(), MessengerError> {
+        self.call(move |state, now_ms| Ok(state.watch_presence(users, now_ms)?)).await
     }
 
     /// The newest messages of a conversation. See [`Database::page`].

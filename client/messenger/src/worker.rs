@@ -5,7 +5,7 @@ mod state;
 
 use std::{
     collections::VecDeque,
-    time::{SystemTime, UNIX_EPOCH},
+    time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
 use bytes::Bytes;
@@ -76,6 +76,7 @@ enum Input {
     Event(Event),
     Keys { id: u64, response: Result<key_response::Response, String> },
     Tick,
+    SignalsDue,
 }
 
 /// See the module documentation.
@@ -114,6 +115,7 @@ impl Worker {
         loop {
             let (mut inputs, mut calls) = (Vec::new(), VecDeque::new());
             let can_take_events = self.queued.is_empty();
+            let signals_at_ms = self.state.as_ref().and_then(WorkerState::signals_wake_at_ms);
             tokio::select! {
                 event = self.events.recv(), if can_take_events => {
                     let Some(event) = event else { break };
@@ -132,6 +134,7 @@ impl Worker {
                     continue;
                 }
                 _ = ticks.tick() => inputs.push(Input::Tick),
+                () = sleep_until_ms(signals_at_ms) => inputs.push(Input::SignalsDue),
             }
             // All waiting inputs and calls share one transaction, because each transaction costs a
             // sync.
@@ -213,6 +216,11 @@ impl Worker {
                 // Events report the result.
                 drop(self.device.send_with(outgoing, options));
             }
+            Action::Signal { to_user, body } => {
+                if let Err(error) = self.device.signal(to_user.into(), body.into()) {
+                    tracing::warn!(%error, "signal not sent");
+                }
+            }
             Action::RequestKeys { id, request } => {
                 let response = self.device.request_keys(request);
                 let responses = self.response_sender.clone();
@@ -248,8 +256,16 @@ fn to_input(event: Event, device: &Device, queued: &mut VecDeque<Update>) -> Inp
     }
 }
 
-/// The time of the system. A wrong clock affects only the times that users see, and when keys are
-/// replaced.
+/// Waits until a time in Unix milliseconds. If there is none, waits forever.
+async fn sleep_until_ms(at_ms: Option<u64>) {
+    match at_ms {
+        Some(at_ms) => sleep(Duration::from_millis(at_ms.saturating_sub(unix_ms()))).await,
+        None => std::future::pending().await,
+    }
+}
+
+/// The time of the system. A wrong clock affects only signals, the times that users see, and when
+/// keys are replaced.
 fn unix_ms() -> u64 {
     let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)

@@ -2,6 +2,7 @@
 //! the conversation's actions.
 
 mod key_requests;
+mod signals;
 mod token_renewal;
 
 use std::{
@@ -29,7 +30,7 @@ use crate::{
     gateway::{Gateway, RegisteredConnection},
     limits::{CLOSE_TIMEOUT, FINAL_ACKS_TIMEOUT, FRAMES_PER_TURN_MAX, WRITE_QUEUE_BYTES_MAX},
     metrics::GatewayMetrics,
-    rate_limiter::RateLimiter,
+    rate_limiter::ConnectionLimiters,
     route::{ChatStream, PendingReply, RouteBatch, RouteItems},
     transport::{DeviceSocket, SocketError, SocketEvent},
 };
@@ -39,8 +40,8 @@ struct ConnectionTask<S> {
     socket: DeviceSocket<S>,
     registration: RegisteredConnection,
     state: ConnectionState,
-    /// `None` until the first send, because most connections never need it.
-    send_limiter: Option<Box<RateLimiter>>,
+    /// `None` until the first send or signal, because most connections never need them.
+    limiters: Option<Box<ConnectionLimiters>>,
     /// The stream to a chat. The connection uses the same stream until the stream ends.
     chat_stream: Option<Arc<ChatStream>>,
     write_stall: WriteStallDetector,
@@ -62,7 +63,7 @@ pub(crate) fn spawn<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         socket,
         registration,
         state: ConnectionState::Active(conversation),
-        send_limiter: None,
+        limiters: None,
         chat_stream: None,
         write_stall: WriteStallDetector::default(),
         is_renewing_token: false,
@@ -191,6 +192,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
                 self.execute(&mut actions)?;
             }
         }
+        for signal in pending.signals {
+            self.write_signal(signal);
+        }
         if let Some(checked) = pending.checked_token {
             self.complete_renewal(checked);
         }
@@ -213,6 +217,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
             match next {
                 Some(client_frame::Frame::Renew(renew)) => self.renew_token(renew.token),
                 Some(client_frame::Frame::KeyRequest(request)) => self.answer_key_request(request),
+                Some(client_frame::Frame::Signal(signal)) => self.relay_signal(&signal)?,
                 Some(frame) => {
                     self.handle_input(ConversationInput::Frame(frame), &mut actions);
                     self.execute(&mut actions)?;
@@ -234,10 +239,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
     fn handle_input(&mut self, input: ConversationInput, actions: &mut Vec<ConversationAction>) {
         let context = self.context();
         let RegisteredConnection { gateway, handle, .. } = &self.registration;
-        let limiter = &mut self.send_limiter;
+        let limiters = &mut self.limiters;
         let mut rate_limit_pause = || {
-            let limiter = limiter.get_or_insert_with(|| Box::new(RateLimiter::new(context.now)));
-            gateway.send_rate.pause(limiter, context.now)
+            let limiters = limiters.get_or_insert_with(|| ConnectionLimiters::boxed(context.now));
+            gateway.send_rate.pause(&mut limiters.sends, context.now)
         };
         let conversation = self.state.activate(|| handle.device_ref());
         conversation.handle(input, &mut rate_limit_pause, context, actions);

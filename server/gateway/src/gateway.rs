@@ -15,7 +15,7 @@ use crate::{
     route::ChatStreams,
     sessions::{
         drain_state::DrainState, replacement_notices::ReplacementNotifier, reports::ChatReports,
-        store_requests::StoreRequests,
+        signal_relay::SignalRelay, store_requests::StoreRequests,
     },
     tokens::{TokenChecker, TokenGrant},
 };
@@ -28,6 +28,7 @@ pub(crate) struct Gateway {
     pub(crate) chat_streams: Arc<ChatStreams>,
     pub(crate) store: Arc<StoreRequests>,
     pub(crate) notices: ReplacementNotifier,
+    pub(crate) signals: SignalRelay,
     pub(crate) reports: Arc<ChatReports>,
     pub(crate) tokens: Arc<TokenChecker>,
     pub(crate) metrics: Arc<GatewayMetrics>,
@@ -62,6 +63,13 @@ impl Gateway {
             chat_streams,
             store: Arc::new(StoreRequests::start(client.clone(), stop)),
             notices: ReplacementNotifier::start(client, stop.clone()),
+            signals: SignalRelay::start(
+                client,
+                lease.clone(),
+                connections.clone(),
+                metrics.clone(),
+                stop.clone(),
+            ),
             tokens,
             send_rate: SendRate::new(config.sends_per_second, config.sends_burst),
             drain: Arc::default(),

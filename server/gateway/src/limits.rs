@@ -202,7 +202,7 @@ pub(crate) const NOTICES_QUEUED_MAX: usize = 8_192;
 pub(crate) const REPORTS_QUEUED_MAX: usize = 65_536;
 /// Notices in one request.
 pub(crate) const NOTICES_BATCH_MAX: usize = 1_024;
-/// Timeout of one request with notices.
+/// Timeout of one request with notices or signals.
 pub(crate) const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Responses that wait to be sent on one Deliver stream.
 pub(crate) const DELIVER_RESPONSES_QUEUED_MAX: usize = 16;
@@ -226,6 +226,21 @@ pub(crate) const DRAIN_SPREAD_MS: u64 = 200;
 /// How long a shutdown waits for the connections to close. It then waits up to the same time again
 /// for the requests in flight.
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
+
+// Signals. A signal that exceeds a bound is dropped.
+
+/// Signals that wait for the look-up of their recipients, over all connections.
+pub(crate) const SIGNALS_QUEUED_MAX: usize = 8_192;
+/// Signals that wait for one other gateway.
+pub(crate) const SIGNALS_PER_GATEWAY_MAX: usize = 2_048;
+/// Signals in one request to the store or to another gateway.
+pub(crate) const SIGNALS_BATCH_MAX: usize = 1_024;
+/// Timeout of the look-up of recipients.
+pub(crate) const SIGNAL_LOCATE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Signals queued for a connection's task.
+pub(crate) const SIGNALS_PER_CONNECTION_MAX: usize = 64;
+/// A device gets no signals while this many bytes are queued for it.
+pub(crate) const SIGNAL_WRITE_QUEUE_BYTES_MAX: usize = 32 * 1024;
 
 const _: () = {
     // A page with one message fits into the empty queue of a connection.
@@ -255,4 +270,7 @@ const _: () = {
             <= wire::REQUEST_BYTES_MAX
     );
     assert!(NOTICES_BATCH_MAX <= wire::ITEMS_PER_BATCH_MAX);
+    assert!(SIGNALS_BATCH_MAX <= wire::ITEMS_PER_BATCH_MAX);
+    // Signals leave room for the largest message.
+    assert!(SIGNAL_WRITE_QUEUE_BYTES_MAX + wire::DEVICE_FRAME_BYTES_MAX < WRITE_QUEUE_BYTES_MAX);
 };

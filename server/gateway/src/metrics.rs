@@ -28,6 +28,7 @@ const COUNTERS: &[(&str, &str)] = &[
         "Requests for login keys or about login tokens that got no usable answer.",
     ),
     ("switchboard_gateway_refusals_total", "Errors sent to devices, by code or HTTP status."),
+    ("switchboard_gateway_signals_total", "Signals, such as typing notifications, by outcome."),
 ];
 
 /// Handles of the metrics, looked up once.
@@ -62,6 +63,14 @@ pub(crate) struct GatewayMetrics {
     pub(crate) write_stalls: Counter,
     /// Frames that violate the protocol.
     pub(crate) frames_refused: Counter,
+    /// Signals of devices within their rate.
+    pub(crate) signals_accepted: Counter,
+    /// Signals of devices beyond their rate.
+    pub(crate) signals_rate_limited: Counter,
+    /// Signals written to devices.
+    pub(crate) signals_delivered: Counter,
+    /// Signals lost at a full queue or in a failed request.
+    pub(crate) signals_dropped: Counter,
 }
 
 impl GatewayMetrics {
@@ -72,6 +81,7 @@ impl GatewayMetrics {
             "Open connections, before and after login."
         );
         let claims = |outcome: &'static str| counter!("switchboard_gateway_claims_total", "outcome" => outcome);
+        let signals = |name| counter!("switchboard_gateway_signals_total", "outcome" => name);
         Self {
             connections: gauge!("switchboard_gateway_connections"),
             claims: claims("ok"),
@@ -88,6 +98,10 @@ impl GatewayMetrics {
             routes_broken: counter!("switchboard_gateway_routes_broken_total"),
             write_stalls: counter!("switchboard_gateway_stuck_total"),
             frames_refused: counter!("switchboard_gateway_frames_refused_total"),
+            signals_accepted: signals("accepted"),
+            signals_rate_limited: signals("rate_limited"),
+            signals_delivered: signals("delivered"),
+            signals_dropped: signals("dropped"),
         }
     }
 

@@ -34,6 +34,19 @@ impl RateLimiter {
     }
 }
 
+/// The rate limiters of one connection.
+#[derive(Debug)]
+pub(crate) struct ConnectionLimiters {
+    pub(crate) sends: RateLimiter,
+    pub(crate) signals: RateLimiter,
+}
+
+impl ConnectionLimiters {
+    pub(crate) fn boxed(now: Instant) -> Box<Self> {
+        Box::new(Self { sends: RateLimiter::new(now), signals: RateLimiter::new(now) })
+    }
+}
+
 /// The rate at which one device may send.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct SendRate {

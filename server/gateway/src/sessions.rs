@@ -4,6 +4,8 @@
 //! - `lease`: redirects all devices when this gateway has lost its lease.
 //! - `delivery_service`: receives pushes of chats and notices of other gateways (gRPC).
 //! - `replacement_notices`: tells other gateways that a device has connected here.
+//! - `signal_relay`: passes signals to the connections of their recipients.
+//! - `peer_gateway`: sends notices and signals to another gateway.
 //! - `reports`: tells chats which devices have connected, and which have disconnected before they
 //!   got their messages.
 //! - `reconciliation`: finds messages whose push was lost.
@@ -14,8 +16,10 @@ pub(crate) mod delivery_service;
 pub(crate) mod drain_service;
 pub(crate) mod drain_state;
 pub(crate) mod lease;
+mod peer_gateway;
 pub(crate) mod reconciliation;
 pub(crate) mod replacement_notices;
 pub(crate) mod reports;
 mod request_batcher;
+pub(crate) mod signal_relay;
 pub(crate) mod store_requests;

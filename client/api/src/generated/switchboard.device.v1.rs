@@ -2,7 +2,7 @@
 /// A frame from a device to a gateway.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClientFrame {
-    #[prost(oneof = "client_frame::Frame", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
+    #[prost(oneof = "client_frame::Frame", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9")]
     pub frame: ::core::option::Option<client_frame::Frame>,
 }
 /// Nested message and enum types in `ClientFrame`.
@@ -25,6 +25,8 @@ pub mod client_frame {
         Renew(super::Renew),
         #[prost(message, tag = "8")]
         KeyRequest(super::KeyRequest),
+        #[prost(message, tag = "9")]
+        Signal(super::SendSignal),
     }
 }
 /// A frame from a gateway to a device.
@@ -32,7 +34,7 @@ pub mod client_frame {
 pub struct ServerFrame {
     #[prost(
         oneof = "server_frame::Frame",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13"
     )]
     pub frame: ::core::option::Option<server_frame::Frame>,
 }
@@ -64,6 +66,8 @@ pub mod server_frame {
         KeyResponse(super::KeyResponse),
         #[prost(message, tag = "12")]
         KeysLow(super::KeysLow),
+        #[prost(message, tag = "13")]
+        Signal(super::Signal),
     }
 }
 /// The first frame of a connection. It must arrive within 10 s.
@@ -86,6 +90,9 @@ pub struct Hello {
     /// Forget the push token from before, for example after a log-out. The device gets no wake-ups.
     #[prost(bool, tag = "6")]
     pub forget_push_token: bool,
+    /// The device wants to get Signal frames.
+    #[prost(bool, tag = "7")]
+    pub accepts_signals: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Send {
@@ -166,6 +173,16 @@ pub mod key_request {
         Remove(super::super::super::v1::RemoveDeviceRequest),
     }
 }
+/// Sends a signal, such as "is typing", to the connected devices of a user. A signal is never
+/// stored, wakes no device and may be lost. The gateway does not answer.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SendSignal {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub to_user: ::prost::bytes::Bytes,
+    /// At most 512 bytes.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub body: ::prost::bytes::Bytes,
+}
 /// The gateway has accepted the connection.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Welcome {
@@ -192,6 +209,9 @@ pub struct Welcome {
     /// Version of the signed list of this user's devices; 0: there is none.
     #[prost(uint64, tag = "8")]
     pub device_list_version: u64,
+    /// The device may send SendSignal frames.
+    #[prost(bool, tag = "9")]
+    pub accepts_signals: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct KeyResponse {
@@ -222,6 +242,14 @@ pub mod key_response {
 pub struct KeysLow {
     #[prost(uint32, tag = "1")]
     pub one_time_keys: u32,
+}
+/// A signal of another device. It is not acknowledged.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Signal {
+    #[prost(message, optional, tag = "1")]
+    pub from: ::core::option::Option<super::super::v1::DeviceRef>,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub body: ::prost::bytes::Bytes,
 }
 /// The message is durable on a quorum. Applications show it as *sent*.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

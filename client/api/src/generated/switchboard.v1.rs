@@ -8551,6 +8551,9 @@ pub struct DeliverRequest {
     /// Connections whose device has few one-time keys left.
     #[prost(message, repeated, tag = "5")]
     pub keys_low: ::prost::alloc::vec::Vec<deliver_request::KeysLow>,
+    /// Signals from devices of the calling gateway. They get no status.
+    #[prost(message, repeated, tag = "6")]
+    pub signals: ::prost::alloc::vec::Vec<deliver_request::Signal>,
 }
 /// Nested message and enum types in `DeliverRequest`.
 pub mod deliver_request {
@@ -8595,6 +8598,20 @@ pub mod deliver_request {
         pub epoch: u64,
         #[prost(uint32, tag = "3")]
         pub one_time_keys: u32,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Signal {
+        /// The recipient.
+        #[prost(message, optional, tag = "1")]
+        pub device: ::core::option::Option<super::DeviceRef>,
+        #[prost(uint64, tag = "2")]
+        pub connection_id: u64,
+        #[prost(uint64, tag = "3")]
+        pub epoch: u64,
+        #[prost(message, optional, tag = "4")]
+        pub from: ::core::option::Option<super::DeviceRef>,
+        #[prost(bytes = "bytes", tag = "5")]
+        pub body: ::prost::bytes::Bytes,
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

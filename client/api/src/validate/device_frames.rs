@@ -7,7 +7,7 @@ use super::{
 };
 use crate::{
     SYSTEM_USER,
-    device::v1::{Ack, Hello, Read, Send, receipt},
+    device::v1::{Ack, Hello, Read, Send, SendSignal, receipt},
     limits, own_copy,
     v1::route_request,
 };
@@ -38,6 +38,16 @@ pub fn read(read: &Read) -> Result<(), ValidationError> {
     user(&read.to_user)?;
     at_most("message_ids", read.message_ids.len(), limits::READ_IDS_MAX)?;
     read.message_ids.iter().try_for_each(|id| message_id(id).map(|_| ()))
+}
+
+/// Checks a `SendSignal` frame.
+pub fn signal(signal: &SendSignal) -> Result<(), ValidationError> {
+    check_client_user(&signal.to_user)?;
+    let length = signal.body.len();
+    if length > limits::SIGNAL_BYTES_MAX {
+        return Err(ValidationError::SignalTooLarge { length });
+    }
+    Ok(())
 }
 
 /// Checks an `Ack` frame.

@@ -41,6 +41,13 @@ pub enum ContentKind {
         /// The version of the new list.
         version: u64,
     },
+    /// Tells another device of the same user that messages were read.
+    ReadNotice {
+        /// The sender of the messages.
+        from_user: Vec<u8>,
+        /// The ids of the messages.
+        message_ids: Vec<[u8; 16]>,
+    },
 }
 
 /// What a new device gets from another device of its user.
@@ -92,7 +99,7 @@ struct ContentMessage {
     to_user: Vec<u8>,
     #[prost(uint64, tag = "2")]
     written_at_ms: u64,
-    #[prost(oneof = "KindMessage", tags = "3, 4, 5, 7, 8, 9, 10")]
+    #[prost(oneof = "KindMessage", tags = "3, 4, 5, 7, 8, 9, 10, 11")]
     kind: Option<KindMessage>,
     #[prost(bytes = "vec", tag = "6")]
     repeats: Vec<u8>,
@@ -115,6 +122,16 @@ enum KindMessage {
     CompressedText(Vec<u8>),
     #[prost(uint64, tag = "10")]
     NewDeviceList(u64),
+    #[prost(message, tag = "11")]
+    ReadNotice(ReadNoticeMessage),
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct ReadNoticeMessage {
+    #[prost(bytes = "vec", tag = "1")]
+    from_user: Vec<u8>,
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    message_ids: Vec<Vec<u8>>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -181,6 +198,11 @@ impl Content {
             }
             ContentKind::History(part) => KindMessage::History(part.clone().into()),
             ContentKind::NewDeviceList { version } => KindMessage::NewDeviceList(*version),
+            ContentKind::ReadNotice { from_user, message_ids } => {
+                let from_user = from_user.clone();
+                let message_ids = message_ids.iter().map(|id| id.to_vec()).collect();
+                KindMessage::ReadNotice(ReadNoticeMessage { from_user, message_ids })
+            }
         };
         let Self { to_user, written_at_ms, repeats, .. } = self;
         ContentMessage {
@@ -216,6 +238,10 @@ impl Content {
             }
             KindMessage::History(message) => ContentKind::History(message.into()),
             KindMessage::NewDeviceList(version) => ContentKind::NewDeviceList { version },
+            KindMessage::ReadNotice(ReadNoticeMessage { from_user, message_ids }) => {
+                let ids = message_ids.into_iter().map(|id| id.try_into().ok());
+                ContentKind::ReadNotice { from_user, message_ids: ids.collect::<Option<_>>()? }
+            }
         };
         Some(Self { to_user, written_at_ms, repeats, kind })
     }

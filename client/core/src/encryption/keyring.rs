@@ -1,6 +1,7 @@
 //! The keys of one device, with which it encrypts and decrypts.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 
 use vodozemac::olm::{Account, AccountPickle, OlmMessage, SessionConfig, SessionCreationError};
 use vodozemac::{Curve25519PublicKey, KeyId};
@@ -11,6 +12,7 @@ use super::error::{OpenError, RestoreError, SealError, SessionError};
 use super::header::MessageHeader;
 use super::identity::{DeviceIdentity, OneTimeKey, signed_bytes};
 use super::ratchets::{Decrypted, Ratchets, StoredRatchets};
+use super::signal::SignalCipher;
 use crate::limits::ONE_TIME_KEYS_MAX;
 
 /// A part of a device's state. It may contain private keys: store it encrypted.
@@ -53,6 +55,7 @@ impl std::fmt::Debug for StoredRecord {
 pub struct Keyring {
     device: u16,
     account: Account,
+    signal_cipher: OnceLock<SignalCipher>,
     /// By user and device.
     ratchets: BTreeMap<PeerDevice, Ratchets>,
     is_account_changed: bool,
@@ -76,6 +79,7 @@ impl Keyring {
         Self {
             device,
             account: Account::new(),
+            signal_cipher: OnceLock::new(),
             ratchets: BTreeMap::new(),
             is_account_changed: true,
             changed_ratchets: BTreeSet::new(),
@@ -90,6 +94,10 @@ impl Keyring {
             agreement_key: self.account.curve25519_key(),
             signing_key: self.account.ed25519_key(),
         }
+    }
+
+    pub(crate) fn signal_cipher(&self) -> &SignalCipher {
+        self.signal_cipher.get_or_init(|| SignalCipher::new(&self.account, self.device))
     }
 
     /// Creates keys to publish, at most [`ONE_TIME_KEYS_MAX`].
@@ -289,6 +297,7 @@ impl Keyring {
         Ok(Self {
             device,
             account: Account::from_pickle(account),
+            signal_cipher: OnceLock::new(),
             ratchets,
             is_account_changed: false,
             changed_ratchets: BTreeSet::new(),

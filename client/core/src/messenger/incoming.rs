@@ -62,7 +62,8 @@ impl MessengerState {
             }
             Err(OpenError::Version { .. } | OpenError::Content) => {
                 let from_user = message.from_user.clone();
-                self.store_unread_body(message, MessageState::Unsupported);
+                let stored = self.store_unread_body(message, MessageState::Unsupported);
+                self.unsupported.insert(stored.key);
                 self.output.events.push(MessengerEvent::UpdateNeeded { from_user });
             }
         }
@@ -138,6 +139,7 @@ impl MessengerState {
             }
             ContentKind::Resend { .. }
             | ContentKind::History(_)
+            | ContentKind::ReadNotice { .. }
             | ContentKind::NewDeviceList { .. } => self.acknowledge(message.seq),
         }
     }
@@ -170,11 +172,18 @@ impl MessengerState {
             ContentKind::NewDeviceList { version } if message.from_user == self.user => {
                 return self.learn_list_version(version);
             }
+            ContentKind::ReadNotice { from_user, message_ids }
+                if message.from_user == self.user =>
+            {
+                return self.accept_read_notice(from_user, message_ids);
+            }
             // Only devices of the same user may change the account.
             ContentKind::UserKeyTransfer(_)
             | ContentKind::History(_)
+            | ContentKind::ReadNotice { .. }
             | ContentKind::NewDeviceList { .. } => return,
         };
+        self.end_typing_of(&message.from_user, message.from_device, written_at_ms);
         let is_own = message.from_user == self.user;
         self.store(StoredMessage {
             key: MessageKey { from_user: message.from_user.clone(), message_id },
@@ -209,6 +218,8 @@ impl MessengerState {
 
     fn store(&mut self, message: StoredMessage) {
         self.missing.remove(&message.key);
+        self.unsupported.remove(&message.key);
+        self.remember_recipient(&message);
         self.output.events.push(MessengerEvent::Message(message.clone()));
         self.output.changes.push(Change::AddMessage(message));
     }
@@ -247,6 +258,7 @@ impl MessengerState {
     /// Tries to read a message that needed a newer release when it arrived.
     pub(super) fn hold_for_retry(&mut self, message: StoredMessage) {
         let MessageBody::Unreadable(body) = message.body else { return };
+        self.unsupported.insert(message.key.clone());
         let MessageKey { from_user, message_id } = message.key;
         let received = ReceivedMessage {
             message_id,
@@ -260,7 +272,8 @@ impl MessengerState {
         self.hold(received);
     }
 
-    /// The application has shown messages of a user. The sender learns that they were read.
+    /// The application has shown messages of a user. The sender and the other devices of this user
+    /// learn that they were read.
     pub fn show(
         &mut self,
         from_user: &[u8],
@@ -269,6 +282,7 @@ impl MessengerState {
     ) -> MessengerOutput {
         self.call(now_ms, |messenger| {
             messenger.raise_received(from_user, &message_ids, MessageState::Shown);
+            messenger.send_read_notices(from_user, &message_ids);
             let from_user = from_user.to_vec();
             messenger.output.actions.push(Action::ReportRead { from_user, message_ids });
         })
@@ -286,7 +300,12 @@ impl MessengerState {
         })
     }
 
-    fn raise_received(&mut self, user: &[u8], message_ids: &[[u8; 16]], state: MessageState) {
+    pub(super) fn raise_received(
+        &mut self,
+        user: &[u8],
+        message_ids: &[[u8; 16]],
+        state: MessageState,
+    ) {
         let key = |id: &[u8; 16]| MessageKey { from_user: user.to_vec(), message_id: *id };
         let raise = |message| Change::RaiseState { message, state };
         self.output.changes.extend(message_ids.iter().map(key).map(raise));

@@ -278,6 +278,10 @@ impl MessengerState {
             } else {
                 self.missing.remove(&message.key);
             }
+            if state == MessageState::Unsupported {
+                self.unsupported.insert(message.key.clone());
+            }
+            self.remember_recipient(&message);
             self.output.changes.push(Change::AddHistory { position, message });
         }
         if part.is_last {

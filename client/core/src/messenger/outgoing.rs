@@ -115,6 +115,8 @@ impl MessengerState {
         };
         Ok(self.call(now_ms, |messenger| {
             messenger.queue_stored(&message);
+            messenger.remember_recipient(&message);
+            messenger.signals.end_own_typing(to_user, now_ms);
             messenger.output.changes.push(Change::AddMessage(message));
             messenger.send_waiting(to_user);
         }))
@@ -383,6 +385,9 @@ impl MessengerState {
 
     fn fail(&mut self, message: &UnsentMessage, reason: String) {
         self.end_resend_request(message.message_id);
+        if self.end_read_notice(message.message_id) {
+            return;
+        }
         if let Some(device) = message.to_device.filter(|_| message.content.to_user == self.user) {
             self.repeat_setup(device);
         }
@@ -414,6 +419,7 @@ impl MessengerState {
             let Some((user, message)) = messenger.take_in_flight(message_id) else { return };
             messenger.confirm_sent(&message);
             messenger.end_resend_request(message_id);
+            messenger.end_read_notice(message_id);
             if let Some(device) = message.to_device.filter(|_| user == messenger.user) {
                 messenger.confirm_setup(device, &message.content.kind);
             }

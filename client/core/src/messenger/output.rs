@@ -63,6 +63,13 @@ pub enum Action {
     /// [`MessengerState::accepted`](super::MessengerState::accepted) or
     /// [`MessengerState::refused`](super::MessengerState::refused).
     Send(EncryptedMessage),
+    /// Send a signal, with [`DeviceProtocol::signal`](crate::protocol::DeviceProtocol::signal).
+    Signal {
+        /// The recipient.
+        to_user: Vec<u8>,
+        /// The encrypted signal.
+        body: Vec<u8>,
+    },
     /// Ask the store about keys. The response goes to
     /// [`MessengerState::receive_keys`](super::MessengerState::receive_keys).
     RequestKeys {
@@ -141,6 +148,28 @@ pub enum MessengerEvent {
         message_id: [u8; 16],
         /// The reason as text.
         reason: String,
+    },
+    /// This user has read messages on another device. They are no longer unread on this one.
+    ReadOnOtherDevice {
+        /// The other user of the conversation.
+        conversation: Vec<u8>,
+        /// The ids of the messages.
+        message_ids: Vec<[u8; 16]>,
+    },
+    /// Another user has begun or stopped typing a message to this user.
+    Typing {
+        /// The other user.
+        user: Vec<u8>,
+        /// Whether the user is typing now.
+        is_typing: bool,
+    },
+    /// The presence of a watched user has changed. See
+    /// [`MessengerState::watch_presence`](super::MessengerState::watch_presence).
+    Presence {
+        /// The other user.
+        user: Vec<u8>,
+        /// Whether a device of the user is known to be connected.
+        is_present: bool,
     },
     /// No device of the recipient encrypts. Messages wait until one does.
     WaitingForKeys {

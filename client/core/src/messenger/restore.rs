@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     HeldMessages, MessageKey, MessageState, MessengerState, StoredMessage, account::AccountState,
-    contact::Contact, new_device::NewDeviceSetup, resends::ResendRequest,
+    contact::Contact, new_device::NewDeviceSetup, presence_consent::PresenceConsent,
+    read_notices::ReadNotice, resends::ResendRequest,
 };
 use crate::encryption::{Keyring, RestoreError, StoredRecord};
 
@@ -22,6 +23,7 @@ impl MessengerState {
     ) -> Result<Self, RestoreError> {
         let (mut account, mut contacts, mut setups) = (None, BTreeMap::new(), BTreeMap::new());
         let (mut resend_requests, mut keyring) = (BTreeMap::new(), Vec::new());
+        let (mut read_notices, mut consent) = (BTreeMap::new(), PresenceConsent::default());
         for record in records {
             let damaged = || RestoreError::Damaged { name: record.name.clone() };
             if Contact::is_record(&record) {
@@ -32,6 +34,10 @@ impl MessengerState {
                 setups.extend(NewDeviceSetup::from_record(&record).ok_or_else(damaged)?);
             } else if ResendRequest::is_record(&record) {
                 resend_requests.extend([ResendRequest::from_record(&record).ok_or_else(damaged)?]);
+            } else if ReadNotice::is_record(&record) {
+                read_notices.extend([ReadNotice::from_record(&record).ok_or_else(damaged)?]);
+            } else if PresenceConsent::is_record(&record) {
+                consent.add_record(record);
             } else {
                 keyring.push(record);
             }
@@ -40,6 +46,7 @@ impl MessengerState {
         let mut messenger = Self::with_keys(Keyring::restore(keyring)?, account);
         (messenger.contacts, messenger.setups) = (contacts, setups);
         messenger.resend_requests = resend_requests;
+        (messenger.read_notices, messenger.presence_consent) = (read_notices, consent);
         // A device never removes itself.
         messenger.account.end_removal(messenger.device());
         for message in unfinished {
@@ -69,12 +76,14 @@ impl MessengerState {
             true => Self::new(&self.user[..], self.device()),
             false => Self::restore(records, unfinished)?,
         };
+        self.signals.report_again();
         *self = Self {
             // The request ids continue, so that late responses do not match new requests.
             last_request: self.last_request,
             is_online: self.is_online,
             is_mailbox_read: self.is_mailbox_read,
             key_status: self.key_status,
+            signals: std::mem::take(&mut self.signals),
             held,
             ..restored
         };
@@ -106,12 +115,16 @@ impl MessengerState {
         add_new(&mut self.setups, stored.setups);
         self.resend_requests.retain(|id, _| stored.resend_requests.contains_key(id));
         add_new(&mut self.resend_requests, stored.resend_requests);
+        self.read_notices.retain(|id, _| stored.read_notices.contains_key(id));
+        add_new(&mut self.read_notices, stored.read_notices);
+        self.presence_consent = stored.presence_consent;
         let in_state =
             |state: MessageState| unfinished.iter().filter(move |message| message.state == state);
         let missing: BTreeSet<&MessageKey> =
             in_state(MessageState::Missing).map(|message| &message.key).collect();
         self.missing.retain(|key, _| missing.contains(key));
         in_state(MessageState::Missing).for_each(|message| self.add_missing(message));
+        self.unsupported = in_state(MessageState::Unsupported).map(|it| it.key.clone()).collect();
         self.refresh_waiting(in_state(MessageState::Waiting));
         Ok(())
     }

@@ -130,6 +130,15 @@ pub enum Event {
         /// The number of keys that are left.
         one_time_keys: u32,
     },
+    /// A signal of another device. Signals are neither stored nor acknowledged, and may be lost.
+    Signal {
+        /// The user who sent the signal.
+        from_user: Bytes,
+        /// The device that sent the signal.
+        from_device: u16,
+        /// The contents, which servers do not interpret.
+        body: Bytes,
+    },
 }
 
 /// The state of a device's public keys at the store.

@@ -226,3 +226,20 @@ fn a_request_about_keys_is_repeated_until_it_is_answered() {
     assert_eq!(responses.try_recv(), Ok(Ok(response)));
     assert_eq!((frames(&mut protocol, now), protocol.wake_at()), (vec![], None));
 }
+
+#[test]
+fn signals_are_sent_only_on_a_connection_whose_gateway_accepts_them() {
+    let send_signals = |protocol: &mut DeviceProtocol| {
+        (0..100).for_each(|_| protocol.signal("bob".into(), "typing".into()).unwrap());
+        std::iter::from_fn(|| protocol.next_frame(Duration::ZERO)).count()
+    };
+    let mut protocol = protocol(false);
+    assert_eq!(send_signals(&mut protocol), 0);
+    protocol.enable_signals();
+    assert_eq!(send_signals(&mut protocol), UNSENT_SIGNALS_MAX);
+    let too_large = protocol.signal("bob".into(), vec![0; 513].into());
+    assert_eq!(too_large, Err(ValidationError::SignalTooLarge { length: 513 }));
+    protocol.signal("bob".into(), "unsent".into()).unwrap();
+    protocol.start_connection(2, 0, 0);
+    assert_eq!(send_signals(&mut protocol), 0);
+}

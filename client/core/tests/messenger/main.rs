@@ -1,5 +1,7 @@
 //! Conversations between devices, with a store in memory.
 
+mod read_notices;
+mod signals;
 mod store;
 
 use std::collections::BTreeSet;

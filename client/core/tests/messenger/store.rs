@@ -123,7 +123,7 @@ impl TestDevice {
     }
 
     /// What a process reads from the database at its start: the records and unfinished messages.
-    fn stored(&self) -> (Vec<StoredRecord>, Vec<StoredMessage>) {
+    pub(crate) fn stored(&self) -> (Vec<StoredRecord>, Vec<StoredMessage>) {
         let records = self.records.clone().into_iter();
         let records = records.map(|(name, value)| StoredRecord { name, value });
         let is_unfinished = |it: &&StoredMessage| it.state <= MessageState::Waiting;
@@ -234,6 +234,19 @@ impl TestCluster {
         let output = device.messenger.send(id, to.as_bytes(), body, now_ms).unwrap();
         device.store(output);
         id
+    }
+
+    /// Makes a call of the application on a device, and lets all devices act.
+    pub(crate) fn call(
+        &mut self,
+        name: DeviceName,
+        call: impl FnOnce(&mut MessengerState, u64) -> MessengerOutput,
+    ) {
+        let now_ms = self.now_ms;
+        let device = self.device(name);
+        let output = call(&mut device.messenger, now_ms);
+        device.store(output);
+        self.run();
     }
 
     pub(crate) fn connect(&mut self, name: DeviceName) {
@@ -363,6 +376,16 @@ impl TestCluster {
                 mailbox.retain(|message| message.seq != seq);
                 let removed = before - mailbox.len();
                 self.device(name).delivered -= removed;
+                return;
+            }
+            Action::Signal { to_user, body } => {
+                for device in self.devices.values_mut().filter(|it| it.name.0.as_bytes() == to_user)
+                {
+                    let output =
+                        device.messenger.receive_signal(name.0.as_bytes(), name.1, &body, now_ms);
+                    assert!(output.changes.is_empty(), "a signal changes no record");
+                    device.store(output);
+                }
                 return;
             }
             Action::ReportRead { .. } => return,

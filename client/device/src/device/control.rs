@@ -39,7 +39,7 @@ pub(super) enum PushTokenChoice {
     Forget,
 }
 
-/// The protocol state of a device, and the signals from the application to the task.
+/// The protocol state of a device, and the notifications from the application to the task.
 #[derive(Debug)]
 pub(super) struct SharedDeviceState {
     /// Locked by the application and the task, for microseconds and never across an `await`.

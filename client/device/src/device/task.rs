@@ -172,6 +172,9 @@ impl DeviceTask {
             let mut protocol = self.shared.protocol.lock();
             protocol.set_key_status(key_status);
             protocol.start_connection(epoch, backlog, server_time_ms);
+            if welcome.accepts_signals {
+                protocol.enable_signals();
+            }
             protocol.report_push_token_error(push_token_error);
         }
         let keepalive = match welcome.keepalive_ms {
@@ -228,6 +231,7 @@ impl DeviceTask {
             window: self.options.window,
             push_token,
             forget_push_token,
+            accepts_signals: true,
         });
         let first_frame = async {
             connection.queue(&ClientFrame { frame: Some(hello) })?;

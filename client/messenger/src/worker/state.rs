@@ -73,6 +73,10 @@ impl WorkerState {
         })
     }
 
+    pub(super) fn signals_wake_at_ms(&self) -> Option<u64> {
+        self.messenger.signals_wake_at_ms()
+    }
+
     /// Handles inputs and calls in one transaction.
     pub(super) fn handle(
         &mut self,
@@ -179,6 +183,7 @@ impl WorkerState {
                 self.messenger.receive_keys(*id, response.clone(), now_ms)
             }
             Input::Tick => self.messenger.tick(now_ms),
+            Input::SignalsDue => self.messenger.poll_signals(now_ms),
         })
     }
 
@@ -227,6 +232,9 @@ impl WorkerState {
                     changes.push(Change::RaiseState { message, state });
                 }
                 MessengerOutput { changes, ..MessengerOutput::default() }
+            }
+            Event::Signal { from_user, from_device, body } => {
+                self.messenger.receive_signal(from_user, *from_device, body, now_ms)
             }
             Event::KeysLow { .. } => self.messenger.keys_low(now_ms),
             Event::Drained => {

@@ -12,12 +12,15 @@ use std::{
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use switchboard_api::v1::{DeviceRef, Message, message::Kind, release_request};
+use switchboard_api::{
+    device::v1::Signal,
+    v1::{DeviceRef, Message, message::Kind, release_request},
+};
 use tokio::sync::{Notify, futures::Notified};
 
 use super::{close_reason::CloseReason, conversation::ConversationInput, event::ConnectionEvent};
 use crate::{
-    limits::PUSHES_QUEUED_MAX,
+    limits::{PUSHES_QUEUED_MAX, SIGNALS_PER_CONNECTION_MAX},
     tokens::{TokenGrant, TokenRefusal},
 };
 
@@ -43,6 +46,7 @@ impl CoarseInstant {
 #[derive(Debug, Default)]
 pub(crate) struct PendingEvents {
     pub(crate) events: VecDeque<ConnectionEvent>,
+    pub(crate) signals: Vec<Signal>,
     /// The highest seq that the mailbox is known to have, apart from the pushes in `events`; 0 if
     /// none is known.
     pub(crate) tail: u64,
@@ -80,6 +84,7 @@ pub(crate) struct ConnectionHandle {
     /// When the login token expires, Unix time in seconds; 0 for never.
     token_expires_at_s: AtomicU32,
     is_redirected: AtomicBool,
+    accepts_signals: AtomicBool,
     /// `None` while there are no events, to save memory. Many tasks add events and one takes them;
     /// each holds the lock for a few instructions.
     pending: Mutex<Option<Box<PendingEvents>>>,
@@ -103,6 +108,7 @@ impl ConnectionHandle {
             last_data_at: AtomicU32::new(now.0.get()),
             token_expires_at_s: AtomicU32::new(0),
             is_redirected: AtomicBool::new(false),
+            accepts_signals: AtomicBool::new(false),
             pending: Mutex::default(),
             changed: Notify::new(),
         }
@@ -198,6 +204,28 @@ impl ConnectionHandle {
         outcome
     }
 
+    /// Whether the device has asked for signals in its Hello.
+    pub(crate) fn accepts_signals(&self) -> bool {
+        self.accepts_signals.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_accepts_signals(&self, accepts_signals: bool) {
+        self.accepts_signals.store(accepts_signals, Ordering::Relaxed);
+    }
+
+    /// Queues a signal. Returns false if too many signals are queued.
+    pub(crate) fn queue_signal(&self, signal: Signal) -> bool {
+        let mut guard = self.pending.lock();
+        let signals = &mut guard.get_or_insert_default().signals;
+        if signals.len() >= SIGNALS_PER_CONNECTION_MAX {
+            return false;
+        }
+        signals.push(signal);
+        drop(guard);
+        self.changed.notify_one();
+        true
+    }
+
     /// Refuses all further pushes. Returns whether the connection's task has left a pushed message
     /// in the queue.
     pub(crate) fn close(&self) -> bool {
@@ -286,6 +314,14 @@ mod tests {
         let pending = handle.take_events();
         assert_eq!((pending.events.len(), pending.tail), (PUSHES_QUEUED_MAX, 200));
         assert!(handle.take_events().events.is_empty());
+    }
+
+    #[test]
+    fn signals_beyond_the_bound_are_dropped_and_leave_room_for_pushes() {
+        let handle = handle(&DeviceRef::default());
+        let queued = (0..200).filter(|_| handle.queue_signal(Signal::default())).count();
+        assert_eq!(queued, SIGNALS_PER_CONNECTION_MAX);
+        assert_eq!(handle.push(5, message(1)), PushOutcome::Queued);
     }
 
     #[test]

@@ -14,7 +14,7 @@ use switchboard_sdk::{Client, Error as StoreError};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::ConnectionTask;
-use crate::{clock::now, connection::ConversationInput, rate_limiter::RateLimiter};
+use crate::{clock::now, connection::ConversationInput, rate_limiter::ConnectionLimiters};
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
     /// Answers a request in the background, within the device's rate of sends.
@@ -25,8 +25,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
             return self.handle().send_input(answer(id, Response::Error(error)));
         };
         let now = now();
-        let limiter = self.send_limiter.get_or_insert_with(|| Box::new(RateLimiter::new(now)));
-        let pause = self.registration.gateway.send_rate.pause(limiter, now);
+        let limiters = self.limiters.get_or_insert_with(|| ConnectionLimiters::boxed(now));
+        let pause = self.registration.gateway.send_rate.pause(&mut limiters.sends, now);
         let handle = self.handle().clone();
         let permit = self.gateway().store.key_request_permit();
         let (None, Some(permit)) = (pause, permit) else {

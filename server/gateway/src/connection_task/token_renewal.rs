@@ -15,7 +15,7 @@ use super::ConnectionTask;
 use crate::{
     clock::now,
     metrics::GatewayMetrics,
-    rate_limiter::RateLimiter,
+    rate_limiter::ConnectionLimiters,
     tokens::{TokenGrant, TokenRefusal},
 };
 
@@ -23,8 +23,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
     /// Checks a new token in the background, one at a time and within the device's rate of sends.
     pub(super) fn renew_token(&mut self, token: String) {
         let now = now();
-        let limiter = self.send_limiter.get_or_insert_with(|| Box::new(RateLimiter::new(now)));
-        let pause = self.registration.gateway.send_rate.pause(limiter, now);
+        let limiters = self.limiters.get_or_insert_with(|| ConnectionLimiters::boxed(now));
+        let pause = self.registration.gateway.send_rate.pause(&mut limiters.sends, now);
         if self.is_renewing_token || pause.is_some() {
             let retry_after_ms = pause.map_or(1_000, |pause| pause.as_millis() as u64 + 1);
             let message = "too many renewals: wait for the answer to the last one".to_owned();

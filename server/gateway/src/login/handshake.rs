@@ -110,6 +110,7 @@ async fn claim_session<S: AsyncRead + AsyncWrite + Unpin + Send>(
     // it.
     let connection = gateway.register(&device, token, lease.incarnation);
     let handle = &connection.handle;
+    handle.set_accepts_signals(hello.accepts_signals);
     let claim = SessionClaim {
         gateway_id: lease.gateway_id,
         incarnation: lease.incarnation,
@@ -150,6 +151,7 @@ async fn claim_session<S: AsyncRead + AsyncWrite + Unpin + Send>(
         token_expires_at_ms: token.expires_at_ms(),
         one_time_keys: result.one_time_keys,
         device_list_version: result.device_list_version,
+        accepts_signals: true,
     });
     if socket.queue(&ServerFrame { frame: Some(welcome) }).is_err() {
         connection.release(false);

@@ -1,7 +1,7 @@
 //! `DeliveryService`, which other processes call:
 //!
 //! - Chats push messages to the connections of this gateway.
-//! - Other gateways report which sessions of this gateway they have replaced.
+//! - Other gateways report which sessions of this gateway they have replaced, and pass on signals.
 //! - Store nodes report which sessions have to end, because their login was revoked, and which
 //!   devices have few one-time keys left.
 
@@ -19,7 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::store_requests::StoreRequests;
+use super::{signal_relay::deliver_signal, store_requests::StoreRequests};
 use crate::{
     connection::{ConnectionEvent, ConnectionTable, PushOutcome},
     limits::DELIVER_RESPONSES_QUEUED_MAX,
@@ -112,6 +112,9 @@ pub(crate) fn handle_request(
             let (epoch, is_successor_gone) = (replaced.epoch, replaced.gone);
             connection.send_event(ConnectionEvent::Replaced { epoch, is_successor_gone });
         }
+    }
+    for signal in request.signals {
+        deliver_signal(connections, metrics, signal);
     }
     let (mut queued, mut dropped, mut fenced) = (0, 0, 0);
     let mut statuses = Vec::with_capacity(request.pushes.len());

@@ -4,19 +4,17 @@
 use std::collections::HashMap;
 
 use switchboard_api::v1::{
-    DeliverRequest, GatewayInfo, SessionInfo, deliver_request::Replaced,
-    delivery_service_client::DeliveryServiceClient, register_request::Kind,
+    DeliverRequest, GatewayInfo, SessionInfo, deliver_request::Replaced, register_request::Kind,
 };
-use switchboard_sdk::{Client, Credentials};
-use tokio::{sync::mpsc, time::timeout};
+use switchboard_sdk::Client;
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
-use tonic::{Status, transport::Channel};
 use tracing::debug;
 
+use super::peer_gateway::{PeerGateway, gateway_of};
 use crate::{
-    limits::{NOTICE_TIMEOUT, NOTICES_BATCH_MAX, NOTICES_QUEUED_MAX},
+    limits::{NOTICES_BATCH_MAX, NOTICES_QUEUED_MAX},
     metrics::GatewayMetrics,
-    route::connect_channel,
 };
 
 /// A session that was replaced. `is_successor_gone` says that the connection that replaced it has
@@ -38,15 +36,18 @@ impl ReplacementNotifier {
         let credentials = client.credentials().clone();
         tokio::spawn(async move {
             let send_notices = async {
-                let mut channels: HashMap<String, Channel> = HashMap::new();
+                let mut peers: HashMap<String, PeerGateway> = HashMap::new();
                 let mut batch = Vec::new();
                 while notices.recv_many(&mut batch, NOTICES_BATCH_MAX).await > 0 {
                     let gateways = gateways.borrow().clone();
                     let by_address = group_by_address(&gateways, std::mem::take(&mut batch));
                     for (address, replaced) in by_address {
-                        let sent = send_request(&mut channels, &address, &credentials, replaced);
-                        if let Err(status) = sent.await {
-                            channels.remove(&address);
+                        let new_peer = || PeerGateway::new(address.clone(), credentials.clone());
+                        let peer = peers.entry(address.clone()).or_insert_with(new_peer);
+                        let request =
+                            DeliverRequest { id: 1, replaced, ..DeliverRequest::default() };
+                        if let Err(status) = peer.send(request).await {
+                            peers.remove(&address);
                             debug!(address, %status, "notice of replaced sessions failed");
                         }
                     }
@@ -73,12 +74,7 @@ fn group_by_address(
 ) -> HashMap<String, Vec<Replaced>> {
     let mut by_address: HashMap<String, Vec<Replaced>> = HashMap::new();
     for ReplacementNotice { session, is_successor_gone } in notices {
-        let holder = gateways.iter().find(|gateway| {
-            gateway.live
-                && gateway.gateway_id == session.gateway_id
-                && gateway.incarnation == session.incarnation
-        });
-        if let Some(gateway) = holder {
+        if let Some(gateway) = gateway_of(gateways, &session) {
             by_address.entry(gateway.address.clone()).or_default().push(Replaced {
                 device: session.device,
                 connection_id: session.connection_id,
@@ -88,31 +84,4 @@ fn group_by_address(
         }
     }
     by_address
-}
-
-async fn send_request(
-    channels: &mut HashMap<String, Channel>,
-    address: &str,
-    credentials: &Credentials,
-    replaced: Vec<Replaced>,
-) -> Result<(), Status> {
-    let request = DeliverRequest { id: 1, replaced, ..DeliverRequest::default() };
-    let sending = async {
-        let channel = match channels.get(address) {
-            Some(channel) => channel.clone(),
-            None => {
-                let connected = connect_channel(address, credentials).await;
-                let connected =
-                    connected.map_err(|error| Status::unavailable(error.to_string()))?;
-                channels.insert(address.to_owned(), connected.clone());
-                connected
-            }
-        };
-        let mut gateway = DeliveryServiceClient::new(channel);
-        let mut responses = gateway.deliver(tokio_stream::once(request)).await?.into_inner();
-        while responses.message().await?.is_some() {}
-        Ok(())
-    };
-    let timed_out = |_| Status::deadline_exceeded("no answer");
-    timeout(NOTICE_TIMEOUT, sending).await.map_err(timed_out)?
 }

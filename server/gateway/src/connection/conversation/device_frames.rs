@@ -56,7 +56,9 @@ impl Conversation {
                 actions.push(ConversationAction::Close(CloseReason::DeviceGone));
             }
             // The task of the connection handles these frames.
-            client_frame::Frame::Renew(_) | client_frame::Frame::KeyRequest(_) => {}
+            client_frame::Frame::Renew(_)
+            | client_frame::Frame::KeyRequest(_)
+            | client_frame::Frame::Signal(_) => {}
             client_frame::Frame::Hello(_) => {
                 let message = "unexpected Hello: the device is logged in on this connection";
                 let reason = CloseReason::error(Code::Protocol, message, Duration::ZERO);

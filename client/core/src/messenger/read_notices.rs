@@ -1,0 +1,109 @@
+//! Tells the other devices of this user which messages were read.
+//!
+//! A notice is stored when the messages are shown, and deleted when a gateway has accepted it. So a
+//! device that is killed in between sends the notice after the next start.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Change, MessageKey, MessageState, MessengerEvent, MessengerState};
+use crate::{
+    encryption::{Content, ContentKind, StoredRecord},
+    limits::READ_IDS_MAX,
+};
+
+const RECORD_PREFIX: &str = "read-";
+
+/// A notice that no gateway has accepted.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct ReadNotice {
+    for_device: u16,
+    from_user: Vec<u8>,
+    message_ids: Vec<[u8; 16]>,
+    /// Whether this process is sending the notice.
+    #[serde(skip)]
+    is_queued: bool,
+}
+
+impl ReadNotice {
+    pub(super) fn is_record(record: &StoredRecord) -> bool {
+        record.name.starts_with(RECORD_PREFIX)
+    }
+
+    fn to_record(&self, id: [u8; 16]) -> StoredRecord {
+        let value = serde_json::to_vec(&(id, self)).expect("bytes can always be written as JSON");
+        StoredRecord { name: record_name(id), value }
+    }
+
+    /// Returns the id and the notice. `None` if the record is damaged.
+    pub(super) fn from_record(record: &StoredRecord) -> Option<([u8; 16], Self)> {
+        serde_json::from_slice(&record.value).ok()
+    }
+}
+
+fn record_name(id: [u8; 16]) -> String {
+    format!("{RECORD_PREFIX}{}", uuid::Uuid::from_bytes(id))
+}
+
+impl MessengerState {
+    /// Stores notices for the other devices of this user, and sends them as soon as possible.
+    pub(super) fn send_read_notices(&mut self, from_user: &[u8], message_ids: &[[u8; 16]]) {
+        let user = self.user.clone();
+        let others: Vec<u16> = self.devices(&user).filter(|it| *it != self.device()).collect();
+        for for_device in others {
+            for ids in message_ids.chunks(READ_IDS_MAX) {
+                let (from_user, message_ids) = (from_user.to_vec(), ids.to_vec());
+                let notice = ReadNotice { for_device, from_user, message_ids, is_queued: false };
+                let id = *uuid::Uuid::new_v4().as_bytes();
+                self.output.changes.push(Change::PutRecord(notice.to_record(id)));
+                self.read_notices.insert(id, notice);
+            }
+        }
+        self.queue_read_notices();
+        self.send_waiting(&user);
+    }
+
+    /// Queues the notices that this process is not sending yet.
+    pub(super) fn queue_read_notices(&mut self) {
+        // While this process is offline, another one may send them.
+        if !self.is_online {
+            return;
+        }
+        let (user, mut notices) = (self.user.clone(), std::mem::take(&mut self.read_notices));
+        for (id, notice) in notices.iter_mut().filter(|(_, notice)| !notice.is_queued) {
+            notice.is_queued = true;
+            let (from_user, message_ids) = (notice.from_user.clone(), notice.message_ids.clone());
+            let kind = ContentKind::ReadNotice { from_user, message_ids };
+            let content = Content::new(&user[..], self.now_ms, kind);
+            self.queue(&user, *id, content, Some(notice.for_device), false);
+        }
+        self.read_notices = notices;
+    }
+
+    /// Deletes the notice of a message that was accepted or refused permanently. Returns whether
+    /// the message had one.
+    pub(super) fn end_read_notice(&mut self, message_id: [u8; 16]) -> bool {
+        let had_notice = self.read_notices.remove(&message_id).is_some();
+        if had_notice {
+            self.output.changes.push(Change::DeleteRecord { name: record_name(message_id) });
+        }
+        had_notice
+    }
+
+    /// Marks messages as read. The device that has shown them tells their sender.
+    pub(super) fn accept_read_notice(
+        &mut self,
+        conversation: Vec<u8>,
+        mut message_ids: Vec<[u8; 16]>,
+    ) {
+        // An unreadable message keeps its state. Otherwise its content would never replace it.
+        message_ids.retain(|id| {
+            let key = MessageKey { from_user: conversation.clone(), message_id: *id };
+            !self.missing.contains_key(&key) && !self.unsupported.contains(&key)
+        });
+        if !message_ids.is_empty() {
+            self.raise_received(&conversation, &message_ids, MessageState::ReadReported);
+            let event = MessengerEvent::ReadOnOtherDevice { conversation, message_ids };
+            self.output.events.push(event);
+        }
+    }
+}

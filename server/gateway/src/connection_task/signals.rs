@@ -1,0 +1,54 @@
+//! Signals from and to the device. They bypass the conversation, so an idle connection stays
+//! compacted.
+
+use std::time::Duration;
+
+use switchboard_api::{
+    device::v1::{SendSignal, ServerFrame, Signal, error::Code, server_frame::Frame},
+    limits::{SIGNALS_BURST, SIGNALS_PER_SECOND},
+    v1::ItemStatus,
+    validate,
+};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::ConnectionTask;
+use crate::{
+    clock::now,
+    connection::CloseReason,
+    limits::SIGNAL_WRITE_QUEUE_BYTES_MAX,
+    rate_limiter::{ConnectionLimiters, SendRate},
+};
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
+    /// Passes on a signal of the device. The device gets no answer, so it does not learn whether
+    /// the recipient is connected. An invalid signal ends the connection.
+    pub(super) fn relay_signal(&mut self, signal: &SendSignal) -> Result<(), CloseReason> {
+        validate::signal(signal).map_err(|fault| {
+            let code = match fault.status() {
+                ItemStatus::TooLarge => Code::TooLarge,
+                _ => Code::Invalid,
+            };
+            CloseReason::error(code, fault.to_string(), Duration::ZERO)
+        })?;
+        let (rate, now) = (SendRate::new(SIGNALS_PER_SECOND, SIGNALS_BURST), now());
+        let limiters = self.limiters.get_or_insert_with(|| ConnectionLimiters::boxed(now));
+        if rate.pause(&mut limiters.signals, now).is_some() {
+            self.gateway().metrics.signals_rate_limited.increment(1);
+        } else {
+            self.gateway().metrics.signals_accepted.increment(1);
+            self.gateway().signals.submit(self.handle().device_ref(), signal);
+        }
+        Ok(())
+    }
+
+    /// Writes a signal to the device, unless the device reads too slowly.
+    pub(super) fn write_signal(&mut self, signal: Signal) {
+        let frame = ServerFrame { frame: Some(Frame::Signal(signal)) };
+        let has_room = self.socket.queued_bytes() < SIGNAL_WRITE_QUEUE_BYTES_MAX;
+        if has_room && self.socket.queue(&frame).is_ok() {
+            self.gateway().metrics.signals_delivered.increment(1);
+        } else {
+            self.gateway().metrics.signals_dropped.increment(1);
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! Sends requests to the `DeliveryService` of another gateway.
+
+use switchboard_api::v1::{
+    DeliverRequest, GatewayInfo, SessionInfo, delivery_service_client::DeliveryServiceClient,
+};
+use switchboard_sdk::Credentials;
+use tokio::time::timeout;
+use tonic::{Status, transport::Channel};
+
+use crate::{limits::NOTICE_TIMEOUT, route::connect_channel};
+
+/// See the module documentation.
+pub(super) struct PeerGateway {
+    address: String,
+    credentials: Credentials,
+    /// `None` before the first request, and after a failed one.
+    channel: Option<Channel>,
+}
+
+impl PeerGateway {
+    pub(super) fn new(address: String, credentials: Credentials) -> Self {
+        Self { address, credentials, channel: None }
+    }
+
+    /// Sends a request in a stream of its own. The other gateway would count a long-lived stream as
+    /// that of a chat.
+    pub(super) async fn send(&mut self, request: DeliverRequest) -> Result<(), Status> {
+        let sending = async {
+            let channel = match self.channel.take() {
+                Some(channel) => channel,
+                None => connect_channel(&self.address, &self.credentials)
+                    .await
+                    .map_err(|error| Status::unavailable(error.to_string()))?,
+            };
+            let mut gateway = DeliveryServiceClient::new(channel.clone());
+            let mut responses = gateway.deliver(tokio_stream::once(request)).await?.into_inner();
+            while responses.message().await?.is_some() {}
+            self.channel = Some(channel);
+            Ok(())
+        };
+        let timed_out = |_| Status::deadline_exceeded("no answer");
+        timeout(NOTICE_TIMEOUT, sending).await.map_err(timed_out)?
+    }
+}
+
+/// The gateway that holds a session. `None` if its incarnation has ended.
+pub(super) fn gateway_of<'a>(
+    gateways: &'a [GatewayInfo],
+    session: &SessionInfo,
+) -> Option<&'a GatewayInfo> {
+    gateways.iter().find(|gateway| {
+        gateway.live
+            && gateway.gateway_id == session.gateway_id
+            && gateway.incarnation == session.incarnation
+    })
+}

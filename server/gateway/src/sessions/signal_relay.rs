@@ -1,0 +1,181 @@
+//! Passes signals to the connected devices of their recipients. Nothing is stored or repeated.
+//!
+//! ```text
+//! connections ─▶ queue ─▶ Locate ─┬─▶ a connection of this gateway
+//!                                 └─▶ a queue for each other gateway ─▶ its DeliveryService
+//! ```
+//! Each other gateway has a task of its own, so a gateway that does not answer delays no other.
+
+use std::{collections::HashMap, sync::Arc};
+
+use bytes::Bytes;
+use switchboard_api::{
+    device::v1::{SendSignal, Signal},
+    v1::{
+        DeliverRequest, DeviceRef, GatewayInfo, ItemStatus, Read, SessionInfo, deliver_request,
+        register_request::Kind,
+    },
+};
+use switchboard_sdk::{Client, Lease};
+use tokio::{
+    sync::{mpsc, watch},
+    time::timeout,
+};
+use tokio_util::sync::CancellationToken;
+use tracing::debug;
+
+use super::peer_gateway::{PeerGateway, gateway_of};
+use crate::{
+    connection::ConnectionTable,
+    limits::{
+        SIGNAL_LOCATE_TIMEOUT, SIGNALS_BATCH_MAX, SIGNALS_PER_GATEWAY_MAX, SIGNALS_QUEUED_MAX,
+    },
+    metrics::GatewayMetrics,
+};
+
+/// A signal whose recipient has not been located yet.
+struct QueuedSignal {
+    from: DeviceRef,
+    to_user: Bytes,
+    body: Bytes,
+}
+
+/// Queues signals for the task that passes them on.
+pub(crate) struct SignalRelay {
+    queue: mpsc::Sender<QueuedSignal>,
+    metrics: Arc<GatewayMetrics>,
+}
+
+impl SignalRelay {
+    pub(crate) fn start(
+        client: &Client,
+        lease: watch::Receiver<Lease>,
+        connections: Arc<ConnectionTable>,
+        metrics: Arc<GatewayMetrics>,
+        stop: CancellationToken,
+    ) -> Self {
+        let (queue, signals) = mpsc::channel(SIGNALS_QUEUED_MAX);
+        let router = SignalRouter {
+            client: client.clone(),
+            lease,
+            connections,
+            metrics: metrics.clone(),
+            peers: HashMap::new(),
+        };
+        tokio::spawn(async move { stop.run_until_cancelled(router.run(signals)).await });
+        Self { queue, metrics }
+    }
+
+    /// Queues a signal of a device. Drops it if the queue is full.
+    pub(crate) fn submit(&self, from: DeviceRef, signal: &SendSignal) {
+        // A slice would keep the whole read buffer in memory while the signal waits.
+        let to_user = Bytes::copy_from_slice(&signal.to_user);
+        let body = Bytes::copy_from_slice(&signal.body);
+        if self.queue.try_send(QueuedSignal { from, to_user, body }).is_err() {
+            self.metrics.signals_dropped.increment(1);
+        }
+    }
+}
+
+/// The task that locates recipients.
+struct SignalRouter {
+    client: Client,
+    lease: watch::Receiver<Lease>,
+    connections: Arc<ConnectionTable>,
+    metrics: Arc<GatewayMetrics>,
+    /// The queues for other gateways, by address. Dropping a queue ends its task.
+    peers: HashMap<String, mpsc::Sender<deliver_request::Signal>>,
+}
+
+impl SignalRouter {
+    async fn run(mut self, mut signals: mpsc::Receiver<QueuedSignal>) {
+        let mut gateway_changes = self.client.watch_gateways(Kind::Gateway);
+        let mut gateways = gateway_changes.borrow_and_update().clone();
+        let mut batch = Vec::new();
+        while signals.recv_many(&mut batch, SIGNALS_BATCH_MAX).await > 0 {
+            if gateway_changes.has_changed().unwrap_or(false) {
+                gateways = gateway_changes.borrow_and_update().clone();
+                self.peers.retain(|address, _| gateways.iter().any(|it| it.address == *address));
+            }
+            self.route_batch(&batch, &gateways).await;
+            batch.clear();
+        }
+    }
+
+    async fn route_batch(&mut self, batch: &[QueuedSignal], gateways: &[GatewayInfo]) {
+        let users: Vec<Bytes> = batch.iter().map(|signal| signal.to_user.clone()).collect();
+        let located = timeout(SIGNAL_LOCATE_TIMEOUT, self.client.locate(users, Read::Local)).await;
+        let Ok(Ok(located)) = located else {
+            return self.metrics.signals_dropped.increment(batch.len() as u64);
+        };
+        for (signal, result) in batch.iter().zip(located.results) {
+            if result.status() != ItemStatus::Ok {
+                self.metrics.signals_dropped.increment(1);
+            }
+            for session in &result.sessions {
+                if session.device.as_ref() != Some(&signal.from) {
+                    self.route(signal, session, gateways);
+                }
+            }
+        }
+    }
+
+    fn route(&mut self, signal: &QueuedSignal, session: &SessionInfo, gateways: &[GatewayInfo]) {
+        let signal = deliver_request::Signal {
+            device: session.device.clone(),
+            connection_id: session.connection_id,
+            epoch: session.epoch,
+            from: Some(signal.from.clone()),
+            body: signal.body.clone(),
+        };
+        let lease = *self.lease.borrow();
+        if (session.gateway_id, session.incarnation) == (lease.gateway_id, lease.incarnation) {
+            return deliver_signal(&self.connections, &self.metrics, signal);
+        }
+        let Some(gateway) = gateway_of(gateways, session) else {
+            return self.metrics.signals_dropped.increment(1);
+        };
+        let queue = self.peers.entry(gateway.address.clone()).or_insert_with(|| {
+            let (queue, signals) = mpsc::channel(SIGNALS_PER_GATEWAY_MAX);
+            let peer = PeerGateway::new(gateway.address.clone(), self.client.credentials().clone());
+            tokio::spawn(forward_signals(peer, signals, self.metrics.clone()));
+            queue
+        });
+        if queue.try_send(signal).is_err() {
+            self.metrics.signals_dropped.increment(1);
+        }
+    }
+}
+
+/// Sends signals to another gateway until their queue is dropped.
+async fn forward_signals(
+    mut peer: PeerGateway,
+    mut queue: mpsc::Receiver<deliver_request::Signal>,
+    metrics: Arc<GatewayMetrics>,
+) {
+    let mut batch = Vec::new();
+    while queue.recv_many(&mut batch, SIGNALS_BATCH_MAX).await > 0 {
+        let (count, signals) = (batch.len(), std::mem::take(&mut batch));
+        let request = DeliverRequest { id: 1, signals, ..DeliverRequest::default() };
+        if let Err(status) = peer.send(request).await {
+            metrics.signals_dropped.increment(count as u64);
+            debug!(count, %status, "signals for another gateway were dropped");
+        }
+    }
+}
+
+/// Hands a signal to its connection, if the session is current and the device wants signals.
+pub(super) fn deliver_signal(
+    connections: &ConnectionTable,
+    metrics: &GatewayMetrics,
+    signal: deliver_request::Signal,
+) {
+    let deliver_request::Signal { device, connection_id, epoch, from, body } = signal;
+    let Some(connection) = connections.get(connection_id) else { return };
+    let is_recipient = connection.epoch() == epoch
+        && connection.accepts_signals()
+        && device.is_some_and(|device| connection.is_for(&device));
+    if is_recipient && !connection.queue_signal(Signal { from, body }) {
+        metrics.signals_dropped.increment(1);
+    }
+}
