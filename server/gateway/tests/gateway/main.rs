@@ -5,6 +5,7 @@ mod end_to_end;
 mod misbehaving_devices;
 mod multi_device;
 mod protocol_errors;
+mod signals;
 mod stale_sessions;
 mod support;
 mod transports;
