@@ -156,6 +156,17 @@ impl Messenger {
         self.call(move |state, now_ms| Ok(state.show(&from_user, message_ids, now_ms))).await
     }
 
+    /// Like [`Self::show`], but the messages stay unread on the other devices of this user.
+    pub async fn show_on_this_device(
+        &self,
+        from_user: impl Into<Vec<u8>>,
+        message_ids: Vec<[u8; 16]>,
+    ) -> Result<(), MessengerError> {
+        let user = from_user.into();
+        self.call(move |state, now_ms| Ok(state.show_on_this_device(&user, message_ids, now_ms)))
+            .await
+    }
+
     /// Tells a user whether this user is typing. Call it with `true` at every key press. See
     /// [`MessengerState::set_typing`].
     pub async fn set_typing(

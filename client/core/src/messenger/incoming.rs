@@ -281,11 +281,26 @@ impl MessengerState {
         now_ms: u64,
     ) -> MessengerOutput {
         self.call(now_ms, |messenger| {
-            messenger.raise_received(from_user, &message_ids, MessageState::Shown);
             messenger.send_read_notices(from_user, &message_ids);
-            let from_user = from_user.to_vec();
-            messenger.output.actions.push(Action::ReportRead { from_user, message_ids });
+            messenger.report_read(from_user, message_ids);
         })
+    }
+
+    /// Like [`Self::show`], but the messages stay unread on the other devices of this user. For
+    /// programs that handle every message on every device.
+    pub fn show_on_this_device(
+        &mut self,
+        from_user: &[u8],
+        message_ids: Vec<[u8; 16]>,
+        now_ms: u64,
+    ) -> MessengerOutput {
+        self.call(now_ms, |messenger| messenger.report_read(from_user, message_ids))
+    }
+
+    fn report_read(&mut self, from_user: &[u8], message_ids: Vec<[u8; 16]>) {
+        self.raise_received(from_user, &message_ids, MessageState::Shown);
+        let from_user = from_user.to_vec();
+        self.output.actions.push(Action::ReportRead { from_user, message_ids });
     }
 
     /// The store has accepted the report that messages were read.

@@ -419,7 +419,9 @@ impl MessengerState {
             let Some((user, message)) = messenger.take_in_flight(message_id) else { return };
             messenger.confirm_sent(&message);
             messenger.end_resend_request(message_id);
-            messenger.end_read_notice(message_id);
+            if messenger.end_read_notice(message_id) {
+                messenger.queue_read_notices();
+            }
             if let Some(device) = message.to_device.filter(|_| user == messenger.user) {
                 messenger.confirm_setup(device, &message.content.kind);
             }

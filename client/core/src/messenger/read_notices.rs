@@ -2,6 +2,11 @@
 //!
 //! A notice is stored when the messages are shown, and deleted when a gateway has accepted it. So a
 //! device that is killed in between sends the notice after the next start.
+//!
+//! One notice at a time is in flight to a device. Messages that are shown meanwhile share the next
+//! notice, so that notices take little of the rate of sends and of the other device's mailbox.
+
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
@@ -50,7 +55,9 @@ impl MessengerState {
         let user = self.user.clone();
         let others: Vec<u16> = self.devices(&user).filter(|it| *it != self.device()).collect();
         for for_device in others {
-            for ids in message_ids.chunks(READ_IDS_MAX) {
+            let mut all_ids = self.take_waiting_notice(for_device, from_user);
+            all_ids.extend(message_ids);
+            for ids in all_ids.chunks(READ_IDS_MAX) {
                 let (from_user, message_ids) = (from_user.to_vec(), ids.to_vec());
                 let notice = ReadNotice { for_device, from_user, message_ids, is_queued: false };
                 let id = *uuid::Uuid::new_v4().as_bytes();
@@ -62,14 +69,30 @@ impl MessengerState {
         self.send_waiting(&user);
     }
 
-    /// Queues the notices that this process is not sending yet.
+    /// Deletes a waiting notice that has room, and returns its messages. They need a notice with a
+    /// new id, because an earlier process may have sent this one.
+    fn take_waiting_notice(&mut self, for_device: u16, from_user: &[u8]) -> Vec<[u8; 16]> {
+        let waiting = self.read_notices.iter().find(|(_, notice)| {
+            let has_room = !notice.is_queued && notice.message_ids.len() < READ_IDS_MAX;
+            has_room && notice.for_device == for_device && notice.from_user == from_user
+        });
+        let Some((&id, notice)) = waiting else { return Vec::new() };
+        let message_ids = notice.message_ids.clone();
+        self.end_read_notice(id);
+        message_ids
+    }
+
+    /// Queues the next notice for each device that has none in flight.
     pub(super) fn queue_read_notices(&mut self) {
         // While this process is offline, another one may send them.
         if !self.is_online {
             return;
         }
         let (user, mut notices) = (self.user.clone(), std::mem::take(&mut self.read_notices));
-        for (id, notice) in notices.iter_mut().filter(|(_, notice)| !notice.is_queued) {
+        let queued = notices.values().filter(|notice| notice.is_queued);
+        let mut busy: BTreeSet<u16> = queued.map(|notice| notice.for_device).collect();
+        for (id, notice) in notices.iter_mut().filter(|(_, notice)| busy.insert(notice.for_device))
+        {
             notice.is_queued = true;
             let (from_user, message_ids) = (notice.from_user.clone(), notice.message_ids.clone());
             let kind = ContentKind::ReadNotice { from_user, message_ids };

@@ -50,3 +50,24 @@ fn a_missing_message_still_arrives_after_it_was_read_on_another_device() {
     cluster.run();
     assert_eq!(cluster.device(BOB_2).texts("alice"), ["first", "second"]);
 }
+
+#[test]
+fn messages_that_are_shown_one_after_the_other_share_a_notice() {
+    let mut cluster = alice_and_bob();
+    cluster.add_linked(BOB_2, BOB);
+    let ids: Vec<[u8; 16]> = (0..10).map(|_| cluster.send(ALICE, "bob", "hello")).collect();
+    cluster.run();
+    cluster.call(BOB, |bob, now_ms| bob.show_on_this_device(b"alice", vec![ids[0]], now_ms));
+    let now_ms = cluster.now_ms;
+    let bob = cluster.device(BOB);
+    for id in &ids[1..] {
+        let output = bob.messenger.show(b"alice", vec![*id], now_ms);
+        bob.store(output);
+    }
+    cluster.run();
+    let notices = cluster.device(BOB_2).events.iter().filter_map(|event| match event {
+        MessengerEvent::ReadOnOtherDevice { message_ids, .. } => Some(&message_ids[..]),
+        _ => None,
+    });
+    assert_eq!(notices.collect::<Vec<_>>(), [&ids[1..2], &ids[2..]]);
+}
