@@ -44,6 +44,8 @@ pub(crate) const STORE: &[CrashPoint] = &[
     (Work, "checkpoint", "sync directory"),
     (Work, "checkpoint", "sync"),
     (Work, "checkpoint", "write"),
+    (Work, "confirming frame", "sync"),
+    (Work, "confirming frame", "write"),
     (Work, "frame of entries", "sync"),
     (Work, "frame of entries", "write"),
     (Work, "frame with a checkpoint mark", "sync"),
