@@ -33,10 +33,6 @@ pub(crate) fn address_of(addresses: &[(&'static str, SocketAddr)], name: &str) -
     addresses.iter().find(|(n, _)| *n == name).unwrap_or_else(|| panic!("no {name}")).1
 }
 
-pub(crate) async fn start_store(data: &Path, listen: SocketAddr) -> switchboard_store::StoreServer {
-    start_store_with(data, listen, |_| {}).await
-}
-
 pub(crate) async fn start_store_with(
     data: &Path,
     listen: SocketAddr,
@@ -133,7 +129,7 @@ pub(crate) struct TestCluster {
     pub(crate) chat: switchboard_chat::ChatServer,
     pub(crate) gateway: TestGateway,
     pub(crate) store_address: SocketAddr,
-    pub(crate) data: TempDir,
+    _data: TempDir,
 }
 
 impl TestCluster {
@@ -160,7 +156,7 @@ impl TestCluster {
         let mut config = gateway_config(store_address, "gateway-1");
         change(&mut config);
         let gateway = start_gateway(config).await;
-        Self { store, chat, gateway, store_address, data }
+        Self { store, chat, gateway, store_address, _data: data }
     }
 
     /// The user's sessions at the store.

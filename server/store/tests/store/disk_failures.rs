@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, io, path::Path, sync::Arc};
 
 use bytes::Bytes;
+use futures::StreamExt as _;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use parking_lot::{Condvar, Mutex};
 use switchboard_api::v1::{self, ItemStatus};
@@ -170,53 +171,56 @@ async fn requests_above_the_queue_limit_are_refused_with_a_retry_delay() {
 /// The power fails at many different points. Messages without a response may or may not be stored.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_acknowledged_message_is_lost_in_a_power_failure() {
-    for seed in 0..12 {
-        let disk = SimFiles::new(seed);
-        let data = Path::new("/data");
-        let mut store = start_on(Arc::new(disk.clone()), config(data)).await.unwrap();
-        disk.crash_at(disk.operations() + 5 + seed * 7);
-        let body = |n: u64| vec![n as u8; 300];
-        let mut acknowledged = BTreeMap::<String, Vec<(u64, u64)>>::new();
-        'work: for round in 0.. {
-            let users: Vec<_> = (0..8).map(|n| format!("user-{n}")).collect();
-            let items: Vec<_> = users
-                .iter()
-                .zip(round * 8..)
-                .map(|(user, n)| message("alice", user, n, &body(n)))
-                .collect();
-            let request = v1::EnqueueRequest { items };
-            let Ok(response) = store.mailboxes.enqueue(request).await else { break };
-            for ((user, n), result) in
-                users.into_iter().zip(round * 8..).zip(response.into_inner().results)
-            {
-                if result.status() != ItemStatus::Ok {
-                    break 'work;
-                }
-                acknowledged.entry(user).or_default().push((n, result.stored[0].seq));
-            }
-        }
-        assert!(disk.is_down(), "only the power failure ends the loop");
-        let failure = store.server.wait().await;
-        assert!(!failure.reason.is_empty());
-        store.server.shutdown().await;
-        disk.power_cut();
+    // Each run mostly waits for the request that the failure has interrupted.
+    futures::stream::iter(0..12).for_each_concurrent(4, cut_power_and_restart).await;
+}
 
-        let mut store = start_on(Arc::new(disk.clone()), config(data)).await.unwrap();
-        for (user, sent) in &acknowledged {
-            let page = store.fetch(device(user, 1)).await;
-            let found: Vec<_> = page.messages.iter().map(|m| m.seq).collect();
-            assert!(found.is_sorted());
-            for (n, seq) in sent {
-                let message = page.messages.iter().find(|m| m.seq == *seq);
-                let message = message.unwrap_or_else(|| panic!("seed {seed}: {user} lost {n}"));
-                assert_eq!(message.body, body(*n), "seed {seed}");
+async fn cut_power_and_restart(seed: u64) {
+    let disk = SimFiles::new(seed);
+    let data = Path::new("/data");
+    let mut store = start_on(Arc::new(disk.clone()), config(data)).await.unwrap();
+    disk.crash_at(disk.operations() + 5 + seed * 7);
+    let body = |n: u64| vec![n as u8; 300];
+    let mut acknowledged = BTreeMap::<String, Vec<(u64, u64)>>::new();
+    'work: for round in 0.. {
+        let users: Vec<_> = (0..8).map(|n| format!("user-{n}")).collect();
+        let items: Vec<_> = users
+            .iter()
+            .zip(round * 8..)
+            .map(|(user, n)| message("alice", user, n, &body(n)))
+            .collect();
+        let request = v1::EnqueueRequest { items };
+        let Ok(response) = store.mailboxes.enqueue(request).await else { break };
+        for ((user, n), result) in
+            users.into_iter().zip(round * 8..).zip(response.into_inner().results)
+        {
+            if result.status() != ItemStatus::Ok {
+                break 'work;
             }
+            acknowledged.entry(user).or_default().push((n, result.stored[0].seq));
         }
-        let total: usize = acknowledged.values().map(Vec::len).sum();
-        assert!(total > 0 || seed < 2, "seed {seed}: the crash came before anything was sent");
-        // The store accepts new messages.
-        let sent = store.enqueue(message("alice", "bob", 1 << 40, b"after")).await;
-        assert_status(sent.status, ItemStatus::Ok);
-        store.server.shutdown().await;
     }
+    assert!(disk.is_down(), "only the power failure ends the loop");
+    let failure = store.server.wait().await;
+    assert!(!failure.reason.is_empty());
+    store.server.shutdown().await;
+    disk.power_cut();
+
+    let mut store = start_on(Arc::new(disk.clone()), config(data)).await.unwrap();
+    for (user, sent) in &acknowledged {
+        let page = store.fetch(device(user, 1)).await;
+        let found: Vec<_> = page.messages.iter().map(|m| m.seq).collect();
+        assert!(found.is_sorted());
+        for (n, seq) in sent {
+            let message = page.messages.iter().find(|m| m.seq == *seq);
+            let message = message.unwrap_or_else(|| panic!("seed {seed}: {user} lost {n}"));
+            assert_eq!(message.body, body(*n), "seed {seed}");
+        }
+    }
+    let total: usize = acknowledged.values().map(Vec::len).sum();
+    assert!(total > 0 || seed < 2, "seed {seed}: the crash came before anything was sent");
+    // The store accepts new messages.
+    let sent = store.enqueue(message("alice", "bob", 1 << 40, b"after")).await;
+    assert_status(sent.status, ItemStatus::Ok);
+    store.server.shutdown().await;
 }
