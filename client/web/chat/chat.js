@@ -1,10 +1,11 @@
 /** The page of the web chat. `client/` is the package of the web client. */
 import { Messenger } from "./client/index.js";
+import { showSafetyNumber, startDevices } from "./devices.js";
 import { Log } from "./log.js";
+import { startNotifications } from "./notifications.js";
+import { find, showError, showNotice } from "./page.js";
 
-/** @template {HTMLElement} [T=HTMLInputElement] @returns {T} */
-const find = (id) => document.getElementById(id);
-
+const compiling = WebAssembly.compileStreaming(fetch("client/switchboard_web_bg.wasm"));
 const parameters = new URLSearchParams(location.search);
 
 /** @type {Messenger} */
@@ -18,7 +19,10 @@ const log = new Log(find("log"), {
   markShown: (user, ids) => messenger.markShown(user, ids),
 });
 
-/** Splits `bob/2` into the user and the number of the device. Without a number, the browser chooses one. */
+/**
+ * Splits `bob/2` into the user and the number of the device. Without a number, the browser chooses
+ * one.
+ */
 async function chooseDevice(name) {
   const [, user, device] = /^(.*)\/(\d+)$/s.exec(name) ?? [];
   if (user) return { user, device: Number(device) };
@@ -26,7 +30,8 @@ async function chooseDevice(name) {
   const known = Number(localStorage.getItem(key));
   if (known) return { user: name, device: known };
   const { devices } = await load(`devices/${encodeURIComponent(name)}`);
-  // A random number, because other new browsers may choose one at the same time. Number 1 is for the command line.
+  // A random number, because other new browsers may choose one at the same time. Number 1 is for
+  // the command line.
   let free;
   do [free] = crypto.getRandomValues(new Uint16Array(1));
   while (free < 2 || devices.includes(free));
@@ -48,10 +53,6 @@ function updateAddress() {
   document.title = recipient ? `${recipient} – Switchboard` : "Switchboard";
 }
 
-function showNotice(text) {
-  find("notice").textContent = text;
-}
-
 const waitingNotice = (user) => `${user} has not been here yet. Your messages wait on this device.`;
 
 // Log in
@@ -60,21 +61,30 @@ const waitingNotice = (user) => `${user} has not been here yet. Your messages wa
 let token = sessionStorage.getItem("token") ?? undefined;
 
 async function start(name) {
-  const [{ gateways }, { user, device }] = await Promise.all([load("config.json"), chooseDevice(name)]);
-  messenger = await Messenger.open({ user, device, gateways, token: token && (() => token) });
+  const [{ gateways, push_key: pushKey }, { user, device }, module] = await Promise.all([
+    load("config.json"),
+    chooseDevice(name),
+    compiling,
+  ]);
+  messenger = await Messenger.open({
+    user,
+    device,
+    gateways,
+    module,
+    token: token && (() => token),
+  });
+  startDevices(messenger).catch(showError);
+  startNotifications(messenger, pushKey).catch(showError);
   subscribe();
   ownName = name;
   find("own-name").textContent = name;
-  find("same-name").textContent = user;
   find("open-safety").before(document.querySelector("label[for=recipient]"), find("recipient"));
   find("login").hidden = true;
   find("app").hidden = false;
-  const { connection, linkCode } = await messenger.status();
+  const { connection } = await messenger.status();
   // Another tab may have the device, so that reloading this one is not enough.
   if (connection.stopped && !connection.tokenRefused) await messenger.reconnect();
   else showConnection(connection);
-  if (linkCode) showLinkCode(linkCode);
-  await showConversations();
 }
 
 find("login").addEventListener("submit", async (event) => {
@@ -114,24 +124,28 @@ function subscribe() {
   messenger.on("waitingForKeys", ({ user }) => {
     if (user === recipient) showNotice(waitingNotice(user));
   });
-  messenger.on("keyChanged", ({ user }) => showNotice(`${user} has new keys: compare the safety number.`));
-  messenger.on("devicesAdded", ({ user, devices }) => showNotice(`New device of ${user}: ${devices.join(", ")}`));
-  messenger.on("invalidKeys", ({ user, reason }) => showNotice(`The keys of ${user} are not valid: ${reason}`));
+  messenger.on("keyChanged", ({ user }) =>
+    showNotice(`${user} has new keys: compare the safety number.`),
+  );
+  messenger.on("devicesAdded", ({ user, devices }) =>
+    showNotice(`New device of ${user}: ${devices.join(", ")}`),
+  );
+  messenger.on("invalidKeys", ({ user, reason }) =>
+    showNotice(`The keys of ${user} are not valid: ${reason}`),
+  );
   messenger.on("forged", ({ user }) => showNotice(`A forged message from ${user} was ignored.`));
-  messenger.on("updateNeeded", () => showNotice("Reload this page to read a message of a newer release."));
-  messenger.on("notLinked", ({ code }) => showLinkCode(code));
-  messenger.on("linked", () => {
-    find("link-notice").hidden = true;
-    find("new-device").close();
-    void showDevices();
-  });
-  messenger.on("removed", () => showNotice("Another device has removed this one."));
+  messenger.on("updateNeeded", () =>
+    showNotice("Reload this page to read a message of a newer release."),
+  );
   messenger.on("history", async ({ messages, total }) => {
     showNotice(messages < total ? `Earlier messages: ${messages} of ${total}` : "");
     await showConversations();
     if (recipient) await log.open(recipient);
   });
-  messenger.on("storageFailed", ({ reason }) => showNotice(`This browser cannot store messages: ${reason}`));
+  messenger.on("storageRecovered", () => showNotice(""));
+  messenger.on("storageFailed", ({ reason }) =>
+    showNotice(`This browser cannot store messages: ${reason}`),
+  );
 }
 
 function showConnection(state) {
@@ -153,10 +167,28 @@ function showConnection(state) {
 
 // Conversations
 
+let isListLoading = false;
+let isListStale = false;
+
+/** All calls during one query share the next query. */
 async function showConversations() {
-  const text = find("search").value.trim();
-  const items = text ? await findMessages(text) : await listConversations();
-  find("conversations").replaceChildren(...items);
+  isListStale = true;
+  if (isListLoading) return;
+  isListLoading = true;
+  while (isListStale) {
+    isListStale = false;
+    const text = find("search").value.trim();
+    await (text ? findMessages(text) : listConversations()).then(replaceList, showError);
+  }
+  isListLoading = false;
+}
+
+/** Keeps the keyboard's focus at its place in the list. @param {HTMLElement[]} items */
+function replaceList(items) {
+  const list = find("conversations");
+  const focused = [...list.children].findIndex((item) => item.contains(document.activeElement));
+  list.replaceChildren(...items);
+  items[focused]?.firstChild.focus();
 }
 
 async function listConversations() {
@@ -209,9 +241,9 @@ async function open(user) {
   find("app").classList.remove("shows-list");
   showNotice("");
   updateAddress();
+  find(user ? "message" : "recipient").focus();
   await log.open(user);
   await showConversations();
-  find(user ? "message" : "recipient").focus();
 }
 
 async function openTypedRecipient() {
@@ -249,66 +281,7 @@ find("message").addEventListener("keydown", (event) => {
   find("composer").requestSubmit();
 });
 
-// Safety number and devices
-
-find("open-safety").addEventListener("click", async () => {
-  const number = recipient && (await messenger.safetyNumber(recipient));
-  if (!number) return showNotice("The safety number exists after the first message.");
-  find("safety-user").textContent = recipient;
-  const groups = number.split(" ").map((group) => {
-    const element = document.createElement("span");
-    element.textContent = group;
-    return element;
-  });
-  find("safety-number").replaceChildren(...groups);
-  find("safety").showModal();
-});
-
-find("confirm-safety").addEventListener("click", () => messenger.confirmKey(recipient));
-
-async function showDevices() {
-  const devices = await messenger.devices(messenger.user);
-  const items = devices.map((device) => {
-    const item = document.createElement("li");
-    item.textContent = device === messenger.device ? `${device} (this device)` : `${device} `;
-    if (device !== messenger.device) {
-      const remove = document.createElement("button");
-      remove.type = "button";
-      remove.className = "quiet";
-      remove.textContent = "Remove";
-      remove.addEventListener("click", () => messenger.removeDevice(device));
-      item.append(remove);
-    }
-    return item;
-  });
-  find("device-list").replaceChildren(...items);
-}
-
-find("open-devices").addEventListener("click", async () => {
-  await showDevices();
-  find("devices").showModal();
-});
-
-find("link-form").addEventListener("submit", async (event) => {
-  event.preventDefault();
-  try {
-    await messenger.link(find("link-code").value);
-    find("link-problem").textContent = "";
-    find("devices").close();
-  } catch (error) {
-    find("link-problem").textContent = error.message;
-  }
-});
-
-function showLinkCode(code) {
-  find("own-code").textContent = code;
-  find("link-notice").hidden = false;
-}
-
-find("open-link").addEventListener("click", () => find("new-device").showModal());
-
-find("copy-code").addEventListener("click", () => navigator.clipboard.writeText(find("own-code").textContent));
-find("reset").addEventListener("click", () => messenger.resetAccount());
+find("open-safety").addEventListener("click", () => showSafetyNumber(recipient));
 
 // `?as=alice&to=bob` opens a conversation at once.
 if (parameters.get("as")) {

@@ -1,6 +1,6 @@
 /**
- * The messages of one conversation. It loads earlier messages when the user scrolls up. Each page is a list of its own,
- * because the browser skips the layout of lists that are not visible.
+ * The messages of one conversation. It loads earlier messages when the user scrolls up. Each page
+ * is a list of its own, because the browser skips the layout of lists that are not visible.
  */
 
 const STATES = ["waiting", "sent", "delivered", "read", "failed"];

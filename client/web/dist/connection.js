@@ -1,17 +1,21 @@
 /** The connection of a device to a gateway. It connects again by itself. */
+import { reasonOf } from "./errors.js";
+import { requestToken, TokenRenewal } from "./login_token.js";
 import { DeviceCore } from "./switchboard_web.js";
 const SUBPROTOCOL = "switchboard.v1";
 const PAUSE_MIN_MS = 250;
 const PAUSE_MAX_MS = 30_000;
 /** Time to connect and log in, and to answer a ping. */
 const ANSWER_TIMEOUT_MS = 15_000;
-/** Longer timeouts overflow. */
-const TIMER_MAX_MS = 2 ** 31 - 1;
+/** Hidden pages run their timers once a minute. A much longer gap means that the device slept. */
+const SLEEP_MIN_MS = 180_000;
+/** After this many refused tokens in a row, the connection stops. */
+const REFUSED_TOKENS_MAX = 4;
 /** An error of the application's token callback, or of the network. */
 function toEnd(error) {
     if (typeof error === "object" && error !== null && "retryAfterMs" in error)
         return error;
-    const reason = error instanceof Error ? error.message : String(error);
+    const reason = reasonOf(error);
     return { reason, isReplaced: false, isFatal: false, isTokenRefused: false, retryAfterMs: 0 };
 }
 export class Connection {
@@ -21,41 +25,64 @@ export class Connection {
     #isOnline = false;
     #isStopped = false;
     #attempts = 0;
+    #refusedTokens = 0;
+    #pushToken;
     #lastReceivedAt = 0;
+    /** When the next ping is due, by the wall clock. Other clocks stop while the machine sleeps. */
+    #pingDueAt = 0;
     /** The timer of the next attempt, of the login, or of the next ping. */
     #timer;
     #wakeTimer;
-    #renewalTimer;
+    #renewal;
     constructor(core, options) {
         this.#core = core;
         this.#options = options;
         globalThis.addEventListener?.("online", this.#connectNow);
+        globalThis.document?.addEventListener("visibilitychange", this.#connectNow);
     }
     /** Connects at once, also if the connection was stopped. Does nothing while it is connected. */
     reconnect() {
         this.#isStopped = false;
-        this.#attempts = 0;
+        this.#attempts = this.#refusedTokens = 0;
         if (!this.#socket)
             void this.#connect();
     }
+    /** Only a login can carry a push token, so a change ends the current connection. */
+    setPushToken(token) {
+        if (token === this.#pushToken)
+            return;
+        this.#pushToken = token;
+        if (this.#socket)
+            this.#end(toEnd("logging in with another push token"));
+    }
+    /** After a sleep, the socket may look open although the gateway has closed it long ago. */
+    #endIfSlept() {
+        const late = Date.now() - this.#pingDueAt;
+        if (!this.#isOnline || late < SLEEP_MIN_MS)
+            return;
+        this.#end(toEnd(`this device has slept for ${Math.round(late / 60_000)} minutes`));
+    }
     #connectNow = () => {
+        this.#endIfSlept();
         if (!this.#isStopped && !this.#isOnline)
             this.reconnect();
     };
     /** Ends the connection permanently. */
     close() {
         globalThis.removeEventListener?.("online", this.#connectNow);
+        globalThis.document?.removeEventListener("visibilitychange", this.#connectNow);
         this.#isStopped = true;
         const socket = this.#socket;
         this.#release();
-        if (socket?.readyState === WebSocket.OPEN)
+        if (socket && socket.readyState === socket.OPEN)
             socket.send(DeviceCore.goodbye());
         socket?.close();
     }
     /** Sends all frames that the device has ready. */
     flush() {
+        this.#endIfSlept();
         const socket = this.#socket;
-        if (!this.#isOnline || socket?.readyState !== WebSocket.OPEN)
+        if (!this.#isOnline || !socket || socket.readyState !== socket.OPEN)
             return;
         for (let frame = this.#core.nextFrame(performance.now()); frame;) {
             socket.send(frame);
@@ -75,7 +102,7 @@ export class Connection {
             throw new Error("no gateway configured: add one to `gateways`");
         let socket;
         try {
-            socket = new WebSocket(gateway, SUBPROTOCOL);
+            socket = new this.#options.WebSocket(gateway, SUBPROTOCOL);
         }
         catch (error) {
             return this.#end({ ...toEnd(error), isFatal: true });
@@ -88,48 +115,76 @@ export class Connection {
                 this.#end(toEnd(error));
         };
         this.#timer = setTimeout(() => end("the gateway does not respond"), ANSWER_TIMEOUT_MS);
-        socket.onclose = () => end("the gateway cannot be reached");
+        let closeReason = "the gateway cannot be reached";
+        // Browsers do not tell a page why a connection has failed, but Node.js does. A socket that is
+        // blocked by the page's policy reports only this event.
+        socket.onerror = (event) => {
+            const { message } = event;
+            end(message ? `${closeReason}: ${message}` : closeReason);
+        };
+        socket.onclose = () => end(closeReason);
         socket.onmessage = ({ data }) => {
             if (isCurrent())
                 this.#receive(data);
         };
         socket.onopen = async () => {
             try {
-                const frame = this.#core.hello((await token?.()) ?? "");
+                closeReason = "no login token: `token` does not answer";
+                const frame = this.#core.hello(await requestToken(token), this.#pushToken);
+                closeReason = "the connection to the gateway was lost";
                 if (isCurrent())
                     socket.send(frame);
             }
             catch (error) {
-                end(`no login token: ${toEnd(error).reason}`);
+                end(`no login token: ${reasonOf(error)}`);
             }
         };
     }
     #receive(data) {
-        let settings;
+        let answer;
         try {
             if (!(data instanceof ArrayBuffer))
                 throw new Error("the gateway has sent a text");
-            settings = this.#core.receiveFrame(new Uint8Array(data), performance.now());
+            answer = this.#core.receiveFrame(new Uint8Array(data), performance.now());
         }
         catch (error) {
             return this.#end(toEnd(error));
         }
-        if (settings)
-            this.#renewToken(settings.tokenExpiresAt);
-        if (settings?.keepaliveMs !== undefined) {
-            this.#isOnline = true;
-            this.#attempts = 0;
-            this.#options.onState({ online: true });
-            this.#schedulePing((settings.keepaliveMs || 30_000) / 2);
-        }
+        if (answer?.kind === "welcome")
+            this.#handleWelcome(answer);
+        if (answer)
+            this.#renewal?.schedule(answer.tokenExpiresAt);
+        if (answer?.kind === "renewed" && answer.error)
+            this.#report("renewalFailed", answer.error);
         this.#lastReceivedAt = performance.now();
         this.#options.onInput();
         this.flush();
     }
+    #handleWelcome(welcome) {
+        this.#isOnline = true;
+        this.#attempts = this.#refusedTokens = 0;
+        this.#renewal = new TokenRenewal({
+            token: this.#options.token,
+            serverTime: welcome.serverTime,
+            send: (token) => this.#socket?.send(DeviceCore.renew(token)),
+            onFailure: (reason) => this.#report("renewalFailed", reason),
+        });
+        this.#schedulePing((welcome.keepaliveMs || 30_000) / 2);
+        this.#options.onEvent({ type: "connection", detail: { online: true } });
+        if (welcome.pushTokenError)
+            this.#report("pushTokenRefused", welcome.pushTokenError);
+    }
+    #report(type, reason) {
+        this.#options.onEvent({ type, detail: { reason } });
+    }
     /** Browsers delay timers of hidden pages, so silence counts only after a ping. */
     #schedulePing(interval) {
         clearTimeout(this.#timer);
+        this.#pingDueAt = Date.now() + interval;
         this.#timer = setTimeout(() => {
+            this.#endIfSlept();
+            if (!this.#isOnline)
+                return;
             const sentAt = performance.now();
             this.#socket?.send(DeviceCore.ping());
             this.#timer = setTimeout(() => {
@@ -140,30 +195,11 @@ export class Connection {
             }, Math.min(ANSWER_TIMEOUT_MS, interval));
         }, interval);
     }
-    /** Sends another token when a fifth of the time is left. */
-    #renewToken(expiresAt) {
-        clearTimeout(this.#renewalTimer);
-        const { token } = this.#options;
-        if (!expiresAt || !token)
-            return;
-        const pause = Math.min(Math.max((expiresAt - Date.now()) * 0.8, 1_000), TIMER_MAX_MS);
-        this.#renewalTimer = setTimeout(async () => {
-            const socket = this.#socket;
-            try {
-                const frame = DeviceCore.renew(await token());
-                if (socket === this.#socket)
-                    socket?.send(frame);
-            }
-            catch {
-                // The next attempt follows. The connection ends when the current token has expired.
-                if (socket === this.#socket)
-                    this.#renewToken(expiresAt);
-            }
-        }, pause);
-    }
     #release() {
-        for (const timer of [this.#timer, this.#wakeTimer, this.#renewalTimer])
+        for (const timer of [this.#timer, this.#wakeTimer])
             clearTimeout(timer);
+        this.#renewal?.stop();
+        this.#renewal = undefined;
         const socket = this.#socket;
         this.#socket = undefined;
         this.#isOnline = false;
@@ -177,11 +213,14 @@ export class Connection {
         this.#core.disconnected(end.reason);
         this.#options.onInput();
         // A token callback can return a better token next time.
-        const isPermanent = end.isFatal && !(end.isTokenRefused && this.#options.token && this.#attempts < 3);
+        const triesAnotherToken = end.isTokenRefused && this.#options.token && ++this.#refusedTokens < REFUSED_TOKENS_MAX;
+        const isPermanent = end.isFatal && !triesAnotherToken;
         this.#isStopped ||= end.isReplaced || isPermanent;
         const { reason, isTokenRefused: tokenRefused } = end;
-        this.#options.onState({ online: false, reason, stopped: this.#isStopped, tokenRefused });
-        if (this.#isStopped)
+        const detail = { online: false, reason, stopped: this.#isStopped, tokenRefused };
+        this.#options.onEvent({ type: "connection", detail });
+        // A listener may have called `reconnect`.
+        if (this.#isStopped || this.#socket)
             return;
         const limit = Math.min(PAUSE_MAX_MS, PAUSE_MIN_MS * 2 ** this.#attempts++);
         const pause = Math.max(end.retryAfterMs, limit / 2 + (Math.random() * limit) / 2);

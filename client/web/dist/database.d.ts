@@ -1,40 +1,59 @@
 /**
- * The database of a device: its keys, and all messages.
+ * The database of a device. Browsers keep it in IndexedDB, and Node.js in LevelDB.
  *
  * ```text
  *  records    name ─▶ value                        keys, sessions, devices of other users
  *  messages   id │ key │ conversation │ state │ content
- *  settings   "owner" ─▶ the only tab that may write
+ *  settings   name ─▶ text                         choices of the application
  * ```
  */
-import { StoredDevice } from "./switchboard_web.js";
-import type { DeviceCore } from "./switchboard_web.js";
-import type { Conversation, Message, Page } from "./types.js";
-/** Another tab has taken over the device. */
-export declare class OwnerChangedError extends Error {
-    constructor();
+import { type StoredRow } from "./switchboard_web.js";
+import type { Message } from "./types.js";
+/** Ids up to this one are for the history from another device, which precedes all messages. */
+export declare const HISTORY_ID_MAX: number;
+export declare const REFUSED = 5;
+export declare const UNREAD = 16;
+/** A device loads the messages with these states when it starts. */
+export declare const UNFINISHED_STATES: number[];
+export interface MessageRow extends StoredRow {
+    /** Ids grow in the order of storing. */
+    id: number;
 }
-export declare class Database {
-    #private;
-    private constructor();
-    /** Opens the database, and makes this tab its only writer. */
-    static open(name: string): Promise<Database>;
-    close(): void;
-    /** Runs `work` in a transaction. Everything is durable when this resolves, or nothing was stored. */
-    write<T>(work: (transaction: WriteTransaction) => Promise<T>): Promise<T>;
-    load(): Promise<StoredDevice>;
-    /** The newest messages of a conversation before the message `before`, at most `count`. */
-    page(user: string, before: number | undefined, count: number): Promise<Page>;
-    /** The newest messages that contain a text in any letter case, newest first. */
-    search(text: string, count: number): Promise<Message[]>;
-    /** All conversations, the one with the newest message first. */
-    conversations(): Promise<Conversation[]>;
+export interface Database {
+    read<T>(work: (transaction: Transaction) => Promise<T>): Promise<T>;
+    /** All changes are durable when this resolves. Writes must not overlap. */
+    write<T>(work: (transaction: Transaction) => Promise<T>): Promise<T>;
+    close(): Promise<void>;
+    /** Called if the platform closes the database. */
+    onLost?: (reason: string) => void;
 }
-export declare class WriteTransaction {
-    #private;
-    constructor(transaction: IDBTransaction);
-    load(): Promise<StoredDevice>;
-    hasMessage(key: string): Promise<boolean>;
-    /** Stores the changes of a device, and loads what it needs. Returns the messages that are new. */
-    apply(core: DeviceCore): Promise<Message[]>;
+/** A transaction reads its own changes. It must not wait for anything but its own methods. */
+export interface Transaction {
+    records(): Promise<[name: string, value: Uint8Array][]>;
+    putRecord(name: string, value: Uint8Array): Promise<void>;
+    deleteRecord(name: string): Promise<void>;
+    setting(name: string): Promise<string | undefined>;
+    putSetting(name: string, value: string): Promise<void>;
+    findMessage(key: string): Promise<MessageRow | undefined>;
+    /** A message without an id gets the next one above `HISTORY_ID_MAX`. */
+    putMessage(row: StoredRow & {
+        id?: number;
+    }): Promise<void>;
+    countMessages(): Promise<number>;
+    countUnread(conversation: string): Promise<number>;
+    /** The messages with one of `UNFINISHED_STATES`, oldest first. */
+    unfinishedMessages(state: number): Promise<MessageRow[]>;
+    /** The highest id of a message that is at most `max`. */
+    lastId(max: number): Promise<number | undefined>;
+    /** The id of the message that follows `skip` others. */
+    idAt(skip: number): Promise<number | undefined>;
+    /** Up to `count` messages with ids from `first` on, oldest first. */
+    messagesFrom(first: number, count: number): Promise<MessageRow[]>;
+    /** Up to `count` messages of a conversation with ids below `before`, newest first. */
+    messagesBefore(conversation: string, before: number, count: number): Promise<MessageRow[]>;
+    /** The other users of all conversations. */
+    conversations(): Promise<string[]>;
 }
+export declare function isUnreadable(state: number): boolean;
+/** `undefined` for a message that this device cannot read yet. */
+export declare function toMessage(row: StoredRow): Message | undefined;

@@ -1,11 +1,15 @@
-import type { Conversation, Message, MessengerEvents, MessengerOptions, Page, Status } from "./types.js";
-export type AnyEvent = {
-    [Type in keyof MessengerEvents]: {
-        type: Type;
-        detail: MessengerEvents[Type];
-    };
-}[keyof MessengerEvents];
-/** The calls that any tab can make. Each of them may be repeated if the tab that runs the device has closed. */
+import type { Database } from "./database.js";
+import type { AnyEvent } from "./listeners.js";
+import type { Conversation, Message, MessengerOptions, Page, Status } from "./types.js";
+/** What differs between browsers and Node.js. */
+export interface Platform {
+    database: Database;
+    WebSocket: typeof WebSocket;
+}
+/**
+ * The calls that any tab can make. Each of them may be repeated if the tab that runs the device has
+ * closed.
+ */
 export interface DeviceCalls {
     status(): Status;
     send(id: string, to: string, body: string | Uint8Array): void;
@@ -20,15 +24,18 @@ export interface DeviceCalls {
     confirmKey(user: string): void;
     resetAccount(): void;
     reconnect(): void;
+    setPushToken(token: string): void;
 }
 export declare class Device {
     #private;
-    /** Called when the device has ended by itself, because another tab has taken it over, or because of an error. */
+    /**
+     * Called when the device has ended by itself, because another tab has taken it over, or because
+     * of an error.
+     */
     onEnd: (error: unknown) => void;
     private constructor();
-    static open(databaseName: string, options: MessengerOptions, onEvent: (event: AnyEvent) => void): Promise<Device>;
-    close(): void;
-    readonly calls: {
-        [Name in keyof DeviceCalls]: (...args: Parameters<DeviceCalls[Name]>) => Promise<ReturnType<DeviceCalls[Name]>>;
-    };
+    static open(platform: Platform, options: MessengerOptions, onEvent: (event: AnyEvent) => void): Promise<Device>;
+    close(): Promise<void>;
+    /** Fails with `OwnerChangedError` if the device is closed. */
+    call(name: keyof DeviceCalls, args: unknown[]): Promise<unknown>;
 }

@@ -1,12 +1,17 @@
 /**
- * The device that one tab runs for all tabs of its user. It stores the changes of each step in one transaction,
+ * A running device. It stores the changes of each step in one transaction,
  * and only then sends what follows from them.
  */
+import { applyChanges, loadDevice } from "./changes.js";
 import { Connection } from "./connection.js";
-import { Database, OwnerChangedError } from "./database.js";
+import { MessengerError, OwnerChangedError, reasonOf } from "./errors.js";
+import { listConversations, loadPage, searchMessages } from "./queries.js";
 import { DeviceCore } from "./switchboard_web.js";
 const TICK_INTERVAL_MS = 30_000;
-/** While messages wait for the first keys of a user, this device asks for them more often, up to a limit. */
+/**
+ * While messages wait for the first keys of a user, this device asks for them more often, up to a
+ * limit.
+ */
 const QUICK_TICK_INTERVAL_MS = 2_000;
 const QUICK_TICKS_MAX = 150;
 const STORAGE_RETRY_PAUSE_MS = 1_000;
@@ -27,33 +32,51 @@ export class Device {
     #status = {
         connection: { online: false, reason: "connecting", stopped: false, tokenRefused: false },
     };
-    /** Called when the device has ended by itself, because another tab has taken it over, or because of an error. */
+    /**
+     * Called when the device has ended by itself, because another tab has taken it over, or because
+     * of an error.
+     */
     onEnd = () => undefined;
-    constructor(core, database, options, onEvent) {
+    constructor(core, { database, WebSocket }, options, onEvent) {
         this.#core = core;
         this.#database = database;
         this.#user = options.user;
         this.#onEvent = onEvent;
         this.#connection = new Connection(core, {
+            WebSocket,
             gateways: options.gateways,
             token: options.token,
             onInput: () => void this.#run(),
-            onState: (connection) => {
-                this.#status = { ...this.#status, connection };
-                onEvent({ type: "connection", detail: connection });
+            onEvent: (event) => {
+                if (event.type === "connection")
+                    this.#status = { ...this.#status, connection: event.detail };
+                onEvent(event);
             },
         });
+        database.onLost = (reason) => {
+            onEvent({ type: "storageFailed", detail: { reason } });
+            this.#end(new Error(reason));
+        };
         this.#scheduleTick();
     }
-    static async open(databaseName, options, onEvent) {
-        const database = await Database.open(databaseName);
-        const core = new DeviceCore(options.user, options.device ?? 1, await database.load());
-        const device = new Device(core, database, options, onEvent);
-        device.#connection.reconnect();
-        return device;
+    static async open(platform, options, onEvent) {
+        try {
+            const [stored, pushToken] = await platform.database.read((transaction) => Promise.all([loadDevice(transaction), transaction.setting("pushToken")]));
+            const core = new DeviceCore(options.user, options.device ?? 1, stored);
+            const device = new Device(core, platform, options, onEvent);
+            device.#connection.setPushToken(pushToken);
+            device.#connection.reconnect();
+            return device;
+        }
+        catch (error) {
+            await platform.database.close();
+            throw error;
+        }
     }
     #scheduleTick() {
         clearTimeout(this.#tickTimer);
+        if (this.#isClosed)
+            return;
         const interval = this.#quickTicks > 0 ? QUICK_TICK_INTERVAL_MS : TICK_INTERVAL_MS;
         this.#tickTimer = setTimeout(() => {
             this.#quickTicks--;
@@ -63,20 +86,30 @@ export class Device {
         }, interval);
     }
     close() {
-        if (this.#isClosed)
-            return;
         this.#isClosed = true;
         clearTimeout(this.#tickTimer);
         this.#connection.close();
-        this.#database.close();
         for (const call of this.#calls.splice(0))
             call.reject(new OwnerChangedError());
+        return this.#database.close();
     }
-    calls = {
+    #end(error) {
+        if (this.#isClosed)
+            return;
+        void this.close();
+        this.onEnd(error);
+    }
+    /** Fails with `OwnerChangedError` if the device is closed. */
+    async call(name, args) {
+        if (this.#isClosed)
+            throw new OwnerChangedError();
+        return this.#handlers[name](...args);
+    }
+    #handlers = {
         status: async () => this.#status,
         send: (id, to, body) => this.#store(async (transaction) => {
             // A repeated call must not send the message twice.
-            if (await transaction.hasMessage(`${id}/${this.#user}`))
+            if (await transaction.findMessage(`${id}/${this.#user}`))
                 return;
             const [text, data] = typeof body === "string" ? [body, undefined] : [undefined, body];
             this.#core.send(id, to, text, data);
@@ -85,9 +118,9 @@ export class Device {
             await this.#store(() => this.#core.markShown(from, ids));
             this.#onEvent({ type: "shown", detail: { user: from, ids } });
         },
-        history: (user, before, count) => this.#database.page(user, before, count),
-        conversations: () => this.#database.conversations(),
-        search: (text, count) => this.#database.search(text, count),
+        history: (user, before, count) => this.#database.read((transaction) => loadPage(transaction, user, before, count)),
+        conversations: () => this.#database.read(listConversations),
+        search: (text, count) => this.#database.read((transaction) => searchMessages(transaction, text, count)),
         safetyNumber: async (user) => this.#core.safetyNumber(user),
         devices: async (user) => Array.from(this.#core.devices(user)),
         link: (code) => this.#store(() => this.#core.link(code)),
@@ -95,11 +128,13 @@ export class Device {
         confirmKey: (user) => this.#store(() => this.#core.confirmKey(user)),
         resetAccount: () => this.#store(() => this.#core.resetAccount()),
         reconnect: async () => this.#connection.reconnect(),
+        setPushToken: async (token) => {
+            await this.#store((transaction) => transaction.putSetting("pushToken", token));
+            this.#connection.setPushToken(token);
+        },
     };
     /** Runs a call in a transaction. Resolves when its changes are stored. */
     #store(run) {
-        if (this.#isClosed)
-            return Promise.reject(new OwnerChangedError());
         return new Promise((resolve, reject) => {
             this.#calls.push({ run, resolve, reject });
             void this.#run();
@@ -115,9 +150,9 @@ export class Device {
                 await this.#step();
         }
         catch (error) {
-            // The core has failed. The database has a consistent state, with which another device can start.
-            this.close();
-            this.onEnd(error);
+            // The core has failed. The database has a consistent state, with which another device can
+            // start.
+            this.#end(error);
         }
         finally {
             this.#isRunning = false;
@@ -131,7 +166,7 @@ export class Device {
         try {
             added = await this.#database.write(async (transaction) => {
                 if (core.begin())
-                    core.reload(await transaction.load());
+                    core.reload(await loadDevice(transaction));
                 core.handleInputs();
                 for (const call of calls) {
                     try {
@@ -139,10 +174,13 @@ export class Device {
                         stored.push(call);
                     }
                     catch (error) {
-                        call.reject(error);
+                        // The core refuses arguments with plain errors. Errors of the databases have a code.
+                        if (error instanceof WebAssembly.RuntimeError || "code" in Object(error))
+                            throw error;
+                        call.reject(new MessengerError("invalid", reasonOf(error)));
                     }
                 }
-                return transaction.apply(core);
+                return applyChanges(transaction, core);
             });
         }
         catch (error) {
@@ -153,6 +191,8 @@ export class Device {
             core.rollBack();
             return this.#reportStorageError(error);
         }
+        if (this.#hasStorageFailed)
+            this.#onEvent({ type: "storageRecovered", detail: {} });
         this.#hasStorageFailed = false;
         const events = core.commit();
         this.#connection.flush();
@@ -178,7 +218,7 @@ export class Device {
             return;
         if (!this.#hasStorageFailed) {
             this.#hasStorageFailed = true;
-            const reason = error instanceof Error ? error.message : String(error);
+            const reason = reasonOf(error);
             this.#onEvent({ type: "storageFailed", detail: { reason } });
         }
         await new Promise((resolve) => setTimeout(resolve, STORAGE_RETRY_PAUSE_MS));

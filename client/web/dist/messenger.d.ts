@@ -1,31 +1,30 @@
-import type { Conversation, Message, MessengerEvents, MessengerOptions, Page, Status } from "./types.js";
-type Listener<Type extends keyof MessengerEvents> = (detail: MessengerEvents[Type]) => void;
-/**
- * A device that encrypts its messages and keeps them in the browser.
- *
- * ```ts
- * const alice = await Messenger.open({ user: "alice", gateways: ["wss://chat.example.org"] });
- * alice.on("message", (message) => console.log(message.from, message.text));
- * await alice.send("bob", "hello");
- * ```
- */
-export declare class Messenger {
+/** The methods that an application calls, on all platforms. */
+import type { DeviceCalls } from "./device.js";
+import type { Listeners } from "./listeners.js";
+import { type InitInput } from "./switchboard_web.js";
+import type { Conversation, Listener, Message, MessengerEvents, MessengerOptions, Page, Status } from "./types.js";
+/** Passes calls to a device, which may run in another tab. */
+export interface DeviceHost {
+    call(name: keyof DeviceCalls, args: unknown[]): Promise<unknown>;
+    close(): Promise<void>;
+}
+/** Loads the WebAssembly module once. A second instance would replace the memory of the first. */
+export declare function loadModule(source: () => InitInput | Promise<InitInput> | undefined): Promise<void>;
+export declare function checkOptions({ user, device, gateways }: MessengerOptions): void;
+/** Creates an id whose order is the order of time (UUIDv7). */
+export declare function newMessageId(): string;
+export declare class BaseMessenger {
     #private;
     readonly user: string;
     readonly device: number;
-    private constructor();
-    /**
-     * Opens the device of a user, and creates it if this browser has none. Resolves when messages can be read and
-     * written, also without a connection.
-     */
-    static open(options: MessengerOptions): Promise<Messenger>;
+    protected constructor(options: MessengerOptions, listeners: Listeners, host: DeviceHost);
     /** Calls `listener` for each event of a type. Returns a function that removes it. */
     on<Type extends keyof MessengerEvents>(type: Type, listener: Listener<Type>): () => void;
     /** The connection, and the code that links this device if it is new. */
     status(): Promise<Status>;
     /**
-     * Writes a message. Resolves with its id when it is stored on this device. It is sent as soon as possible, also
-     * after a restart of the browser.
+     * Writes a message. Resolves with its id when it is stored on this device. It is sent as soon as
+     * possible, also after a restart.
      */
     send(to: string, body: string | Uint8Array): Promise<string>;
     /** The application has shown these messages of a user. The user sees them as read. */
@@ -48,15 +47,20 @@ export declare class Messenger {
     /** Removes another device of this user. */
     removeDevice(device: number): Promise<void>;
     /**
-     * The person who uses this device has seen that the key of a user has changed. Only then, the new devices of the
-     * user get earlier messages that they have requested.
+     * The person who uses this device has seen that the key of a user has changed. Only then, the new
+     * devices of the user get earlier messages that they have requested.
      */
     confirmKey(user: string): Promise<void>;
     /** Gives the user a new key and removes all other devices. For users who have lost them. */
     resetAccount(): Promise<void>;
     /** Connects now, also after the connection was stopped. */
     reconnect(): Promise<void>;
-    /** Ends the use in this tab. Messages that were not sent stay in the browser. */
-    close(): void;
+    /**
+     * Asks for wake-ups while this device is not connected. In a browser, pass the JSON of a
+     * `PushSubscription`. An empty token ends the wake-ups. The device stores the token, and logs in
+     * again if it has changed.
+     */
+    setPushToken(token: string): Promise<void>;
+    /** Ends the use in this tab or process. Messages that were not sent stay in the database. */
+    close(): Promise<void>;
 }
-export {};

@@ -1,6 +1,14 @@
 /* tslint:disable */
 /* eslint-disable */
 
+/** The answer to a login token. Times are by the clock of the gateway. Errors may be empty. */
+export type LoginAnswer = { tokenExpiresAt: number } & (
+| { kind: "welcome"; keepaliveMs: number; serverTime: number; pushTokenError: string }
+| { kind: "renewed"; error: string }
+);
+
+
+
 /** What the database has to do, in this order and in one transaction. */
 export type Change =
 | { kind: "putRecord"; name: string; value: Uint8Array }
@@ -77,9 +85,9 @@ export class DeviceCore {
      */
     hasInputs(): boolean;
     /**
-     * The first frame of a connection.
+     * The first frame of a connection. An empty `push_token` removes the stored one.
      */
-    hello(token: string): Uint8Array;
+    hello(token: string, push_token?: string | null): Uint8Array;
     /**
      * The answer to `loadHistory`: the next messages, with the state of each as its last byte, and
      * the number of all messages.
@@ -109,7 +117,7 @@ export class DeviceCore {
      * Handles a frame of the gateway. Returns the settings of the connection after `Welcome` and
      * `Renewed`. Throws a `ConnectionEnd` if the gateway ends the connection.
      */
-    receiveFrame(frame: Uint8Array | number[], now_ms: number): { keepaliveMs?: number; tokenExpiresAt: number } | undefined;
+    receiveFrame(frame: Uint8Array | number[], now_ms: number): LoginAnswer | undefined;
     /**
      * Replaces the state by that of the database, after a transaction has failed.
      */
@@ -182,6 +190,17 @@ export class StoredDevice {
 export function decodeMessage(content: Uint8Array | number[], state: number): any;
 
 /**
+ * The square of a QR code, row by row: 1 for a dark module, 0 for a light one.
+ */
+export function encodeQrCode(text: string): Uint8Array;
+
+/**
+ * Returns the content of an envelope. `from_keys` is the agreement key of the sending device,
+ * followed by its signing key.
+ */
+export function openEnvelope(recipient: StoredDevice, to_user: string, from_user: string, from_device: number, from_keys: Uint8Array | number[], message_id: Uint8Array | number[], body: Uint8Array | number[]): any;
+
+/**
  * The content of a message of the database, after it was refused. `undefined` if it is damaged.
  */
 export function withRefusal(content: Uint8Array | number[], reason: string): Uint8Array | undefined;
@@ -201,7 +220,7 @@ export interface InitOutput {
     readonly devicecore_goodbye: (a: number) => void;
     readonly devicecore_handleInputs: (a: number) => void;
     readonly devicecore_hasInputs: (a: number) => number;
-    readonly devicecore_hello: (a: number, b: number, c: number, d: number) => void;
+    readonly devicecore_hello: (a: number, b: number, c: number, d: number, e: number, f: number) => void;
     readonly devicecore_historyLoaded: (a: number, b: number, c: number, d: number, e: number) => void;
     readonly devicecore_link: (a: number, b: number, c: number, d: number) => void;
     readonly devicecore_markShown: (a: number, b: number, c: number, d: number, e: number, f: number) => void;
@@ -220,6 +239,8 @@ export interface InitOutput {
     readonly devicecore_takeChanges: (a: number) => any;
     readonly devicecore_tick: (a: number) => void;
     readonly devicecore_wakeAt: (a: number, b: number) => void;
+    readonly encodeQrCode: (a: number, b: number, c: number) => void;
+    readonly openEnvelope: (a: number, b: number, c: number, d: number, e: number, f: number, g: number, h: number, i: number, j: number, k: number, l: number, m: number) => void;
     readonly storeddevice_addMessage: (a: number, b: number, c: number, d: number) => number;
     readonly storeddevice_addRecord: (a: number, b: number, c: number, d: number, e: number) => void;
     readonly storeddevice_new: () => number;

@@ -105,21 +105,31 @@ export class DeviceCore {
         return ret !== 0;
     }
     /**
-     * The first frame of a connection.
+     * The first frame of a connection. An empty `push_token` removes the stored one.
      * @param {string} token
+     * @param {string | null} [push_token]
      * @returns {Uint8Array}
      */
-    hello(token) {
+    hello(token, push_token) {
         try {
             const retptr = wasm.__wbindgen_add_to_stack_pointer(-16) >>> 0;
-            const ptr0 = passStringToWasm0(token, wasm.__wbindgen_export, wasm.__wbindgen_export2);
-            const len0 = WASM_VECTOR_LEN;
-            wasm.devicecore_hello(retptr, this.__wbg_ptr, ptr0, len0);
+            let ptr0, len0, ptr1, len1;
+            try {
+                ptr0 = passStringToWasm0(token, wasm.__wbindgen_export, wasm.__wbindgen_export2);
+                len0 = WASM_VECTOR_LEN;
+                ptr1 = isLikeNone(push_token) ? 0 : passStringToWasm0(push_token, wasm.__wbindgen_export, wasm.__wbindgen_export2);
+                len1 = WASM_VECTOR_LEN;
+            } catch (e) {
+                if (ptr1) { wasm.__wbindgen_export3(ptr1, len1 * 1, 1); }
+                if (ptr0) { wasm.__wbindgen_export3(ptr0, len0 * 1, 1); }
+                throw e;
+            }
+            wasm.devicecore_hello(retptr, this.__wbg_ptr, ptr0, len0, ptr1, len1);
             var r0 = getDataViewMemory0().getInt32(retptr + 4 * 0, true);
             var r1 = getDataViewMemory0().getInt32(retptr + 4 * 1, true);
-            var v2 = getArrayU8FromWasm0(r0, r1).slice();
+            var v3 = getArrayU8FromWasm0(r0, r1).slice();
             wasm.__wbindgen_export3(r0, r1 * 1, 1);
-            return v2;
+            return v3;
         } finally {
             wasm.__wbindgen_add_to_stack_pointer(16);
         }
@@ -264,7 +274,7 @@ export class DeviceCore {
      * `Renewed`. Throws a `ConnectionEnd` if the gateway ends the connection.
      * @param {Uint8Array | number[]} frame
      * @param {number} now_ms
-     * @returns {{ keepaliveMs?: number; tokenExpiresAt: number } | undefined}
+     * @returns {LoginAnswer | undefined}
      */
     receiveFrame(frame, now_ms) {
         try {
@@ -535,6 +545,84 @@ export function decodeMessage(content, state) {
     const len0 = WASM_VECTOR_LEN;
     const ret = wasm.decodeMessage(ptr0, len0, val2);
     return ret;
+}
+
+/**
+ * The square of a QR code, row by row: 1 for a dark module, 0 for a light one.
+ * @param {string} text
+ * @returns {Uint8Array}
+ */
+export function encodeQrCode(text) {
+    try {
+        const retptr = wasm.__wbindgen_add_to_stack_pointer(-16) >>> 0;
+        const ptr0 = passStringToWasm0(text, wasm.__wbindgen_export, wasm.__wbindgen_export2);
+        const len0 = WASM_VECTOR_LEN;
+        wasm.encodeQrCode(retptr, ptr0, len0);
+        var r0 = getDataViewMemory0().getInt32(retptr + 4 * 0, true);
+        var r1 = getDataViewMemory0().getInt32(retptr + 4 * 1, true);
+        var r2 = getDataViewMemory0().getInt32(retptr + 4 * 2, true);
+        var r3 = getDataViewMemory0().getInt32(retptr + 4 * 3, true);
+        if (r3) {
+            throw takeFromExternrefTable0(r2);
+        }
+        var v2 = getArrayU8FromWasm0(r0, r1).slice();
+        wasm.__wbindgen_export3(r0, r1 * 1, 1);
+        return v2;
+    } finally {
+        wasm.__wbindgen_add_to_stack_pointer(16);
+    }
+}
+
+/**
+ * Returns the content of an envelope. `from_keys` is the agreement key of the sending device,
+ * followed by its signing key.
+ * @param {StoredDevice} recipient
+ * @param {string} to_user
+ * @param {string} from_user
+ * @param {number} from_device
+ * @param {Uint8Array | number[]} from_keys
+ * @param {Uint8Array | number[]} message_id
+ * @param {Uint8Array | number[]} body
+ * @returns {any}
+ */
+export function openEnvelope(recipient, to_user, from_user, from_device, from_keys, message_id, body) {
+    try {
+        const retptr = wasm.__wbindgen_add_to_stack_pointer(-16) >>> 0;
+        const val7 = +from_device;
+        let ptr0, ptr1, len1, ptr2, len2, ptr3, len3, ptr4, len4, ptr5, len5;
+        try {
+            _assertClass(recipient, StoredDevice);
+            ptr0 = recipient.__destroy_into_raw();
+            ptr1 = passStringToWasm0(to_user, wasm.__wbindgen_export, wasm.__wbindgen_export2);
+            len1 = WASM_VECTOR_LEN;
+            ptr2 = passStringToWasm0(from_user, wasm.__wbindgen_export, wasm.__wbindgen_export2);
+            len2 = WASM_VECTOR_LEN;
+            ptr3 = passArray8ToWasm0(from_keys, wasm.__wbindgen_export);
+            len3 = WASM_VECTOR_LEN;
+            ptr4 = passArray8ToWasm0(message_id, wasm.__wbindgen_export);
+            len4 = WASM_VECTOR_LEN;
+            ptr5 = passArray8ToWasm0(body, wasm.__wbindgen_export);
+            len5 = WASM_VECTOR_LEN;
+        } catch (e) {
+            if (ptr5) { wasm.__wbindgen_export3(ptr5, len5 * 1, 1); }
+            if (ptr4) { wasm.__wbindgen_export3(ptr4, len4 * 1, 1); }
+            if (ptr3) { wasm.__wbindgen_export3(ptr3, len3 * 1, 1); }
+            if (ptr2) { wasm.__wbindgen_export3(ptr2, len2 * 1, 1); }
+            if (ptr1) { wasm.__wbindgen_export3(ptr1, len1 * 1, 1); }
+            if (ptr0) wasm.__wbg_storeddevice_free(ptr0, 1);
+            throw e;
+        }
+        wasm.openEnvelope(retptr, ptr0, ptr1, len1, ptr2, len2, val7, ptr3, len3, ptr4, len4, ptr5, len5);
+        var r0 = getDataViewMemory0().getInt32(retptr + 4 * 0, true);
+        var r1 = getDataViewMemory0().getInt32(retptr + 4 * 1, true);
+        var r2 = getDataViewMemory0().getInt32(retptr + 4 * 2, true);
+        if (r2) {
+            throw takeFromExternrefTable0(r1);
+        }
+        return takeFromExternrefTable0(r0);
+    } finally {
+        wasm.__wbindgen_add_to_stack_pointer(16);
+    }
 }
 
 /**

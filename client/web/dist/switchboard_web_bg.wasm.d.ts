@@ -12,7 +12,7 @@ export const devicecore_disconnected: (a: number, b: number, c: number) => void;
 export const devicecore_goodbye: (a: number) => void;
 export const devicecore_handleInputs: (a: number) => void;
 export const devicecore_hasInputs: (a: number) => number;
-export const devicecore_hello: (a: number, b: number, c: number, d: number) => void;
+export const devicecore_hello: (a: number, b: number, c: number, d: number, e: number, f: number) => void;
 export const devicecore_historyLoaded: (a: number, b: number, c: number, d: number, e: number) => void;
 export const devicecore_link: (a: number, b: number, c: number, d: number) => void;
 export const devicecore_markShown: (a: number, b: number, c: number, d: number, e: number, f: number) => void;
@@ -31,6 +31,8 @@ export const devicecore_sentLoaded: (a: number, b: number, c: number, d: number,
 export const devicecore_takeChanges: (a: number) => any;
 export const devicecore_tick: (a: number) => void;
 export const devicecore_wakeAt: (a: number, b: number) => void;
+export const encodeQrCode: (a: number, b: number, c: number) => void;
+export const openEnvelope: (a: number, b: number, c: number, d: number, e: number, f: number, g: number, h: number, i: number, j: number, k: number, l: number, m: number) => void;
 export const storeddevice_addMessage: (a: number, b: number, c: number, d: number) => number;
 export const storeddevice_addRecord: (a: number, b: number, c: number, d: number, e: number) => void;
 export const storeddevice_new: () => number;

@@ -3,28 +3,21 @@
 use std::{
     collections::HashMap,
     sync::mpsc::{Receiver, Sender, channel},
-    time::Duration,
 };
 
 use js_sys::Array;
-use prost::Message as _;
-use switchboard_api::device::v1::{
-    ClientFrame, Goodbye, Hello, Ping, Renew, ServerFrame, client_frame::Frame, server_frame,
-};
 use switchboard_core::{
     MessengerState,
     messenger::{
         Action, EncryptedMessage, HeldMessages, MessageBody, MessageState, MessengerEvent,
         MessengerOutput, StoredMessage,
     },
-    protocol::{
-        Callback, DeviceProtocol, Disconnect, Event, KeyStatus, Outgoing, SendError, SendOptions,
-    },
+    protocol::{Callback, DeviceProtocol, Event, Outgoing, SendError, SendOptions},
 };
 use wasm_bindgen::prelude::{JsError, JsValue, wasm_bindgen};
 
 use crate::{
-    convert::{self, id_from_text, object, user_from_text},
+    convert::{self, id_from_text, user_from_text},
     input::Input,
     stored_device::StoredDevice,
 };
@@ -44,7 +37,7 @@ const SEEN_IDS_MAX: usize = 4_096;
 #[derive(Debug)]
 pub struct DeviceCore {
     pub(crate) messenger: MessengerState,
-    protocol: DeviceProtocol,
+    pub(crate) protocol: DeviceProtocol,
     /// The senders of messages that are being reported as read, by message id.
     pub(crate) reported: HashMap<[u8; 16], Vec<u8>>,
     /// The inputs of the current transaction. After a failure, the next one handles them again.
@@ -321,99 +314,6 @@ impl DeviceCore {
     pub fn safety_number(&self, user: &str) -> Option<String> {
         self.messenger.safety_number(&user_from_text(user)).map(|number| number.to_string())
     }
-}
-
-/// The connection. `now_ms` is the time since the start of the page.
-#[wasm_bindgen]
-impl DeviceCore {
-    /// The first frame of a connection.
-    #[must_use]
-    pub fn hello(&self, token: String) -> Vec<u8> {
-        encode(Frame::Hello(Hello {
-            user: self.messenger.user().to_vec().into(),
-            device: self.messenger.device().into(),
-            token,
-            ..Hello::default()
-        }))
-    }
-
-    /// Handles a frame of the gateway. Returns the settings of the connection after `Welcome` and
-    /// `Renewed`. Throws a `ConnectionEnd` if the gateway ends the connection.
-    #[wasm_bindgen(
-        js_name = receiveFrame,
-        unchecked_return_type = "{ keepaliveMs?: number; tokenExpiresAt: number } | undefined"
-    )]
-    pub fn receive_frame(&mut self, frame: &[u8], now_ms: f64) -> Result<JsValue, JsValue> {
-        let end = |end: &Disconnect| convert::connection_end(end);
-        let frame = ServerFrame::decode(frame)
-            .map_err(|error| end(&Disconnect::temporary(format!("not a frame: {error}"))))?;
-        match frame.frame {
-            Some(server_frame::Frame::Welcome(welcome)) => {
-                self.protocol.set_key_status(KeyStatus {
-                    one_time_keys: welcome.one_time_keys,
-                    device_list_version: welcome.device_list_version,
-                });
-                let (epoch, backlog) = (welcome.epoch, welcome.backlog);
-                self.protocol.start_connection(epoch, backlog, welcome.server_time_ms);
-                Ok(object(&[
-                    ("keepaliveMs", welcome.keepalive_ms.into()),
-                    ("tokenExpiresAt", (welcome.token_expires_at_ms as f64).into()),
-                ]))
-            }
-            Some(server_frame::Frame::Renewed(renewed)) => {
-                Ok(object(&[("tokenExpiresAt", (renewed.token_expires_at_ms as f64).into())]))
-            }
-            _ => {
-                let received = self.protocol.receive_frame(frame, since_start(now_ms));
-                received.map_err(|disconnect| end(&disconnect))?;
-                Ok(JsValue::UNDEFINED)
-            }
-        }
-    }
-
-    /// The connection has ended.
-    pub fn disconnected(&mut self, reason: &str) {
-        self.protocol.end_connection(&Disconnect::temporary(reason));
-    }
-
-    /// The next frame to send, if there is one.
-    #[wasm_bindgen(js_name = nextFrame)]
-    pub fn next_frame(&mut self, now_ms: f64) -> Option<Vec<u8>> {
-        self.protocol.next_frame(since_start(now_ms)).map(|frame| frame.encode_to_vec())
-    }
-
-    /// When to call [`Self::next_frame`] again if nothing else happens.
-    #[wasm_bindgen(js_name = wakeAt)]
-    #[must_use]
-    pub fn wake_at(&self) -> Option<f64> {
-        self.protocol.wake_at().map(|time| time.as_secs_f64() * 1000.0)
-    }
-
-    /// A sign of life.
-    #[must_use]
-    pub fn ping() -> Vec<u8> {
-        encode(Frame::Ping(Ping::default()))
-    }
-
-    /// Replaces the login token of the connection.
-    #[must_use]
-    pub fn renew(token: String) -> Vec<u8> {
-        encode(Frame::Renew(Renew { token }))
-    }
-
-    /// The last frame of a connection.
-    #[must_use]
-    pub fn goodbye() -> Vec<u8> {
-        encode(Frame::Goodbye(Goodbye {}))
-    }
-}
-
-fn encode(frame: Frame) -> Vec<u8> {
-    ClientFrame { frame: Some(frame) }.encode_to_vec()
-}
-
-fn since_start(now_ms: f64) -> Duration {
-    Duration::try_from_secs_f64(now_ms / 1000.0).unwrap_or_default()
 }
 
 fn unix_ms() -> u64 {

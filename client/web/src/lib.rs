@@ -4,7 +4,7 @@
 //!  TypeScript                        this crate                  client/core
 //!  WebSocket  ── receiveFrame ─────▶ ┌────────────┐ ─▶ DeviceProtocol
 //!             ◀─ nextFrame ───────── │ DeviceCore │
-//!  IndexedDB  ◀─ takeChanges ─────── │            │ ─▶ MessengerState
+//!  database   ◀─ takeChanges ─────── │            │ ─▶ MessengerState
 //!  application ◀ commit (events) ─── └────────────┘
 //! ```
 //! Like `client/core`, this crate does no input or output. `ts/device.ts` calls it, and stores all
@@ -15,9 +15,14 @@
 
 mod convert;
 mod device_core;
+mod envelope;
+mod frames;
 mod input;
+mod qr_code;
 mod stored_device;
 
 pub use convert::{decode_message, with_refusal};
 pub use device_core::DeviceCore;
+pub use envelope::open_envelope;
+pub use qr_code::encode_qr_code;
 pub use stored_device::StoredDevice;

@@ -3,18 +3,12 @@
 /**
  * The progress of a message.
  *
- * - Written by this user: `waiting` (stored on this device only), `sent` (durable at the server), `delivered`,
- *   `read`, or `failed` (refused permanently).
+ * - Written by this user: `waiting` (stored on this device only), `sent` (durable at the server),
+ *   `delivered`, `read`, or `failed` (refused permanently).
  * - Received: `unread`, or `shown`.
  */
 export type MessageState =
-  | "waiting"
-  | "sent"
-  | "delivered"
-  | "read"
-  | "failed"
-  | "unread"
-  | "shown";
+  "waiting" | "sent" | "delivered" | "read" | "failed" | "unread" | "shown";
 
 export interface Message {
   /** Unique among the messages of its sender. */
@@ -59,8 +53,8 @@ export type ConnectionState =
       online: false;
       reason: string;
       /**
-       * The client does not connect again by itself: the login was refused, or the same device has connected
-       * from elsewhere. Call `reconnect` to try again.
+       * The client does not connect again by itself: the login was refused, or the same device has
+       * connected from elsewhere. Call `reconnect` to try again.
        */
       stopped: boolean;
       /** The login token is missing, invalid or expired. */
@@ -77,7 +71,10 @@ export interface Status {
 export interface MessengerEvents {
   /** A message was stored: a received one, or one that this user has written on any device. */
   message: Message;
-  /** A message of this user has reached a state. States may arrive in any order; the highest one is valid. */
+  /**
+   * A message of this user has reached a state. States may arrive in any order; the highest one is
+   * valid.
+   */
   state: { id: string; state: MessageState };
   /** A message was refused permanently. */
   notSent: { id: string; reason: string };
@@ -107,9 +104,22 @@ export interface MessengerEvents {
   removed: Record<never, never>;
   /** Earlier messages have arrived at this device, or were sent to a new one. */
   history: { device: number; messages: number; total: number };
-  /** The database cannot be written, for example because no space is left. Nothing is acknowledged until it can. */
+  /**
+   * The database cannot be written, for example because no space is left. Nothing is acknowledged
+   * until it can.
+   */
   storageFailed: { reason: string };
+  /** The database can be written again. */
+  storageRecovered: Record<never, never>;
+  /** The browser does not promise to keep the database. Ask with `navigator.storage.persist()`. */
+  storageTemporary: { reason: string };
+  /** The login token was not renewed. The client tries again until the current one expires. */
+  renewalFailed: { reason: string };
+  /** The gateway has not stored the push token. */
+  pushTokenRefused: { reason: string };
 }
+
+export type Listener<Type extends keyof MessengerEvents> = (detail: MessengerEvents[Type]) => void;
 
 export interface MessengerOptions {
   /** The id of the user, 1 to 64 bytes in UTF-8. */
@@ -118,8 +128,13 @@ export interface MessengerOptions {
   device?: number;
   /** WebSocket addresses of gateways, for example `wss://chat.example.org`. */
   gateways: string[];
-  /** Returns a login token of your back end. Called for each connection, and before the token expires. */
+  /**
+   * Returns a login token of your back end. Called for each connection, and before the token
+   * expires.
+   */
   token?: () => string | Promise<string>;
+  /** Listeners that also get the events during `open`. */
+  on?: { [Type in keyof MessengerEvents]?: Listener<Type> };
   /** `switchboard_web_bg.wasm`, or its address, if it does not lie beside the scripts. */
-  module?: string | URL | BufferSource | WebAssembly.Module;
+  module?: string | URL | BufferSource | WebAssembly.Module | Promise<Response>;
 }

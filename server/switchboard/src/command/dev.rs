@@ -3,6 +3,7 @@
 //! The servers start in the order store, chat, gateway, and stop in the reverse order, so that the
 //! gateway can still store the last acknowledgements of its devices.
 
+mod vapid_key;
 mod web_chat;
 
 use std::fs;
@@ -11,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde::{Deserialize, Serialize};
-use switchboard_chat::ChatConfig;
+use switchboard_chat::{ChatConfig, PushConfig};
 use switchboard_gateway::{GatewayConfig, SigningKey};
 use switchboard_process::addresses;
 use switchboard_process::config::{Config, Faults, string_list};
@@ -42,6 +43,9 @@ const SERVER_ROLES: [CertificateRole; 3] =
 
 /// The file with an API key, in the data directory.
 const API_KEY_FILE: &str = "api-key";
+
+/// Push services require a contact address.
+const VAPID_SUBJECT: &str = "mailto:switchboard-dev@example.org";
 
 /// The directory for certificates in the data directory.
 const TLS_DIR: &str = "tls";
@@ -151,6 +155,8 @@ struct DevConfig {
     /// Store, chat and gateway share the certificate.
     #[serde(flatten)]
     credentials: CredentialFiles,
+    /// Without `vapid_key_file`, `dev` keeps a key in the data directory.
+    push: PushConfig,
     log: LogConfig,
 }
 
@@ -177,6 +183,7 @@ impl Default for DevConfig {
             auth_audience: None,
             insecure: false,
             credentials: CredentialFiles::default(),
+            push: PushConfig { vapid_subject: VAPID_SUBJECT.to_owned(), ..PushConfig::default() },
             log: LogConfig { filter: "warn,openraft=error".to_owned(), ..LogConfig::default() },
         }
     }
@@ -203,9 +210,11 @@ impl Config for DevConfig {
         ] {
             faults.check_plain_text(key, address, self.insecure);
         }
-        // This checks the settings that `dev` passes to the gateway. The other settings of the
-        // gateway have valid defaults.
+        // This checks the settings that `dev` passes to the gateway and the chat. Their other
+        // settings have valid defaults.
         self.gateway().validate(faults);
+        ChatConfig { push: self.push.clone(), insecure: self.insecure, ..ChatConfig::default() }
+            .validate(faults);
         self.log.validate("log", faults);
     }
 }
@@ -322,6 +331,8 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
     let store_address = address_of(store.addresses(), "store-grpc")
         .ok_or_else(|| CommandError::new("the store has no gRPC listener"))?;
     let store_addresses = vec![store_address.to_string()];
+    let vapid_key_file =
+        config.push.vapid_key_file.clone().map_or_else(|| vapid_key::ensure_file(data), Ok)?;
     let mut chat = switchboard_chat::start(ChatConfig {
         store: store_addresses.clone(),
         name: Some("dev".to_owned()),
@@ -329,6 +340,7 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
         http: config.http_chat,
         insecure: config.insecure,
         credentials: config.credentials.clone(),
+        push: PushConfig { vapid_key_file: Some(vapid_key_file.clone()), ..config.push.clone() },
         ..ChatConfig::default()
     })
     .await
@@ -357,7 +369,8 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
         let credentials = config.credentials.load().context("cannot read the certificate")?;
         let options = ClientOptions::default().with_credentials(credentials);
         let store = Client::connect(&store_addresses, options).context("cannot call the store")?;
-        let _ = web_chat_servers.set(web_chat::Servers { websocket, store });
+        let push_key = vapid_key::read_public_key(&vapid_key_file)?;
+        let _ = web_chat_servers.set(web_chat::Servers { websocket, store, push_key });
     }
     announce_addresses(&store);
     announce_addresses(&chat);

@@ -30,10 +30,12 @@ fn linked_files(path: &str, body: &str) -> Vec<String> {
         let is_import_name = text.ends_with("_bg.js");
         endings.iter().any(|ending| text.ends_with(ending)) && !is_import_name
     };
-    quoted
-        .filter(is_file)
-        .map(|text| format!("{folder}{}", text.trim_start_matches("./")))
-        .collect()
+    let parent = &folder[..=folder.trim_end_matches('/').rfind('/').unwrap()];
+    let resolve = |text: &str| match text.strip_prefix("../") {
+        Some(name) => format!("{parent}{name}"),
+        None => format!("{folder}{}", text.trim_start_matches("./")),
+    };
+    quoted.filter(is_file).map(resolve).collect()
 }
 
 #[test]

@@ -24,14 +24,27 @@ macro_rules! files {
 files! {
     "": "text/html; charset=utf-8" = "chat/index.html",
     "chat.css": "text/css" = "chat/chat.css",
-    "chat.js": "text/javascript" = "chat/chat.js",
-    "log.js": "text/javascript" = "chat/log.js",
     "icon.svg": "image/svg+xml" = "chat/icon.svg",
-    "client/index.js": "text/javascript" = "dist/index.js",
-    "client/messenger.js": "text/javascript" = "dist/messenger.js",
-    "client/device.js": "text/javascript" = "dist/device.js",
+    "chat.js": "text/javascript" = "chat/chat.js",
+    "devices.js": "text/javascript" = "chat/devices.js",
+    "log.js": "text/javascript" = "chat/log.js",
+    "notifications.js": "text/javascript" = "chat/notifications.js",
+    "page.js": "text/javascript" = "chat/page.js",
+    "service_worker.js": "text/javascript" = "chat/service_worker.js",
+    "client/browser/indexed_database.js": "text/javascript" = "dist/browser/indexed_database.js",
+    "client/browser/shared_device.js": "text/javascript" = "dist/browser/shared_device.js",
+    "client/changes.js": "text/javascript" = "dist/changes.js",
     "client/connection.js": "text/javascript" = "dist/connection.js",
     "client/database.js": "text/javascript" = "dist/database.js",
+    "client/device.js": "text/javascript" = "dist/device.js",
+    "client/errors.js": "text/javascript" = "dist/errors.js",
+    "client/exports.js": "text/javascript" = "dist/exports.js",
+    "client/index.js": "text/javascript" = "dist/index.js",
+    "client/listeners.js": "text/javascript" = "dist/listeners.js",
+    "client/login_token.js": "text/javascript" = "dist/login_token.js",
+    "client/messenger.js": "text/javascript" = "dist/messenger.js",
+    "client/qr_code.js": "text/javascript" = "dist/qr_code.js",
+    "client/queries.js": "text/javascript" = "dist/queries.js",
     "client/switchboard_web.js": "text/javascript" = "dist/switchboard_web.js",
     "client/switchboard_web_bg.wasm": "application/wasm" = "dist/switchboard_web_bg.wasm",
 }
@@ -41,6 +54,8 @@ pub(super) struct Servers {
     /// The address of the gateway's WebSocket listener.
     pub(super) websocket: SocketAddr,
     pub(super) store: Client,
+    /// The public VAPID key, with which browsers subscribe to Web Push.
+    pub(super) push_key: String,
 }
 
 /// It is set when the servers have started.
@@ -59,7 +74,7 @@ pub(super) fn router(servers: &RunningServers) -> Router {
 
 async fn serve_page(State(servers): State<RunningServers>, headers: HeaderMap) -> Response {
     if let Some(gateway) = gateway_url(&servers, &headers) {
-        return serve_file("", &gateway);
+        return serve_file("", &policy_source(&gateway));
     }
     let refresh = [(header::REFRESH, "1")];
     (StatusCode::SERVICE_UNAVAILABLE, refresh, "Switchboard is starting.\n").into_response()
@@ -67,7 +82,8 @@ async fn serve_page(State(servers): State<RunningServers>, headers: HeaderMap) -
 
 async fn serve_config(State(servers): State<RunningServers>, headers: HeaderMap) -> Json<Value> {
     let gateways: Vec<String> = gateway_url(&servers, &headers).into_iter().collect();
-    Json(json!({ "gateways": gateways }))
+    let push_key = servers.get().map(|servers| &servers.push_key);
+    Json(json!({ "gateways": gateways, "push_key": push_key }))
 }
 
 async fn serve_devices(
@@ -99,15 +115,28 @@ fn gateway_url(servers: &RunningServers, headers: &HeaderMap) -> Option<String> 
         return Some(format!("ws://{address}"));
     }
     // The gateway listens on all addresses, so the one with which the browser gets this page works.
-    let host = headers.get(header::HOST)?.to_str().ok()?;
+    url_on_host(headers.get(header::HOST)?.to_str().ok()?, address.port())
+}
+
+/// The WebSocket URL of another port on the host of a `Host` header.
+fn url_on_host(host: &str, port: u16) -> Option<String> {
     let host = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
         _ => host,
     };
     // The host becomes a part of a header.
     let is_valid =
-        host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-:[]".contains(&byte));
-    is_valid.then(|| format!("ws://{host}:{}", address.port()))
+        host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte));
+    is_valid.then(|| format!("ws://{host}:{port}"))
+}
+
+/// The source in a Content Security Policy that allows `url`. A policy cannot name an IPv6 address
+/// or a host with `_`, so for these it allows the port on any host.
+fn policy_source(url: &str) -> String {
+    match url.rsplit_once(':') {
+        Some((host, port)) if host.contains(['[', '_']) => format!("ws://*:{port}"),
+        _ => url.to_owned(),
+    }
 }
 
 fn serve_file(path: &str, gateway: &str) -> Response {
@@ -122,4 +151,22 @@ fn serve_file(path: &str, gateway: &str) -> Response {
          connect-src 'self' {gateway}; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
     );
     (headers, [(header::CONTENT_SECURITY_POLICY, policy)], *contents).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_policy_allows_the_gateway_on_every_kind_of_host() {
+        for (host, url, source) in [
+            ("example.org:1", "ws://example.org:2", "ws://example.org:2"),
+            ("my_host:1", "ws://my_host:2", "ws://*:2"),
+            ("[::1]", "ws://[::1]:2", "ws://*:2"),
+        ] {
+            assert_eq!(url_on_host(host, 2).as_deref(), Some(url));
+            assert_eq!(policy_source(url), source);
+        }
+        assert_eq!(url_on_host("host; script-src *", 2), None);
+    }
 }

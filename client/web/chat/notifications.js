@@ -1,0 +1,94 @@
+/**
+ * Notifications of new messages. While no tab is open, the server wakes the service worker by Web
+ * Push. A hidden tab is connected and gets no wake-ups, so it shows the notification itself.
+ */
+import { find } from "./page.js";
+
+const toggle = find("notify");
+const problem = find("notify-problem");
+
+/** @param {ServiceWorkerRegistration} registration */
+async function waitUntilActive(registration) {
+  while (!registration.active) {
+    const worker = registration.installing ?? registration.waiting;
+    if (!worker) throw new Error("the service worker cannot be installed");
+    await new Promise((resolve) => worker.addEventListener("statechange", resolve, { once: true }));
+  }
+}
+
+/**
+ * @param {ServiceWorkerRegistration} registration @param {string} applicationServerKey
+ * @returns {Promise<PushSubscription>}
+ */
+async function subscribe({ pushManager }, applicationServerKey) {
+  const options = { userVisibleOnly: true, applicationServerKey };
+  try {
+    return await pushManager.subscribe(options);
+  } catch (error) {
+    if (error.name !== "InvalidStateError") throw error;
+    // The existing subscription is for another key of the server.
+    await (await pushManager.getSubscription())?.unsubscribe();
+    return pushManager.subscribe(options);
+  }
+}
+
+/** @param {string} reason */
+function showProblem(reason) {
+  toggle.checked = false;
+  problem.textContent = `No notifications: ${reason}`;
+}
+
+/** @param {import("./page.js").Messenger} messenger @param {string} pushKey */
+export async function startNotifications(messenger, pushKey) {
+  if (!navigator.serviceWorker || !globalThis.PushManager) {
+    toggle.onchange = () =>
+      showProblem("they need HTTPS or localhost, and a browser with Web Push");
+    return;
+  }
+  const name = `${messenger.user}/${messenger.device}`;
+  // Each device in this browser has its own scope, and so its own subscription.
+  const scope = `push/${new TextEncoder().encode(name).join("-")}/`;
+  /** @type {ServiceWorkerRegistration | undefined} */
+  let registration;
+
+  const enable = async () => {
+    if ((await Notification.requestPermission()) !== "granted") {
+      throw new Error("allow them in the settings of the browser");
+    }
+    const script = "service_worker.js" + `?${new URLSearchParams({ as: name })}`;
+    registration = await navigator.serviceWorker.register(script, { scope });
+    await waitUntilActive(registration);
+    await messenger.setPushToken(JSON.stringify(await subscribe(registration, pushKey)));
+  };
+  const disable = async () => {
+    await messenger.setPushToken("");
+    // This also ends the subscription.
+    await registration?.unregister();
+  };
+  // Changes run one after the other, so that the last choice wins.
+  let changing = Promise.resolve();
+  toggle.onchange = () => {
+    problem.textContent = "";
+    changing = changing.then(toggle.checked ? enable : disable).catch(({ message }) => {
+      showProblem(message);
+      return registration?.unregister().catch(() => undefined);
+    });
+  };
+  messenger.on("pushTokenRefused", ({ reason }) => showProblem(reason));
+  messenger.on("message", ({ from, state }) => {
+    if (!toggle.checked || !document.hidden || state !== "unread" || !registration?.active) return;
+    const options = { body: `New message from ${from}`, tag: name };
+    registration
+      .showNotification("Switchboard", options)
+      .catch(({ message }) => showProblem(message));
+  });
+
+  // Browsers replace subscriptions from time to time, so each start passes on the current one.
+  if (
+    Notification.permission === "granted" &&
+    (await navigator.serviceWorker.getRegistration(scope))
+  ) {
+    toggle.checked = true;
+    toggle.onchange();
+  }
+}

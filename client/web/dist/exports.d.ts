@@ -1,0 +1,4 @@
+/** What the package exports on all platforms. */
+export { MessengerError, type MessengerErrorCode } from "./errors.js";
+export { qrCode } from "./qr_code.js";
+export type * from "./types.js";

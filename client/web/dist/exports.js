@@ -1,0 +1,3 @@
+/** What the package exports on all platforms. */
+export { MessengerError } from "./errors.js";
+export { qrCode } from "./qr_code.js";

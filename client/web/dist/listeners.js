@@ -1,0 +1,26 @@
+export class Listeners {
+    #listeners = new Map();
+    constructor(initial = {}) {
+        for (const [type, listener] of Object.entries(initial)) {
+            if (listener)
+                this.#listeners.set(type, new Set([listener]));
+        }
+    }
+    /** Returns a function that removes the listener. */
+    add(type, listener) {
+        const listeners = this.#listeners.get(type) ?? new Set();
+        this.#listeners.set(type, listeners.add(listener));
+        return () => void listeners.delete(listener);
+    }
+    emit({ type, detail }) {
+        for (const listener of this.#listeners.get(type) ?? []) {
+            try {
+                listener(detail);
+            }
+            catch (error) {
+                // A fault of the application must not end the device.
+                console.error(error);
+            }
+        }
+    }
+}

@@ -1,0 +1,10 @@
+import type { Database, Transaction } from "../database.js";
+export declare class LevelDatabase implements Database {
+    #private;
+    private constructor();
+    /** Opens or creates the database of `device`, which is a name like `alice/1`. */
+    static open(directory: string, device: string): Promise<Database>;
+    read<T>(work: (transaction: Transaction) => Promise<T>): Promise<T>;
+    write<T>(work: (transaction: Transaction) => Promise<T>): Promise<T>;
+    close(): Promise<void>;
+}

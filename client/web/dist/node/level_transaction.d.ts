@@ -1,0 +1,39 @@
+/**
+ * The tables of a device as keys of LevelDB. A transaction collects its changes in memory, and
+ * writes them as one atomic batch.
+ *
+ * ```text
+ *  record/NAME, setting/NAME   the value
+ *  message/ID                  JSON with key, conversation and state; a newline; the content
+ *  key/KEY                     ID
+ *  conversation/USER/ID, unread/USER/ID, unfinished/STATE/ID, user/USER      empty
+ * ```
+ * ID has 16 decimal digits. NAME, KEY and USER are percent-encoded, so all keys are ASCII.
+ */
+import type { ClassicLevel } from "classic-level";
+import type { MessageRow, Transaction } from "../database.js";
+import type { StoredRow } from "../switchboard_web.js";
+export type Level = ClassicLevel<string, Buffer>;
+export declare class LevelTransaction implements Transaction {
+    #private;
+    constructor(level: Level);
+    /** Writes and syncs the changes. Returns whether there were any. */
+    commit(): Promise<boolean>;
+    records(): Promise<[string, Uint8Array][]>;
+    putRecord(name: string, value: Uint8Array): Promise<void>;
+    deleteRecord(name: string): Promise<void>;
+    setting(name: string): Promise<string | undefined>;
+    putSetting(name: string, value: string): Promise<void>;
+    findMessage(key: string): Promise<MessageRow | undefined>;
+    putMessage(row: StoredRow & {
+        id?: number;
+    }): Promise<void>;
+    countMessages(): Promise<number>;
+    countUnread(conversation: string): Promise<number>;
+    unfinishedMessages(state: number): Promise<MessageRow[]>;
+    lastId(max: number): Promise<number | undefined>;
+    idAt(skip: number): Promise<number | undefined>;
+    messagesFrom(first: number, count: number): Promise<MessageRow[]>;
+    messagesBefore(conversation: string, before: number, count: number): Promise<MessageRow[]>;
+    conversations(): Promise<string[]>;
+}

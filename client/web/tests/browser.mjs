@@ -1,0 +1,112 @@
+/** Chromium for a test, and the web chat in it. */
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { readFile } from "node:fs/promises";
+import { createServer } from "node:http";
+import { extname, resolve } from "node:path";
+import jsQR from "jsqr";
+import { chromium } from "playwright-core";
+import { PNG } from "pngjs";
+import { eventually, TIMEOUT_MS } from "./server.mjs";
+
+export const PACKAGE = resolve("node_modules/switchboard-client");
+export const PHONE = { width: 390, height: 780 };
+const CONTENT_TYPES = { ".js": "text/javascript", ".wasm": "application/wasm" };
+const LAUNCH_OPTIONS = {
+  executablePath: process.env.CHROMIUM,
+  args: [
+    "--disable-gpu",
+    "--disable-quic",
+    // The browser reaches nothing but this machine.
+    "--no-proxy-server",
+    "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE ::1",
+  ],
+};
+
+/** Errors of all pages of the web chat. @type {string[]} */
+export const problems = [];
+
+/** Its contexts are private windows. */
+export const launchBrowser = () => chromium.launch(LAUNCH_OPTIONS);
+
+/** A context that keeps its data on disk. @param {string} directory */
+export const launchProfile = (directory) =>
+  chromium.launchPersistentContext(directory, LAUNCH_OPTIONS);
+
+/**
+ * Serves the installed package, and an empty page for all other paths. `?policy=` sets the Content
+ * Security Policy. Returns the origin.
+ */
+export async function servePackage() {
+  const server = createServer(async (request, response) => {
+    const { pathname, searchParams } = new URL(request.url, "http://localhost");
+    response.setHeader("Content-Type", CONTENT_TYPES[extname(pathname)] ?? "text/html");
+    response.setHeader("Content-Security-Policy", searchParams.get("policy") ?? "");
+    response.setHeader("Access-Control-Allow-Origin", "*");
+    response.end(await readFile(PACKAGE + pathname).catch(() => "<!doctype html>"));
+  });
+  await once(server.unref().listen(0, "127.0.0.1"), "listening");
+  return `http://127.0.0.1:${server.address().port}`;
+}
+
+/** A page of the web chat, used through its accessible names. */
+export class Chat {
+  constructor(page) {
+    this.page = page;
+    page.setDefaultTimeout(TIMEOUT_MS);
+    this.items = page.getByRole("log").getByRole("listitem");
+    page.on("pageerror", (error) => problems.push(String(error)));
+    page.on("console", (message) => {
+      // While the server is stopped, Chromium reports each attempt to connect.
+      const isExpected = message.text().includes("WebSocket connection");
+      if (message.type() === "error" && !isExpected) problems.push(message.text());
+    });
+  }
+
+  static async open(context, url) {
+    const chat = new Chat(await context.newPage());
+    await chat.page.goto(url);
+    return chat;
+  }
+
+  async write(...texts) {
+    for (const text of texts) {
+      await this.page.getByRole("textbox", { name: "Message" }).fill(text);
+      await this.page.getByRole("button", { name: "Send" }).click();
+    }
+  }
+
+  /**
+   * Waits until the conversation has exactly these messages, each of them once and in this order.
+   */
+  async expect(texts, state) {
+    const read = () =>
+      this.items.evaluateAll((items) =>
+        items.map((item) => ({
+          text: item.firstChild.textContent,
+          state: item.querySelector(".state")?.textContent,
+        })),
+      );
+    await eventually(async () => {
+      const messages = await read();
+      assert.deepEqual(
+        messages.map(({ text }) => text),
+        texts,
+      );
+      for (const message of messages)
+        if (state && message.state) assert.equal(message.state, state);
+    });
+  }
+
+  /** @param {string} name */
+  press(name) {
+    return this.page.getByRole("button", { name, exact: true }).click();
+  }
+
+  /** Decodes a screenshot of the visible QR code. @returns {Promise<string>} */
+  async scanQrCode() {
+    const picture = await this.page.getByRole("img", { name: "QR code" }).screenshot();
+    const { data, width, height } = PNG.sync.read(picture);
+    return jsQR(data, width, height, { inversionAttempts: "dontInvert" }).data;
+  }
+}

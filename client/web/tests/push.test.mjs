@@ -1,0 +1,114 @@
+/**
+ * Web Push, from a message to the notification. A browser subscribes only at the push service of
+ * its maker, so this test runs a service on loopback, and passes the wake-up on to the browser.
+ */
+import assert from "node:assert/strict";
+import { createECDH, randomBytes } from "node:crypto";
+import { once } from "node:events";
+import { readFile } from "node:fs/promises";
+import { createServer } from "node:https";
+import { buffer } from "node:stream/consumers";
+import { test } from "node:test";
+import ece from "http_ece";
+import { Chat, launchProfile, problems } from "./browser.mjs";
+import { openDevice } from "./node_device.mjs";
+import { eventually, newDirectory, run, Server } from "./server.mjs";
+
+async function startPushService() {
+  const cwd = newDirectory();
+  await run(process.env.BINARY, ["cert", "init"], { cwd });
+  await run(process.env.BINARY, ["cert", "issue", "push", "--host", "127.0.0.1"], { cwd });
+  const [cert, key] = await Promise.all(
+    ["pem", "key"].map((end) => readFile(`${cwd}/certs/push.${end}`)),
+  );
+  const privateKey = createECDH("prime256v1");
+  const keys = {
+    p256dh: privateKey.generateKeys("base64url"),
+    auth: randomBytes(16).toString("base64url"),
+  };
+  const wakeUps = [];
+  const service = createServer({ cert, key }, async (request, response) => {
+    const data = ece.decrypt(await buffer(request), { privateKey, authSecret: keys.auth });
+    wakeUps.push({ data: data.toString(), authorization: request.headers.authorization });
+    response.writeHead(201).end();
+  });
+  await once(service.unref().listen(0, "127.0.0.1"), "listening");
+  const host = `127.0.0.1:${service.address().port}`;
+  const environment = {
+    SWITCHBOARD_PUSH__WEB_PUSH_HOSTS: host,
+    SWITCHBOARD_PUSH__CA_FILE: `${cwd}/certs/ca.pem`,
+  };
+  return { environment, wakeUps, subscription: { endpoint: `https://${host}/bob`, keys } };
+}
+
+/** Resolves when the gateway has answered a login that contains `text`. @param {string} text */
+function waitForLogin(page, text) {
+  return new Promise((resolve) => {
+    page.on("websocket", (socket) => {
+      socket.once("framesent", ({ payload }) => {
+        if (payload.includes(text)) socket.once("framereceived", resolve);
+      });
+    });
+  });
+}
+
+test("a closed tab gets a notification, also after a restart of `dev`", async (t) => {
+  const { environment, wakeUps, subscription } = await startPushService();
+  const server = await new Server([], environment).start();
+  t.after(() => server.kill());
+  const context = await launchProfile(newDirectory());
+  t.after(() => context.close());
+  await context.grantPermissions(["notifications"]);
+  await context.addInitScript((subscription) => {
+    if (!globalThis.PushManager) return;
+    PushManager.prototype.subscribe = async ({ applicationServerKey }) => {
+      globalThis.subscribedKey = applicationServerKey;
+      return subscription;
+    };
+  }, subscription);
+
+  const alice = await openDevice(t, server, "alice");
+  const address = `${server.url}?as=bob&to=alice`;
+  const bob = await Chat.open(context, address);
+  await bob.write("hello");
+  await bob.expect(["hello"], "delivered");
+  const toggle = bob.page.getByRole("checkbox", { name: "Notifications" });
+  await Promise.all([waitForLogin(bob.page, subscription.endpoint), toggle.check()]);
+  const key = await bob.page.evaluate(() => subscribedKey);
+  await bob.page.goto(server.url);
+  await server.kill();
+  await server.start();
+
+  await alice.send("bob", "wake up");
+  const { data, authorization } = await eventually(() => wakeUps[0] ?? assert.fail("no wake-up"));
+  assert.ok(authorization.endsWith(`k=${key}`), authorization);
+  const devTools = await context.newCDPSession(bob.page);
+  const found = [];
+  devTools.on("ServiceWorker.workerRegistrationUpdated", (event) =>
+    found.push(...event.registrations),
+  );
+  await devTools.send("ServiceWorker.enable");
+  const { origin } = new URL(server.url);
+  const registrationId = await eventually(
+    () => found.find(({ scopeURL }) => scopeURL.startsWith(origin)).registrationId,
+  );
+  const listNotifications = async () => {
+    const [registration] = await navigator.serviceWorker.getRegistrations();
+    return (await registration.getNotifications()).map(({ body }) => body);
+  };
+  // Chromium may drop a notification that is listed while it is being shown, so the wake-up
+  // repeats.
+  await eventually(async () => {
+    const shown = await bob.page.evaluate(listNotifications);
+    await devTools.send("ServiceWorker.deliverPushMessage", { origin, registrationId, data });
+    assert.match(shown.join(), /^(New message|\d new messages) for bob$/);
+  });
+
+  await bob.page.goto(address);
+  await bob.expect(["hello", "wake up"]);
+  await eventually(async () => assert.ok(await toggle.isChecked()));
+  await toggle.uncheck();
+  const countWorkers = async () => (await navigator.serviceWorker.getRegistrations()).length;
+  await eventually(async () => assert.equal(await bob.page.evaluate(countWorkers), 0));
+  assert.deepEqual(problems, []);
+});

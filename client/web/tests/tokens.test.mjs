@@ -1,0 +1,51 @@
+/** Login tokens: callbacks that fail, and clocks that are wrong. */
+import assert from "node:assert/strict";
+import { createHmac, randomUUID } from "node:crypto";
+import { writeFile } from "node:fs/promises";
+import { after, test } from "node:test";
+import { expectEvent, expectHistory, openDevice } from "./node_device.mjs";
+import { newDirectory, Server } from "./server.mjs";
+
+const [secret, secretFile] = [randomUUID(), `${newDirectory()}/secret`];
+await writeFile(secretFile, secret, { mode: 0o600 });
+const server = await new Server(["--auth-secret-file", secretFile]).start();
+after(() => server.kill());
+const trueTime = Date.now;
+
+/** @param {string} user @returns {string} */
+function mint(user, seconds = 3_600) {
+  const encode = (value) => Buffer.from(JSON.stringify(value)).toString("base64url");
+  const exp = Math.ceil(trueTime() / 1_000) + seconds;
+  const signed = `${encode({ alg: "HS256" })}.${encode({ sub: user, exp })}`;
+  return `${signed}.${createHmac("sha256", secret).update(signed).digest("base64url")}`;
+}
+
+test("a failing token callback is reported, and messages wait for a valid token", async (t) => {
+  const bob = await openDevice(t, server, "bob", { token: () => mint("bob") });
+  const failures = [
+    () => Promise.reject(new Error("back end is down")),
+    () => undefined,
+    () => "no token",
+  ];
+  const token = () => (failures.length > 0 ? failures.shift()() : mint("alice"));
+  const alice = await openDevice(t, server, "alice", { token });
+  await alice.send("bob", "hello");
+  await expectEvent(alice, "connection", /no login token: back end is down/);
+  await expectEvent(alice, "connection", /returned undefined, not a string/);
+  await expectEvent(alice, "connection", /"stopped":false,"tokenRefused":true/);
+  await expectHistory(bob, "alice", ["hello"]);
+});
+
+test("renewal goes by the clock of the gateway, and its failures are reported", async (t) => {
+  t.mock.method(Date, "now", () => trueTime() - 86_400_000);
+  /** Logs in with a short token. `renew` answers while the device is online. */
+  const open = async (user, renew) => {
+    const token = async () => ((await device.status()).connection.online ? renew() : mint(user, 3));
+    const device = await openDevice(t, server, user, { token });
+    return device;
+  };
+  const carol = await open("carol", () => assert.fail("back end is down"));
+  const dave = await open("dave", () => mint("another user"));
+  await expectEvent(carol, "renewalFailed", /back end is down/);
+  await expectEvent(dave, "renewalFailed", /user/);
+});

@@ -1,0 +1,199 @@
+/**
+ * Shares a device between the tabs of its user.
+ *
+ * One tab runs the {@link Device}, and holds its Web Lock. All other tabs pass their calls to it
+ * through a `BroadcastChannel`, and get its events. When it closes, another tab gets the lock.
+ */
+import { Device, type DeviceCalls } from "../device.js";
+import {
+  closedError,
+  MessengerError,
+  OwnerChangedError,
+  reasonOf,
+  toMessengerError,
+  type MessengerErrorCode,
+} from "../errors.js";
+import type { AnyEvent, Listeners } from "../listeners.js";
+import { newMessageId, type DeviceHost } from "../messenger.js";
+import type { MessengerOptions } from "../types.js";
+import { IndexedDatabase } from "./indexed_database.js";
+
+/** If the tab with the device does not answer within this time, a visible tab replaces it. */
+const ANSWER_TIMEOUT_MS = 5_000;
+/** Pause after the database could not be opened. */
+const OPEN_RETRY_PAUSE_MS = 1_000;
+
+type Post =
+  | { kind: "call"; id: string; name: keyof DeviceCalls; args: unknown[] }
+  | { kind: "result"; id: string; value: unknown }
+  | { kind: "failure"; id: string; code: MessengerErrorCode; message: string }
+  | { kind: "event"; event: AnyEvent }
+  /** A tab runs the device from now on. Calls without an answer have to be repeated. */
+  | { kind: "started" };
+
+interface PendingCall {
+  post: Post & { kind: "call" };
+  resolve: (value: never) => void;
+  reject: (error: Error) => void;
+}
+
+export class SharedDevice implements DeviceHost {
+  readonly #options: MessengerOptions;
+  readonly #name: string;
+  readonly #channel: BroadcastChannel;
+  readonly #listeners: Listeners;
+  readonly #pending = new Map<string, PendingCall>();
+  /** Only in the tab that runs the device. */
+  #running: Device | undefined;
+  #endDevice: () => void = () => undefined;
+  #isClosed = false;
+
+  constructor(options: MessengerOptions, listeners: Listeners) {
+    this.#listeners = listeners;
+    this.#options = options;
+    this.#name = `switchboard/${options.user}/${options.device ?? 1}`;
+    this.#channel = new BroadcastChannel(this.#name);
+    this.#channel.onmessage = ({ data }: MessageEvent<Post>) => void this.#receive(data);
+    this.#requestLock(false);
+  }
+
+  async close(): Promise<void> {
+    this.#isClosed = true;
+    this.#stopDevice();
+    this.#channel.close();
+    this.#rejectPending(closedError());
+  }
+
+  #rejectPending(error: MessengerError): void {
+    for (const call of this.#pending.values()) call.reject(error);
+    this.#pending.clear();
+  }
+
+  call(name: keyof DeviceCalls, args: unknown[]): Promise<unknown> {
+    if (this.#isClosed) return Promise.reject(closedError());
+    return new Promise((resolve, reject) => {
+      const post = { kind: "call", id: newMessageId(), name, args } as const;
+      this.#pending.set(post.id, { post, resolve, reject });
+      this.#dispatch(post);
+      setTimeout(() => this.#replaceSilentTab(post.id), ANSWER_TIMEOUT_MS);
+    });
+  }
+
+  #dispatch(post: Post & { kind: "call" }): void {
+    if (this.#running) void this.#answer(post, (answer) => void this.#receive(answer));
+    else this.#post(post);
+  }
+
+  #post(post: Post): void {
+    if (!this.#isClosed) this.#channel.postMessage(post);
+  }
+
+  /** The system may have suspended the tab that runs the device. */
+  #replaceSilentTab(id: string): void {
+    if (!this.#pending.has(id) || this.#running || this.#isClosed) return;
+    if (globalThis.document?.visibilityState === "hidden") {
+      const checkAgain = () => this.#replaceSilentTab(id);
+      document.addEventListener("visibilitychange", checkAgain, { once: true });
+    } else {
+      this.#requestLock(true);
+    }
+  }
+
+  async #answer(
+    { id, name, args }: Post & { kind: "call" },
+    reply: (answer: Post) => void,
+  ): Promise<void> {
+    const device = this.#running;
+    if (!device) return;
+    try {
+      reply({ kind: "result", id, value: await device.call(name, args) });
+    } catch (error) {
+      // The tab that has taken over the device answers.
+      if (error instanceof OwnerChangedError) return;
+      const { code, message } = toMessengerError(error);
+      reply({ kind: "failure", id, code, message });
+    }
+  }
+
+  async #receive(post: Post): Promise<void> {
+    switch (post.kind) {
+      case "call":
+        return this.#answer(post, (answer) => this.#post(answer));
+      case "result":
+        this.#pending.get(post.id)?.resolve(post.value as never);
+        this.#pending.delete(post.id);
+        return;
+      case "failure":
+        this.#pending.get(post.id)?.reject(new MessengerError(post.code, post.message));
+        this.#pending.delete(post.id);
+        return;
+      case "event":
+        return this.#listeners.emit(post.event);
+      case "started":
+        for (const { post: call } of this.#pending.values()) this.#dispatch(call);
+    }
+  }
+
+  /** Runs the device in this tab as soon as no other tab does. `steal`: at once. */
+  #requestLock(steal: boolean): void {
+    // Browsers have no locks on pages without TLS, except on localhost. There, the newest tab runs
+    // the device.
+    if (!navigator.locks) return void this.#runDevice();
+    const requestAgain = () => {
+      if (!this.#isClosed) this.#requestLock(false);
+    };
+    const holding = navigator.locks.request(this.#name, { steal }, () => this.#runDevice());
+    holding.then(requestAgain, (error: DOMException) => {
+      // A browser that denies storage to a page also denies locks.
+      const isStolen = error.name === "AbortError";
+      if (!isStolen) return this.#reportOpenError(error);
+      this.#stopDevice();
+      requestAgain();
+    });
+  }
+
+  #reportOpenError(error: unknown): void {
+    this.#rejectPending(toMessengerError(error));
+    this.#listeners.emit({ type: "storageFailed", detail: { reason: reasonOf(error) } });
+  }
+
+  /** Resolves when this tab no longer runs the device. */
+  async #runDevice(): Promise<void> {
+    const ended = new Promise<void>((resolve) => {
+      this.#endDevice = resolve;
+    });
+    while (!this.#isClosed && !this.#running) {
+      try {
+        this.#running = await this.#openDevice();
+      } catch (error) {
+        this.#reportOpenError(error);
+        await new Promise((resolve) => setTimeout(resolve, OPEN_RETRY_PAUSE_MS));
+      }
+    }
+    if (this.#isClosed) return this.#stopDevice();
+    this.#post({ kind: "started" });
+    await this.#receive({ kind: "started" });
+    return ended;
+  }
+
+  async #openDevice(): Promise<Device> {
+    const database = await IndexedDatabase.open(this.#name);
+    const device = await Device.open({ database, WebSocket }, this.#options, (event) => {
+      this.#post({ kind: "event", event });
+      this.#listeners.emit(event);
+    });
+    device.onEnd = (error) => {
+      console.warn("the device has ended:", error);
+      if (this.#running !== device) return;
+      this.#running = undefined;
+      setTimeout(this.#endDevice, OPEN_RETRY_PAUSE_MS);
+    };
+    return device;
+  }
+
+  #stopDevice(): void {
+    void this.#running?.close();
+    this.#running = undefined;
+    this.#endDevice();
+  }
+}

@@ -1,0 +1,42 @@
+/** The errors of the package. */
+
+/**
+ * - `storage`: the database cannot be opened, read or written.
+ * - `invalid`: the device refuses an argument, for example a text that is too long.
+ * - `closed`: the messenger was closed. The call may have taken effect.
+ */
+export type MessengerErrorCode = "storage" | "invalid" | "closed";
+
+/** Why a call has failed. */
+export class MessengerError extends Error {
+  override readonly name = "MessengerError";
+
+  constructor(
+    readonly code: MessengerErrorCode,
+    message: string,
+  ) {
+    super(message);
+  }
+}
+
+/** The device has closed. In a browser, another tab takes it over. */
+export class OwnerChangedError extends Error {
+  constructor() {
+    super("another tab uses this device");
+    this.name = "OwnerChangedError";
+  }
+}
+
+/** The text of a thrown value. Some errors of browsers have only a name. */
+export function reasonOf(error: unknown): string {
+  return error instanceof Error ? error.message || error.name : String(error);
+}
+
+/** Errors without a code come from the database. */
+export function toMessengerError(error: unknown): MessengerError {
+  return error instanceof MessengerError ? error : new MessengerError("storage", reasonOf(error));
+}
+
+export function closedError(): MessengerError {
+  return new MessengerError("closed", "the messenger was closed");
+}

@@ -1,0 +1,90 @@
+/** The database of a device in LevelDB. It locks its directory against other processes. */
+import { mkdir, open } from "node:fs/promises";
+import { dirname, resolve } from "node:path";
+import { ClassicLevel } from "classic-level";
+import type { Database, Transaction } from "../database.js";
+import { reasonOf } from "../errors.js";
+import { LevelTransaction, type Level } from "./level_transaction.js";
+
+const VERSION = "1";
+
+/** Makes the names in a directory durable. Windows has no call for it. */
+async function syncDirectory(path: string): Promise<void> {
+  if (process.platform === "win32") return;
+  const directory = await open(path);
+  await directory.sync().finally(() => directory.close());
+}
+
+export class LevelDatabase implements Database {
+  readonly #level: Level;
+  /** Resolves when all transactions so far have ended. They run one after the other. */
+  #idle: Promise<unknown> = Promise.resolve();
+  #needsOpening = true;
+
+  private constructor(directory: string) {
+    this.#level = new ClassicLevel(directory, { valueEncoding: "buffer" });
+  }
+
+  /** Opens or creates the database of `device`, which is a name like `alice/1`. */
+  static async open(directory: string, device: string): Promise<Database> {
+    const path = resolve(directory);
+    const firstCreated = await mkdir(path, { recursive: true, mode: 0o700 });
+    for (let at = path; firstCreated && at.startsWith(firstCreated); at = dirname(at)) {
+      await syncDirectory(dirname(at));
+    }
+    const database = new LevelDatabase(path);
+    try {
+      await database.write(async (transaction) => {
+        for (const [name, value] of Object.entries({ version: VERSION, device })) {
+          const found = await transaction.setting(name);
+          if (found === undefined) await transaction.putSetting(name, value);
+          else if (found !== value) throw new Error(`${path} has ${name} ${found}, not ${value}`);
+        }
+      });
+    } catch (error) {
+      await database.close();
+      throw error;
+    }
+    return database;
+  }
+
+  read<T>(work: (transaction: Transaction) => Promise<T>): Promise<T> {
+    return this.write(work);
+  }
+
+  write<T>(work: (transaction: Transaction) => Promise<T>): Promise<T> {
+    const result = this.#idle.then(async () => {
+      if (this.#needsOpening) await this.#openLevel();
+      const transaction = new LevelTransaction(this.#level);
+      const value = await work(transaction);
+      try {
+        // LevelDB starts new log files without syncing their directory.
+        if (await transaction.commit()) await syncDirectory(this.#level.location);
+      } catch (error) {
+        // The log may end with a part of a record. Recovery would drop what is written after it.
+        this.#needsOpening = true;
+        throw error;
+      }
+      return value;
+    });
+    this.#idle = result.catch(() => undefined);
+    return result;
+  }
+
+  async close(): Promise<void> {
+    await this.#idle;
+    await this.#level.close();
+  }
+
+  async #openLevel(): Promise<void> {
+    try {
+      if (this.#level.status === "open") await this.#level.close();
+      await this.#level.open();
+      this.#needsOpening = false;
+    } catch (error) {
+      const cause = (error as { cause?: { code?: string } }).cause;
+      if (cause?.code !== "LEVEL_LOCKED") throw new Error(reasonOf(cause ?? error));
+      throw new Error(`${this.#level.location} is in use: close the other messenger first`);
+    }
+  }
+}

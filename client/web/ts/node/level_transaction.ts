@@ -1,0 +1,172 @@
+/**
+ * The tables of a device as keys of LevelDB. A transaction collects its changes in memory, and
+ * writes them as one atomic batch.
+ *
+ * ```text
+ *  record/NAME, setting/NAME   the value
+ *  message/ID                  JSON with key, conversation and state; a newline; the content
+ *  key/KEY                     ID
+ *  conversation/USER/ID, unread/USER/ID, unfinished/STATE/ID, user/USER      empty
+ * ```
+ * ID has 16 decimal digits. NAME, KEY and USER are percent-encoded, so all keys are ASCII.
+ */
+import type { ClassicLevel } from "classic-level";
+import { HISTORY_ID_MAX, UNFINISHED_STATES, UNREAD } from "../database.js";
+import type { MessageRow, Transaction } from "../database.js";
+import type { StoredRow } from "../switchboard_web.js";
+
+export type Level = ClassicLevel<string, Buffer>;
+
+/** Bounds for the last part of a key. */
+interface KeyRange {
+  from?: string;
+  before?: string;
+  limit?: number;
+  reverse?: boolean;
+}
+
+const EMPTY = Buffer.alloc(0);
+const AFTER_ALL_KEYS = "\x7f";
+
+const encodeName = (name: string): string => encodeURIComponent(name.toWellFormed());
+const encodeId = (id: number): string => String(id).padStart(16, "0");
+
+function indexKeys({ id, conversation, state }: MessageRow): string[] {
+  const indexes = [`conversation/${encodeName(conversation)}`];
+  if (state === UNREAD) indexes.push(`unread/${encodeName(conversation)}`);
+  if (UNFINISHED_STATES.includes(state)) indexes.push(`unfinished/${state}`);
+  return indexes.map((index) => `${index}/${encodeId(id)}`);
+}
+
+export class LevelTransaction implements Transaction {
+  readonly #level: Level;
+  /** `undefined` deletes the key. */
+  readonly #changes = new Map<string, Buffer | undefined>();
+  #highestId: number | undefined;
+
+  constructor(level: Level) {
+    this.#level = level;
+  }
+
+  /** Writes and syncs the changes. Returns whether there were any. */
+  async commit(): Promise<boolean> {
+    if (this.#changes.size === 0) return false;
+    const batch = this.#level.batch();
+    for (const [key, value] of this.#changes) {
+      if (value) batch.put(key, value);
+      else batch.del(key);
+    }
+    await batch.write({ sync: true });
+    return true;
+  }
+
+  async records(): Promise<[string, Uint8Array][]> {
+    const names = await this.#list("record/");
+    return names.map((name) => [decodeURIComponent(name), this.#require(`record/${name}`)]);
+  }
+
+  async putRecord(name: string, value: Uint8Array): Promise<void> {
+    this.#changes.set(`record/${encodeName(name)}`, Buffer.from(value));
+  }
+
+  async deleteRecord(name: string): Promise<void> {
+    this.#changes.set(`record/${encodeName(name)}`, undefined);
+  }
+
+  async setting(name: string): Promise<string | undefined> {
+    return this.#get(`setting/${encodeName(name)}`)?.toString();
+  }
+
+  async putSetting(name: string, value: string): Promise<void> {
+    this.#changes.set(`setting/${encodeName(name)}`, Buffer.from(value));
+  }
+
+  async findMessage(key: string): Promise<MessageRow | undefined> {
+    const id = this.#get(`key/${encodeName(key)}`);
+    return id && this.#loadMessage(id.toString());
+  }
+
+  async putMessage(row: StoredRow & { id?: number }): Promise<void> {
+    const { key, conversation, state, content } = row;
+    const id = row.id ?? (await this.#nextId());
+    const previous = await this.findMessage(key);
+    if (previous) for (const index of indexKeys(previous)) this.#changes.set(index, undefined);
+    for (const index of indexKeys({ ...row, id })) this.#changes.set(index, EMPTY);
+    const head = Buffer.from(`${JSON.stringify({ key, conversation, state })}\n`);
+    this.#changes.set(`message/${encodeId(id)}`, Buffer.concat([head, content]));
+    this.#changes.set(`key/${encodeName(key)}`, Buffer.from(encodeId(id)));
+    this.#changes.set(`user/${encodeName(conversation)}`, EMPTY);
+  }
+
+  async countMessages(): Promise<number> {
+    return (await this.#list("message/")).length;
+  }
+
+  async countUnread(conversation: string): Promise<number> {
+    return (await this.#list(`unread/${encodeName(conversation)}/`)).length;
+  }
+
+  unfinishedMessages(state: number): Promise<MessageRow[]> {
+    return this.#listMessages(`unfinished/${state}/`, {});
+  }
+
+  async lastId(max: number): Promise<number | undefined> {
+    const range = { before: encodeId(max + 1), limit: 1, reverse: true };
+    return (await this.#list("message/", range)).map(Number)[0];
+  }
+
+  async idAt(skip: number): Promise<number | undefined> {
+    return (await this.#list("message/", { limit: skip + 1 })).map(Number)[skip];
+  }
+
+  messagesFrom(first: number, count: number): Promise<MessageRow[]> {
+    return this.#listMessages("message/", { from: encodeId(first), limit: count });
+  }
+
+  messagesBefore(conversation: string, before: number, count: number): Promise<MessageRow[]> {
+    const range = { before: encodeId(before), limit: count, reverse: true };
+    return this.#listMessages(`conversation/${encodeName(conversation)}/`, range);
+  }
+
+  async conversations(): Promise<string[]> {
+    return (await this.#list("user/")).map(decodeURIComponent);
+  }
+
+  async #nextId(): Promise<number> {
+    this.#highestId ??= Math.max((await this.lastId(Number.MAX_SAFE_INTEGER)) ?? 0, HISTORY_ID_MAX);
+    return ++this.#highestId;
+  }
+
+  #get(key: string): Buffer | undefined {
+    return this.#changes.has(key) ? this.#changes.get(key) : this.#level.getSync(key);
+  }
+
+  #require(key: string): Buffer {
+    const value = this.#get(key);
+    if (!value) throw new Error(`the database is damaged: ${key} is missing`);
+    return value;
+  }
+
+  #loadMessage(id: string): MessageRow {
+    const value = this.#require(`message/${id}`);
+    const end = value.indexOf("\n");
+    const head = JSON.parse(value.toString("utf8", 0, end));
+    return { ...head, id: Number(id), content: value.subarray(end + 1) };
+  }
+
+  async #listMessages(prefix: string, range: KeyRange): Promise<MessageRow[]> {
+    return (await this.#list(prefix, range)).map((id) => this.#loadMessage(id));
+  }
+
+  /** The keys with a prefix, without that prefix, as they are after the changes so far. */
+  async #list(prefix: string, range: KeyRange = {}): Promise<string[]> {
+    const { from = "", before = AFTER_ALL_KEYS, limit = Infinity, reverse = false } = range;
+    const [gte, lt] = [prefix + from, prefix + before];
+    const changed = [...this.#changes.keys()].filter((key) => key >= gte && key < lt);
+    const stored = this.#level.keys({ gte, lt, reverse, limit: limit + changed.length });
+    const unchanged = (await stored.all()).filter((key) => !this.#changes.has(key));
+    const keys = unchanged.concat(changed.filter((key) => this.#changes.get(key))).sort();
+    if (reverse) keys.reverse();
+    return keys.slice(0, limit).map((key) => key.slice(prefix.length));
+  }
+}
