@@ -7,10 +7,11 @@
 //!                └─ probes: measurements that need their own process, such as memory
 //! ```
 //! All figures of a report come from the same run, including the figures of peers. Functions return
-//! errors of `anyhow`, because every error ends a measurement and no caller handles it.
+//! `anyhow` errors, because every error ends a measurement and no caller handles it.
 
 #![forbid(unsafe_code)]
 
+pub mod compare;
 pub mod counting_files;
 pub mod deployment;
 pub mod entry;

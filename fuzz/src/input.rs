@@ -2,11 +2,11 @@
 //! is valid.
 
 /// The unread bytes of an input.
-pub struct Input<'a> {
+pub struct FuzzInput<'a> {
     bytes: &'a [u8],
 }
 
-impl<'a> Input<'a> {
+impl<'a> FuzzInput<'a> {
     /// Starts at the first byte.
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { bytes }
@@ -29,7 +29,7 @@ impl<'a> Input<'a> {
         u16::from_le_bytes([self.u8(), self.u8()])
     }
 
-    /// A number below `end`, from one byte.
+    /// Consumes one byte and maps it to `0..end`.
     pub fn below(&mut self, end: u8) -> u8 {
         self.u8() % end.max(1)
     }

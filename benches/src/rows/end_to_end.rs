@@ -3,8 +3,8 @@
 //! A store node, a chat, a gateway and `switchboard bench message` are processes on this machine.
 //! 2,000 devices are online and acknowledge what they receive, including delivery receipts. They
 //! first send in a closed loop with 16 messages in flight per device, then in an open loop with
-//! 2,000 messages per second. Growth is measured with a quarter and four times as many devices, and
-//! the same total number of messages in flight. To measure the price of security, the closed loop
+//! 2,000 messages per second. Growth is measured with 0.25 and 4 times as many devices, and the
+//! same total number of messages in flight. To measure the overhead of security, the closed loop
 //! runs again while devices log in with signed tokens and all processes use certificates. The peers
 //! are mosquitto with QoS 1, which sends no receipts, and ejabberd, whose clients send receipts.
 //! Neither makes messages durable.
@@ -13,8 +13,9 @@ use std::time::Duration;
 
 use anyhow::Result;
 
+use super::misbehaving_clients;
 use super::security::{SecurityComparison, WITHOUT_SECURITY};
-use crate::deployment::{BenchReport, MessengerDeployment, MessengerSecurity, pid_list};
+use crate::deployment::{BenchReport, DeploymentSecurity, FullDeployment};
 use crate::entry::{ReportEntry, cost, rate};
 use crate::measure::Throughput;
 use crate::peers::messenger_clients::measure_messages;
@@ -26,12 +27,12 @@ const SECONDS: u64 = 8;
 const DEVICES: u64 = 2_000;
 /// Messages in flight over all devices.
 const IN_FLIGHT: u64 = 32_000;
-/// Length in seconds of each run without or with security.
+/// Duration in seconds of each run that measures the overhead of security.
 const SECURITY_SECONDS: u64 = 4;
-/// With security, a message may need 5 % more CPU time.
+/// Target: security adds at most 5 % to the CPU time per message.
 const SECURED_CPU_MAX: f64 = 1.05;
 const OPEN_LOOP_RATE: &str = "2000";
-/// The key of the CPU time per message in the reports of `switchboard bench`.
+/// The JSON field in which `switchboard bench` reports the CPU time per message.
 const CPU_PER_MESSAGE: &str = "server_cpu_us_per_item";
 const MOSQUITTO: &str = "mosquitto QoS 1, not durable";
 const EJABBERD: &str = "ejabberd with receipts, not durable";
@@ -39,13 +40,13 @@ const EJABBERD: &str = "ejabberd with receipts, not durable";
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let seconds = run.scaled_seconds(SECONDS);
     let closed_loops = [
-        run_closed_loop(run, DEVICES / 4, seconds, MessengerSecurity::Open)?,
-        run_closed_loop(run, DEVICES, seconds, MessengerSecurity::Open)?,
-        run_closed_loop(run, DEVICES * 4, seconds, MessengerSecurity::Open)?,
+        run_closed_loop(run, DEVICES / 4, seconds, DeploymentSecurity::Open)?,
+        run_closed_loop(run, DEVICES, seconds, DeploymentSecurity::Open)?,
+        run_closed_loop(run, DEVICES * 4, seconds, DeploymentSecurity::Open)?,
     ];
     run.print_progress("C11: open loop");
     let open_loop = ["--in-flight", "4", "--rate", OPEN_LOOP_RATE];
-    let open_loop = bench_messages(run, DEVICES, seconds, MessengerSecurity::Open, &open_loop)?;
+    let open_loop = bench_messages(run, DEVICES, seconds, DeploymentSecurity::Open, &open_loop)?;
     run.print_progress("C11: without and with security");
     let security = SecurityComparison::measure(run, |security| {
         let seconds = run.scaled_seconds(SECURITY_SECONDS);
@@ -57,7 +58,10 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let mosquitto = measure_messages::<Mosquitto>(run, clients, in_flight, duration)?;
     run.print_progress("C11: ejabberd");
     let ejabberd = measure_messages::<Ejabberd>(run, clients, in_flight, duration)?;
-    Ok(entries(&closed_loops, &open_loop, &security, mosquitto, ejabberd))
+    let mut entries = entries(&closed_loops, &open_loop, &security, mosquitto, ejabberd);
+    run.print_progress("C11: misbehaving clients");
+    entries.extend(misbehaving_clients::measure(run)?);
+    Ok(entries)
 }
 
 /// Runs a closed loop. The number of messages in flight does not depend on the number of devices.
@@ -65,7 +69,7 @@ fn run_closed_loop(
     run: &BenchRun,
     devices: u64,
     seconds: u64,
-    security: MessengerSecurity,
+    security: DeploymentSecurity,
 ) -> Result<BenchReport> {
     run.print_progress(format_args!("C11: {devices} devices"));
     let in_flight = (IN_FLIGHT / devices).to_string();
@@ -76,17 +80,13 @@ fn bench_messages(
     run: &BenchRun,
     devices: u64,
     seconds: u64,
-    security: MessengerSecurity,
+    security: DeploymentSecurity,
     arguments: &[&str],
 ) -> Result<BenchReport> {
-    let messenger = MessengerDeployment::start(run, 1, security)?;
-    let (store, gateways) = (messenger.store_addresses(), messenger.gateway_addresses()?);
+    let deployment = FullDeployment::start(run, 1, security)?;
     let (devices, seconds) = (devices.to_string(), seconds.to_string());
-    let pids = pid_list(&messenger.pids());
-    let load =
-        ["message", "--quiet", "--warmup", "3", "--devices", &devices, "--seconds", &seconds];
-    let servers = ["--store", &store, "--gateway", &gateways, "--pid", &pids];
-    messenger.bench(&[&load[..], &servers, arguments].concat())
+    let load = ["--warmup", "3", "--devices", &devices, "--seconds", &seconds];
+    deployment.bench_messages(&[&load[..], arguments].concat())
 }
 
 fn entries(

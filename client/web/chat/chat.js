@@ -1,4 +1,5 @@
 /** The page of the web chat. `client/` is the package of the web client. */
+import { startActivity, watchActivity } from "./activity.js";
 import { Messenger } from "./client/index.js";
 import { showSafetyNumber, startDevices } from "./devices.js";
 import { Log } from "./log.js";
@@ -73,6 +74,7 @@ async function start(name) {
     module,
     token: token && (() => token),
   });
+  startActivity(messenger).catch(showError);
   startDevices(messenger).catch(showError);
   startNotifications(messenger, pushKey).catch(showError);
   subscribe();
@@ -241,6 +243,7 @@ async function open(user) {
   find("app").classList.remove("shows-list");
   showNotice("");
   updateAddress();
+  watchActivity(user);
   find(user ? "message" : "recipient").focus();
   await log.open(user);
   await showConversations();

@@ -3,6 +3,8 @@
  * is a list of its own, because the browser skips the layout of lists that are not visible.
  */
 
+/** Earlier messages are loaded this many screens before they become visible. */
+const SCREENS_AHEAD = 6;
 const STATES = ["waiting", "sent", "delivered", "read", "failed"];
 const TIME = new Intl.DateTimeFormat([], { timeStyle: "short" });
 const DATE_AND_TIME = new Intl.DateTimeFormat([], { dateStyle: "medium", timeStyle: "short" });
@@ -21,9 +23,7 @@ export class Log {
     this.scroller = scroller;
     this.loadPage = loadPage;
     this.markShown = markShown;
-    scroller.addEventListener("scroll", () => {
-      if (scroller.scrollTop < scroller.clientHeight) void this.#loadEarlier();
-    });
+    scroller.addEventListener("scroll", () => this.#loadEarlier());
     document.addEventListener("visibilitychange", () => this.#reportShown());
   }
 
@@ -61,18 +61,22 @@ export class Log {
   }
 
   async #loadEarlier() {
+    const { scroller } = this;
     if (this.#isLoading || this.#before === undefined) return;
+    if (scroller.scrollTop >= SCREENS_AHEAD * scroller.clientHeight) return;
     this.#isLoading = true;
-    const user = this.#user;
-    const { messages, before } = await this.loadPage(user, this.#before);
-    this.#isLoading = false;
-    if (user !== this.#user) return;
+    const oldest = scroller.firstElementChild;
+    const loading = this.loadPage(this.#user, this.#before);
+    const { messages, before } = await loading.finally(() => (this.#isLoading = false));
+    // A conversation was opened in the meantime.
+    if (oldest !== scroller.firstElementChild) return;
     this.#before = before;
-    const fromEnd = this.scroller.scrollHeight - this.scroller.scrollTop;
+    const fromEnd = scroller.scrollHeight - scroller.scrollTop;
     const page = document.createElement("ol");
     page.append(...this.#create(messages));
-    this.scroller.prepend(page);
-    this.scroller.scrollTop = this.scroller.scrollHeight - fromEnd;
+    scroller.prepend(page);
+    scroller.scrollTop = scroller.scrollHeight - fromEnd;
+    this.#reportShown();
   }
 
   /** Creates the items of messages that are not on the page yet. */

@@ -1,6 +1,6 @@
 import type { Database } from "./database.js";
 import type { AnyEvent } from "./listeners.js";
-import type { Conversation, Message, MessengerOptions, Page, Status } from "./types.js";
+import type { Activity, Conversation, Message, MessengerOptions, Page, Status } from "./types.js";
 /** What differs between browsers and Node.js. */
 export interface Platform {
     database: Database;
@@ -24,6 +24,11 @@ export interface DeviceCalls {
     confirmKey(user: string): void;
     resetAccount(): void;
     reconnect(): void;
+    setTyping(to: string, typing: boolean): void;
+    allowPresence(allowed: boolean): void;
+    isPresenceAllowed(): boolean;
+    watchPresence(tab: string, users: string[]): void;
+    activity(user: string): Activity;
     setPushToken(token: string): void;
 }
 export declare class Device {

@@ -7,6 +7,7 @@ import { Connection } from "./connection.js";
 import { MessengerError, OwnerChangedError, reasonOf } from "./errors.js";
 import { listConversations, loadPage, searchMessages } from "./queries.js";
 import { DeviceCore } from "./switchboard_web.js";
+import { WatchedUsers } from "./watched_users.js";
 const TICK_INTERVAL_MS = 30_000;
 /**
  * While messages wait for the first keys of a user, this device asks for them more often, up to a
@@ -23,6 +24,8 @@ export class Device {
     #connection;
     #onEvent;
     #user;
+    #watched = new WatchedUsers();
+    #signalTimer;
     #tickTimer;
     #quickTicks = 0;
     #calls = [];
@@ -85,9 +88,21 @@ export class Device {
             this.#scheduleTick();
         }, interval);
     }
+    #scheduleSignals() {
+        clearTimeout(this.#signalTimer);
+        const wakeAt = this.#core.signalsWakeAt();
+        if (wakeAt === undefined || this.#isClosed)
+            return;
+        const pause = Math.min(Math.max(wakeAt - Date.now(), 0), TICK_INTERVAL_MS);
+        this.#signalTimer = setTimeout(() => {
+            this.#core.pollSignals();
+            void this.#run();
+        }, pause);
+    }
     close() {
         this.#isClosed = true;
         clearTimeout(this.#tickTimer);
+        clearTimeout(this.#signalTimer);
         this.#connection.close();
         for (const call of this.#calls.splice(0))
             call.reject(new OwnerChangedError());
@@ -128,6 +143,17 @@ export class Device {
         confirmKey: (user) => this.#store(() => this.#core.confirmKey(user)),
         resetAccount: () => this.#store(() => this.#core.resetAccount()),
         reconnect: async () => this.#connection.reconnect(),
+        setTyping: (to, typing) => this.#store(() => this.#core.setTyping(to, typing)),
+        allowPresence: async (allowed) => {
+            await this.#store(() => this.#core.allowPresence(allowed));
+            this.#onEvent({ type: "presenceAllowed", detail: { allowed } });
+        },
+        isPresenceAllowed: async () => this.#core.isPresenceAllowed(),
+        watchPresence: (tab, users) => this.#store(() => this.#core.watchPresence(this.#watched.replace(tab, users))),
+        activity: async (user) => ({
+            typing: this.#core.isTyping(user),
+            present: this.#core.isPresent(user),
+        }),
         setPushToken: async (token) => {
             await this.#store((transaction) => transaction.putSetting("pushToken", token));
             this.#connection.setPushToken(token);
@@ -167,6 +193,9 @@ export class Device {
             added = await this.#database.write(async (transaction) => {
                 if (core.begin())
                     core.reload(await loadDevice(transaction));
+                // A transaction without changes would succeed on a full disk too.
+                if (this.#hasStorageFailed)
+                    await transaction.putSetting("probe", "");
                 core.handleInputs();
                 for (const call of calls) {
                     try {
@@ -196,6 +225,7 @@ export class Device {
         this.#hasStorageFailed = false;
         const events = core.commit();
         this.#connection.flush();
+        this.#scheduleSignals();
         for (const call of stored)
             call.resolve();
         for (const message of added)

@@ -2,7 +2,7 @@
 import type { DeviceCalls } from "./device.js";
 import type { Listeners } from "./listeners.js";
 import { type InitInput } from "./switchboard_web.js";
-import type { Conversation, Listener, Message, MessengerEvents, MessengerOptions, Page, Status } from "./types.js";
+import type { Activity, Conversation, Listener, Message, MessengerEvents, MessengerOptions, Page, Status } from "./types.js";
 /** Passes calls to a device, which may run in another tab. */
 export interface DeviceHost {
     call(name: keyof DeviceCalls, args: unknown[]): Promise<unknown>;
@@ -38,6 +38,21 @@ export declare class BaseMessenger {
     conversations(): Promise<Conversation[]>;
     /** The newest messages that contain a text in any letter case, newest first. */
     search(text: string, count?: number): Promise<Message[]>;
+    /**
+     * Call it at every key press, and with `false` when the text is removed. Typing ends by itself
+     * after 6 s, and with the next message. It needs an earlier message between the two users.
+     */
+    setTyping(to: string, typing?: boolean): Promise<void>;
+    /**
+     * Two users see each other's presence if both allow it and each has written to the other. This
+     * device stores the choice. Default: not allowed.
+     */
+    allowPresence(allowed: boolean): Promise<void>;
+    isPresenceAllowed(): Promise<boolean>;
+    /** Asks for `presence` events of up to 16 users. They replace those of the previous call. */
+    watchPresence(users: string[]): Promise<void>;
+    /** Whether a user is typing or present now. */
+    activity(user: string): Promise<Activity>;
     /** The number that two users compare, to make sure that nobody reads their messages. */
     safetyNumber(user: string): Promise<string | undefined>;
     /** The known devices of a user. */

@@ -1,5 +1,6 @@
 import { MessengerError } from "./errors.js";
 import init from "./switchboard_web.js";
+import { WATCHED_USERS_MAX } from "./watched_users.js";
 /** The limit of the gateway. */
 const PUSH_TOKEN_BYTES_MAX = 4_096;
 let loadedModule;
@@ -45,6 +46,7 @@ export class BaseMessenger {
     device;
     #listeners;
     #host;
+    #tabId = newMessageId();
     constructor(options, listeners, host) {
         this.user = options.user;
         this.device = options.device ?? 1;
@@ -87,6 +89,37 @@ export class BaseMessenger {
     /** The newest messages that contain a text in any letter case, newest first. */
     search(text, count = 50) {
         return this.#call("search", text, count);
+    }
+    /**
+     * Call it at every key press, and with `false` when the text is removed. Typing ends by itself
+     * after 6 s, and with the next message. It needs an earlier message between the two users.
+     */
+    async setTyping(to, typing = true) {
+        checkUser(to);
+        return this.#call("setTyping", to, typing);
+    }
+    /**
+     * Two users see each other's presence if both allow it and each has written to the other. This
+     * device stores the choice. Default: not allowed.
+     */
+    allowPresence(allowed) {
+        return this.#call("allowPresence", allowed);
+    }
+    isPresenceAllowed() {
+        return this.#call("isPresenceAllowed");
+    }
+    /** Asks for `presence` events of up to 16 users. They replace those of the previous call. */
+    async watchPresence(users) {
+        users.forEach(checkUser);
+        if (users.length > WATCHED_USERS_MAX) {
+            const message = `too many watched users (${users.length}): use up to ${WATCHED_USERS_MAX}`;
+            throw new MessengerError("invalid", message);
+        }
+        return this.#call("watchPresence", this.#tabId, users);
+    }
+    /** Whether a user is typing or present now. */
+    activity(user) {
+        return this.#call("activity", user);
     }
     /** The number that two users compare, to make sure that nobody reads their messages. */
     safetyNumber(user) {

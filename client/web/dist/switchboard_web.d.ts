@@ -52,6 +52,10 @@ export class DeviceCore {
     free(): void;
     [Symbol.dispose](): void;
     /**
+     * Switches presence on or off. Call it within a transaction.
+     */
+    allowPresence(is_allowed: boolean): void;
+    /**
      * Begins a transaction. Returns whether [`Self::reload`] has to be called first.
      */
     begin(): boolean;
@@ -94,6 +98,18 @@ export class DeviceCore {
      */
     historyLoaded(device: number, messages: Uint8Array[], total: number): void;
     /**
+     * The last value of [`Self::allow_presence`].
+     */
+    isPresenceAllowed(): boolean;
+    /**
+     * What the last event `presence` has said about a user.
+     */
+    isPresent(user: string): boolean;
+    /**
+     * What the last event `typing` has said about a user.
+     */
+    isTyping(user: string): boolean;
+    /**
      * Adds a new device of this user to the account. `code` is the text that it shows.
      */
     link(code: string): void;
@@ -113,6 +129,10 @@ export class DeviceCore {
      * A sign of life.
      */
     static ping(): Uint8Array;
+    /**
+     * Lets the next transaction repeat and expire signals.
+     */
+    pollSignals(): void;
     /**
      * Handles a frame of the gateway. Returns the settings of the connection after `Welcome` and
      * `Renewed`. Throws a `ConnectionEnd` if the gateway ends the connection.
@@ -151,6 +171,14 @@ export class DeviceCore {
      */
     sentLoaded(request_id: Uint8Array | number[], content: Uint8Array | number[] | null | undefined, state: number): void;
     /**
+     * Tells a user whether this one is typing. Call it within a transaction.
+     */
+    setTyping(to: string, is_typing: boolean): void;
+    /**
+     * When to call [`Self::poll_signals`], in Unix milliseconds. Each transaction can change it.
+     */
+    signalsWakeAt(): number | undefined;
+    /**
      * What to store, and what to load, in this order.
      */
     takeChanges(): Change[];
@@ -162,6 +190,10 @@ export class DeviceCore {
      * When to call [`Self::next_frame`] again if nothing else happens.
      */
     wakeAt(): number | undefined;
+    /**
+     * Replaces the users whose presence is watched. Call it within a transaction.
+     */
+    watchPresence(users: string[]): void;
 }
 
 /**
@@ -212,6 +244,7 @@ export interface InitOutput {
     readonly __wbg_devicecore_free: (a: number, b: number) => void;
     readonly __wbg_storeddevice_free: (a: number, b: number) => void;
     readonly decodeMessage: (a: number, b: number, c: number) => any;
+    readonly devicecore_allowPresence: (a: number, b: number) => void;
     readonly devicecore_begin: (a: number) => number;
     readonly devicecore_commit: (a: number) => any;
     readonly devicecore_confirmKey: (a: number, b: number, c: number) => void;
@@ -222,11 +255,15 @@ export interface InitOutput {
     readonly devicecore_hasInputs: (a: number) => number;
     readonly devicecore_hello: (a: number, b: number, c: number, d: number, e: number, f: number) => void;
     readonly devicecore_historyLoaded: (a: number, b: number, c: number, d: number, e: number) => void;
+    readonly devicecore_isPresenceAllowed: (a: number) => number;
+    readonly devicecore_isPresent: (a: number, b: number, c: number) => number;
+    readonly devicecore_isTyping: (a: number, b: number, c: number) => number;
     readonly devicecore_link: (a: number, b: number, c: number, d: number) => void;
     readonly devicecore_markShown: (a: number, b: number, c: number, d: number, e: number, f: number) => void;
     readonly devicecore_nextFrame: (a: number, b: number, c: number) => void;
     readonly devicecore_open: (a: number, b: number, c: number, d: number, e: number) => void;
     readonly devicecore_ping: (a: number) => void;
+    readonly devicecore_pollSignals: (a: number) => void;
     readonly devicecore_receiveFrame: (a: number, b: number, c: number, d: number, e: number) => void;
     readonly devicecore_reload: (a: number, b: number, c: number) => void;
     readonly devicecore_removeDevice: (a: number, b: number, c: number) => void;
@@ -236,9 +273,12 @@ export interface InitOutput {
     readonly devicecore_safetyNumber: (a: number, b: number, c: number, d: number) => void;
     readonly devicecore_send: (a: number, b: number, c: number, d: number, e: number, f: number, g: number, h: number, i: number, j: number) => void;
     readonly devicecore_sentLoaded: (a: number, b: number, c: number, d: number, e: number, f: number) => void;
+    readonly devicecore_setTyping: (a: number, b: number, c: number, d: number) => void;
+    readonly devicecore_signalsWakeAt: (a: number, b: number) => void;
     readonly devicecore_takeChanges: (a: number) => any;
     readonly devicecore_tick: (a: number) => void;
     readonly devicecore_wakeAt: (a: number, b: number) => void;
+    readonly devicecore_watchPresence: (a: number, b: number, c: number, d: number) => void;
     readonly encodeQrCode: (a: number, b: number, c: number) => void;
     readonly openEnvelope: (a: number, b: number, c: number, d: number, e: number, f: number, g: number, h: number, i: number, j: number, k: number, l: number, m: number) => void;
     readonly storeddevice_addMessage: (a: number, b: number, c: number, d: number) => number;

@@ -19,6 +19,13 @@ export class DeviceCore {
         wasm.__wbg_devicecore_free(ptr, 0);
     }
     /**
+     * Switches presence on or off. Call it within a transaction.
+     * @param {boolean} is_allowed
+     */
+    allowPresence(is_allowed) {
+        wasm.devicecore_allowPresence(this.__wbg_ptr, is_allowed);
+    }
+    /**
      * Begins a transaction. Returns whether [`Self::reload`] has to be called first.
      * @returns {boolean}
      */
@@ -149,6 +156,36 @@ export class DeviceCore {
         wasm.devicecore_historyLoaded(this.__wbg_ptr, val2, ptr0, len0, val3);
     }
     /**
+     * The last value of [`Self::allow_presence`].
+     * @returns {boolean}
+     */
+    isPresenceAllowed() {
+        const ret = wasm.devicecore_isPresenceAllowed(this.__wbg_ptr);
+        return ret !== 0;
+    }
+    /**
+     * What the last event `presence` has said about a user.
+     * @param {string} user
+     * @returns {boolean}
+     */
+    isPresent(user) {
+        const ptr0 = passStringToWasm0(user, wasm.__wbindgen_export, wasm.__wbindgen_export2);
+        const len0 = WASM_VECTOR_LEN;
+        const ret = wasm.devicecore_isPresent(this.__wbg_ptr, ptr0, len0);
+        return ret !== 0;
+    }
+    /**
+     * What the last event `typing` has said about a user.
+     * @param {string} user
+     * @returns {boolean}
+     */
+    isTyping(user) {
+        const ptr0 = passStringToWasm0(user, wasm.__wbindgen_export, wasm.__wbindgen_export2);
+        const len0 = WASM_VECTOR_LEN;
+        const ret = wasm.devicecore_isTyping(this.__wbg_ptr, ptr0, len0);
+        return ret !== 0;
+    }
+    /**
      * Adds a new device of this user to the account. `code` is the text that it shows.
      * @param {string} code
      */
@@ -268,6 +305,12 @@ export class DeviceCore {
         } finally {
             wasm.__wbindgen_add_to_stack_pointer(16);
         }
+    }
+    /**
+     * Lets the next transaction repeat and expire signals.
+     */
+    pollSignals() {
+        wasm.devicecore_pollSignals(this.__wbg_ptr);
     }
     /**
      * Handles a frame of the gateway. Returns the settings of the connection after `Welcome` and
@@ -444,6 +487,32 @@ export class DeviceCore {
         wasm.devicecore_sentLoaded(this.__wbg_ptr, ptr0, len0, ptr1, len1, val3);
     }
     /**
+     * Tells a user whether this one is typing. Call it within a transaction.
+     * @param {string} to
+     * @param {boolean} is_typing
+     */
+    setTyping(to, is_typing) {
+        const val2 = +is_typing;
+        const ptr0 = passStringToWasm0(to, wasm.__wbindgen_export, wasm.__wbindgen_export2);
+        const len0 = WASM_VECTOR_LEN;
+        wasm.devicecore_setTyping(this.__wbg_ptr, ptr0, len0, val2);
+    }
+    /**
+     * When to call [`Self::poll_signals`], in Unix milliseconds. Each transaction can change it.
+     * @returns {number | undefined}
+     */
+    signalsWakeAt() {
+        try {
+            const retptr = wasm.__wbindgen_add_to_stack_pointer(-16) >>> 0;
+            wasm.devicecore_signalsWakeAt(retptr, this.__wbg_ptr);
+            var r0 = getDataViewMemory0().getInt32(retptr + 4 * 0, true);
+            var r2 = getDataViewMemory0().getFloat64(retptr + 8 * 1, true);
+            return r0 === 0 ? undefined : r2;
+        } finally {
+            wasm.__wbindgen_add_to_stack_pointer(16);
+        }
+    }
+    /**
      * What to store, and what to load, in this order.
      * @returns {Change[]}
      */
@@ -468,6 +537,25 @@ export class DeviceCore {
             var r0 = getDataViewMemory0().getInt32(retptr + 4 * 0, true);
             var r2 = getDataViewMemory0().getFloat64(retptr + 8 * 1, true);
             return r0 === 0 ? undefined : r2;
+        } finally {
+            wasm.__wbindgen_add_to_stack_pointer(16);
+        }
+    }
+    /**
+     * Replaces the users whose presence is watched. Call it within a transaction.
+     * @param {string[]} users
+     */
+    watchPresence(users) {
+        try {
+            const retptr = wasm.__wbindgen_add_to_stack_pointer(-16) >>> 0;
+            const ptr0 = passArrayJsValueToWasm0(users, wasm.__wbindgen_export);
+            const len0 = WASM_VECTOR_LEN;
+            wasm.devicecore_watchPresence(retptr, this.__wbg_ptr, ptr0, len0);
+            var r0 = getDataViewMemory0().getInt32(retptr + 4 * 0, true);
+            var r1 = getDataViewMemory0().getInt32(retptr + 4 * 1, true);
+            if (r1) {
+                throw takeFromExternrefTable0(r0);
+            }
         } finally {
             wasm.__wbindgen_add_to_stack_pointer(16);
         }

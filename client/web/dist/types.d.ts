@@ -54,6 +54,11 @@ export type ConnectionState = {
     /** The login token is missing, invalid or expired. */
     tokenRefused: boolean;
 };
+/** What the events `typing` and `presence` have last said about a user. */
+export interface Activity {
+    typing: boolean;
+    present: boolean;
+}
 export interface Status {
     connection: ConnectionState;
     /** The code that links this device, if it does not belong to the account yet. */
@@ -76,12 +81,26 @@ export interface MessengerEvents {
         id: string;
         reason: string;
     };
-    /** Messages of a user were shown, in any tab. */
+    /** Messages of a user were shown, in any tab or on another device. */
     shown: {
         user: string;
         ids: string[];
     };
     connection: ConnectionState;
+    /** A user has started or stopped typing a message to this one. */
+    typing: {
+        user: string;
+        typing: boolean;
+    };
+    /** A watched user has come or gone. */
+    presence: {
+        user: string;
+        present: boolean;
+    };
+    /** `allowPresence` was called, in any tab. */
+    presenceAllowed: {
+        allowed: boolean;
+    };
     /** No device of this user encrypts yet. Messages wait until one does. */
     waitingForKeys: {
         user: string;

@@ -43,7 +43,7 @@ pub struct DeviceCore {
     /// The inputs of the current transaction. After a failure, the next one handles them again.
     inputs: Vec<Input>,
     /// Inputs for the next transaction.
-    queued: Vec<Input>,
+    pub(crate) queued: Vec<Input>,
     responses: (Sender<Input>, Receiver<Input>),
     changes: Vec<JsValue>,
     /// What to do after the current transaction.
@@ -139,7 +139,7 @@ impl DeviceCore {
         }
     }
 
-    fn collect(&mut self, output: MessengerOutput) {
+    pub(crate) fn collect(&mut self, output: MessengerOutput) {
         self.changes.extend(output.changes.iter().map(convert::change));
         for action in output.actions {
             match convert::load_request(&action, self.messenger.user()) {
@@ -224,6 +224,10 @@ impl DeviceCore {
                     let _ = responses.send(Input::Keys { id, response });
                 });
                 self.protocol.request_keys(request, on_response);
+            }
+            Action::Signal { to_user, body } => {
+                // Signals may be lost.
+                let _ = self.protocol.signal(to_user.into(), body.into());
             }
             Action::Acknowledge { seq } => self.protocol.acknowledge(seq),
             Action::ReportRead { from_user, message_ids } => {
@@ -316,6 +320,6 @@ impl DeviceCore {
     }
 }
 
-fn unix_ms() -> u64 {
+pub(crate) fn unix_ms() -> u64 {
     js_sys::Date::now() as u64
 }

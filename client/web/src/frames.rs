@@ -35,6 +35,7 @@ impl DeviceCore {
             token,
             forget_push_token: push_token.as_deref() == Some(""),
             push_token: push_token.unwrap_or_default(),
+            accepts_signals: true,
             ..Hello::default()
         }))
     }
@@ -54,6 +55,9 @@ impl DeviceCore {
                 });
                 let (epoch, backlog) = (welcome.epoch, welcome.backlog);
                 self.protocol.start_connection(epoch, backlog, welcome.server_time_ms);
+                if welcome.accepts_signals {
+                    self.protocol.enable_signals();
+                }
                 Ok(object(&[
                     ("kind", "welcome".into()),
                     ("serverTime", (welcome.server_time_ms as f64).into()),

@@ -15,6 +15,7 @@ pub(crate) enum Input {
     Event(Event),
     Keys { id: u64, response: Result<Response, String> },
     Tick,
+    SignalsDue,
 }
 
 impl DeviceCore {
@@ -26,6 +27,7 @@ impl DeviceCore {
                 MessengerOutput::default()
             }
             Input::Keys { id, response } => self.messenger.receive_keys(id, response, now_ms),
+            Input::SignalsDue => self.messenger.poll_signals(now_ms),
             Input::Tick => self.messenger.tick(now_ms),
             Input::Event(event) => self.handle_event(event, now_ms),
         }
@@ -64,6 +66,9 @@ impl DeviceCore {
                     output.changes.extend(reported.changes);
                 }
                 output
+            }
+            Event::Signal { from_user, from_device, body } => {
+                self.messenger.receive_signal(&from_user, from_device, &body, now_ms)
             }
             Event::Drained => self.messenger.drained(now_ms),
             Event::KeysLow { .. } => self.messenger.keys_low(now_ms),

@@ -19,6 +19,7 @@ mod envelope;
 mod frames;
 mod input;
 mod qr_code;
+mod signals;
 mod stored_device;
 
 pub use convert::{decode_message, with_refusal};

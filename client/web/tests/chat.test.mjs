@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Chat, launchBrowser, PHONE, problems } from "./browser.mjs";
-import { newDirectory, run, Server } from "./server.mjs";
+import { eventually, newDirectory, run, Server } from "./server.mjs";
 
 test("a conversation in the web chat", async (t) => {
   const step = (name) => t.diagnostic(name);
@@ -28,6 +28,21 @@ test("a conversation in the web chat", async (t) => {
   const conversation = ["hello", markup];
   await alice.expect(conversation, "read");
   await bob.expect(conversation, "read");
+
+  step("typing is shown, and presence while both allow it");
+  const field = alice.page.getByRole("textbox", { name: "Message" });
+  const typing = bob.page.getByText("alice is typing");
+  await eventually(async () => {
+    await field.press("a");
+    assert.ok(await typing.isVisible());
+  });
+  await field.clear();
+  await typing.waitFor({ state: "hidden" });
+  const presence = ({ page }) => page.getByRole("checkbox", { name: "Share presence" });
+  for (const chat of [alice, bob]) await presence(chat).check();
+  await bob.page.getByText("alice is online").waitFor();
+  await presence(alice).uncheck();
+  await bob.page.getByText("alice is online").waitFor({ state: "hidden" });
 
   step("the QR code of one user has the safety number of the other");
   for (const chat of [alice, bob]) await chat.press("Safety number");

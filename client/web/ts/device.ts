@@ -9,7 +9,8 @@ import { MessengerError, OwnerChangedError, reasonOf } from "./errors.js";
 import type { AnyEvent } from "./listeners.js";
 import { listConversations, loadPage, searchMessages } from "./queries.js";
 import { DeviceCore } from "./switchboard_web.js";
-import type { Conversation, Message, MessengerOptions, Page, Status } from "./types.js";
+import type { Activity, Conversation, Message, MessengerOptions, Page, Status } from "./types.js";
+import { WatchedUsers } from "./watched_users.js";
 
 const TICK_INTERVAL_MS = 30_000;
 /**
@@ -46,6 +47,11 @@ export interface DeviceCalls {
   confirmKey(user: string): void;
   resetAccount(): void;
   reconnect(): void;
+  setTyping(to: string, typing: boolean): void;
+  allowPresence(allowed: boolean): void;
+  isPresenceAllowed(): boolean;
+  watchPresence(tab: string, users: string[]): void;
+  activity(user: string): Activity;
   setPushToken(token: string): void;
 }
 
@@ -61,6 +67,8 @@ export class Device {
   readonly #connection: Connection;
   readonly #onEvent: (event: AnyEvent) => void;
   readonly #user: string;
+  readonly #watched = new WatchedUsers();
+  #signalTimer: ReturnType<typeof setTimeout> | undefined;
   #tickTimer: ReturnType<typeof setTimeout> | undefined;
   #quickTicks = 0;
   #calls: QueuedCall[] = [];
@@ -136,9 +144,21 @@ export class Device {
     }, interval);
   }
 
+  #scheduleSignals(): void {
+    clearTimeout(this.#signalTimer);
+    const wakeAt = this.#core.signalsWakeAt();
+    if (wakeAt === undefined || this.#isClosed) return;
+    const pause = Math.min(Math.max(wakeAt - Date.now(), 0), TICK_INTERVAL_MS);
+    this.#signalTimer = setTimeout(() => {
+      this.#core.pollSignals();
+      void this.#run();
+    }, pause);
+  }
+
   close(): Promise<void> {
     this.#isClosed = true;
     clearTimeout(this.#tickTimer);
+    clearTimeout(this.#signalTimer);
     this.#connection.close();
     for (const call of this.#calls.splice(0)) call.reject(new OwnerChangedError());
     return this.#database.close();
@@ -185,6 +205,18 @@ export class Device {
     confirmKey: (user) => this.#store(() => this.#core.confirmKey(user)),
     resetAccount: () => this.#store(() => this.#core.resetAccount()),
     reconnect: async () => this.#connection.reconnect(),
+    setTyping: (to, typing) => this.#store(() => this.#core.setTyping(to, typing)),
+    allowPresence: async (allowed) => {
+      await this.#store(() => this.#core.allowPresence(allowed));
+      this.#onEvent({ type: "presenceAllowed", detail: { allowed } });
+    },
+    isPresenceAllowed: async () => this.#core.isPresenceAllowed(),
+    watchPresence: (tab, users) =>
+      this.#store(() => this.#core.watchPresence(this.#watched.replace(tab, users))),
+    activity: async (user) => ({
+      typing: this.#core.isTyping(user),
+      present: this.#core.isPresent(user),
+    }),
     setPushToken: async (token) => {
       await this.#store((transaction) => transaction.putSetting("pushToken", token));
       this.#connection.setPushToken(token);
@@ -223,6 +255,8 @@ export class Device {
     try {
       added = await this.#database.write(async (transaction) => {
         if (core.begin()) core.reload(await loadDevice(transaction));
+        // A transaction without changes would succeed on a full disk too.
+        if (this.#hasStorageFailed) await transaction.putSetting("probe", "");
         core.handleInputs();
         for (const call of calls) {
           try {
@@ -247,6 +281,7 @@ export class Device {
     this.#hasStorageFailed = false;
     const events = core.commit();
     this.#connection.flush();
+    this.#scheduleSignals();
     for (const call of stored) call.resolve();
     for (const message of added) this.#onEvent({ type: "message", detail: message });
     for (const { type, ...detail } of events) {

@@ -4,6 +4,7 @@ import { MessengerError } from "./errors.js";
 import type { Listeners } from "./listeners.js";
 import init, { type InitInput } from "./switchboard_web.js";
 import type {
+  Activity,
   Conversation,
   Listener,
   Message,
@@ -12,6 +13,7 @@ import type {
   Page,
   Status,
 } from "./types.js";
+import { WATCHED_USERS_MAX } from "./watched_users.js";
 
 /** The limit of the gateway. */
 const PUSH_TOKEN_BYTES_MAX = 4_096;
@@ -74,6 +76,7 @@ export class BaseMessenger {
   readonly device: number;
   readonly #listeners: Listeners;
   readonly #host: DeviceHost;
+  readonly #tabId = newMessageId();
 
   protected constructor(options: MessengerOptions, listeners: Listeners, host: DeviceHost) {
     this.user = options.user;
@@ -127,6 +130,42 @@ export class BaseMessenger {
   /** The newest messages that contain a text in any letter case, newest first. */
   search(text: string, count = 50): Promise<Message[]> {
     return this.#call("search", text, count);
+  }
+
+  /**
+   * Call it at every key press, and with `false` when the text is removed. Typing ends by itself
+   * after 6 s, and with the next message. It needs an earlier message between the two users.
+   */
+  async setTyping(to: string, typing = true): Promise<void> {
+    checkUser(to);
+    return this.#call("setTyping", to, typing);
+  }
+
+  /**
+   * Two users see each other's presence if both allow it and each has written to the other. This
+   * device stores the choice. Default: not allowed.
+   */
+  allowPresence(allowed: boolean): Promise<void> {
+    return this.#call("allowPresence", allowed);
+  }
+
+  isPresenceAllowed(): Promise<boolean> {
+    return this.#call("isPresenceAllowed");
+  }
+
+  /** Asks for `presence` events of up to 16 users. They replace those of the previous call. */
+  async watchPresence(users: string[]): Promise<void> {
+    users.forEach(checkUser);
+    if (users.length > WATCHED_USERS_MAX) {
+      const message = `too many watched users (${users.length}): use up to ${WATCHED_USERS_MAX}`;
+      throw new MessengerError("invalid", message);
+    }
+    return this.#call("watchPresence", this.#tabId, users);
+  }
+
+  /** Whether a user is typing or present now. */
+  activity(user: string): Promise<Activity> {
+    return this.#call("activity", user);
   }
 
   /** The number that two users compare, to make sure that nobody reads their messages. */

@@ -58,7 +58,7 @@ impl Shard {
         drop(snapshot);
 
         let state = self.state();
-        // The loop consumes the list, so that its memory is freed bucket by bucket.
+        // The loop consumes `relocations`, so that their memory is freed bucket by bucket.
         for relocations in std::mem::take(&mut written.users.relocations) {
             relocations.apply_to(&state);
         }
@@ -77,7 +77,7 @@ impl Shard {
     }
 
     /// Writes a snapshot with all files that it refers to and records the checkpoint in the log.
-    /// Everything is durable when this returns. `is_new_state` means that the snapshot was imported
+    /// Everything is durable when this returns. `is_imported` means that the snapshot was imported
     /// and does not continue the previous checkpoint. Then no id file of the previous checkpoint is
     /// reused.
     pub(super) fn write_checkpoint(
@@ -85,14 +85,18 @@ impl Shard {
         snapshot: &StateSnapshot,
         at: LogId,
         body_files_to_rewrite: BTreeSet<u32>,
-        is_new_state: bool,
+        is_imported: bool,
     ) -> Result<WrittenCheckpoint, CheckpointError> {
+        // As soon as the file has its final name, a restart loads it and continues with the log. So
+        // the log must be durable first: a follower applies entries before it has synced them, and
+        // its disk may still have the entries that they replace.
+        self.log.flush()?;
         let written = self.checkpoint_files.write(at.index, |sections| {
             write_header(sections, &snapshot.header)?;
             write_user_count(sections, snapshot.users)?;
             let writer = SnapshotWriter::new(self, snapshot, body_files_to_rewrite);
             let users = writer.write_users(sections)?;
-            let id_files = self.id_files.write(&snapshot.dedup, is_new_state)?;
+            let id_files = self.id_files.write(&snapshot.dedup, is_imported)?;
             write_dedup_index(sections, &snapshot.dedup, &id_files)?;
             write_revocations(sections, &snapshot.revocations)?;
             write_meta(sections, &snapshot.meta)?;
@@ -105,8 +109,8 @@ impl Shard {
     /// Removes the files of a failed checkpoint or import, to free their space. Errors are ignored,
     /// because the next checkpoint removes the files as well.
     ///
-    /// If the failed checkpoint already has its final name, the next start may load it. In that
-    /// case, failures remove no files until a later checkpoint succeeds.
+    /// If the failed checkpoint already has its final name, the next start may load it. So in that
+    /// case this function removes nothing until a later checkpoint succeeds.
     pub(super) fn remove_failed_checkpoint(&self) {
         let newest = self.checkpoint_meta().map_or(0, |meta| meta.at.index);
         let is_adopted = |index: &u64| *index <= newest;
@@ -132,14 +136,15 @@ impl Shard {
         Ok(self.body_file_usage.lock().iter().filter_map(should_rewrite).collect())
     }
 
-    /// Removes the files that a new, durable checkpoint does not refer to.
+    /// Marks the files of a new, durable checkpoint as in use, and removes the group's other
+    /// checkpoints, id files and body files.
     pub(super) fn adopt_checkpoint_files(
         &self,
         index: u64,
         written: WrittenCheckpoint,
     ) -> Result<(), CheckpointError> {
-        // Both lists are updated before any file is removed. If a removal fails, a later call must
-        // not remove files that this checkpoint uses.
+        // `id_files` and `body_file_usage` are both updated before any file is removed. If a
+        // removal fails, a later call must not remove files that this checkpoint uses.
         self.id_files.set_in_use(written.id_files);
         *self.body_file_usage.lock() = written.users.body_file_usage;
         self.checkpoint_files.remove_below(index)?;

@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::{
     metrics::PushMetrics,
-    push::{Incarnation, make_pushes},
+    push::{TargetGateway, make_pushes},
     push_sender::PushSender,
 };
 use crate::{
@@ -35,7 +35,7 @@ type GatewayWatch = watch::Receiver<Arc<Vec<GatewayInfo>>>;
 /// Passes each push to the sender of its gateway.
 pub(crate) struct PushDispatcher {
     /// The map is read for each push, and changed only when a gateway starts or ends.
-    senders: RwLock<HashMap<Incarnation, Arc<PushSender>>>,
+    senders: RwLock<HashMap<TargetGateway, Arc<PushSender>>>,
     gateways: GatewayWatch,
     credentials: Credentials,
     metrics: Arc<PushMetrics>,
@@ -44,8 +44,8 @@ pub(crate) struct PushDispatcher {
 }
 
 impl PushDispatcher {
-    /// Starts a dispatcher whose tasks end with `stop`. `notifier` wakes up devices that turn out
-    /// not to be connected.
+    /// Starts a dispatcher whose tasks run until `stop` is cancelled. `notifier` wakes up devices
+    /// that turn out not to be connected.
     pub(crate) fn start(
         gateways: GatewayWatch,
         credentials: Credentials,
@@ -82,7 +82,7 @@ impl PushDispatcher {
         }
     }
 
-    fn push(self: &Arc<Self>, gateway: Incarnation, push: Push) {
+    fn push(self: &Arc<Self>, gateway: TargetGateway, push: Push) {
         let known = self.senders.read().get(&gateway).cloned();
         match known.or_else(|| self.find_or_create_sender(gateway)) {
             Some(sender) => sender.push(push),
@@ -104,8 +104,9 @@ impl PushDispatcher {
         }
     }
 
-    /// Returns `None` if there are too many gateways, or if the process shuts down.
-    fn find_or_create_sender(self: &Arc<Self>, gateway: Incarnation) -> Option<Arc<PushSender>> {
+    /// Returns the sender for a gateway incarnation, and creates it if necessary. Returns `None` if
+    /// there are too many gateways, or if the process is shutting down.
+    fn find_or_create_sender(self: &Arc<Self>, gateway: TargetGateway) -> Option<Arc<PushSender>> {
         let mut senders = self.senders.write();
         if let Some(sender) = senders.get(&gateway) {
             return Some(sender.clone());
@@ -127,7 +128,7 @@ impl PushDispatcher {
     }
 
     /// Keeps the stream to a gateway open until its incarnation ends.
-    async fn run_sender(&self, gateway: Incarnation, sender: &PushSender) {
+    async fn run_sender(&self, gateway: TargetGateway, sender: &PushSender) {
         let mut gateways = self.gateways.clone();
         let shown = gateways.wait_for(|live| find_gateway(live, gateway).is_some());
         let address = match timeout(GATEWAY_REPORT_WAIT_MAX, shown).await {
@@ -144,10 +145,10 @@ impl PushDispatcher {
     }
 }
 
-fn incarnation_of(gateway: &GatewayInfo) -> Incarnation {
-    Incarnation { gateway_id: gateway.gateway_id, incarnation: gateway.incarnation }
+fn incarnation_of(gateway: &GatewayInfo) -> TargetGateway {
+    TargetGateway { gateway_id: gateway.gateway_id, incarnation: gateway.incarnation }
 }
 
-fn find_gateway(live: &[GatewayInfo], gateway: Incarnation) -> Option<&GatewayInfo> {
+fn find_gateway(live: &[GatewayInfo], gateway: TargetGateway) -> Option<&GatewayInfo> {
     live.iter().find(|info| incarnation_of(info) == gateway)
 }

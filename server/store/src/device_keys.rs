@@ -1,4 +1,4 @@
-//! The public keys of devices, on the leader of the user's shard.
+//! Serves requests for devices' public keys. Runs on the leader of the user's shard.
 
 use std::{collections::BTreeMap, convert::identity};
 
@@ -23,9 +23,9 @@ use crate::{
 };
 
 impl StoreNode {
-    /// Returns an error while older releases may read the log, because they do not know the
-    /// commands for public keys.
-    pub(crate) fn check_keys_possible(&self) -> Result<(), Status> {
+    /// Fails if the cluster's format predates the public-key commands. Older releases may still
+    /// read the log then, and would not understand these commands.
+    pub(crate) fn check_format_supports_keys(&self) -> Result<(), Status> {
         if self.active_format() >= FORMAT_DEVICE_KEYS {
             return Ok(());
         }
@@ -47,7 +47,7 @@ impl StoreNode {
         let commands = keys.into_iter().chain(list).collect();
         let replies = propose_items(&self.raft_node, commands, Ok, identity).await?;
         let status = replies.iter().map(status_of).find(|status| *status != ItemStatus::Ok);
-        let status = final_status(status.unwrap_or(ItemStatus::Ok))?;
+        let status = fail_if_retryable(status.unwrap_or(ItemStatus::Ok))?;
         Ok(v1::PublishKeysResponse { status: status.into() })
     }
 
@@ -85,7 +85,7 @@ impl StoreNode {
             }
         }
         if !devices.is_empty() {
-            final_status(ItemStatus::Unavailable)?;
+            fail_if_retryable(ItemStatus::Unavailable)?;
         }
         let result = |(device, (status, key)): (u32, (ItemStatus, Bytes))| {
             claim_keys_response::Result { device, status: status.into(), key }
@@ -93,8 +93,8 @@ impl StoreNode {
         Ok(v1::ClaimKeysResponse { results: results.into_iter().map(result).collect() })
     }
 
-    /// Reads an assigned key. Returns `None` if the device has published other keys since. A key
-    /// then has to be claimed again.
+    /// Reads the key that `reply` assigned to the caller. Returns `None` if the device has
+    /// published new keys since; the caller must then claim again.
     async fn claimed_key(
         &self,
         device: DeviceId,
@@ -105,7 +105,7 @@ impl StoreNode {
             Ok(Reply::KeyClaimed(KeyClaimReply { status, key: _ })) => {
                 return Ok(Some((errors::item_status(status), Bytes::new())));
             }
-            other => return Ok(Some((final_status(status_of(&other))?, Bytes::new()))),
+            other => return Ok(Some((fail_if_retryable(status_of(&other))?, Bytes::new()))),
         };
         let ClaimedKey { published_at, one_time_key, one_time_keys_left, is_new } = claimed;
         if is_new && one_time_keys_left == KEYS_LOW {
@@ -125,7 +125,8 @@ impl StoreNode {
             .map_err(|error| errors::internal(format!("published keys are unreadable: {error}")))?;
         let one_time_key =
             one_time_key.and_then(|number| keys.one_time_keys.get(usize::from(number)));
-        // Copied, because the original bytes can be part of a mapped file, which would stay mapped.
+        // The key is copied, because a reference into a memory-mapped file would keep the file
+        // mapped.
         let key = Bytes::copy_from_slice(one_time_key.unwrap_or(&keys.fallback_key));
         Ok(Some((ItemStatus::Ok, key)))
     }
@@ -168,12 +169,12 @@ impl StoreNode {
             });
             status = replies.await?.first().copied().unwrap_or(ItemStatus::Unavailable);
         }
-        Ok(v1::RemoveDeviceResponse { status: final_status(status)?.into() })
+        Ok(v1::RemoveDeviceResponse { status: fail_if_retryable(status)?.into() })
     }
 }
 
-/// Returns an error if the call has to be repeated. A repeated call gets the same keys.
-fn final_status(status: ItemStatus) -> Result<ItemStatus, Status> {
+/// Turns a retryable item status into an error for the whole call. A retry gets the same keys.
+fn fail_if_retryable(status: ItemStatus) -> Result<ItemStatus, Status> {
     match status {
         ItemStatus::Unavailable | ItemStatus::Overloaded => {
             Err(Status::unavailable("the store cannot answer a request about keys: repeat it"))

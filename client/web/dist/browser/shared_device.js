@@ -22,6 +22,10 @@ export class SharedDevice {
     #running;
     #endDevice = () => undefined;
     #isClosed = false;
+    /** The last call of `watchPresence`. A device does not store it. */
+    #watch;
+    /** The last events that have said that a user is typing or present. */
+    #active = new Map();
     constructor(options, listeners) {
         this.#listeners = listeners;
         this.#options = options;
@@ -31,6 +35,8 @@ export class SharedDevice {
         this.#requestLock(false);
     }
     async close() {
+        if (this.#watch)
+            this.#post({ kind: "call", id: "", name: "watchPresence", args: [this.#watch[0], []] });
         this.#isClosed = true;
         this.#stopDevice();
         this.#channel.close();
@@ -44,6 +50,8 @@ export class SharedDevice {
     call(name, args) {
         if (this.#isClosed)
             return Promise.reject(closedError());
+        if (name === "watchPresence")
+            this.#watch = args;
         return new Promise((resolve, reject) => {
             const post = { kind: "call", id: newMessageId(), name, args };
             this.#pending.set(post.id, { post, resolve, reject });
@@ -101,11 +109,34 @@ export class SharedDevice {
                 this.#pending.delete(post.id);
                 return;
             case "event":
-                return this.#listeners.emit(post.event);
+                return this.#emit(post.event);
             case "started":
                 for (const { post: call } of this.#pending.values())
                     this.#dispatch(call);
+                this.#restartActivity();
         }
+    }
+    #emit(event) {
+        if (event.type === "typing" || event.type === "presence") {
+            const key = `${event.type}/${event.detail.user}`;
+            const isActive = event.type === "typing" ? event.detail.typing : event.detail.present;
+            if (isActive)
+                this.#active.set(key, event);
+            else
+                this.#active.delete(key);
+        }
+        this.#listeners.emit(event);
+    }
+    /** A device that has just started watches no user, and knows of no typing or presence. */
+    #restartActivity() {
+        for (const { type, detail } of this.#active.values()) {
+            if (type === "typing")
+                this.#emit({ type, detail: { ...detail, typing: false } });
+            else
+                this.#emit({ type, detail: { ...detail, present: false } });
+        }
+        if (this.#watch)
+            this.call("watchPresence", this.#watch).catch(() => undefined);
     }
     /** Runs the device in this tab as soon as no other tab does. `steal`: at once. */
     #requestLock(steal) {
@@ -155,7 +186,7 @@ export class SharedDevice {
         const database = await IndexedDatabase.open(this.#name);
         const device = await Device.open({ database, WebSocket }, this.#options, (event) => {
             this.#post({ kind: "event", event });
-            this.#listeners.emit(event);
+            this.#emit(event);
         });
         device.onEnd = (error) => {
             console.warn("the device has ended:", error);

@@ -47,6 +47,10 @@ export class SharedDevice implements DeviceHost {
   #running: Device | undefined;
   #endDevice: () => void = () => undefined;
   #isClosed = false;
+  /** The last call of `watchPresence`. A device does not store it. */
+  #watch: unknown[] | undefined;
+  /** The last events that have said that a user is typing or present. */
+  readonly #active = new Map<string, AnyEvent & { type: "typing" | "presence" }>();
 
   constructor(options: MessengerOptions, listeners: Listeners) {
     this.#listeners = listeners;
@@ -58,6 +62,8 @@ export class SharedDevice implements DeviceHost {
   }
 
   async close(): Promise<void> {
+    if (this.#watch)
+      this.#post({ kind: "call", id: "", name: "watchPresence", args: [this.#watch[0], []] });
     this.#isClosed = true;
     this.#stopDevice();
     this.#channel.close();
@@ -71,6 +77,7 @@ export class SharedDevice implements DeviceHost {
 
   call(name: keyof DeviceCalls, args: unknown[]): Promise<unknown> {
     if (this.#isClosed) return Promise.reject(closedError());
+    if (name === "watchPresence") this.#watch = args;
     return new Promise((resolve, reject) => {
       const post = { kind: "call", id: newMessageId(), name, args } as const;
       this.#pending.set(post.id, { post, resolve, reject });
@@ -128,10 +135,30 @@ export class SharedDevice implements DeviceHost {
         this.#pending.delete(post.id);
         return;
       case "event":
-        return this.#listeners.emit(post.event);
+        return this.#emit(post.event);
       case "started":
         for (const { post: call } of this.#pending.values()) this.#dispatch(call);
+        this.#restartActivity();
     }
+  }
+
+  #emit(event: AnyEvent): void {
+    if (event.type === "typing" || event.type === "presence") {
+      const key = `${event.type}/${event.detail.user}`;
+      const isActive = event.type === "typing" ? event.detail.typing : event.detail.present;
+      if (isActive) this.#active.set(key, event);
+      else this.#active.delete(key);
+    }
+    this.#listeners.emit(event);
+  }
+
+  /** A device that has just started watches no user, and knows of no typing or presence. */
+  #restartActivity(): void {
+    for (const { type, detail } of this.#active.values()) {
+      if (type === "typing") this.#emit({ type, detail: { ...detail, typing: false } });
+      else this.#emit({ type, detail: { ...detail, present: false } });
+    }
+    if (this.#watch) this.call("watchPresence", this.#watch).catch(() => undefined);
   }
 
   /** Runs the device in this tab as soon as no other tab does. `steal`: at once. */
@@ -180,7 +207,7 @@ export class SharedDevice implements DeviceHost {
     const database = await IndexedDatabase.open(this.#name);
     const device = await Device.open({ database, WebSocket }, this.#options, (event) => {
       this.#post({ kind: "event", event });
-      this.#listeners.emit(event);
+      this.#emit(event);
     });
     device.onEnd = (error) => {
       console.warn("the device has ended:", error);

@@ -19,16 +19,16 @@ use super::{
     gateway_table::GatewayTable,
     mapped_words::MappedWords,
     seqlock::try_read,
-    slot::{UserKey, UserSlot, load_words},
+    slot::{SlotKey, UserSlot, load_words},
     slot_table::{HEAD_WORDS, SlotTable},
 };
 use crate::{SessionRecord, limits::USER_BUCKETS};
 
-/// After this many failed attempts a reader uses the lock.
+/// Number of lock-free attempts before a reader falls back to the bucket lock.
 const ATTEMPTS_MAX: usize = 64;
 /// Number of users whose memory a batch prefetches together.
 const PREFETCH_USERS: usize = 16;
-/// Index of the secret's first word, after the heads.
+/// Index in `heads` at which the key for hashing long names starts.
 const SECRET_INDEX: usize = USER_BUCKETS * HEAD_WORDS;
 
 /// The result of a look-up without a lock.
@@ -71,8 +71,8 @@ impl SessionIndex {
     }
 
     #[inline]
-    pub(super) fn key(&self, name: &[u8]) -> UserKey {
-        UserKey::new(name, || self.secret())
+    pub(super) fn key(&self, name: &[u8]) -> SlotKey {
+        SlotKey::new(name, || self.secret())
     }
 
     #[inline]
@@ -90,7 +90,7 @@ impl SessionIndex {
     }
 
     #[inline]
-    fn look_up_key(&self, key: &UserKey) -> SessionLookup {
+    fn look_up_key(&self, key: &SlotKey) -> SessionLookup {
         let table = self.table(key.bucket);
         for _ in 0..ATTEMPTS_MAX {
             if let Some(result) = try_read(table.version(), || self.read_session(table, key)) {
@@ -101,9 +101,10 @@ impl SessionIndex {
         SessionLookup::NeedsLock
     }
 
-    /// The result is valid only if the version of the table has not changed.
+    /// Reads a user's session from `table` without a lock. The result is valid only if the table's
+    /// version is unchanged afterwards.
     #[inline]
-    fn read_session(&self, table: SlotTable<'_>, key: &UserKey) -> SessionLookup {
+    fn read_session(&self, table: SlotTable<'_>, key: &SlotKey) -> SessionLookup {
         let Some(words) = table.find_for_reader(key) else {
             // The user may be in the overflow, which only the holder of the lock can read.
             let needs_lock = table.has_overflow();
@@ -119,7 +120,7 @@ impl SessionIndex {
             incarnation,
             connection_id: session.connection_id,
             epoch: session.epoch,
-            // A connected user fits a slot only if it was last seen at the time of the claim.
+            // A connected user is stored in a slot only if these two timestamps are equal.
             connected_at_ms: slot.last_seen_ms,
         })
     }
@@ -132,12 +133,12 @@ impl SessionIndex {
         mut on_result: impl FnMut(&[u8], SessionLookup),
     ) {
         for names in names.chunks(PREFETCH_USERS) {
-            let mut keys = [UserKey::NONE; PREFETCH_USERS];
+            let mut keys = [SlotKey::NONE; PREFETCH_USERS];
             for (key, name) in keys.iter_mut().zip(names) {
                 *key = self.key(name);
             }
             let keys = &keys[..names.len()];
-            let prefetch = |sum: u64, key: &UserKey| sum ^ self.table(key.bucket).prefetch(key);
+            let prefetch = |sum: u64, key: &SlotKey| sum ^ self.table(key.bucket).prefetch(key);
             // If the loaded values were not used, the compiler would remove the loads.
             std::hint::black_box(keys.iter().fold(0, prefetch));
             for (key, name) in keys.iter().zip(names) {

@@ -21,22 +21,20 @@ use hyper::{Request, Uri, header};
 use parking_lot::RwLock;
 use switchboard_api::device::v1::Hello;
 use switchboard_process::{FileChanges, http_client::HttpClient};
-use tokio::{
-    sync::Semaphore,
-    time::{Instant, timeout},
-};
+use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 use super::{
     claims::{ExpectedClaims, TokenGrant, may_be_issued_after},
     key_ring::{KeyRing, LoginKeyFault, VerificationKey},
     refusal::TokenRefusal,
+    signature_threads::SignatureThreads,
 };
 use crate::{
     clock::unix_ms,
     limits::{
-        AUTH_KEYS_BYTES_MAX, AUTH_KEYS_MISSING_INTERVAL, AUTH_KEYS_REFRESH_INTERVAL,
-        AUTH_KEYS_REQUESTED_INTERVAL, AUTH_REQUEST_TIMEOUT,
+        AUTH_KEYS_BYTES_MAX, AUTH_KEYS_MISSING_INTERVAL, AUTH_KEYS_REFETCH_INTERVAL,
+        AUTH_KEYS_REFRESH_INTERVAL, AUTH_REQUEST_TIMEOUT,
     },
     metrics::GatewayMetrics,
 };
@@ -64,6 +62,9 @@ pub enum LoginKeyError {
         /// What is wrong with the file.
         source: LoginKeyFault,
     },
+    /// The system has refused to start a thread.
+    #[error("cannot start the threads that verify login tokens: {0}")]
+    Threads(#[source] io::Error),
 }
 
 /// Where keys come from.
@@ -78,7 +79,7 @@ pub(super) enum KeySource {
 }
 
 impl KeySource {
-    /// Reads the keys of a file. The keys of a URL are unknown until it is asked.
+    /// Reads the keys of a file source. Returns no keys for a URL, which is fetched later.
     fn read(&self) -> Result<Vec<VerificationKey>, LoginKeyError> {
         let (key, path) = match self {
             Self::File(path) => ("auth_keys", path),
@@ -112,13 +113,12 @@ pub(super) struct LoginKeys {
     /// Read by each login, replaced when keys change.
     ring: RwLock<Arc<KeyRing>>,
     http: Arc<HttpClient>,
-    /// Limits how many signatures are verified at the same time: one less than there are cores.
-    verification_permits: Semaphore,
-    /// When a token that no key had signed last caused requests to the URLs. Locked during these
-    /// requests, so that other logins wait for the same answer.
+    signature_threads: SignatureThreads,
+    /// When a token with an unknown key last triggered a fetch of the key URLs. The lock is held
+    /// during the fetch, so that other logins wait for its result.
     requested_at: tokio::sync::Mutex<Option<Instant>>,
-    /// When the last requests that all URLs have answered began, Unix milliseconds; 0 if there were
-    /// none. The ring has all keys that the URLs served at that time.
+    /// Start time of the last refresh in which every URL answered, in Unix milliseconds; 0 if there
+    /// was none. `ring` has all keys that the URLs served at that time.
     refreshed_at_ms: AtomicU64,
 }
 
@@ -130,21 +130,24 @@ impl LoginKeys {
         let keys = sources.iter().map(|source| source.read().map(Arc::new));
         let ring = RwLock::new(Arc::new(KeyRing::new(keys.collect::<Result<_, _>>()?)));
         let cores = thread::available_parallelism().map_or(1, usize::from);
-        let verification_permits = Semaphore::new(cores.saturating_sub(1).max(1));
+        // One core remains for everything else, even when thousands of devices log in.
+        let threads = cores.saturating_sub(1).max(1);
+        let signature_threads = SignatureThreads::start(threads).map_err(LoginKeyError::Threads)?;
         Ok(Self {
             sources,
             ring,
             http,
-            verification_permits,
+            signature_threads,
             requested_at: tokio::sync::Mutex::default(),
             refreshed_at_ms: AtomicU64::new(0),
         })
     }
 
-    /// Checks the token of `hello`. If none of the current keys has signed it, the URLs are asked
-    /// for new keys first, at most once in [`AUTH_KEYS_REQUESTED_INTERVAL`]. Between two requests,
-    /// and while a URL does not answer, a token that is newer than the last answers may have a new
-    /// key, so the device has to try again. An older token has a removed or unknown key.
+    /// Checks the token of `hello`. If no current key has signed it, refreshes the keys from the
+    /// URLs and checks again. Such a refresh happens at most once per
+    /// [`AUTH_KEYS_REFETCH_INTERVAL`]. If it is skipped or fails, a token issued after
+    /// `refreshed_at_ms` may be signed by a new key, so it gets `KeyNotLoaded` and the device
+    /// retries. An older token is refused, because its key is unknown or was removed.
     pub(super) async fn check(
         &self,
         hello: &Hello,
@@ -153,11 +156,11 @@ impl LoginKeys {
         let has_urls = self.sources.iter().any(|source| matches!(source, KeySource::Url(_)));
         let ring = self.ring.read().clone();
         let refusal = match self.check_with(&ring, hello, expected).await {
-            Err(refusal) if has_urls && refusal.has_other_signer() => refusal,
+            Err(refusal) if has_urls && refusal.may_have_unknown_key() => refusal,
             result => return result,
         };
         let are_keys_current = self.request_keys().await;
-        // Read before the ring, which then has the keys of these answers.
+        // Load the timestamp first, so that `new_ring` is at least as recent as `refreshed_at_ms`.
         let refreshed_at_ms = self.refreshed_at_ms.load(Ordering::Acquire);
         let new_ring = self.ring.read().clone();
         let result = match Arc::ptr_eq(&ring, &new_ring) {
@@ -167,7 +170,7 @@ impl LoginKeys {
         match result {
             Err(refusal)
                 if !are_keys_current
-                    && refusal.has_other_signer()
+                    && refusal.may_have_unknown_key()
                     && may_be_issued_after(&hello.token, refreshed_at_ms) =>
             {
                 Err(TokenRefusal::KeyNotLoaded)
@@ -177,45 +180,40 @@ impl LoginKeys {
     }
 
     /// Checks the token with the keys of `ring`.
-    ///
-    /// Signatures are verified on the event loop, because on other threads they take about 50 %
-    /// more CPU time (ADR 0033). If there are several cores, one of them verifies no signatures. So
-    /// it has time for the messages of other devices, even when thousands of devices log in.
     async fn check_with(
         &self,
-        ring: &KeyRing,
+        ring: &Arc<KeyRing>,
         hello: &Hello,
         expected: &ExpectedClaims,
     ) -> Result<TokenGrant, TokenRefusal> {
-        if let Some(checked) = ring.check_known(hello, unix_ms()) {
+        if let Some(checked) = ring.check_cached(hello, unix_ms()) {
             return checked;
         }
-        let Ok(_permit) = self.verification_permits.acquire().await else {
-            return Err(TokenRefusal::Unavailable);
-        };
-        ring.check_new(hello, expected, unix_ms())
+        let (ring, hello, expected) = (ring.clone(), hello.clone(), expected.clone());
+        self.signature_threads.run(move || ring.check_new(&hello, &expected, unix_ms())).await
     }
 
-    /// Asks the URLs for new keys, unless another token has caused such requests a moment ago.
-    /// Returns `true` only if it has asked them and all have answered.
+    /// Refreshes the keys from the URLs, unless another token has triggered a refresh within
+    /// `AUTH_KEYS_REFETCH_INTERVAL`. Returns `true` only if the refresh ran and every URL
+    /// answered.
     async fn request_keys(&self) -> bool {
         let mut requested_at = self.requested_at.lock().await;
         let now = Instant::now();
-        if requested_at.is_some_and(|then| now < then + AUTH_KEYS_REQUESTED_INTERVAL) {
+        if requested_at.is_some_and(|then| now < then + AUTH_KEYS_REFETCH_INTERVAL) {
             return false;
         }
         *requested_at = Some(now);
         self.refresh_urls().await
     }
 
-    /// Whether a URL has never served its keys.
+    /// Whether any URL has not been fetched successfully yet.
     fn lacks_keys(&self) -> bool {
         self.ring.read().sources.iter().any(|keys| keys.is_empty())
     }
 
     /// Loads the keys again when they change. Does not return. Files are checked for changes every
-    /// `interval`. URLs are asked regularly, which also removes keys that they no longer serve.
-    /// SIGHUP reloads files and URLs at once.
+    /// `interval`. URLs are fetched periodically, which also removes keys that they no longer
+    /// serve. SIGHUP reloads files and URLs at once.
     pub(super) async fn keep_current(self: Arc<Self>, interval: Duration) {
         let paths = self.sources.iter().filter_map(|source| source.path().cloned()).collect();
         let mut changes = FileChanges::watch(paths, interval);

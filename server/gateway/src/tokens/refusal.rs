@@ -39,8 +39,9 @@ pub(crate) enum TokenRefusal {
 }
 
 impl TokenRefusal {
-    /// The code for the device, the reason in metrics, and the message. The message helps the
-    /// developer of the application. It never contains a part of the token.
+    /// Returns the error code for the device, the `reason` label for metrics, and the error
+    /// message. The message helps the developer of the application. It never contains a part of the
+    /// token.
     fn describe(self) -> (Code, &'static str, &'static str) {
         use Code::{ExpiredToken, Invalid, Unauthenticated, Unavailable};
         match self {
@@ -136,15 +137,15 @@ impl TokenRefusal {
     /// Whether the token was refused because none of the gateway's keys can verify it.
     pub(crate) fn is_unverifiable(self) -> bool {
         use TokenRefusal::{KeyNotLoaded, Malformed, Unsigned};
-        matches!(self, Malformed | Unsigned | KeyNotLoaded) || self.has_other_signer()
+        matches!(self, Malformed | Unsigned | KeyNotLoaded) || self.may_have_unknown_key()
     }
 
     /// Whether the token may be signed with a key that the gateway does not have.
-    pub(super) fn has_other_signer(self) -> bool {
+    pub(super) fn may_have_unknown_key(self) -> bool {
         matches!(self, Self::Algorithm | Self::UnknownKey | Self::Signature)
     }
 
-    /// The label in metrics.
+    /// Returns the value of the `reason` label in metrics.
     pub(crate) fn reason(self) -> &'static str {
         self.describe().1
     }

@@ -52,10 +52,10 @@ impl UserSessions {
 
     fn encoded_len(&self, user: &Bytes) -> usize {
         match self {
-            Self::Refused(status) => varint_len(*status as u64),
+            Self::Refused(status) => varint_field_len(*status as u64),
             Self::PrimaryOnly(session) => {
                 let session = session.map_or(0, |session| nested_len(session_len(&session, user)));
-                varint_len(ItemStatus::Ok as u64)
+                varint_field_len(ItemStatus::Ok as u64)
                     + session
                     + nested_len(encoded_len_varint(u64::from(PRIMARY_DEVICE)))
             }
@@ -81,13 +81,13 @@ impl UserSessions {
 }
 
 /// The results for all users of a request, in their order.
-pub(crate) struct LocatedUsers {
+pub(crate) struct LocateResults {
     pub(super) users: Vec<Bytes>,
     pub(super) located: Vec<UserSessions>,
     pub(super) staleness_ms: u64,
 }
 
-impl LocatedUsers {
+impl LocateResults {
     /// The result of a request that was refused as a whole.
     pub(super) fn refused(users: Vec<Bytes>, status: ItemStatus) -> Self {
         let located = vec![UserSessions::Refused(status); users.len()];
@@ -107,7 +107,7 @@ impl LocatedUsers {
         let each = || self.located.iter().zip(&self.users);
         let lens: Vec<usize> = each().map(|(located, user)| located.encoded_len(user)).collect();
         let results: usize = lens.iter().map(|len| nested_len(*len)).sum();
-        let mut out = BytesMut::with_capacity(results + varint_len(self.staleness_ms));
+        let mut out = BytesMut::with_capacity(results + varint_field_len(self.staleness_ms));
         for ((located, user), len) in each().zip(lens) {
             put_nested(RESULTS, len, &mut out);
             located.encode(user, &mut out);
@@ -127,7 +127,7 @@ const SESSION_DEVICE: u32 = 1;
 const DEVICE_USER: u32 = 1;
 const DEVICE_NUMBER: u32 = 2;
 
-/// The field number and value of each integer of a session, in ascending order of field numbers.
+/// Returns the session's integer fields as `(field number, value)` pairs, in field order.
 fn session_integers(session: &SessionRecord) -> [(u32, u64); 5] {
     [
         (2, u64::from(session.gateway_id)),
@@ -139,11 +139,11 @@ fn session_integers(session: &SessionRecord) -> [(u32, u64); 5] {
 }
 
 fn device_len(user: &Bytes) -> usize {
-    nested_len(user.len()) + varint_len(u64::from(PRIMARY_DEVICE))
+    nested_len(user.len()) + varint_field_len(u64::from(PRIMARY_DEVICE))
 }
 
 fn session_len(session: &SessionRecord, user: &Bytes) -> usize {
-    let integers = session_integers(session).into_iter().map(|(_, value)| varint_len(value));
+    let integers = session_integers(session).into_iter().map(|(_, value)| varint_field_len(value));
     nested_len(device_len(user)) + integers.sum::<usize>()
 }
 
@@ -158,9 +158,9 @@ fn put_session(session: &SessionRecord, user: &Bytes, out: &mut BytesMut) {
     }
 }
 
-/// The length of an integer with its key, which takes one byte, because all field numbers are below
-/// 16. Protobuf omits zeros.
-fn varint_len(value: u64) -> usize {
+/// Returns the encoded length of an integer field, including its key. The key takes one byte,
+/// because all field numbers are below 16. Protobuf omits fields whose value is zero.
+fn varint_field_len(value: u64) -> usize {
     if value == 0 { 0 } else { 1 + encoded_len_varint(value) }
 }
 
@@ -203,7 +203,7 @@ mod tests {
         locate_response::Result { status: 0, sessions, devices: vec![1, 7, 300] }
     }
 
-    fn located_users(staleness_ms: u64) -> LocatedUsers {
+    fn located_users(staleness_ms: u64) -> LocateResults {
         let numbers = [0, 1, 127, 128, 16_383, 16_384, u64::from(u32::MAX), u64::MAX];
         let mut located: Vec<UserSessions> =
             numbers.map(|number| UserSessions::PrimaryOnly(Some(session(number)))).to_vec();
@@ -212,10 +212,9 @@ mod tests {
         for status in [ItemStatus::Ok, ItemStatus::Unavailable, ItemStatus::Invalid] {
             located.push(UserSessions::Refused(status));
         }
-        // The users have from 1 byte to the maximum length, so that nested messages have many
-        // lengths.
+        // User ids range from 1 byte to the maximum length, to cover many sizes of nested messages.
         let users = (0..located.len()).map(|n| Bytes::from(vec![b'u'; 1 + n * 63 / 12])).collect();
-        LocatedUsers { users, located, staleness_ms }
+        LocateResults { users, located, staleness_ms }
     }
 
     #[test]
@@ -224,7 +223,7 @@ mod tests {
             let encoded = located_users(staleness_ms).encode();
             assert_eq!(encoded, located_users(staleness_ms).into_response().encode_to_vec());
         }
-        let empty = LocatedUsers { users: Vec::new(), located: Vec::new(), staleness_ms: 0 };
+        let empty = LocateResults { users: Vec::new(), located: Vec::new(), staleness_ms: 0 };
         assert!(empty.encode().is_empty());
     }
 
@@ -232,7 +231,7 @@ mod tests {
     fn a_thousand_sessions_are_decoded_as_they_were_encoded() {
         let users: Vec<Bytes> = (0..1_024).map(|n| Bytes::from(format!("user-{n}"))).collect();
         let located = (0..1_024).map(|n| UserSessions::PrimaryOnly(Some(session(n)))).collect();
-        let located_users = LocatedUsers { users, located, staleness_ms: 3 };
+        let located_users = LocateResults { users, located, staleness_ms: 3 };
         let read = LocateResponse::decode(located_users.encode()).unwrap();
         assert_eq!(read, located_users.into_response());
     }

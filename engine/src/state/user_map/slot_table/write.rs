@@ -2,13 +2,13 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::{BLOCK_NUMBERS, OVERFLOW_BIT, SlotPosition, SlotTable, TableLayout};
+use super::{BLOCK_NUMBERS_START, OVERFLOW_BIT, SlotPosition, SlotTable, TableLayout};
 use crate::state::user_map::{
     seqlock,
-    slot::{SLOT_WORDS, SlotWords, UserKey, load_words, sort_hash_of, store_words},
+    slot::{SLOT_WORDS, SlotKey, SlotWords, load_words, sort_hash_of, store_words},
 };
 
-/// A table grows by its number of slots divided by this number.
+/// A table grows by `slots / GROWTH_DIVISOR` slots at a time.
 const GROWTH_DIVISOR: usize = 12;
 /// Greatest distance of a new slot from its home. It bounds every search, even if clients choose
 /// names whose hashes are close together.
@@ -39,7 +39,7 @@ impl SlotTable<'_> {
     /// Inserts a user who is not in the table. `occupied` is the number of occupied slots.
     pub(in crate::state::user_map) fn insert(
         self,
-        key: &UserKey,
+        key: &SlotKey,
         values: [u64; SLOT_WORDS],
         occupied: usize,
     ) -> Result<(), TableFull> {
@@ -59,9 +59,10 @@ impl SlotTable<'_> {
         Err(TableFull)
     }
 
-    /// Moves the slots between the user's position and the next free slot up by one, and stores the
-    /// user.
-    fn try_insert(self, key: &UserKey, values: [u64; SLOT_WORDS]) -> bool {
+    /// Inserts a user in sort order, shifting later slots up by one as far as the next free slot.
+    /// Returns false if no free slot follows, or if the user would be more than `DISTANCE_MAX` from
+    /// home.
+    fn try_insert(self, key: &SlotKey, values: [u64; SLOT_WORDS]) -> bool {
         let layout = self.layout();
         let SlotPosition::Vacant(index) = self.find(key) else { return false };
         if index - layout.home_of(key.sort_hash()) > DISTANCE_MAX {
@@ -92,9 +93,9 @@ impl SlotTable<'_> {
         }
     }
 
-    /// Frees a slot. Moves the following slots down by one, up to the next slot that is free or is
-    /// the home of its user. `occupied` is the number of slots that remain occupied. A table that
-    /// is less than a quarter full shrinks.
+    /// Frees a slot. Shifts the following users back by one, and stops at a free slot or at a user
+    /// who is already in their home slot. `occupied` is the number of slots that remain occupied. A
+    /// table that is less than a quarter full shrinks.
     pub(in crate::state::user_map) fn remove(self, index: usize, occupied: usize) {
         let layout = self.layout();
         let mut end = index + 1;
@@ -151,7 +152,7 @@ impl SlotTable<'_> {
         let overflow = self.head[1].load(Relaxed) & OVERFLOW_BIT;
         seqlock::write(self.version(), || {
             self.head[1].store(layout.pack() | overflow, Relaxed);
-            for (word, pair) in self.head[BLOCK_NUMBERS..].iter().zip(blocks.chunks(2)) {
+            for (word, pair) in self.head[BLOCK_NUMBERS_START..].iter().zip(blocks.chunks(2)) {
                 let second = pair.get(1).copied().unwrap_or(0);
                 word.store(u64::from(pair[0]) | u64::from(second) << 32, Relaxed);
             }
@@ -163,8 +164,8 @@ impl SlotTable<'_> {
     }
 
     /// Writes each slot to its home in the new blocks, or to the next free place after it. The
-    /// remaining places are filled with zeros. Returns false if the last slots have no room,
-    /// because too many hashes are close together.
+    /// remaining places are filled with zeros. Returns false if the slots run past the end of the
+    /// table, because too many hashes are close together.
     fn write_blocks(
         self,
         layout: TableLayout,

@@ -10,20 +10,21 @@ use switchboard_api::v1::ItemStatus;
 use crate::{
     connection::chat_reply::ChatReply,
     limits::{
-        RETRY_MAX, RETRY_MIN, SEND_RETRY_AFTER, SEND_RETRY_AFTER_MAX, SENDS_PENDING_MAX,
-        SENDS_PENDING_OVERLOADED,
+        RETRY_MAX, RETRY_MIN, SEND_RETRY_AFTER, SEND_RETRY_AFTER_MAX, SENDS_PENDING_LIMIT_MIN,
+        SENDS_PENDING_MAX,
     },
     seeded_backoff::SeededBackoff,
 };
 
-/// After an OVERLOADED reply, no send goes to a chat during a pause. After the pause, one send may
-/// be in flight. Each stored send then allows one more.
+/// Congestion control for the sends of one connection. An OVERLOADED reply pauses sending and
+/// lowers `in_flight_max` to 1. Each send that is stored raises it by 1.
 #[derive(Debug)]
 pub(super) struct OverloadControl {
     in_flight_max: usize,
     paused_until: Option<Instant>,
     pause_backoff: SeededBackoff,
-    /// When the current overload began. Since then, chats have accepted only a few sends at a time.
+    /// When the current overload began. Cleared when `in_flight_max` has recovered to
+    /// `SENDS_PENDING_LIMIT_MIN`.
     overloaded_since: Option<Instant>,
 }
 
@@ -44,7 +45,7 @@ impl OverloadControl {
 
     /// How many unanswered sends the connection may have, including those in flight.
     pub(super) fn pending_max(&self) -> usize {
-        self.in_flight_max.saturating_mul(4).clamp(SENDS_PENDING_OVERLOADED, SENDS_PENDING_MAX)
+        self.in_flight_max.saturating_mul(4).clamp(SENDS_PENDING_LIMIT_MIN, SENDS_PENDING_MAX)
     }
 
     pub(super) fn paused_until(&self) -> Option<Instant> {
@@ -52,13 +53,14 @@ impl OverloadControl {
     }
 
     /// Ends the pause if its time has passed. Returns whether sends may go to chats.
-    pub(super) fn resume(&mut self, now: Instant) -> bool {
+    pub(super) fn try_resume(&mut self, now: Instant) -> bool {
         self.paused_until.take_if(|until| *until <= now);
         self.paused_until.is_none()
     }
 
     /// Returns how long the device should wait before it repeats a refused send. The time is
-    /// random, from one to two times the duration of the overload, within bounds.
+    /// random, from one to two times the duration of the overload so far, but between
+    /// `SEND_RETRY_AFTER` and `SEND_RETRY_AFTER_MAX`.
     pub(super) fn retry_after(&mut self, now: Instant) -> Duration {
         let since = self.overloaded_since.unwrap_or(now);
         let lasted = now.saturating_duration_since(since);
@@ -77,7 +79,7 @@ impl OverloadControl {
             }
             ItemStatus::Ok | ItemStatus::Duplicate => {
                 self.in_flight_max = (self.in_flight_max + 1).min(SENDS_PENDING_MAX);
-                if self.in_flight_max >= SENDS_PENDING_OVERLOADED {
+                if self.in_flight_max >= SENDS_PENDING_LIMIT_MIN {
                     self.overloaded_since = None;
                 }
                 self.pause_backoff.reset();

@@ -1,13 +1,11 @@
 //! Signals between devices, on one gateway and on two.
 
-mod support;
-
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use support::{
+use crate::support::{
     TestCluster, TestDevice, TestGateway, raw_device::RawDevice, start_gateway_named, with_timeout,
 };
+use bytes::Bytes;
 use switchboard_api::{
     device::v1::{Send, SendSignal, client_frame, error::Code, server_frame::Frame},
     limits::{SIGNAL_BYTES_MAX, SIGNALS_BURST, SIGNALS_PER_SECOND},

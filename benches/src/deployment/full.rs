@@ -1,37 +1,38 @@
-//! A store node, a chat and gateways.
+//! A complete deployment: a store node, a chat process and gateways.
 
 use anyhow::{Context, Result};
 use switchboard_loadgen::process::SwitchboardProcess;
 
-use super::security::{MessengerSecurity, SecurityFiles};
-use super::{ANY_PORT, BenchReport, READY_TIMEOUT, StoreCluster, bench, start_server};
+use super::security::{DeploymentSecurity, SecurityFiles};
+use super::{ANY_PORT, BenchReport, READY_TIMEOUT, StoreCluster, bench, pid_list, start_server};
 use crate::run::BenchRun;
 
 const SHARDS: u32 = 16;
 /// A long interval between keepalives of devices. With the default of 30 s, a million devices on
 /// this machine would send 33,000 frames per second, and connections would not be idle.
 const KEEPALIVE: (&str, &str) = ("SWITCHBOARD_KEEPALIVE_MS", "600000");
-/// With more gateways, about a hundred processes share two cores while devices connect. A gateway
-/// may then wait longer for the CPU than its default lease lasts.
+/// Maximum number of gateways that run with the default lease duration. With more gateways, about a
+/// hundred processes share two cores while devices connect. A gateway may then wait longer for the
+/// CPU than its default lease lasts.
 const GATEWAYS_WITH_DEFAULT_LEASE_MAX: usize = 12;
 const LONG_LEASE: (&str, &str) = ("SWITCHBOARD_LEASE_MS", "60000");
-/// Removes the limit of logins per second, because the benchmark measures the maximum. The limit
-/// normally protects other requests.
+/// Lifts the login rate limit, because the benchmark measures the maximum login rate. In
+/// production, the limit keeps logins from crowding out other requests.
 const UNLIMITED_LOGINS: (&str, &str) = ("SWITCHBOARD_LOGINS_PER_SECOND", "1000000");
 
 /// Running processes of a complete system.
-pub struct MessengerDeployment {
-    // Dropped in this order: the store ends last.
+pub struct FullDeployment {
+    // Fields are dropped in declaration order, so the store stops last.
     gateways: Vec<SwitchboardProcess>,
     chat: SwitchboardProcess,
     store: StoreCluster,
     files: SecurityFiles,
-    security: MessengerSecurity,
+    security: DeploymentSecurity,
 }
 
-impl MessengerDeployment {
+impl FullDeployment {
     /// Starts all processes and waits until they are ready.
-    pub fn start(run: &BenchRun, gateways: usize, security: MessengerSecurity) -> Result<Self> {
+    pub fn start(run: &BenchRun, gateways: usize, security: DeploymentSecurity) -> Result<Self> {
         let files = SecurityFiles::create(run, security)?;
         let environment = files.environment();
         let limits = match gateways {
@@ -58,11 +59,11 @@ impl MessengerDeployment {
         Ok(Self { gateways, chat, store, files, security })
     }
 
-    /// The value of `--gateway`.
+    /// Returns the gateway addresses, formatted as the `--gateway` argument.
     pub fn gateway_addresses(&self) -> Result<String> {
         let (listener, scheme) = match self.security {
-            MessengerSecurity::DeviceTls => ("gateway-tls", "tls"),
-            MessengerSecurity::Open | MessengerSecurity::TokensAndRoles => ("gateway-tcp", "tcp"),
+            DeploymentSecurity::DeviceTls => ("gateway-tls", "tls"),
+            DeploymentSecurity::Open | DeploymentSecurity::TokensAndRoles => ("gateway-tcp", "tcp"),
         };
         let url = |gateway: &SwitchboardProcess| {
             let address = gateway.addresses().get(listener);
@@ -72,7 +73,7 @@ impl MessengerDeployment {
         Ok(self.gateways.iter().map(url).collect::<Result<Vec<_>>>()?.join(","))
     }
 
-    /// The value of `--store`.
+    /// Returns the store addresses, formatted as the `--store` argument.
     pub fn store_addresses(&self) -> String {
         self.store.addresses()
     }
@@ -88,6 +89,14 @@ impl MessengerDeployment {
         pids.push(self.chat.process().pid());
         pids.extend(self.store.pids());
         pids
+    }
+
+    /// Runs `switchboard bench message` with these arguments.
+    pub fn bench_messages(&self, arguments: &[&str]) -> Result<BenchReport> {
+        let (store, gateways) = (self.store_addresses(), self.gateway_addresses()?);
+        let pids = pid_list(&self.pids());
+        let servers = ["--store", &store, "--gateway", &gateways, "--pid", &pids];
+        self.bench(&[&["message", "--quiet"], &servers[..], arguments].concat())
     }
 
     /// Runs `switchboard bench` with these arguments.
