@@ -1,7 +1,5 @@
-/** Stores the changes of a device, and loads what it asks for. */
 import { HISTORY_ID_MAX, isUnreadable, REFUSED, toMessage, UNFINISHED_STATES } from "./database.js";
 import { StoredDevice, withRefusal } from "./switchboard_web.js";
-/** Messages that are loaded for one part of the history. */
 const HISTORY_MESSAGES_MAX = 512;
 export async function loadDevice(transaction) {
     const [records, ...unfinished] = await Promise.all([
@@ -12,13 +10,11 @@ export async function loadDevice(transaction) {
     for (const [name, value] of records)
         stored.addRecord(name, value);
     for (const { key, content, state } of unfinished.flat()) {
-        // All others can still be read.
         if (!stored.addMessage(content, state))
             console.warn("a stored message is damaged:", key);
     }
     return stored;
 }
-/** Returns the messages that are new. */
 export async function applyChanges(transaction, core) {
     const added = [];
     for (let changes = core.takeChanges(); changes.length > 0; changes = core.takeChanges()) {
@@ -67,7 +63,6 @@ async function applyChange(transaction, core, change) {
         }
     }
 }
-/** Replaces an existing message only if that is unreadable. Returns whether something changed. */
 async function addMessage(transaction, row, id) {
     const existing = await transaction.findMessage(row.key);
     if (existing && (!isUnreadable(existing.state) || isUnreadable(row.state)))
@@ -76,13 +71,11 @@ async function addMessage(transaction, row, id) {
     await transaction.putMessage(newId === undefined ? row : { ...row, id: newId });
     return true;
 }
-/** If the position is occupied, the message comes after the earlier history. */
 async function historyId(transaction, position) {
     if ((await transaction.lastId(position)) !== position)
         return position;
     return ((await transaction.lastId(HISTORY_ID_MAX)) ?? 0) + 1;
 }
-/** The messages after the first `skip` ones, each with its state as the last byte. */
 async function loadHistory(transaction, skip) {
     const first = await transaction.idAt(skip);
     if (first === undefined)

@@ -1,17 +1,12 @@
-/** The connection of a device to a gateway. It connects again by itself. */
 import { reasonOf } from "./errors.js";
 import { requestToken, TokenRenewal } from "./login_token.js";
 import { DeviceCore } from "./switchboard_web.js";
 const SUBPROTOCOL = "switchboard.v1";
 const PAUSE_MIN_MS = 250;
 const PAUSE_MAX_MS = 30_000;
-/** Time to connect and log in, and to answer a ping. */
 const ANSWER_TIMEOUT_MS = 15_000;
-/** Hidden pages run their timers once a minute. A much longer gap means that the device slept. */
 const SLEEP_MIN_MS = 180_000;
-/** After this many refused tokens in a row, the connection stops. */
 const REFUSED_TOKENS_MAX = 4;
-/** An error of the application's token callback, or of the network. */
 function toEnd(error) {
     if (typeof error === "object" && error !== null && "retryAfterMs" in error)
         return error;
@@ -28,9 +23,7 @@ export class Connection {
     #refusedTokens = 0;
     #pushToken;
     #lastReceivedAt = 0;
-    /** When the next ping is due, by the wall clock. Other clocks stop while the machine sleeps. */
     #pingDueAt = 0;
-    /** The timer of the next attempt, of the login, or of the next ping. */
     #timer;
     #wakeTimer;
     #renewal;
@@ -40,14 +33,12 @@ export class Connection {
         globalThis.addEventListener?.("online", this.#connectNow);
         globalThis.document?.addEventListener("visibilitychange", this.#connectNow);
     }
-    /** Connects at once, also if the connection was stopped. Does nothing while it is connected. */
     reconnect() {
         this.#isStopped = false;
         this.#attempts = this.#refusedTokens = 0;
         if (!this.#socket)
             void this.#connect();
     }
-    /** Only a login can carry a push token, so a change ends the current connection. */
     setPushToken(token) {
         if (token === this.#pushToken)
             return;
@@ -55,7 +46,6 @@ export class Connection {
         if (this.#socket)
             this.#end(toEnd("logging in with another push token"));
     }
-    /** After a sleep, the socket may look open although the gateway has closed it long ago. */
     #endIfSlept() {
         const late = Date.now() - this.#pingDueAt;
         if (!this.#isOnline || late < SLEEP_MIN_MS)
@@ -67,7 +57,6 @@ export class Connection {
         if (!this.#isStopped && !this.#isOnline)
             this.reconnect();
     };
-    /** Ends the connection permanently. */
     close() {
         globalThis.removeEventListener?.("online", this.#connectNow);
         globalThis.document?.removeEventListener("visibilitychange", this.#connectNow);
@@ -78,7 +67,6 @@ export class Connection {
             socket.send(DeviceCore.goodbye());
         socket?.close();
     }
-    /** Sends all frames that the device has ready. */
     flush() {
         this.#endIfSlept();
         const socket = this.#socket;
@@ -116,8 +104,6 @@ export class Connection {
         };
         this.#timer = setTimeout(() => end("the gateway does not respond"), ANSWER_TIMEOUT_MS);
         let closeReason = "the gateway cannot be reached";
-        // Browsers do not tell a page why a connection has failed, but Node.js does. A socket that is
-        // blocked by the page's policy reports only this event.
         socket.onerror = (event) => {
             const { message } = event;
             end(message ? `${closeReason}: ${message}` : closeReason);
@@ -177,7 +163,6 @@ export class Connection {
     #report(type, reason) {
         this.#options.onEvent({ type, detail: { reason } });
     }
-    /** Browsers delay timers of hidden pages, so silence counts only after a ping. */
     #schedulePing(interval) {
         clearTimeout(this.#timer);
         this.#pingDueAt = Date.now() + interval;
@@ -212,14 +197,12 @@ export class Connection {
         socket?.close();
         this.#core.disconnected(end.reason);
         this.#options.onInput();
-        // A token callback can return a better token next time.
         const triesAnotherToken = end.isTokenRefused && this.#options.token && ++this.#refusedTokens < REFUSED_TOKENS_MAX;
         const isPermanent = end.isFatal && !triesAnotherToken;
         this.#isStopped ||= end.isReplaced || isPermanent;
         const { reason, isTokenRefused: tokenRefused } = end;
         const detail = { online: false, reason, stopped: this.#isStopped, tokenRefused };
         this.#options.onEvent({ type: "connection", detail });
-        // A listener may have called `reconnect`.
         if (this.#isStopped || this.#socket)
             return;
         const limit = Math.min(PAUSE_MAX_MS, PAUSE_MIN_MS * 2 ** this.#attempts++);

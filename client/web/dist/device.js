@@ -1,7 +1,3 @@
-/**
- * A running device. It stores the changes of each step in one transaction,
- * and only then sends what follows from them.
- */
 import { applyChanges, loadDevice } from "./changes.js";
 import { Connection } from "./connection.js";
 import { MessengerError, OwnerChangedError, reasonOf } from "./errors.js";
@@ -9,14 +5,9 @@ import { listConversations, loadPage, searchMessages } from "./queries.js";
 import { DeviceCore } from "./switchboard_web.js";
 import { WatchedUsers } from "./watched_users.js";
 const TICK_INTERVAL_MS = 30_000;
-/**
- * While messages wait for the first keys of a user, this device asks for them more often, up to a
- * limit.
- */
 const QUICK_TICK_INTERVAL_MS = 2_000;
 const QUICK_TICKS_MAX = 150;
 const STORAGE_RETRY_PAUSE_MS = 1_000;
-/** Calls of the application that share one transaction. */
 const CALLS_PER_TRANSACTION_MAX = 64;
 export class Device {
     #core;
@@ -35,10 +26,6 @@ export class Device {
     #status = {
         connection: { online: false, reason: "connecting", stopped: false, tokenRefused: false },
     };
-    /**
-     * Called when the device has ended by itself, because another tab has taken it over, or because
-     * of an error.
-     */
     onEnd = () => undefined;
     constructor(core, { database, WebSocket }, options, onEvent) {
         this.#core = core;
@@ -114,7 +101,6 @@ export class Device {
         void this.close();
         this.onEnd(error);
     }
-    /** Fails with `OwnerChangedError` if the device is closed. */
     async call(name, args) {
         if (this.#isClosed)
             throw new OwnerChangedError();
@@ -123,7 +109,6 @@ export class Device {
     #handlers = {
         status: async () => this.#status,
         send: (id, to, body) => this.#store(async (transaction) => {
-            // A repeated call must not send the message twice.
             if (await transaction.findMessage(`${id}/${this.#user}`))
                 return;
             const [text, data] = typeof body === "string" ? [body, undefined] : [undefined, body];
@@ -159,14 +144,12 @@ export class Device {
             this.#connection.setPushToken(token);
         },
     };
-    /** Runs a call in a transaction. Resolves when its changes are stored. */
     #store(run) {
         return new Promise((resolve, reject) => {
             this.#calls.push({ run, resolve, reject });
             void this.#run();
         });
     }
-    /** Handles all inputs and calls. The steps never overlap. */
     async #run() {
         if (this.#isRunning)
             return;
@@ -176,8 +159,6 @@ export class Device {
                 await this.#step();
         }
         catch (error) {
-            // The core has failed. The database has a consistent state, with which another device can
-            // start.
             this.#end(error);
         }
         finally {
@@ -193,7 +174,6 @@ export class Device {
             added = await this.#database.write(async (transaction) => {
                 if (core.begin())
                     core.reload(await loadDevice(transaction));
-                // A transaction without changes would succeed on a full disk too.
                 if (this.#hasStorageFailed)
                     await transaction.putSetting("probe", "");
                 core.handleInputs();
@@ -203,7 +183,6 @@ export class Device {
                         stored.push(call);
                     }
                     catch (error) {
-                        // The core refuses arguments with plain errors. Errors of the databases have a code.
                         if (error instanceof WebAssembly.RuntimeError || "code" in Object(error))
                             throw error;
                         call.reject(new MessengerError("invalid", reasonOf(error)));

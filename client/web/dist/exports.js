@@ -1,3 +1,2 @@
-/** What the package exports on all platforms. */
 export { MessengerError } from "./errors.js";
 export { qrCode } from "./qr_code.js";

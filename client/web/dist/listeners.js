@@ -6,7 +6,6 @@ export class Listeners {
                 this.#listeners.set(type, new Set([listener]));
         }
     }
-    /** Returns a function that removes the listener. */
     add(type, listener) {
         const listeners = this.#listeners.get(type) ?? new Set();
         this.#listeners.set(type, listeners.add(listener));
@@ -18,7 +17,6 @@ export class Listeners {
                 listener(detail);
             }
             catch (error) {
-                // A fault of the application must not end the device.
                 console.error(error);
             }
         }

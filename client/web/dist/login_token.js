@@ -1,15 +1,11 @@
-/** Gets login tokens from the application, and renews them in time. */
 import { reasonOf } from "./errors.js";
 const CALLBACK_TIMEOUT_MS = 10_000;
 const RENEWAL_PAUSE_MIN_MS = 1_000;
-/** Longer timeouts overflow. */
 const TIMER_MAX_MS = 2 ** 31 - 1;
-/** Fails if the callback fails, returns no text, or takes too long. */
 export async function requestToken(callback) {
     if (!callback)
         return "";
     const timeout = new Promise((_, reject) => {
-        // Unlike `setTimeout`, this timer does not keep Node.js alive.
         AbortSignal.timeout(CALLBACK_TIMEOUT_MS).onabort = () => reject(new Error("`token` does not answer"));
     });
     const token = await Promise.race([timeout, Promise.resolve().then(callback)]);
@@ -17,7 +13,6 @@ export async function requestToken(callback) {
         throw new Error(`\`token\` returned ${typeof token}, not a string`);
     return token;
 }
-/** Renews the token of one connection. */
 export class TokenRenewal {
     #options;
     #startedAt = performance.now();
@@ -26,7 +21,6 @@ export class TokenRenewal {
     constructor(options) {
         this.#options = options;
     }
-    /** Sends another token when a fifth of the time is left. 0: the token never expires. */
     schedule(expiresAt) {
         clearTimeout(this.#timer);
         if (!expiresAt || !this.#options.token)

@@ -1,10 +1,8 @@
 import { MessengerError } from "./errors.js";
 import init from "./switchboard_web.js";
 import { WATCHED_USERS_MAX } from "./watched_users.js";
-/** The limit of the gateway. */
 const PUSH_TOKEN_BYTES_MAX = 4_096;
 let loadedModule;
-/** Loads the WebAssembly module once. A second instance would replace the memory of the first. */
 export async function loadModule(source) {
     if (!loadedModule) {
         const module = source();
@@ -26,14 +24,12 @@ function checkDevice(device) {
     }
 }
 function checkUser(user) {
-    // The text of an id that is not UTF-8, as events and messages have it.
     if (user.startsWith("\uFFFD"))
         return;
     const bytes = new TextEncoder().encode(user).length;
     if (bytes < 1 || bytes > 64)
         throw new RangeError(`the user id has ${bytes} bytes: use 1 to 64`);
 }
-/** Creates an id whose order is the order of time (UUIDv7). */
 export function newMessageId() {
     const bytes = crypto.getRandomValues(new Uint8Array(16));
     new DataView(bytes.buffer).setBigUint64(0, (BigInt(Date.now()) << 16n) | 0x7000n | BigInt(bytes[7] ?? 0));
@@ -53,18 +49,12 @@ export class BaseMessenger {
         this.#listeners = listeners;
         this.#host = host;
     }
-    /** Calls `listener` for each event of a type. Returns a function that removes it. */
     on(type, listener) {
         return this.#listeners.add(type, listener);
     }
-    /** The connection, and the code that links this device if it is new. */
     status() {
         return this.#call("status");
     }
-    /**
-     * Writes a message. Resolves with its id when it is stored on this device. It is sent as soon as
-     * possible, also after a restart.
-     */
     async send(to, body) {
         checkUser(to);
         if (typeof body !== "string" && !(body instanceof Uint8Array)) {
@@ -74,41 +64,28 @@ export class BaseMessenger {
         await this.#call("send", id, to, body);
         return id;
     }
-    /** The application has shown these messages of a user. The user sees them as read. */
     markShown(from, ids) {
         return this.#call("markShown", from, ids);
     }
-    /** The newest messages of a conversation, or those before an earlier page. */
     history(user, { before, count = 50 } = {}) {
         return this.#call("history", user, before, count);
     }
-    /** All conversations, the one with the newest message first. */
     conversations() {
         return this.#call("conversations");
     }
-    /** The newest messages that contain a text in any letter case, newest first. */
     search(text, count = 50) {
         return this.#call("search", text, count);
     }
-    /**
-     * Call it at every key press, and with `false` when the text is removed. Typing ends by itself
-     * after 6 s, and with the next message. It needs an earlier message between the two users.
-     */
     async setTyping(to, typing = true) {
         checkUser(to);
         return this.#call("setTyping", to, typing);
     }
-    /**
-     * Two users see each other's presence if both allow it and each has written to the other. This
-     * device stores the choice. Default: not allowed.
-     */
     allowPresence(allowed) {
         return this.#call("allowPresence", allowed);
     }
     isPresenceAllowed() {
         return this.#call("isPresenceAllowed");
     }
-    /** Asks for `presence` events of up to 16 users. They replace those of the previous call. */
     async watchPresence(users) {
         users.forEach(checkUser);
         if (users.length > WATCHED_USERS_MAX) {
@@ -117,47 +94,31 @@ export class BaseMessenger {
         }
         return this.#call("watchPresence", this.#tabId, users);
     }
-    /** Whether a user is typing or present now. */
     activity(user) {
         return this.#call("activity", user);
     }
-    /** The number that two users compare, to make sure that nobody reads their messages. */
     safetyNumber(user) {
         return this.#call("safetyNumber", user);
     }
-    /** The known devices of a user. */
     devices(user) {
         return this.#call("devices", user);
     }
-    /** Adds a new device of this user. `code` is the text of its event `notLinked`. */
     link(code) {
         return this.#call("link", code);
     }
-    /** Removes another device of this user. */
     async removeDevice(device) {
         checkDevice(device);
         return this.#call("removeDevice", device);
     }
-    /**
-     * The person who uses this device has seen that the key of a user has changed. Only then, the new
-     * devices of the user get earlier messages that they have requested.
-     */
     confirmKey(user) {
         return this.#call("confirmKey", user);
     }
-    /** Gives the user a new key and removes all other devices. For users who have lost them. */
     resetAccount() {
         return this.#call("resetAccount");
     }
-    /** Connects now, also after the connection was stopped. */
     reconnect() {
         return this.#call("reconnect");
     }
-    /**
-     * Asks for wake-ups while this device is not connected. In a browser, pass the JSON of a
-     * `PushSubscription`. An empty token ends the wake-ups. The device stores the token, and logs in
-     * again if it has changed.
-     */
     async setPushToken(token) {
         if (typeof token !== "string" ||
             new TextEncoder().encode(token).length > PUSH_TOKEN_BYTES_MAX) {
@@ -166,7 +127,6 @@ export class BaseMessenger {
         }
         return this.#call("setPushToken", token);
     }
-    /** Ends the use in this tab or process. Messages that were not sent stay in the database. */
     close() {
         return this.#host.close();
     }

@@ -1,9 +1,6 @@
-/** What the application reads from the database. */
 import { toMessage } from "./database.js";
-/** Messages that a search reads at once. */
 const SEARCH_BATCH = 250;
 const ID_MAX = Number.MAX_SAFE_INTEGER;
-/** The newest messages of a conversation before the message `before`, at most `count`. */
 export async function loadPage(transaction, user, before, count) {
     const messages = [];
     while (messages.length < count) {
@@ -18,7 +15,6 @@ export async function loadPage(transaction, user, before, count) {
     }
     return { messages: messages.reverse(), before };
 }
-/** The newest messages that contain a text in any letter case, newest first. */
 export async function searchMessages(transaction, text, count) {
     const wanted = text.toLocaleLowerCase();
     const contains = (other) => other.toLocaleLowerCase().includes(wanted);
@@ -26,10 +22,8 @@ export async function searchMessages(transaction, text, count) {
     const found = [];
     let last = await transaction.lastId(ID_MAX);
     while (last !== undefined && found.length < count) {
-        // In IndexedDB, one request for many rows is much faster than a cursor that moves backwards.
         const first = Math.max(last - SEARCH_BATCH + 1, 0);
         for (const row of (await transaction.messagesFrom(first, SEARCH_BATCH)).reverse()) {
-            // The content has the text in UTF-8, so most messages need not be decoded.
             if (row.id > last || !contains(decoder.decode(row.content)))
                 continue;
             const message = toMessage(row);
@@ -40,7 +34,6 @@ export async function searchMessages(transaction, text, count) {
     }
     return found.slice(0, count);
 }
-/** All conversations, the one with the newest message first. */
 export async function listConversations(transaction) {
     const found = [];
     for (const user of await transaction.conversations()) {

@@ -1,2 +1,1 @@
-/** Types of the public API. */
 export {};

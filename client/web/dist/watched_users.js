@@ -1,10 +1,6 @@
-/** The users whose presence the tabs of a device watch. */
-/** The limit of client/core. */
 export const WATCHED_USERS_MAX = 16;
 export class WatchedUsers {
-    /** The latest call comes first. The entries of tabs that have crashed drop out at the end. */
     #entries = [];
-    /** Replaces the users of one tab. Returns those of all tabs. */
     replace(tab, users) {
         const entries = this.#entries.filter((entry) => entry.tab !== tab);
         if (users.length > 0)

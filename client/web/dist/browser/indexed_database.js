@@ -1,4 +1,3 @@
-/** The database of a device in IndexedDB. The setting `owner` names the only tab that may write. */
 import { HISTORY_ID_MAX, UNFINISHED_STATES, UNREAD } from "../database.js";
 import { OwnerChangedError } from "../errors.js";
 const VERSION = 1;
@@ -8,7 +7,6 @@ function result(request) {
         request.onerror = () => reject(request.error);
     });
 }
-/** Resolves when a transaction is durable. */
 function committed(transaction) {
     return new Promise((resolve, reject) => {
         transaction.oncomplete = () => resolve();
@@ -23,7 +21,6 @@ function createStores(database) {
     messages.createIndex("conversation", ["conversation", "id"]);
     messages.createIndex("unfinished", "unfinished");
     messages.createIndex("unreadIn", "unreadIn");
-    // New ids begin after the highest id that was ever used.
     messages.put({ id: HISTORY_ID_MAX });
     messages.delete(HISTORY_ID_MAX);
 }
@@ -33,14 +30,12 @@ export class IndexedDatabase {
     onLost;
     constructor(database) {
         this.#database = database;
-        // Lets another tab delete the database, or update it after a new release.
         database.onversionchange = () => {
             database.close();
             this.onLost?.("another page has deleted or updated the database");
         };
         database.onclose = () => this.onLost?.("the browser has closed or deleted the database");
     }
-    /** Opens the database, and makes this tab its only writer. */
     static async open(name) {
         if (!globalThis.indexedDB)
             throw new Error("IndexedDB is not available in this window");
@@ -61,7 +56,6 @@ export class IndexedDatabase {
             return this.#database.transaction(stores, mode, { durability: "strict" });
         }
         catch {
-            // The browser has closed the database, for example because its data was deleted.
             throw new OwnerChangedError();
         }
     }
@@ -85,7 +79,6 @@ export class IndexedDatabase {
                 transaction.abort();
             }
             catch {
-                // It has ended already.
             }
             throw transaction.error ?? error;
         }
@@ -101,14 +94,12 @@ class IndexedTransaction {
         this.#settings = transaction.objectStore("settings");
     }
     async records() {
-        // Both results have the order of the names.
         const [names, values] = await Promise.all([
             result(this.#records.getAllKeys()),
             result(this.#records.getAll()),
         ]);
         return values.map((value, position) => [String(names[position]), value]);
     }
-    // Writes do not wait for their result: requests run in order, and a failure aborts them all.
     async putRecord(name, value) {
         this.#records.put(value, name);
     }
@@ -125,7 +116,6 @@ class IndexedTransaction {
         return result(this.#messages.index("key").get(key));
     }
     async putMessage(row) {
-        // An index leaves out the rows in which its field is undefined.
         this.#messages.put({
             ...row,
             unfinished: UNFINISHED_STATES.includes(row.state) ? row.state : undefined,

@@ -1,16 +1,8 @@
-/**
- * Shares a device between the tabs of its user.
- *
- * One tab runs the {@link Device}, and holds its Web Lock. All other tabs pass their calls to it
- * through a `BroadcastChannel`, and get its events. When it closes, another tab gets the lock.
- */
 import { Device } from "../device.js";
 import { closedError, MessengerError, OwnerChangedError, reasonOf, toMessengerError, } from "../errors.js";
 import { newMessageId } from "../messenger.js";
 import { IndexedDatabase } from "./indexed_database.js";
-/** If the tab with the device does not answer within this time, a visible tab replaces it. */
 const ANSWER_TIMEOUT_MS = 5_000;
-/** Pause after the database could not be opened. */
 const OPEN_RETRY_PAUSE_MS = 1_000;
 export class SharedDevice {
     #options;
@@ -18,13 +10,10 @@ export class SharedDevice {
     #channel;
     #listeners;
     #pending = new Map();
-    /** Only in the tab that runs the device. */
     #running;
     #endDevice = () => undefined;
     #isClosed = false;
-    /** The last call of `watchPresence`. A device does not store it. */
     #watch;
-    /** The last events that have said that a user is typing or present. */
     #active = new Map();
     constructor(options, listeners) {
         this.#listeners = listeners;
@@ -69,7 +58,6 @@ export class SharedDevice {
         if (!this.#isClosed)
             this.#channel.postMessage(post);
     }
-    /** The system may have suspended the tab that runs the device. */
     #replaceSilentTab(id) {
         if (!this.#pending.has(id) || this.#running || this.#isClosed)
             return;
@@ -89,7 +77,6 @@ export class SharedDevice {
             reply({ kind: "result", id, value: await device.call(name, args) });
         }
         catch (error) {
-            // The tab that has taken over the device answers.
             if (error instanceof OwnerChangedError)
                 return;
             const { code, message } = toMessengerError(error);
@@ -127,7 +114,6 @@ export class SharedDevice {
         }
         this.#listeners.emit(event);
     }
-    /** A device that has just started watches no user, and knows of no typing or presence. */
     #restartActivity() {
         for (const { type, detail } of this.#active.values()) {
             if (type === "typing")
@@ -138,10 +124,7 @@ export class SharedDevice {
         if (this.#watch)
             this.call("watchPresence", this.#watch).catch(() => undefined);
     }
-    /** Runs the device in this tab as soon as no other tab does. `steal`: at once. */
     #requestLock(steal) {
-        // Browsers have no locks on pages without TLS, except on localhost. There, the newest tab runs
-        // the device.
         if (!navigator.locks)
             return void this.#runDevice();
         const requestAgain = () => {
@@ -150,7 +133,6 @@ export class SharedDevice {
         };
         const holding = navigator.locks.request(this.#name, { steal }, () => this.#runDevice());
         holding.then(requestAgain, (error) => {
-            // A browser that denies storage to a page also denies locks.
             const isStolen = error.name === "AbortError";
             if (!isStolen)
                 return this.#reportOpenError(error);
@@ -162,7 +144,6 @@ export class SharedDevice {
         this.#rejectPending(toMessengerError(error));
         this.#listeners.emit({ type: "storageFailed", detail: { reason: reasonOf(error) } });
     }
-    /** Resolves when this tab no longer runs the device. */
     async #runDevice() {
         const ended = new Promise((resolve) => {
             this.#endDevice = resolve;

@@ -1,4 +1,3 @@
-/** The package in Node.js. */
 import { readFile } from "node:fs/promises";
 import NodeWebSocket from "ws";
 import { Device } from "../device.js";
@@ -7,12 +6,7 @@ import { Listeners } from "../listeners.js";
 import { BaseMessenger, checkOptions, loadModule } from "../messenger.js";
 import { LevelDatabase } from "./level_database.js";
 export * from "../exports.js";
-/** A device that encrypts its messages and keeps them in a directory. */
 export class Messenger extends BaseMessenger {
-    /**
-     * Opens the device of a user, and creates it if the directory has none. Resolves when messages
-     * can be read and written, also without a connection. The process stays alive until `close`.
-     */
     static async open(options) {
         checkOptions(options);
         const { directory, user, device: number = 1 } = options;

@@ -1,11 +1,9 @@
-/** The database of a device in LevelDB. It locks its directory against other processes. */
 import { mkdir, open } from "node:fs/promises";
 import { dirname, resolve } from "node:path";
 import { ClassicLevel } from "classic-level";
 import { reasonOf } from "../errors.js";
 import { LevelTransaction } from "./level_transaction.js";
 const VERSION = "1";
-/** Makes the names in a directory durable. Windows has no call for it. */
 async function syncDirectory(path) {
     if (process.platform === "win32")
         return;
@@ -14,13 +12,11 @@ async function syncDirectory(path) {
 }
 export class LevelDatabase {
     #level;
-    /** Resolves when all transactions so far have ended. They run one after the other. */
     #idle = Promise.resolve();
     #needsOpening = true;
     constructor(directory) {
         this.#level = new ClassicLevel(directory, { valueEncoding: "buffer" });
     }
-    /** Opens or creates the database of `device`, which is a name like `alice/1`. */
     static async open(directory, device) {
         const path = resolve(directory);
         const firstCreated = await mkdir(path, { recursive: true, mode: 0o700 });
@@ -55,12 +51,10 @@ export class LevelDatabase {
             const transaction = new LevelTransaction(this.#level);
             const value = await work(transaction);
             try {
-                // LevelDB starts new log files without syncing their directory.
                 if (await transaction.commit())
                     await syncDirectory(this.#level.location);
             }
             catch (error) {
-                // The log may end with a part of a record. Recovery would drop what is written after it.
                 this.#needsOpening = true;
                 throw error;
             }

@@ -13,13 +13,11 @@ function indexKeys({ id, conversation, state }) {
 }
 export class LevelTransaction {
     #level;
-    /** `undefined` deletes the key. */
     #changes = new Map();
     #highestId;
     constructor(level) {
         this.#level = level;
     }
-    /** Writes and syncs the changes. Returns whether there were any. */
     async commit() {
         if (this.#changes.size === 0)
             return false;
@@ -115,7 +113,6 @@ export class LevelTransaction {
     async #listMessages(prefix, range) {
         return (await this.#list(prefix, range)).map((id) => this.#loadMessage(id));
     }
-    /** The keys with a prefix, without that prefix, as they are after the changes so far. */
     async #list(prefix, range = {}) {
         const { from = "", before = AFTER_ALL_KEYS, limit = Infinity, reverse = false } = range;
         const [gte, lt] = [prefix + from, prefix + before];
