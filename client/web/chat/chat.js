@@ -2,7 +2,7 @@
 import { startActivity, watchActivity } from "./activity.js";
 import { Messenger } from "./client/index.js";
 import { showSafetyNumber, startDevices } from "./devices.js";
-import { Log } from "./log.js";
+import { Log, PAGE_SIZE } from "./log.js";
 import { startNotifications } from "./notifications.js";
 import { find, showError, showNotice } from "./page.js";
 
@@ -16,7 +16,7 @@ let ownName = "";
 /** The user of the open conversation; empty if there is none. */
 let recipient = "";
 const log = new Log(find("log"), {
-  loadPage: (user, before) => messenger.history(user, { before, count: 25 }),
+  loadPage: (user, before) => messenger.history(user, { before, count: PAGE_SIZE }),
   markShown: (user, ids) => messenger.markShown(user, ids),
 });
 

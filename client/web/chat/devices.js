@@ -5,6 +5,7 @@ import { find, showError, showNotice } from "./page.js";
 /** Scanners need a light margin of four modules. */
 const QR_MARGIN = 4;
 const QR_PIXELS_MAX = 280;
+const MODULE_PIXELS_MAX = 5;
 
 /** @type {import("./page.js").Messenger} */
 let messenger;
@@ -42,7 +43,8 @@ function drawQrCode(canvas, text) {
   const size = rows.length + 2 * QR_MARGIN;
   canvas.width = canvas.height = size;
   // All modules get the same whole number of pixels.
-  canvas.style.width = `${size * Math.floor(QR_PIXELS_MAX / size)}px`;
+  const modulePixels = Math.min(Math.floor(QR_PIXELS_MAX / size), MODULE_PIXELS_MAX);
+  canvas.style.width = `${size * modulePixels}px`;
   const context = canvas.getContext("2d");
   for (const [y, row] of rows.entries()) {
     row.forEach((isDark, x) => isDark && context.fillRect(x + QR_MARGIN, y + QR_MARGIN, 1, 1));

@@ -1,8 +1,14 @@
 /**
  * The messages of one conversation. It loads earlier messages when the user scrolls up. Each page
- * is a list of its own, because the browser skips the layout of lists that are not visible.
+ * is a list of its own. Distant pages are emptied and keep only their height, so the work for a
+ * frame does not grow with the number of messages.
  */
 
+/** @typedef {import("./client/index.js").Message} Message */
+
+export const PAGE_SIZE = 25;
+/** This many pages keep their items although they are far from the visible part. */
+const DISTANT_PAGES_MAX = 20;
 /** Earlier messages are loaded this many screens before they become visible. */
 const SCREENS_AHEAD = 6;
 const STATES = ["waiting", "sent", "delivered", "read", "failed"];
@@ -14,8 +20,13 @@ export class Log {
   /** Where the next page ends; undefined at the start of the conversation. */
   #before;
   #isLoading = false;
-  /** By the id of the message. */
-  #items = new Map();
+  /** All loaded messages by id, with their item if they have one. */
+  #entries = new Map();
+  /** The entries of each page. @type {WeakMap<Element, {message: Message, item?: Element}[]>} */
+  #pages = new WeakMap();
+  /** Distant pages that have items, in the order in which they have left the view. */
+  #distant = new Set();
+  #observer;
   /** Received messages that are on the page, but that nobody has seen yet. */
   #unseen = new Set();
 
@@ -23,6 +34,10 @@ export class Log {
     this.scroller = scroller;
     this.loadPage = loadPage;
     this.markShown = markShown;
+    this.#observer = new IntersectionObserver((changes) => this.#updatePages(changes), {
+      root: scroller,
+      rootMargin: "300% 0px",
+    });
     scroller.addEventListener("scroll", () => this.#loadEarlier());
     document.addEventListener("visibilitychange", () => this.#reportShown());
   }
@@ -30,34 +45,44 @@ export class Log {
   async open(user) {
     this.#user = user;
     this.#before = undefined;
-    this.#items.clear();
+    this.#entries.clear();
+    this.#distant.clear();
+    this.#observer.disconnect();
     this.#unseen.clear();
-    const newest = document.createElement("ol");
+    const newest = this.#createPage();
     this.scroller.replaceChildren(newest);
     if (!user) return;
     const { messages, before } = await this.loadPage(user);
     // This conversation or another one was opened in the meantime.
-    if (newest !== this.scroller.lastElementChild) return;
+    if (!newest.isConnected) return;
     this.#before = before;
     // Messages that have arrived in the meantime come after the page.
-    newest.prepend(...this.#create(messages));
+    this.#pages.get(newest).unshift(...this.#register(messages));
+    this.#fill(newest);
     this.scroller.scrollTop = this.scroller.scrollHeight;
     this.#reportShown();
+    requestAnimationFrame(() => this.#loadEarlier());
   }
 
   add(message) {
     const { scroller } = this;
     const isAtEnd = scroller.scrollHeight - scroller.scrollTop - scroller.clientHeight < 80;
-    scroller.lastElementChild.append(...this.#create([message]));
+    if (this.#pages.get(scroller.lastElementChild).length >= PAGE_SIZE)
+      scroller.append(this.#createPage());
+    this.#pages.get(scroller.lastElementChild).push(...this.#register([message]));
+    this.#fill(scroller.lastElementChild);
     if (isAtEnd || message.state === "waiting") scroller.scrollTop = scroller.scrollHeight;
     this.#reportShown();
   }
 
   /** Shows a state, unless the message has a higher one. */
   setState(id, state) {
-    const element = this.#items.get(id)?.querySelector(".state");
-    if (!element || STATES.indexOf(state) <= STATES.indexOf(element.dataset.state)) return;
-    element.dataset.state = element.textContent = state;
+    const { message, item } = this.#entries.get(id) ?? {};
+    const current = STATES.indexOf(message?.state);
+    if (current < 0 || STATES.indexOf(state) <= current) return;
+    message.state = state;
+    const element = item?.querySelector(".state");
+    if (element) element.dataset.state = element.textContent = state;
   }
 
   async #loadEarlier() {
@@ -72,27 +97,68 @@ export class Log {
     if (oldest !== scroller.firstElementChild) return;
     this.#before = before;
     const fromEnd = scroller.scrollHeight - scroller.scrollTop;
-    const page = document.createElement("ol");
-    page.append(...this.#create(messages));
+    const page = this.#createPage();
+    // Screen readers must not announce these messages as new ones.
+    page.ariaLive = "off";
+    this.#pages.get(page).push(...this.#register(messages));
+    this.#fill(page);
     scroller.prepend(page);
     scroller.scrollTop = scroller.scrollHeight - fromEnd;
     this.#reportShown();
+    // No scroll event follows if the user is back at the top before the next frame.
+    requestAnimationFrame(() => this.#loadEarlier());
   }
 
-  /** Creates the items of messages that are not on the page yet. */
-  #create(messages) {
-    const created = [];
+  /** @returns {HTMLOListElement} */
+  #createPage() {
+    const page = document.createElement("ol");
+    this.#pages.set(page, []);
+    this.#observer.observe(page);
+    return page;
+  }
+
+  /** Returns entries for the messages that are not in the log yet. @param {Message[]} messages */
+  #register(messages) {
+    const added = [];
     for (const message of messages) {
-      if (this.#items.has(message.id)) {
+      if (this.#entries.has(message.id)) {
         this.setState(message.id, message.state);
         continue;
       }
-      const item = createItem(message);
-      this.#items.set(message.id, item);
+      const entry = { message, item: undefined };
+      this.#entries.set(message.id, entry);
       if (message.state === "unread") this.#unseen.add(message.id);
-      created.push(item);
+      added.push(entry);
     }
-    return created;
+    return added;
+  }
+
+  /** Creates the missing items of a page. @param {HTMLOListElement} page */
+  #fill(page) {
+    for (const [at, entry] of this.#pages.get(page).entries()) {
+      entry.item ??= page.insertBefore(createItem(entry.message), page.children[at] ?? null);
+    }
+    page.style.height = "";
+  }
+
+  /** @param {IntersectionObserverEntry[]} changes */
+  #updatePages(changes) {
+    for (const { target: page, isIntersecting } of changes) {
+      this.#distant.delete(page);
+      if (isIntersecting) this.#fill(page);
+      else this.#distant.add(page);
+    }
+    const surplus = [...this.#distant].slice(0, -DISTANT_PAGES_MAX);
+    const heights = surplus.map((page) => page.getBoundingClientRect().height);
+    for (const [at, page] of surplus.entries()) {
+      this.#distant.delete(page);
+      // A hidden log has no heights, and the last page gets the new messages.
+      if (heights[at] === 0 || !page.nextSibling) continue;
+      page.style.height = `${heights[at]}px`;
+      page.ariaLive = "off";
+      page.replaceChildren();
+      for (const entry of this.#pages.get(page)) entry.item = undefined;
+    }
   }
 
   #reportShown() {

@@ -59,7 +59,7 @@ async function writeHistory() {
       (alice, texts) => Promise.all(texts.map((text) => alice.send("bob", text))),
       texts,
     );
-    const ids = await Promise.all(texts.map((text) => bob.send("alice", text)));
+    const ids = await Promise.all(texts.map((text) => bob.send("alice", `re ${text}`)));
     await eventually(async () => {
       const [{ unread }] = await alice.evaluate((alice) => alice.conversations());
       assert.equal(unread, BATCH);
@@ -72,21 +72,21 @@ async function writeHistory() {
 }
 
 /**
- * In the page: scrolls to the first message and back, half a screen in each frame. Returns the
+ * In the page: scrolls to the first message and back, one screen in each frame. Returns the
  * times between two movements, so a wait for the database counts as a pause.
- * @param {number} messages @returns {Promise<number[]>}
+ * @param {string} firstText @returns {Promise<number[]>}
  */
-async function scrollThrough(messages) {
+async function scrollThrough(firstText) {
   const log = document.getElementById("log");
   const times = [];
   for (let direction = -1, movedAt = performance.now(); ;) {
     await new Promise(requestAnimationFrame);
     const before = log.scrollTop;
-    log.scrollTop += (direction * log.clientHeight) / 2;
+    log.scrollTop += direction * log.clientHeight;
     if (log.scrollTop === before) {
       if (direction > 0) return times;
       if (performance.now() - movedAt > 10_000) throw new Error("earlier messages do not appear");
-      if (log.querySelectorAll("li").length < messages) continue;
+      if (log.querySelector("li").firstChild.data !== firstText) continue;
       direction = 1;
     }
     times.push(Math.round(performance.now() - movedAt));
@@ -105,7 +105,7 @@ try {
   await page.setViewportSize(PHONE);
   await items.first().waitFor();
   await sleep(SETTLE_MS);
-  const times = await page.evaluate(scrollThrough, MESSAGES);
+  const times = await page.evaluate(scrollThrough, "0 ");
   const pauses = times.filter((time) => time > PAUSE_MAX_MS).length;
   console.log(
     `${MESSAGES} messages: ${times.length} frames, longest ${Math.max(...times)} ms, ` +

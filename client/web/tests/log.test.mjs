@@ -1,0 +1,36 @@
+/** A long conversation in the web chat. */
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { Chat, launchBrowser, problems } from "./browser.mjs";
+import { eventually, Server } from "./server.mjs";
+
+const MESSAGES = 750;
+
+test("distant messages leave the page, and return when the user scrolls to them", async (t) => {
+  const [server, browser] = await Promise.all([new Server().start(), launchBrowser()]);
+  t.after(() => Promise.all([server.kill(), browser.close()]));
+  const { page } = await Chat.open(browser, server.url);
+  const texts = Array.from({ length: MESSAGES }, (_, number) => String(number));
+  const write = async ({ gateways, texts }) => {
+    const { Messenger } = await import("./client/index.js");
+    const alice = await Messenger.open({ user: "alice", gateways });
+    await Promise.all(texts.map((text) => alice.send("bob", text)));
+  };
+  await page.evaluate(write, { gateways: server.gateways, texts });
+  await page.goto(`${server.url}?as=alice/1&to=bob`);
+  /** Scrolls, and returns the texts on the page. @param {number} top */
+  const scrollTo = (top) =>
+    page.getByRole("log").evaluate((log, top) => {
+      log.scrollTop = top;
+      return Array.from(log.querySelectorAll("li"), (item) => item.firstChild.data);
+    }, top);
+  await eventually(async () => {
+    const shown = await scrollTo(0);
+    assert.deepEqual(shown.slice(0, 50), texts.slice(0, 50));
+    assert.ok(shown.length < MESSAGES);
+  });
+  await eventually(async () =>
+    assert.deepEqual((await scrollTo(1e6)).slice(-50), texts.slice(-50)),
+  );
+  assert.deepEqual(problems, []);
+});
