@@ -1,5 +1,6 @@
 /** Measures the web chat, and fails if it misses a goal. Run it on an idle machine. */
 import assert from "node:assert/strict";
+import { monitorEventLoopDelay } from "node:perf_hooks";
 import { setTimeout as sleep } from "node:timers/promises";
 import { Messenger } from "switchboard-client";
 import { Chat, launchProfile, PHONE } from "./browser.mjs";
@@ -105,12 +106,16 @@ try {
   await page.setViewportSize(PHONE);
   await items.first().waitFor();
   await sleep(SETTLE_MS);
+  // This process is idle now. If it pauses too, the cause is the machine and not the page.
+  const ownDelay = monitorEventLoopDelay();
+  ownDelay.enable();
   const times = await page.evaluate(scrollThrough, "0 ");
   const pauses = times.filter((time) => time > PAUSE_MAX_MS).length;
   console.log(
     `${MESSAGES} messages: ${times.length} frames, longest ${Math.max(...times)} ms, ` +
       `${pauses} over ${PAUSE_MAX_MS} ms`,
   );
+  console.log(`longest pause of an idle process meanwhile: ${Math.round(ownDelay.max / 1e6)} ms`);
   if (median >= FIRST_MESSAGE_MAX_MS || pauses > 0) process.exitCode = 1;
 } finally {
   await Promise.all([context.close(), bob.close(), server.kill()]);

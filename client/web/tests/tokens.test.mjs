@@ -20,6 +20,9 @@ function mint(user, seconds = 3_600) {
   return `${signed}.${createHmac("sha256", secret).update(signed).digest("base64url")}`;
 }
 
+// Its timeout passes while the other tests run.
+const silent = await openDevice({ after }, server, "erin", { token: () => new Promise(() => {}) });
+
 test("a failing token callback is reported, and messages wait for a valid token", async (t) => {
   const bob = await openDevice(t, server, "bob", { token: () => mint("bob") });
   const failures = [
@@ -48,4 +51,8 @@ test("renewal goes by the clock of the gateway, and its failures are reported", 
   const dave = await open("dave", () => mint("another user"));
   await expectEvent(carol, "renewalFailed", /back end is down/);
   await expectEvent(dave, "renewalFailed", /user/);
+});
+
+test("a token callback that never answers is reported", async () => {
+  await expectEvent(silent, "connection", /does not answer/);
 });

@@ -2,7 +2,8 @@
 import { reasonOf } from "./errors.js";
 import type { MessengerOptions } from "./types.js";
 
-const CALLBACK_TIMEOUT_MS = 10_000;
+/** Shorter than the time that a gateway waits for a login, so that the event names the cause. */
+const CALLBACK_TIMEOUT_MS = 8_000;
 const RENEWAL_PAUSE_MIN_MS = 1_000;
 /** Longer timeouts overflow. */
 const TIMER_MAX_MS = 2 ** 31 - 1;
@@ -12,12 +13,13 @@ export type TokenCallback = MessengerOptions["token"];
 /** Fails if the callback fails, returns no text, or takes too long. */
 export async function requestToken(callback: TokenCallback): Promise<string> {
   if (!callback) return "";
-  const timeout = new Promise<never>((_, reject) => {
-    // Unlike `setTimeout`, this timer does not keep Node.js alive.
-    AbortSignal.timeout(CALLBACK_TIMEOUT_MS).onabort = () =>
-      reject(new Error("`token` does not answer"));
+  const token = await new Promise<unknown>((resolve, reject) => {
+    const fail = () => reject(new Error("`token` does not answer"));
+    const timer = setTimeout(fail, CALLBACK_TIMEOUT_MS);
+    // The timer must not keep Node.js alive after `close`.
+    timer.unref?.();
+    Promise.resolve().then(callback).then(resolve, reject);
   });
-  const token: unknown = await Promise.race([timeout, Promise.resolve().then(callback)]);
   if (typeof token !== "string")
     throw new Error(`\`token\` returned ${typeof token}, not a string`);
   return token;

@@ -5,12 +5,25 @@ import { OwnerChangedError } from "../errors.js";
 import type { StoredRow } from "../switchboard_web.js";
 
 const VERSION = 1;
+/** A cursor refuses larger steps. */
+const ADVANCE_MAX = 2 ** 32 - 1;
 
 function result<T>(request: IDBRequest<T>): Promise<T> {
   return new Promise((resolve, reject) => {
     request.onsuccess = () => resolve(request.result);
     request.onerror = () => reject(request.error);
   });
+}
+
+/** The cursor after `count` rows; `null` if no row is left. */
+async function skipRows(
+  request: IDBRequest<IDBCursor | null>,
+  count: number,
+): Promise<IDBCursor | null> {
+  const cursor = await result(request);
+  if (!cursor || count < 1) return cursor;
+  cursor.advance(Math.min(count, ADVANCE_MAX));
+  return result(request);
 }
 
 /** Resolves when a transaction is durable. */
@@ -168,12 +181,7 @@ class IndexedTransaction implements Transaction {
   }
 
   async idAt(skip: number): Promise<number | undefined> {
-    const request = this.#messages.openKeyCursor();
-    let cursor = await result(request);
-    if (cursor && skip > 0) {
-      cursor.advance(skip);
-      cursor = await result(request);
-    }
+    const cursor = await skipRows(this.#messages.openKeyCursor(), skip);
     return cursor?.primaryKey as number | undefined;
   }
 
@@ -182,15 +190,12 @@ class IndexedTransaction implements Transaction {
   }
 
   async messagesBefore(conversation: string, before: number, count: number): Promise<MessageRow[]> {
-    const range = IDBKeyRange.bound([conversation], [conversation, before], false, true);
-    const request = this.#messages.index("conversation").openCursor(range, "prev");
-    const rows: MessageRow[] = [];
-    for (let cursor = await result(request); cursor; cursor = await result(request)) {
-      rows.push(cursor.value);
-      if (rows.length >= count) break;
-      cursor.continue();
-    }
-    return rows;
+    const index = this.#messages.index("conversation");
+    const from = (first: IDBValidKey) =>
+      IDBKeyRange.bound(first, [conversation, before], false, true);
+    // One request for all rows is much faster than a cursor that stops at each of them.
+    const oldest = await skipRows(index.openKeyCursor(from([conversation]), "prev"), count - 1);
+    return (await result(index.getAll(from(oldest?.key ?? [conversation])))).reverse();
   }
 
   async conversations(): Promise<string[]> {
