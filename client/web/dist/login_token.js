@@ -1,14 +1,16 @@
 import { reasonOf } from "./errors.js";
-const CALLBACK_TIMEOUT_MS = 10_000;
+const CALLBACK_TIMEOUT_MS = 8_000;
 const RENEWAL_PAUSE_MIN_MS = 1_000;
 const TIMER_MAX_MS = 2 ** 31 - 1;
 export async function requestToken(callback) {
     if (!callback)
         return "";
-    const timeout = new Promise((_, reject) => {
-        AbortSignal.timeout(CALLBACK_TIMEOUT_MS).onabort = () => reject(new Error("`token` does not answer"));
+    const token = await new Promise((resolve, reject) => {
+        const fail = () => reject(new Error("`token` does not answer"));
+        const timer = setTimeout(fail, CALLBACK_TIMEOUT_MS);
+        timer.unref?.();
+        Promise.resolve().then(callback).then(resolve, reject);
     });
-    const token = await Promise.race([timeout, Promise.resolve().then(callback)]);
     if (typeof token !== "string")
         throw new Error(`\`token\` returned ${typeof token}, not a string`);
     return token;

@@ -1,11 +1,19 @@
 import { HISTORY_ID_MAX, UNFINISHED_STATES, UNREAD } from "../database.js";
 import { OwnerChangedError } from "../errors.js";
 const VERSION = 1;
+const ADVANCE_MAX = 2 ** 32 - 1;
 function result(request) {
     return new Promise((resolve, reject) => {
         request.onsuccess = () => resolve(request.result);
         request.onerror = () => reject(request.error);
     });
+}
+async function skipRows(request, count) {
+    const cursor = await result(request);
+    if (!cursor || count < 1)
+        return cursor;
+    cursor.advance(Math.min(count, ADVANCE_MAX));
+    return result(request);
 }
 function committed(transaction) {
     return new Promise((resolve, reject) => {
@@ -136,28 +144,17 @@ class IndexedTransaction {
         return cursor?.primaryKey;
     }
     async idAt(skip) {
-        const request = this.#messages.openKeyCursor();
-        let cursor = await result(request);
-        if (cursor && skip > 0) {
-            cursor.advance(skip);
-            cursor = await result(request);
-        }
+        const cursor = await skipRows(this.#messages.openKeyCursor(), skip);
         return cursor?.primaryKey;
     }
     messagesFrom(first, count) {
         return result(this.#messages.getAll(IDBKeyRange.lowerBound(first), count));
     }
     async messagesBefore(conversation, before, count) {
-        const range = IDBKeyRange.bound([conversation], [conversation, before], false, true);
-        const request = this.#messages.index("conversation").openCursor(range, "prev");
-        const rows = [];
-        for (let cursor = await result(request); cursor; cursor = await result(request)) {
-            rows.push(cursor.value);
-            if (rows.length >= count)
-                break;
-            cursor.continue();
-        }
-        return rows;
+        const index = this.#messages.index("conversation");
+        const from = (first) => IDBKeyRange.bound(first, [conversation, before], false, true);
+        const oldest = await skipRows(index.openKeyCursor(from([conversation]), "prev"), count - 1);
+        return (await result(index.getAll(from(oldest?.key ?? [conversation])))).reverse();
     }
     async conversations() {
         const request = this.#messages.index("conversation").openKeyCursor();
