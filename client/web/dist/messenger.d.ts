@@ -1,7 +1,6 @@
 /** The methods that an application calls, on all platforms. */
-import type { DeviceCalls } from "./device.js";
+import type { DeviceCalls } from "./device_calls.js";
 import type { Listeners } from "./listeners.js";
-import { type InitInput } from "./switchboard_web.js";
 import type { Activity, Conversation, Listener, Message, MessengerEvents, MessengerOptions, Page, Status } from "./types.js";
 /** Passes calls to a device, which may run in another tab. */
 export interface DeviceHost {
@@ -9,7 +8,7 @@ export interface DeviceHost {
     close(): Promise<void>;
 }
 /** Loads the WebAssembly module once. A second instance would replace the memory of the first. */
-export declare function loadModule(source: () => InitInput | Promise<InitInput> | undefined): Promise<void>;
+export declare function loadModule(source: () => MessengerOptions["module"] | Promise<BufferSource>): Promise<void>;
 export declare function checkOptions({ user, device, gateways }: MessengerOptions): void;
 /** Creates an id whose order is the order of time (UUIDv7). */
 export declare function newMessageId(): string;

@@ -5,11 +5,12 @@
 import { applyChanges, loadDevice } from "./changes.js";
 import { Connection } from "./connection.js";
 import type { Database, Transaction } from "./database.js";
+import type { DeviceCalls } from "./device_calls.js";
 import { MessengerError, OwnerChangedError, reasonOf } from "./errors.js";
 import type { AnyEvent } from "./listeners.js";
 import { listConversations, loadPage, searchMessages } from "./queries.js";
 import { DeviceCore } from "./switchboard_web.js";
-import type { Activity, Conversation, Message, MessengerOptions, Page, Status } from "./types.js";
+import type { Message, MessengerOptions, Status } from "./types.js";
 import { WatchedUsers } from "./watched_users.js";
 
 const TICK_INTERVAL_MS = 30_000;
@@ -27,32 +28,6 @@ const CALLS_PER_TRANSACTION_MAX = 64;
 export interface Platform {
   database: Database;
   WebSocket: typeof WebSocket;
-}
-
-/**
- * The calls that any tab can make. Each of them may be repeated if the tab that runs the device has
- * closed.
- */
-export interface DeviceCalls {
-  status(): Status;
-  send(id: string, to: string, body: string | Uint8Array): void;
-  markShown(from: string, ids: string[]): void;
-  history(user: string, before: number | undefined, count: number): Page;
-  conversations(): Conversation[];
-  search(text: string, count: number): Message[];
-  safetyNumber(user: string): string | undefined;
-  devices(user: string): number[];
-  link(code: string): void;
-  removeDevice(device: number): void;
-  confirmKey(user: string): void;
-  resetAccount(): void;
-  reconnect(): void;
-  setTyping(to: string, typing: boolean): void;
-  allowPresence(allowed: boolean): void;
-  isPresenceAllowed(): boolean;
-  watchPresence(tab: string, users: string[]): void;
-  activity(user: string): Activity;
-  setPushToken(token: string): void;
 }
 
 interface QueuedCall {

@@ -1,8 +1,8 @@
 /** The methods that an application calls, on all platforms. */
-import type { DeviceCalls } from "./device.js";
+import type { DeviceCalls } from "./device_calls.js";
 import { MessengerError } from "./errors.js";
 import type { Listeners } from "./listeners.js";
-import init, { type InitInput } from "./switchboard_web.js";
+import init from "./switchboard_web.js";
 import type {
   Activity,
   Conversation,
@@ -28,7 +28,7 @@ let loadedModule: Promise<unknown> | undefined;
 
 /** Loads the WebAssembly module once. A second instance would replace the memory of the first. */
 export async function loadModule(
-  source: () => InitInput | Promise<InitInput> | undefined,
+  source: () => MessengerOptions["module"] | Promise<BufferSource>,
 ): Promise<void> {
   if (!loadedModule) {
     const module = source();

@@ -4,7 +4,8 @@
  * One tab runs the {@link Device}, and holds its Web Lock. All other tabs pass their calls to it
  * through a `BroadcastChannel`, and get its events. When it closes, another tab gets the lock.
  */
-import { Device, type DeviceCalls } from "../device.js";
+import { Device } from "../device.js";
+import type { DeviceCalls } from "../device_calls.js";
 import {
   closedError,
   MessengerError,

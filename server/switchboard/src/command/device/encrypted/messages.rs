@@ -112,7 +112,7 @@ impl EncryptedDevice {
 
     async fn print_unread(&self) -> Result<(), CommandError> {
         for message in self.messenger.unread().await? {
-            print_json_line(&ReceivedMessage::from_stored(&message))?;
+            print_json_line(&PrintedMessage::from_stored(&message))?;
             // `recv` on another device of the user prints the message too.
             let key = message.key;
             self.messenger.show_on_this_device(key.from_user, vec![key.message_id]).await?;
