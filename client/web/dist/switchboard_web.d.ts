@@ -1,6 +1,14 @@
 /* tslint:disable */
 /* eslint-disable */
 
+/** The answer to a login token. Times are by the clock of the gateway. Errors may be empty. */
+export type LoginAnswer = { tokenExpiresAt: number } & (
+| { kind: "welcome"; keepaliveMs: number; serverTime: number; pushTokenError: string }
+| { kind: "renewed"; error: string }
+);
+
+
+
 /** What the database has to do, in this order and in one transaction. */
 export type Change =
 | { kind: "putRecord"; name: string; value: Uint8Array }
@@ -44,6 +52,10 @@ export class DeviceCore {
     free(): void;
     [Symbol.dispose](): void;
     /**
+     * Switches presence on or off. Call it within a transaction.
+     */
+    allowPresence(is_allowed: boolean): void;
+    /**
      * Begins a transaction. Returns whether [`Self::reload`] has to be called first.
      */
     begin(): boolean;
@@ -77,14 +89,26 @@ export class DeviceCore {
      */
     hasInputs(): boolean;
     /**
-     * The first frame of a connection.
+     * The first frame of a connection. An empty `push_token` removes the stored one.
      */
-    hello(token: string): Uint8Array;
+    hello(token: string, push_token?: string | null): Uint8Array;
     /**
      * The answer to `loadHistory`: the next messages, with the state of each as its last byte, and
      * the number of all messages.
      */
     historyLoaded(device: number, messages: Uint8Array[], total: number): void;
+    /**
+     * The last value of [`Self::allow_presence`].
+     */
+    isPresenceAllowed(): boolean;
+    /**
+     * What the last event `presence` has said about a user.
+     */
+    isPresent(user: string): boolean;
+    /**
+     * What the last event `typing` has said about a user.
+     */
+    isTyping(user: string): boolean;
     /**
      * Adds a new device of this user to the account. `code` is the text that it shows.
      */
@@ -106,10 +130,14 @@ export class DeviceCore {
      */
     static ping(): Uint8Array;
     /**
+     * Lets the next transaction repeat and expire signals.
+     */
+    pollSignals(): void;
+    /**
      * Handles a frame of the gateway. Returns the settings of the connection after `Welcome` and
      * `Renewed`. Throws a `ConnectionEnd` if the gateway ends the connection.
      */
-    receiveFrame(frame: Uint8Array | number[], now_ms: number): { keepaliveMs?: number; tokenExpiresAt: number } | undefined;
+    receiveFrame(frame: Uint8Array | number[], now_ms: number): LoginAnswer | undefined;
     /**
      * Replaces the state by that of the database, after a transaction has failed.
      */
@@ -143,6 +171,14 @@ export class DeviceCore {
      */
     sentLoaded(request_id: Uint8Array | number[], content: Uint8Array | number[] | null | undefined, state: number): void;
     /**
+     * Tells a user whether this one is typing. Call it within a transaction.
+     */
+    setTyping(to: string, is_typing: boolean): void;
+    /**
+     * When to call [`Self::poll_signals`], in Unix milliseconds. Each transaction can change it.
+     */
+    signalsWakeAt(): number | undefined;
+    /**
      * What to store, and what to load, in this order.
      */
     takeChanges(): Change[];
@@ -154,6 +190,10 @@ export class DeviceCore {
      * When to call [`Self::next_frame`] again if nothing else happens.
      */
     wakeAt(): number | undefined;
+    /**
+     * Replaces the users whose presence is watched. Call it within a transaction.
+     */
+    watchPresence(users: string[]): void;
 }
 
 /**
@@ -182,6 +222,17 @@ export class StoredDevice {
 export function decodeMessage(content: Uint8Array | number[], state: number): any;
 
 /**
+ * The square of a QR code, row by row: 1 for a dark module, 0 for a light one.
+ */
+export function encodeQrCode(text: string): Uint8Array;
+
+/**
+ * Returns the content of an envelope. `from_keys` is the agreement key of the sending device,
+ * followed by its signing key.
+ */
+export function openEnvelope(recipient: StoredDevice, to_user: string, from_user: string, from_device: number, from_keys: Uint8Array | number[], message_id: Uint8Array | number[], body: Uint8Array | number[]): any;
+
+/**
  * The content of a message of the database, after it was refused. `undefined` if it is damaged.
  */
 export function withRefusal(content: Uint8Array | number[], reason: string): Uint8Array | undefined;
@@ -193,46 +244,55 @@ export interface InitOutput {
     readonly __wbg_devicecore_free: (a: number, b: number) => void;
     readonly __wbg_storeddevice_free: (a: number, b: number) => void;
     readonly decodeMessage: (a: number, b: number, c: number) => any;
+    readonly devicecore_allowPresence: (a: number, b: number) => void;
     readonly devicecore_begin: (a: number) => number;
     readonly devicecore_commit: (a: number) => any;
     readonly devicecore_confirmKey: (a: number, b: number, c: number) => void;
-    readonly devicecore_devices: (a: number, b: number, c: number, d: number) => void;
+    readonly devicecore_devices: (a: number, b: number, c: number) => [number, number];
     readonly devicecore_disconnected: (a: number, b: number, c: number) => void;
-    readonly devicecore_goodbye: (a: number) => void;
+    readonly devicecore_goodbye: () => [number, number];
     readonly devicecore_handleInputs: (a: number) => void;
     readonly devicecore_hasInputs: (a: number) => number;
-    readonly devicecore_hello: (a: number, b: number, c: number, d: number) => void;
+    readonly devicecore_hello: (a: number, b: number, c: number, d: number, e: number) => [number, number];
     readonly devicecore_historyLoaded: (a: number, b: number, c: number, d: number, e: number) => void;
-    readonly devicecore_link: (a: number, b: number, c: number, d: number) => void;
-    readonly devicecore_markShown: (a: number, b: number, c: number, d: number, e: number, f: number) => void;
-    readonly devicecore_nextFrame: (a: number, b: number, c: number) => void;
-    readonly devicecore_open: (a: number, b: number, c: number, d: number, e: number) => void;
-    readonly devicecore_ping: (a: number) => void;
-    readonly devicecore_receiveFrame: (a: number, b: number, c: number, d: number, e: number) => void;
-    readonly devicecore_reload: (a: number, b: number, c: number) => void;
-    readonly devicecore_removeDevice: (a: number, b: number, c: number) => void;
-    readonly devicecore_renew: (a: number, b: number, c: number) => void;
+    readonly devicecore_isPresenceAllowed: (a: number) => number;
+    readonly devicecore_isPresent: (a: number, b: number, c: number) => number;
+    readonly devicecore_isTyping: (a: number, b: number, c: number) => number;
+    readonly devicecore_link: (a: number, b: number, c: number) => [number, number];
+    readonly devicecore_markShown: (a: number, b: number, c: number, d: number, e: number) => [number, number];
+    readonly devicecore_nextFrame: (a: number, b: number) => [number, number];
+    readonly devicecore_open: (a: number, b: number, c: number, d: number) => [number, number, number];
+    readonly devicecore_ping: () => [number, number];
+    readonly devicecore_pollSignals: (a: number) => void;
+    readonly devicecore_receiveFrame: (a: number, b: number, c: number, d: number) => [number, number, number];
+    readonly devicecore_reload: (a: number, b: number) => [number, number];
+    readonly devicecore_removeDevice: (a: number, b: number) => [number, number];
+    readonly devicecore_renew: (a: number, b: number) => [number, number];
     readonly devicecore_resetAccount: (a: number) => void;
     readonly devicecore_rollBack: (a: number) => void;
-    readonly devicecore_safetyNumber: (a: number, b: number, c: number, d: number) => void;
-    readonly devicecore_send: (a: number, b: number, c: number, d: number, e: number, f: number, g: number, h: number, i: number, j: number) => void;
+    readonly devicecore_safetyNumber: (a: number, b: number, c: number) => [number, number];
+    readonly devicecore_send: (a: number, b: number, c: number, d: number, e: number, f: number, g: number, h: number, i: number) => [number, number];
     readonly devicecore_sentLoaded: (a: number, b: number, c: number, d: number, e: number, f: number) => void;
+    readonly devicecore_setTyping: (a: number, b: number, c: number, d: number) => void;
+    readonly devicecore_signalsWakeAt: (a: number) => [number, number];
     readonly devicecore_takeChanges: (a: number) => any;
     readonly devicecore_tick: (a: number) => void;
-    readonly devicecore_wakeAt: (a: number, b: number) => void;
+    readonly devicecore_wakeAt: (a: number) => [number, number];
+    readonly devicecore_watchPresence: (a: number, b: number, c: number) => [number, number];
+    readonly encodeQrCode: (a: number, b: number) => [number, number, number, number];
+    readonly openEnvelope: (a: number, b: number, c: number, d: number, e: number, f: number, g: number, h: number, i: number, j: number, k: number, l: number) => [number, number, number];
     readonly storeddevice_addMessage: (a: number, b: number, c: number, d: number) => number;
     readonly storeddevice_addRecord: (a: number, b: number, c: number, d: number, e: number) => void;
     readonly storeddevice_new: () => number;
-    readonly withRefusal: (a: number, b: number, c: number, d: number, e: number) => void;
-    readonly __wbindgen_export: (a: number, b: number) => number;
-    readonly __wbindgen_export2: (a: number, b: number, c: number, d: number) => number;
-    readonly __wbindgen_export3: (a: number, b: number, c: number) => void;
-    readonly __wbindgen_export4: (a: number) => void;
-    readonly __wbindgen_export5: () => number;
+    readonly withRefusal: (a: number, b: number, c: number, d: number) => [number, number];
+    readonly __wbindgen_malloc: (a: number, b: number) => number;
+    readonly __wbindgen_realloc: (a: number, b: number, c: number, d: number) => number;
+    readonly __wbindgen_free: (a: number, b: number, c: number) => void;
+    readonly __wbindgen_exn_store: (a: number) => void;
+    readonly __externref_table_alloc: () => number;
     readonly __wbindgen_externrefs: WebAssembly.Table;
-    readonly __wbindgen_add_to_stack_pointer: (a: number) => number;
-    readonly __wbindgen_export6: (a: number, b: number) => void;
-    readonly __wbindgen_export7: (a: number) => void;
+    readonly __externref_drop_slice: (a: number, b: number) => void;
+    readonly __externref_table_dealloc: (a: number) => void;
     readonly __wbindgen_start: () => void;
 }
 

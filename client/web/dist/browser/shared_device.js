@@ -1,0 +1,186 @@
+import { Device } from "../device.js";
+import { closedError, MessengerError, OwnerChangedError, reasonOf, toMessengerError, } from "../errors.js";
+import { newMessageId } from "../messenger.js";
+import { IndexedDatabase } from "./indexed_database.js";
+const ANSWER_TIMEOUT_MS = 5_000;
+const OPEN_RETRY_PAUSE_MS = 1_000;
+export class SharedDevice {
+    #options;
+    #name;
+    #channel;
+    #listeners;
+    #pending = new Map();
+    #running;
+    #endDevice = () => undefined;
+    #isClosed = false;
+    #watch;
+    #active = new Map();
+    constructor(options, listeners) {
+        this.#listeners = listeners;
+        this.#options = options;
+        this.#name = `switchboard/${options.user}/${options.device ?? 1}`;
+        this.#channel = new BroadcastChannel(this.#name);
+        this.#channel.onmessage = ({ data }) => void this.#receive(data);
+        this.#requestLock(false);
+    }
+    async close() {
+        if (this.#watch)
+            this.#post({ kind: "call", id: "", name: "watchPresence", args: [this.#watch[0], []] });
+        this.#isClosed = true;
+        this.#stopDevice();
+        this.#channel.close();
+        this.#rejectPending(closedError());
+    }
+    #rejectPending(error) {
+        for (const call of this.#pending.values())
+            call.reject(error);
+        this.#pending.clear();
+    }
+    call(name, args) {
+        if (this.#isClosed)
+            return Promise.reject(closedError());
+        if (name === "watchPresence")
+            this.#watch = args;
+        return new Promise((resolve, reject) => {
+            const post = { kind: "call", id: newMessageId(), name, args };
+            this.#pending.set(post.id, { post, resolve, reject });
+            this.#dispatch(post);
+            setTimeout(() => this.#replaceSilentTab(post.id), ANSWER_TIMEOUT_MS);
+        });
+    }
+    #dispatch(post) {
+        if (this.#running)
+            void this.#answer(post, (answer) => void this.#receive(answer));
+        else
+            this.#post(post);
+    }
+    #post(post) {
+        if (!this.#isClosed)
+            this.#channel.postMessage(post);
+    }
+    #replaceSilentTab(id) {
+        if (!this.#pending.has(id) || this.#running || this.#isClosed)
+            return;
+        if (globalThis.document?.visibilityState === "hidden") {
+            const checkAgain = () => this.#replaceSilentTab(id);
+            document.addEventListener("visibilitychange", checkAgain, { once: true });
+        }
+        else {
+            this.#requestLock(true);
+        }
+    }
+    async #answer({ id, name, args }, reply) {
+        const device = this.#running;
+        if (!device)
+            return;
+        try {
+            reply({ kind: "result", id, value: await device.call(name, args) });
+        }
+        catch (error) {
+            if (error instanceof OwnerChangedError)
+                return;
+            const { code, message } = toMessengerError(error);
+            reply({ kind: "failure", id, code, message });
+        }
+    }
+    async #receive(post) {
+        switch (post.kind) {
+            case "call":
+                return this.#answer(post, (answer) => this.#post(answer));
+            case "result":
+                this.#pending.get(post.id)?.resolve(post.value);
+                this.#pending.delete(post.id);
+                return;
+            case "failure":
+                this.#pending.get(post.id)?.reject(new MessengerError(post.code, post.message));
+                this.#pending.delete(post.id);
+                return;
+            case "event":
+                return this.#emit(post.event);
+            case "started":
+                for (const { post: call } of this.#pending.values())
+                    this.#dispatch(call);
+                this.#restartActivity();
+        }
+    }
+    #emit(event) {
+        if (event.type === "typing" || event.type === "presence") {
+            const key = `${event.type}/${event.detail.user}`;
+            const isActive = event.type === "typing" ? event.detail.typing : event.detail.present;
+            if (isActive)
+                this.#active.set(key, event);
+            else
+                this.#active.delete(key);
+        }
+        this.#listeners.emit(event);
+    }
+    #restartActivity() {
+        for (const { type, detail } of this.#active.values()) {
+            if (type === "typing")
+                this.#emit({ type, detail: { ...detail, typing: false } });
+            else
+                this.#emit({ type, detail: { ...detail, present: false } });
+        }
+        if (this.#watch)
+            this.call("watchPresence", this.#watch).catch(() => undefined);
+    }
+    #requestLock(steal) {
+        if (!navigator.locks)
+            return void this.#runDevice();
+        const requestAgain = () => {
+            if (!this.#isClosed)
+                this.#requestLock(false);
+        };
+        const holding = navigator.locks.request(this.#name, { steal }, () => this.#runDevice());
+        holding.then(requestAgain, (error) => {
+            const isStolen = error.name === "AbortError";
+            if (!isStolen)
+                return this.#reportOpenError(error);
+            this.#stopDevice();
+            requestAgain();
+        });
+    }
+    #reportOpenError(error) {
+        this.#rejectPending(toMessengerError(error));
+        this.#listeners.emit({ type: "storageFailed", detail: { reason: reasonOf(error) } });
+    }
+    async #runDevice() {
+        const ended = new Promise((resolve) => {
+            this.#endDevice = resolve;
+        });
+        while (!this.#isClosed && !this.#running) {
+            try {
+                this.#running = await this.#openDevice();
+            }
+            catch (error) {
+                this.#reportOpenError(error);
+                await new Promise((resolve) => setTimeout(resolve, OPEN_RETRY_PAUSE_MS));
+            }
+        }
+        if (this.#isClosed)
+            return this.#stopDevice();
+        this.#post({ kind: "started" });
+        await this.#receive({ kind: "started" });
+        return ended;
+    }
+    async #openDevice() {
+        const database = await IndexedDatabase.open(this.#name);
+        const device = await Device.open({ database, WebSocket }, this.#options, (event) => {
+            this.#post({ kind: "event", event });
+            this.#emit(event);
+        });
+        device.onEnd = (error) => {
+            console.warn("the device has ended:", error);
+            if (this.#running !== device)
+                return;
+            this.#running = undefined;
+            setTimeout(this.#endDevice, OPEN_RETRY_PAUSE_MS);
+        };
+        return device;
+    }
+    #stopDevice() {
+        void this.#running?.close();
+        this.#running = undefined;
+        this.#endDevice();
+    }
+}

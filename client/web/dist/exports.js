@@ -1,0 +1,2 @@
+export { MessengerError } from "./errors.js";
+export { qrCode } from "./qr_code.js";
