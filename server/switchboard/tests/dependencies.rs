@@ -15,6 +15,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("switchboard-sdk", &["api", "transport"]),
     ("switchboard-device", &["api", "core", "transport"]),
     ("switchboard-messenger", &["api", "core", "device"]),
+    ("switchboard-bindings", &["api", "core", "device", "messenger"]),
     ("switchboard-histories", &[]),
     ("switchboard-process", &["transport"]),
     ("switchboard-store", &["engine", "raft", "api", "transport", "process"]),
@@ -132,7 +133,7 @@ fn embedded_peers_of_benchmarks_are_not_in_the_default_build() {
         .map(|package| package.name.to_string())
         .filter(|name| !defaults.contains(name))
         .collect();
-    assert_eq!(not_default, ["switchboard-benches", "switchboard-fuzz"]);
+    assert_eq!(not_default, ["switchboard-bindings", "switchboard-benches", "switchboard-fuzz"]);
     let (graph, _) = dependency_graph();
     for (name, dependencies) in graph.iter().filter(|(name, _)| *name != "switchboard-benches") {
         for peer in ["switchboard-benches", "dashmap", "fjall", "papaya", "redb", "scc"] {

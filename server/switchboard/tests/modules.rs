@@ -202,7 +202,7 @@ fn modules_of_one_folder_import_each_other_in_one_direction() {
         .unwrap();
     let mut cycles = Vec::new();
     for package in metadata.workspace_packages() {
-        let target = package.targets.iter().find(|target| target.is_lib() || target.is_bin());
+        let target = package.targets.iter().find(|it| it.is_lib() || it.is_cdylib() || it.is_bin());
         let root = target.unwrap().src_path.as_std_path();
         let mut modules = BTreeMap::new();
         read(root, Vec::new(), root.parent().unwrap(), &mut modules);

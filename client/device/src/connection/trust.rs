@@ -79,6 +79,18 @@ impl Trust {
         Self::new(certificates, &path.display().to_string())
     }
 
+    /// Trusts only the CAs in a PEM text, for applications that have it in memory.
+    ///
+    /// # Errors
+    /// See [`TrustError`].
+    pub fn from_pem(pem: &str) -> Result<Self, TrustError> {
+        let from = "the PEM text";
+        let certificates = CertificateDer::pem_slice_iter(pem.as_bytes())
+            .collect::<Result<Vec<_>, _>>()
+            .map_err(|source| TrustError::Pem { path: from.into(), source })?;
+        Self::new(certificates, from)
+    }
+
     /// Trusts the CAs of the system.
     ///
     /// # Errors

@@ -1,0 +1,83 @@
+//! Errors, with one variant for each way in which an application can react.
+
+use std::fmt::Display;
+
+use switchboard_messenger::{self as native, DatabaseError, WriteError};
+use thiserror::Error;
+
+/// Why a call has failed. The text says what is wrong, and what to do.
+#[derive(Debug, Error, uniffi::Error)]
+#[uniffi(flat_error)]
+pub enum MessengerError {
+    /// An argument or an option is not valid.
+    #[error("{0}")]
+    InvalidArgument(String),
+    /// The text or the data has more than 55 KiB.
+    #[error("{0}")]
+    MessageTooLong(String),
+    /// The device was not linked.
+    #[error("{0}")]
+    LinkRefused(String),
+    /// The database was created with another key.
+    #[error("{0}")]
+    WrongKey(String),
+    /// The database belongs to another user or device.
+    #[error("{0}")]
+    OtherDevice(String),
+    /// A newer release has written the database.
+    #[error("{0}")]
+    DatabaseTooNew(String),
+    /// The database is damaged. Delete it, and link the device again.
+    #[error("{0}")]
+    DatabaseDamaged(String),
+    /// The database cannot be read or written now, for example on a full disk. Nothing was changed.
+    #[error("{0}")]
+    StorageFailed(String),
+    /// The operating system has refused a resource, such as a file descriptor.
+    #[error("{0}")]
+    System(String),
+    /// The messenger was shut down.
+    #[error("the messenger was shut down")]
+    Closed,
+}
+
+impl MessengerError {
+    pub(crate) fn invalid(reason: impl Display) -> Self {
+        Self::InvalidArgument(reason.to_string())
+    }
+}
+
+impl From<native::MessengerError> for MessengerError {
+    fn from(error: native::MessengerError) -> Self {
+        use native::MessengerError as Native;
+        let text = error.to_string();
+        match error {
+            Native::Database(DatabaseError::WrongKey) => Self::WrongKey(text),
+            Native::Database(DatabaseError::TooNew { .. }) => Self::DatabaseTooNew(text),
+            Native::Database(DatabaseError::Damaged { .. }) => Self::DatabaseDamaged(text),
+            Native::Database(_) | Native::NotStored { .. } => Self::StorageFailed(text),
+            Native::OtherDevice { .. } => Self::OtherDevice(text),
+            Native::Link(_) => Self::LinkRefused(text),
+            Native::Write(WriteError::TooLong { .. }) => Self::MessageTooLong(text),
+            Native::NoManualAck | Native::Remove(_) => Self::InvalidArgument(text),
+            Native::Closed => Self::Closed,
+        }
+    }
+}
+
+/// Why the application has no login token. Any other error of its callback has the same effect.
+#[derive(Debug, Error, uniffi::Error)]
+pub enum TokenError {
+    /// The messenger asks again after a pause.
+    #[error("{reason}")]
+    Unavailable {
+        /// Becomes a part of the reason in the event `Offline`.
+        reason: String,
+    },
+}
+
+impl From<uniffi::UnexpectedUniFFICallbackError> for TokenError {
+    fn from(error: uniffi::UnexpectedUniFFICallbackError) -> Self {
+        Self::Unavailable { reason: error.reason }
+    }
+}

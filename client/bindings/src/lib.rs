@@ -1,0 +1,32 @@
+//! `switchboard-messenger` as a library for Kotlin, Swift and Python.
+//!
+//! ```text
+//! application ── kotlin/, swift/, python/ ── generated code ── this crate ── Messenger
+//!                idioms of each language     by UniFFI
+//! ```
+//! The names are those of `client/web`. UniFFI copies the comments of exported items into the
+//! generated code, so they contain no links to Rust items. `docs/clients.md` has examples.
+
+#![forbid(unsafe_code)]
+// UniFFI passes arguments by value.
+#![allow(clippy::needless_pass_by_value)]
+
+mod error;
+mod event;
+mod ids;
+mod known_answers;
+mod limits;
+mod message;
+mod messenger;
+mod options;
+mod runtime;
+
+pub use error::{MessengerError, TokenError};
+pub use event::Event;
+pub use known_answers::decrypt_known_answers;
+pub use message::{Conversation, Message, MessageState, Page};
+pub use messenger::Messenger;
+pub use options::{MessengerOptions, TokenProvider, create_database_key};
+pub use runtime::stop_threads;
+
+uniffi::setup_scaffolding!();

@@ -1,0 +1,194 @@
+//! The object that the application calls.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use switchboard_api::validate;
+use switchboard_device::{Device, Offline};
+use switchboard_messenger::{self as native, MessageBody, Update};
+use tokio::sync::{Mutex as AsyncMutex, mpsc};
+
+use crate::{
+    error::MessengerError,
+    event::Event,
+    ids::{format_message_id, parse_message_id, parse_user},
+    message::{Conversation, Message, Page, convert_all},
+    options::{MessengerOptions, TokenProvider},
+    runtime::with_runtime,
+};
+
+/// A device that encrypts its messages and keeps them in a database. Any thread may call it.
+#[derive(uniffi::Object)]
+pub struct Messenger {
+    /// `None` after the shutdown, so that closing the database needs no garbage collection.
+    native: Mutex<Option<native::Messenger>>,
+    /// Locked by the caller that waits for the next event.
+    updates: AsyncMutex<mpsc::Receiver<Update>>,
+}
+
+impl Messenger {
+    fn native(&self) -> Result<native::Messenger, MessengerError> {
+        self.native.lock().clone().ok_or(MessengerError::Closed)
+    }
+}
+
+#[uniffi::export]
+impl Messenger {
+    /// Opens the database of a device, and creates it if there is none. Returns when messages can
+    /// be read and written, also without a connection.
+    #[uniffi::constructor(default(tokens = None))]
+    pub async fn open(
+        options: MessengerOptions,
+        tokens: Option<Arc<dyn TokenProvider>>,
+    ) -> Result<Self, MessengerError> {
+        let (key, device_options) = (options.key()?, options.device_options()?);
+        let (user, path) = (device_options.user.to_vec(), options.database.as_ref());
+        let (native, updates) = with_runtime(async {
+            let connection = match tokens {
+                None => Device::start(device_options),
+                Some(tokens) => Device::start_with_tokens(device_options, move || {
+                    let tokens = Arc::clone(&tokens);
+                    async move { tokens.token().await }
+                }),
+            };
+            native::Messenger::open(user, options.device, path, &key, connection).await
+        })
+        .await?;
+        // A login replaces the previous session of the device, so it waits for the database.
+        native.connection().go_online();
+        Ok(Self { native: Mutex::new(Some(native)), updates: AsyncMutex::new(updates) })
+    }
+
+    /// Waits for the next event. Returns no event after the shutdown. The application must take the
+    /// events: while 1,024 of them wait, nothing is received.
+    pub async fn next_event(&self) -> Option<Event> {
+        let mut updates = self.updates.lock().await;
+        loop {
+            if let Some(event) = Event::from_update(updates.recv().await?) {
+                return Some(event);
+            }
+        }
+    }
+
+    /// Writes a text. Returns its id when it is stored on this device. It is sent as soon as
+    /// possible, also after a restart.
+    pub async fn send(&self, to: String, text: String) -> Result<String, MessengerError> {
+        Ok(format_message_id(self.native()?.send(parse_user(&to)?, text).await?))
+    }
+
+    /// Like `send`, with data of the application.
+    pub async fn send_data(&self, to: String, data: Vec<u8>) -> Result<String, MessengerError> {
+        let id = self.native()?.send_body(parse_user(&to)?, MessageBody::Data(data)).await?;
+        Ok(format_message_id(id))
+    }
+
+    /// The application has shown these messages of a user. The user sees them as read.
+    pub async fn mark_shown(&self, user: String, ids: Vec<String>) -> Result<(), MessengerError> {
+        let ids = ids.iter().map(|id| parse_message_id(id)).collect::<Result<_, _>>()?;
+        with_runtime(self.native()?.show(parse_user(&user)?, ids)).await
+    }
+
+    /// The newest messages of a conversation, or those before an earlier page.
+    #[uniffi::method(default(before = None, count = 50))]
+    pub async fn history(
+        &self,
+        user: String,
+        before: Option<i64>,
+        count: u32,
+    ) -> Result<Page, MessengerError> {
+        let user = parse_user(&user)?;
+        with_runtime(self.native()?.page(user, before, count as usize)).await.map(Page::from)
+    }
+
+    /// All conversations, the one with the newest message first.
+    pub async fn conversations(&self) -> Result<Vec<Conversation>, MessengerError> {
+        with_runtime(self.native()?.conversations()).await.map(convert_all)
+    }
+
+    /// Received messages that were not shown, in the order of arrival.
+    pub async fn unread(&self) -> Result<Vec<Message>, MessengerError> {
+        with_runtime(self.native()?.unread()).await.map(convert_all)
+    }
+
+    /// The newest messages that contain a text in any letter case, newest first.
+    #[uniffi::method(default(count = 50))]
+    pub async fn search(&self, text: String, count: u32) -> Result<Vec<Message>, MessengerError> {
+        with_runtime(self.native()?.search(text, count as usize)).await.map(convert_all)
+    }
+
+    /// The number that two users compare, to make sure that the server has not replaced their keys.
+    /// There is none before their first message.
+    pub async fn safety_number(&self, user: String) -> Result<Option<String>, MessengerError> {
+        let number = self.native()?.safety_number(parse_user(&user)?).await?;
+        Ok(number.map(|number| number.to_string()))
+    }
+
+    /// Whether a user has a new key that was not confirmed.
+    pub async fn has_changed_key(&self, user: String) -> Result<bool, MessengerError> {
+        Ok(self.native()?.has_changed_key(parse_user(&user)?).await?)
+    }
+
+    /// The person who uses this device has seen that the key of a user has changed.
+    pub async fn confirm_key(&self, user: String) -> Result<(), MessengerError> {
+        Ok(self.native()?.confirm_key(parse_user(&user)?).await?)
+    }
+
+    /// The known devices of a user.
+    pub async fn devices(&self, user: String) -> Result<Vec<u16>, MessengerError> {
+        Ok(self.native()?.devices(parse_user(&user)?).await?)
+    }
+
+    /// Whether this device belongs to the account of its user.
+    pub async fn is_linked(&self) -> Result<bool, MessengerError> {
+        Ok(self.native()?.is_linked().await?)
+    }
+
+    /// Adds a new device of this user, and returns its number. The new device reports the code in
+    /// its event `NotLinked`.
+    pub async fn link(&self, code: String) -> Result<u16, MessengerError> {
+        Ok(self.native()?.link(code).await?)
+    }
+
+    /// Removes another device of this user.
+    pub async fn remove_device(&self, device: u16) -> Result<(), MessengerError> {
+        Ok(self.native()?.remove_device(device).await?)
+    }
+
+    /// Gives the user a new key and removes all other devices. For users who have lost them.
+    pub async fn reset_account(&self) -> Result<(), MessengerError> {
+        Ok(self.native()?.reset_account().await?)
+    }
+
+    /// Changes the token that wakes this device up. Without a token, it is not woken up any more.
+    /// A connected device logs in again, and the event `Online` reports that the server knows.
+    pub async fn set_push_token(&self, token: Option<String>) -> Result<(), MessengerError> {
+        let token = token.unwrap_or_default();
+        validate::push_token(&token).map_err(MessengerError::invalid)?;
+        self.native()?.connection().set_push_token(token).await;
+        Ok(())
+    }
+
+    /// Closes the connection until `reconnect`. Call it when the application goes to the
+    /// background, so that the next message causes a wake-up at once.
+    pub async fn disconnect(&self) -> Result<(), MessengerError> {
+        self.native()?.connection().go_offline(Offline::Goodbye).await;
+        Ok(())
+    }
+
+    /// Connects now, also after the connection was stopped. A QUIC connection continues on the
+    /// current network.
+    pub fn reconnect(&self) -> Result<(), MessengerError> {
+        let native = self.native()?;
+        native.connection().network_changed();
+        native.connection().go_online();
+        Ok(())
+    }
+
+    /// Disconnects and closes the database. Messages that were not sent stay in it.
+    pub async fn shutdown(&self) {
+        let native = self.native.lock().take();
+        if let Some(native) = native {
+            native.shutdown().await;
+        }
+    }
+}

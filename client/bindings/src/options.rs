@@ -1,0 +1,82 @@
+//! What an application provides to open a messenger.
+
+use switchboard_api::validate;
+use switchboard_device::{DeviceOptions, GatewayAddress, Trust};
+use switchboard_messenger::DatabaseKey;
+
+use crate::{
+    error::{MessengerError, TokenError},
+    ids::parse_user,
+};
+
+/// The options of a messenger.
+#[derive(uniffi::Record)]
+pub struct MessengerOptions {
+    /// The id of the user, 1 to 64 bytes in UTF-8.
+    pub user: String,
+    /// Addresses of gateways, such as `tls://chat.example.org:7411`. The schemes are `tls`, `quic`,
+    /// `wss`, `tcp` and `ws`.
+    pub gateways: Vec<String>,
+    /// The path of the database file. Its directory must exist.
+    pub database: String,
+    /// The 32 secret bytes that encrypt the database.
+    pub database_key: Vec<u8>,
+    /// The number of this device among the devices of the user.
+    #[uniffi(default = 1)]
+    pub device: u16,
+    /// The certificates of the trusted CAs, as PEM text. Without it, the CAs of the system are
+    /// trusted. The library cannot read those of iOS and Android.
+    #[uniffi(default = None)]
+    pub ca_pem: Option<String>,
+    /// The token that wakes this device up while it is offline. Without it, the previous token
+    /// stays in use.
+    #[uniffi(default = None)]
+    pub push_token: Option<String>,
+}
+
+/// Gets login tokens from the back end of the application.
+#[uniffi::export(foreign)]
+#[async_trait::async_trait]
+pub trait TokenProvider: Send + Sync {
+    /// Returns a login token. Called for each connection, and before the token expires.
+    async fn token(&self) -> Result<String, TokenError>;
+}
+
+/// Creates a random key for a new database. Keep it where the platform keeps secrets.
+#[uniffi::export]
+#[must_use]
+pub fn create_database_key() -> Vec<u8> {
+    DatabaseKey::create().to_bytes().to_vec()
+}
+
+impl MessengerOptions {
+    pub(crate) fn key(&self) -> Result<DatabaseKey, MessengerError> {
+        let length = self.database_key.len();
+        let key = self.database_key[..].try_into().map(DatabaseKey::from_bytes);
+        key.map_err(|_| {
+            MessengerError::invalid(format!("database key has {length} bytes: must have 32"))
+        })
+    }
+
+    /// Checks the options, and returns those of a device that is not connected yet.
+    pub(crate) fn device_options(&self) -> Result<DeviceOptions, MessengerError> {
+        if self.device == 0 {
+            return Err(MessengerError::invalid("invalid device 0: use a number from 1 to 65535"));
+        }
+        if self.gateways.is_empty() {
+            return Err(MessengerError::invalid("no gateway configured: add one to `gateways`"));
+        }
+        let gateways = self.gateways.iter().map(|address| address.parse::<GatewayAddress>());
+        let gateways = gateways.collect::<Result<_, _>>().map_err(MessengerError::invalid)?;
+        let trust = self.ca_pem.as_deref().map(Trust::from_pem).transpose();
+        let push_token = self.push_token.clone().unwrap_or_default();
+        validate::push_token(&push_token).map_err(MessengerError::invalid)?;
+        Ok(DeviceOptions {
+            trust: trust.map_err(MessengerError::invalid)?,
+            push_token,
+            manual_ack: true,
+            start_online: false,
+            ..DeviceOptions::new(parse_user(&self.user)?, self.device, gateways)
+        })
+    }
+}
