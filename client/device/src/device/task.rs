@@ -87,7 +87,8 @@ impl DeviceTask {
         loop {
             // No connection is open here, so all earlier changes are applied.
             let ModeChange { number, mode } = *self.mode_change.borrow_and_update();
-            if mode == ConnectionMode::Closed {
+            let is_dropped = self.mode_change.has_changed().is_err();
+            if mode == ConnectionMode::Closed || is_dropped {
                 break;
             }
             self.applied_change.send_replace(number);

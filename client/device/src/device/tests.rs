@@ -98,3 +98,14 @@ async fn a_device_that_goes_offline_while_its_push_token_changes_stays_offline()
     let (_connection, hello) = GatewayConnection::accept(&listener).await;
     assert_eq!(hello.push_token, "second");
 }
+
+#[tokio::test]
+async fn a_connected_device_stops_when_its_last_handle_is_dropped() {
+    let (listener, device, mut events) = start().await;
+    let (connection, _) = GatewayConnection::accept(&listener).await;
+    assert!(matches!(events.recv().await, Some(Event::Online { .. })));
+    drop(device);
+    connection.close_after_goodbye().await;
+    let stopped = async { while events.recv().await.is_some() {} };
+    tokio::time::timeout(std::time::Duration::from_secs(60), stopped).await.unwrap();
+}
