@@ -148,6 +148,12 @@ impl Database {
     /// See [`DatabaseError`].
     pub fn open(path: &Path, key: &DatabaseKey) -> Result<Self, DatabaseError> {
         let mut connection = Connection::open(path)?;
+        // SQLite treats an empty path and `:memory:` as a temporary database, which would lose keys
+        // and acknowledged messages.
+        if connection.path() == Some("") {
+            let reason = format!("`{}` is not the path of a file", path.display());
+            return Err(DatabaseError::Io { reason });
+        }
         connection.busy_timeout(DATABASE_BUSY_TIMEOUT)?;
         connection.pragma_update(None, "journal_mode", "WAL")?;
         connection.pragma_update(None, "synchronous", "FULL")?;

@@ -1,5 +1,6 @@
 //! The errors of a messenger.
 
+use switchboard_api::validate::ValidationError;
 use switchboard_core::messenger::{
     LinkCodeError, RemoveDeviceError, WatchPresenceError, WriteError,
 };
@@ -24,6 +25,9 @@ pub enum MessengerError {
         /// The number of the device.
         device: u16,
     },
+    /// A user id is empty or too long.
+    #[error(transparent)]
+    InvalidUser(ValidationError),
     /// A device was not linked.
     #[error(transparent)]
     Link(#[from] LinkCodeError),

@@ -3,12 +3,15 @@
 use std::{path::Path, sync::Arc};
 
 use parking_lot::Mutex;
+use switchboard_api::validate;
 use switchboard_core::{
     MessengerState, SafetyNumber,
-    messenger::{MessageBody, MessageKey, MessengerOutput, StoredMessage, device_in_link_code},
+    messenger::{
+        MessageBody, MessageKey, MessageState, MessengerOutput, StoredMessage, device_in_link_code,
+    },
 };
 use switchboard_device::{Device, Event, new_message_id};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
     database::{Conversation, Database, DatabaseError, DatabaseKey, Page},
@@ -42,6 +45,8 @@ use crate::{
 pub struct Messenger {
     user: Arc<[u8]>,
     calls: mpsc::Sender<Call>,
+    /// A change stops the worker. The channel closes when the worker has ended.
+    stop: watch::Sender<()>,
     device: Device,
     /// A second connection, which can read while the worker writes. Locked during a query.
     reader: Arc<Mutex<Database>>,
@@ -69,6 +74,7 @@ impl Messenger {
         }
         connection.hold_receipts();
         let user: Arc<[u8]> = user.into().into();
+        validate::user(&user).map_err(MessengerError::InvalidUser)?;
         let (path, key, owner) = (database.to_owned(), key.clone(), user.clone());
         let opened = tokio::task::spawn_blocking(move || {
             let state = WorkerState::open(&path, &key, &owner, device)?;
@@ -77,10 +83,18 @@ impl Messenger {
         let (state, reader) = opened.await.map_err(|_| MessengerError::Closed)??;
         let (calls, queued_calls) = mpsc::channel(CALLS_QUEUED_MAX);
         let (update_sender, updates) = mpsc::channel(EVENTS_MAX);
-        let worker = Worker::new(state, connection.clone(), events, queued_calls, update_sender);
+        let (stop, stop_request) = watch::channel(());
+        let worker = Worker::new(
+            state,
+            connection.clone(),
+            events,
+            queued_calls,
+            update_sender,
+            stop_request,
+        );
         tokio::spawn(worker.run());
         let reader = Arc::new(Mutex::new(reader));
-        Ok((Self { user, calls, device: connection, reader }, updates))
+        Ok((Self { user, calls, stop, device: connection, reader }, updates))
     }
 
     /// The user of this device.
@@ -142,6 +156,7 @@ impl Messenger {
         body: MessageBody,
     ) -> Result<[u8; 16], MessengerError> {
         let (to_user, id) = (to_user.into(), new_message_id());
+        validate::user(&to_user).map_err(MessengerError::InvalidUser)?;
         self.call(move |state, now_ms| Ok(state.send(id, &to_user, body, now_ms)?)).await?;
         Ok(id)
     }
@@ -150,9 +165,21 @@ impl Messenger {
     pub async fn show(
         &self,
         from_user: impl Into<Vec<u8>>,
-        message_ids: Vec<[u8; 16]>,
+        mut message_ids: Vec<[u8; 16]>,
     ) -> Result<(), MessengerError> {
         let from_user = from_user.into();
+        validate::user(&from_user).map_err(MessengerError::InvalidUser)?;
+        if from_user == self.user() {
+            // Messages that this user has sent keep their state. Otherwise a waiting message would
+            // not be sent after a restart.
+            for id in std::mem::take(&mut message_ids) {
+                let state = self.sent_message(id).await?.map(|message| message.state);
+                message_ids.extend((state == Some(MessageState::Unread)).then_some(id));
+            }
+            if message_ids.is_empty() {
+                return Ok(());
+            }
+        }
         self.call(move |state, now_ms| Ok(state.show(&from_user, message_ids, now_ms))).await
     }
 
@@ -304,8 +331,11 @@ impl Messenger {
         &self.device
     }
 
-    /// Disconnects. Messages that were not sent stay in the database.
+    /// Disconnects, and returns when nothing more is written to the database. Messages that were
+    /// not sent stay in it.
     pub async fn shutdown(&self) {
+        self.stop.send_replace(());
+        self.stop.closed().await;
         self.device.shutdown().await;
     }
 }

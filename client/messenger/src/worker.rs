@@ -14,9 +14,9 @@ use switchboard_core::{
     MessengerState,
     messenger::{Action, EncryptedMessage, MessengerEvent, MessengerOutput},
 };
-use switchboard_device::{Device, Event, KeyStatus, Outgoing, SendOptions};
+use switchboard_device::{Code, Device, Event, KeyStatus, Outgoing, SendOptions};
 use tokio::{
-    sync::{mpsc, oneshot},
+    sync::{mpsc, oneshot, watch},
     time::{MissedTickBehavior, interval, sleep},
 };
 
@@ -39,10 +39,17 @@ pub enum Update {
     Offline {
         /// The reason as text.
         reason: String,
+        /// The error of the gateway, if it sent one.
+        code: Option<Code>,
         /// A newer connection of the same device has replaced this one.
         replaced: bool,
         /// The device connects again only on request.
         fatal: bool,
+    },
+    /// The device is connected, but its push token was not stored.
+    PushTokenRefused {
+        /// The reason as text.
+        reason: String,
     },
     /// All messages that were waiting when the device connected are stored, and those that could
     /// not be read were requested again. All messages of this device were sent, except those to
@@ -93,6 +100,8 @@ pub(crate) struct Worker {
     /// Updates that wait for room in the channel to the application. While any wait, no event is
     /// taken from the device.
     queued: VecDeque<Update>,
+    /// The last field, so that it is dropped after the database is closed.
+    stop: watch::Receiver<()>,
 }
 
 impl Worker {
@@ -102,10 +111,11 @@ impl Worker {
         events: mpsc::Receiver<Event>,
         calls: mpsc::Receiver<Call>,
         updates: mpsc::Sender<Update>,
+        stop: watch::Receiver<()>,
     ) -> Self {
         let (response_sender, responses) = mpsc::unbounded_channel();
         let (state, queued) = (Some(state), VecDeque::new());
-        Self { state, device, events, calls, responses, response_sender, updates, queued }
+        Self { state, device, events, calls, responses, response_sender, updates, queued, stop }
     }
 
     /// Runs until the device is shut down, or until the application has dropped its handles.
@@ -133,6 +143,7 @@ impl Worker {
                     }
                     continue;
                 }
+                _ = self.stop.changed() => break,
                 _ = ticks.tick() => inputs.push(Input::Tick),
                 () = sleep_until_ms(signals_at_ms) => inputs.push(Input::SignalsDue),
             }
@@ -154,6 +165,11 @@ impl Worker {
                 inputs.push(to_input(event, &self.device, &mut self.queued));
             }
             if !self.handle(inputs, calls).await {
+                break;
+            }
+        }
+        for update in self.queued.drain(..) {
+            if self.updates.try_send(update).is_err() {
                 break;
             }
         }
@@ -183,7 +199,10 @@ impl Worker {
                     if !std::mem::replace(&mut has_failed, true) {
                         let reason = error.to_string();
                         tracing::warn!(reason, "cannot store messages: trying again");
-                        let _ = self.updates.send(Update::StorageFailed { reason }).await;
+                        tokio::select! {
+                            _ = self.updates.send(Update::StorageFailed { reason }) => {}
+                            _ = self.stop.changed() => return false,
+                        }
                     }
                     if same_inputs.is_empty() {
                         return true;
@@ -194,7 +213,10 @@ impl Worker {
                 return false;
             }
             (inputs, calls) = (same_inputs, VecDeque::new());
-            sleep(STORAGE_RETRY_PAUSE).await;
+            tokio::select! {
+                () = sleep(STORAGE_RETRY_PAUSE) => {}
+                _ = self.stop.changed() => return false,
+            }
             // New calls join the next attempt. So they fail at once if the database still cannot be
             // written.
             while let Ok(call) = self.calls.try_recv() {
@@ -248,8 +270,8 @@ fn to_input(event: Event, device: &Device, queued: &mut VecDeque<Update>) -> Inp
             queued.push_back(Update::Online);
             Input::Connected(device.key_status())
         }
-        Event::Offline { reason, replaced, fatal, .. } => {
-            queued.push_back(Update::Offline { reason, replaced, fatal });
+        Event::Offline { reason, code, replaced, fatal } => {
+            queued.push_back(Update::Offline { reason, code, replaced, fatal });
             Input::Disconnected
         }
         event => Input::Event(event),

@@ -1,7 +1,25 @@
 //! Opens messengers without a server.
 
-use switchboard_device::{Device, DeviceOptions};
-use switchboard_messenger::{DatabaseKey, Messenger, MessengerError};
+use std::path::Path;
+
+use switchboard_device::{Code, Device, DeviceOptions, Event};
+use switchboard_messenger::{
+    DatabaseError, DatabaseKey, MessageState, Messenger, MessengerError, Update,
+};
+use tokio::sync::mpsc;
+
+/// Opens a messenger that stays offline. The test chooses the events of its connection.
+async fn open(
+    path: &Path,
+) -> Result<(Messenger, mpsc::Receiver<Update>, mpsc::Sender<Event>), MessengerError> {
+    let options = DeviceOptions::new("alice", 1, Vec::new());
+    let (device, _) =
+        Device::start(DeviceOptions { manual_ack: true, start_online: false, ..options });
+    let (event_sender, events) = mpsc::channel(1);
+    let key = DatabaseKey::create();
+    let (alice, updates) = Messenger::open("alice", 1, path, &key, (device, events)).await?;
+    Ok((alice, updates, event_sender))
+}
 
 #[tokio::test]
 async fn a_device_that_acknowledges_messages_before_they_are_stored_is_refused() {
@@ -15,4 +33,57 @@ async fn a_device_that_acknowledges_messages_before_they_are_stored_is_refused()
     assert!(matches!(open(false).await, Err(MessengerError::NoManualAck)));
     assert!(!path.exists());
     assert!(open(true).await.is_ok());
+}
+
+#[tokio::test]
+async fn a_database_that_is_not_a_file_is_refused() {
+    for path in ["", ":memory:"] {
+        let opened = open(path.as_ref()).await;
+        assert!(matches!(opened, Err(MessengerError::Database(DatabaseError::Io { .. }))));
+    }
+}
+
+#[tokio::test]
+async fn a_message_to_an_invalid_user_is_not_stored() {
+    let dir = tempfile::tempdir().unwrap();
+    let (alice, _updates, _events) = open(&dir.path().join("db")).await.unwrap();
+    for user in [String::new(), "b".repeat(65)] {
+        assert!(matches!(alice.send(user, "hello").await, Err(MessengerError::InvalidUser(_))));
+    }
+    assert_eq!(alice.conversations().await.unwrap(), []);
+}
+
+#[tokio::test]
+async fn an_own_message_still_waits_after_it_was_shown() {
+    let dir = tempfile::tempdir().unwrap();
+    let (alice, _updates, _events) = open(&dir.path().join("db")).await.unwrap();
+    let id = alice.send("bob", "hello").await.unwrap();
+    alice.show("alice", vec![id]).await.unwrap();
+    assert_eq!(alice.sent_message(id).await.unwrap().unwrap().state, MessageState::Waiting);
+}
+
+#[tokio::test]
+async fn nothing_is_written_after_the_shutdown() {
+    let dir = tempfile::tempdir().unwrap();
+    let (alice, _updates, _events) = open(&dir.path().join("db")).await.unwrap();
+    alice.send("bob", "hello").await.unwrap();
+    alice.shutdown().await;
+    assert!(matches!(alice.send("bob", "too late").await, Err(MessengerError::Closed)));
+    drop(alice);
+    assert!(!dir.path().join("db-wal").exists(), "the database is still open");
+}
+
+#[tokio::test]
+async fn refused_tokens_are_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let (_alice, mut updates, events) = open(&dir.path().join("db")).await.unwrap();
+    let mut report = async |event| {
+        events.send(event).await.unwrap();
+        updates.recv().await.unwrap()
+    };
+    let update = report(Event::PushTokenRefused { reason: "too long".into() }).await;
+    assert_eq!(update, Update::PushTokenRefused { reason: "too long".into() });
+    let (reason, code) = ("revoked".into(), Some(Code::Unauthenticated));
+    let update = report(Event::Offline { reason, code, replaced: false, fatal: true }).await;
+    assert!(matches!(update, Update::Offline { code: Some(Code::Unauthenticated), .. }));
 }

@@ -178,6 +178,10 @@ impl WorkerState {
                 self.messenger.disconnected();
                 MessengerOutput::default()
             }
+            Input::Event(Event::PushTokenRefused { reason }) => {
+                effects.updates.push(Update::PushTokenRefused { reason: reason.clone() });
+                MessengerOutput::default()
+            }
             Input::Event(event) => self.handle_event(event, now_ms),
             Input::Keys { id, response } => {
                 self.messenger.receive_keys(*id, response.clone(), now_ms)

@@ -18,7 +18,6 @@ use std::{
     time::Duration,
 };
 
-use switchboard_api::device::v1::error::Code;
 use switchboard_messenger::{Messenger, Update};
 use switchboard_process::telemetry;
 use tokio::{sync::mpsc, time::timeout};
@@ -84,8 +83,8 @@ impl EncryptedDevice {
                 self.connection_notice.connected();
             }
             Update::Offline { replaced: true, .. } => return Err(replaced_error()),
-            Update::Offline { reason, fatal, .. } if *fatal || !self.reconnects => {
-                return Err(connection_error(reason, code_in(reason)));
+            Update::Offline { reason, code, fatal, .. } if *fatal || !self.reconnects => {
+                return Err(connection_error(reason, *code));
             }
             Update::Offline { reason, .. } => self.connection_notice.disconnected(reason),
             Update::StorageFailed { reason } => self.notify(format!("not stored: {reason}")),
@@ -123,27 +122,4 @@ fn replaced_error() -> CommandError {
         "commands with the same --data share a connection; other devices need a number of their \
          own: --as USER/DEV",
     )
-}
-
-/// The error code of the gateway, with which the reason for the end of a connection begins.
-fn code_in(reason: &str) -> Option<Code> {
-    Code::from_str_name(reason.split(':').next()?)
-}
-
-#[cfg(test)]
-mod tests {
-    use switchboard_core::protocol::Disconnect;
-
-    use super::*;
-
-    #[test]
-    fn the_code_of_the_gateway_is_found_in_the_reason() {
-        let error = switchboard_api::device::v1::Error {
-            code: Code::ExpiredToken.into(),
-            message: "log in again: now".to_owned(),
-            ..Default::default()
-        };
-        assert_eq!(code_in(&Disconnect::from_error(&error).reason), Some(Code::ExpiredToken));
-        assert_eq!(code_in("cannot connect: Connection refused"), None);
-    }
 }
