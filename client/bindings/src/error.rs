@@ -59,7 +59,10 @@ impl From<native::MessengerError> for MessengerError {
             Native::OtherDevice { .. } => Self::OtherDevice(text),
             Native::Link(_) => Self::LinkRefused(text),
             Native::Write(WriteError::TooLong { .. }) => Self::MessageTooLong(text),
-            Native::NoManualAck | Native::Remove(_) => Self::InvalidArgument(text),
+            Native::NoManualAck
+            | Native::InvalidUser(_)
+            | Native::WatchPresence(_)
+            | Native::Remove(_) => Self::InvalidArgument(text),
             Native::Closed => Self::Closed,
         }
     }

@@ -1,5 +1,6 @@
 //! What a messenger reports to the application.
 
+use switchboard_device::Code;
 use switchboard_messenger::{MessengerEvent, Update};
 
 use crate::{
@@ -17,11 +18,19 @@ pub enum Event {
     State { conversation: String, id: String, state: MessageState },
     /// A message was refused permanently.
     NotSent { conversation: String, id: String, reason: String },
+    /// Messages of this user were shown on another device.
+    Shown { user: String, ids: Vec<String> },
+    /// A user has begun or stopped to type.
+    Typing { user: String, typing: bool },
+    /// A watched user has become present or absent.
+    Presence { user: String, present: bool },
     /// The device is connected.
     Online,
     /// The device is not connected. If it is `stopped`, it waits for `reconnect`: the login was
     /// refused, or the same device has connected from elsewhere.
-    Offline { reason: String, stopped: bool },
+    Offline { reason: String, stopped: bool, token_refused: bool },
+    /// The server has not stored the push token. The previous one stays in use.
+    PushTokenRefused { reason: String },
     /// All messages that were waiting when the device connected are stored. All messages of this
     /// device are sent, except those that wait for keys.
     Drained,
@@ -62,9 +71,12 @@ impl Event {
         Some(match update {
             Update::Messenger(event) => Self::from_messenger_event(event)?,
             Update::Online => Self::Online,
-            Update::Offline { reason, replaced, fatal } => {
-                Self::Offline { reason, stopped: replaced || fatal }
+            Update::Offline { reason, code, replaced, fatal } => {
+                let token_refused =
+                    matches!(code, Some(Code::Unauthenticated | Code::ExpiredToken));
+                Self::Offline { reason, stopped: replaced || fatal, token_refused }
             }
+            Update::PushTokenRefused { reason } => Self::PushTokenRefused { reason },
             Update::Drained => Self::Drained,
             Update::Changed => Self::Changed,
             Update::StorageFailed { reason } => Self::StorageFailed { reason },
@@ -86,6 +98,16 @@ impl Event {
                 id: format_message_id(message_id),
                 reason,
             },
+            Native::ReadOnOtherDevice { conversation, message_ids } => Self::Shown {
+                user: format_user(&conversation),
+                ids: message_ids.into_iter().map(format_message_id).collect(),
+            },
+            Native::Typing { user, is_typing } => {
+                Self::Typing { user: format_user(&user), typing: is_typing }
+            }
+            Native::Presence { user, is_present } => {
+                Self::Presence { user: format_user(&user), present: is_present }
+            }
             Native::WaitingForKeys { user } => Self::WaitingForKeys { user: format_user(&user) },
             Native::DevicesAdded { user, devices } => {
                 Self::DevicesAdded { user: format_user(&user), devices }

@@ -24,6 +24,8 @@ pub struct Messenger {
     native: Mutex<Option<native::Messenger>>,
     /// Locked by the caller that waits for the next event.
     updates: AsyncMutex<mpsc::Receiver<Update>>,
+    /// The event that has left `updates`, until the application takes it.
+    next_event: Mutex<Option<Event>>,
 }
 
 impl Messenger {
@@ -56,18 +58,27 @@ impl Messenger {
         .await?;
         // A login replaces the previous session of the device, so it waits for the database.
         native.connection().go_online();
-        Ok(Self { native: Mutex::new(Some(native)), updates: AsyncMutex::new(updates) })
+        Ok(Self {
+            native: Mutex::new(Some(native)),
+            updates: AsyncMutex::new(updates),
+            next_event: Mutex::new(None),
+        })
     }
 
-    /// Waits for the next event. Returns no event after the shutdown. The application must take the
-    /// events: while 1,024 of them wait, nothing is received.
-    pub async fn next_event(&self) -> Option<Event> {
+    /// Waits until there is an event. Returns false after the last one. Applications use `events`.
+    // Waiting and taking are separate, because UniFFI drops the result of a cancelled call.
+    pub async fn wait_for_event(&self) -> bool {
         let mut updates = self.updates.lock().await;
-        loop {
-            if let Some(event) = Event::from_update(updates.recv().await?) {
-                return Some(event);
-            }
+        while self.next_event.lock().is_none() {
+            let Some(update) = updates.recv().await else { return false };
+            *self.next_event.lock() = Event::from_update(update);
         }
+        true
+    }
+
+    /// Takes the event that a wait has found. Applications use `events`.
+    pub fn take_event(&self) -> Option<Event> {
+        self.next_event.lock().take()
     }
 
     /// Writes a text. Returns its id when it is stored on this device. It is sent as soon as
@@ -86,6 +97,30 @@ impl Messenger {
     pub async fn mark_shown(&self, user: String, ids: Vec<String>) -> Result<(), MessengerError> {
         let ids = ids.iter().map(|id| parse_message_id(id)).collect::<Result<_, _>>()?;
         with_runtime(self.native()?.show(parse_user(&user)?, ids)).await
+    }
+
+    /// Tells a user whether this user is typing. Call it at every key press. Typing ends by itself
+    /// after 6 seconds, and with the next message.
+    #[uniffi::method(default(typing = true))]
+    pub async fn set_typing(&self, to: String, typing: bool) -> Result<(), MessengerError> {
+        Ok(self.native()?.set_typing(parse_user(&to)?, typing).await?)
+    }
+
+    /// Sets whether this device shows its presence and sees that of others. The setting is stored.
+    pub async fn allow_presence(&self, allowed: bool) -> Result<(), MessengerError> {
+        Ok(self.native()?.allow_presence(allowed).await?)
+    }
+
+    /// Whether this device allows presence. It is off by default.
+    pub async fn is_presence_allowed(&self) -> Result<bool, MessengerError> {
+        Ok(self.native()?.is_presence_allowed().await?)
+    }
+
+    /// Replaces the users whose presence is reported, at most 16. Both users must allow presence,
+    /// and each must have written to the other.
+    pub async fn watch_presence(&self, users: Vec<String>) -> Result<(), MessengerError> {
+        let users = users.iter().map(|user| parse_user(user)).collect::<Result<_, _>>()?;
+        Ok(self.native()?.watch_presence(users).await?)
     }
 
     /// The newest messages of a conversation, or those before an earlier page.
