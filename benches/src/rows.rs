@@ -1,4 +1,4 @@
-//! The rows of the report, one file each. The comment of a file says what is measured, and how
+//! The rows of the report, one file each. Each file's module comment says what is measured, and how
 //! peers are configured.
 
 mod claim_three;
@@ -13,6 +13,7 @@ mod locate;
 mod log;
 mod logins;
 mod mailbox_memory;
+mod misbehaving_clients;
 mod rebalance;
 mod recovery;
 mod security;
@@ -22,12 +23,12 @@ mod write_amplification;
 use anyhow::{Result, anyhow};
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::{entry::ReportEntry, run::BenchRun};
+use crate::{compare, entry::ReportEntry, run::BenchRun};
 
 /// A group of figures about one property.
 #[derive(Clone, Copy, Debug)]
 pub struct ReportRow {
-    /// The id of the row, such as `C1`. The ids of its entries begin with the same text.
+    /// The id of the row, such as `C1`. The ids of its entries have this id as their prefix.
     pub id: &'static str,
     /// What is measured.
     pub title: &'static str,
@@ -64,6 +65,8 @@ pub fn run_probe(name: &str, arguments: &str) -> Result<()> {
         "store-prepare" => print_figures(arguments, recovery::prepare_store),
         "store-start" => print_figures(arguments, recovery::start_store),
         "mailbox-memory" => print_figures(arguments, mailbox_memory::measure_shard),
+        "key-memory" => print_figures(arguments, mailbox_memory::measure_keys),
+        compare::PROBE => print_figures(arguments, compare::run_load),
         "drain" => print_figures(arguments, drain::drain_store),
         "write-amplification" => print_figures(arguments, write_amplification::measure_store),
         _ => Err(anyhow!("unknown probe `{name}`")),

@@ -4,9 +4,9 @@
 //! corrected afterwards, so that the changes look like valid data. Three rules must hold:
 //! - After any change, the log is refused or returns only entries that are in its files. It never
 //!   panics.
-//! - If the CRCs are not corrected, the log does not open, or its content is the same as directly
-//!   after one of the appends. A single changed byte can lose only the last append, because each
-//!   frame confirms that all previous frames are durable.
+//! - If the CRCs are not corrected, the log either fails to open, or has the content that it had
+//!   right after one of the appends. A single changed byte can lose only the last append, because
+//!   each frame confirms that all previous frames are durable.
 //! - A log that opens works: another entry can be appended and survives a power cut.
 
 use std::{
@@ -26,7 +26,7 @@ use crate::{
     SeedInput, frames,
     frames::{BLOCK_BYTES, StoredEntry},
     fuzz_replica::{DIR, create_file, log_options},
-    input::Input,
+    input::FuzzInput,
 };
 
 const GROUPS: u8 = 3;
@@ -36,7 +36,8 @@ const FILE_CHANGES_MAX: u8 = 4;
 /// The state and the entries of each group.
 type LogContents = BTreeMap<GroupId, (GroupState, Vec<(LogId, EntryPayload)>)>;
 
-/// Appends of every kind over several segments, with and without changes to the files.
+/// Returns the seed corpus: appends of every kind over several segments, with and without changes
+/// to the files.
 pub fn seeds() -> Vec<SeedInput> {
     let appends: Vec<u8> =
         (0..40_u8).flat_map(|n| [n, n % 3, 1 + n % 3, 40 * (n % 4), n]).collect();
@@ -55,7 +56,7 @@ pub fn seeds() -> Vec<SeedInput> {
 /// # Panics
 /// If a check fails.
 pub fn run(data: &[u8]) {
-    let mut input = Input::new(data);
+    let mut input = FuzzInput::new(data);
     let files = SimFiles::new(1);
     let mut history = append_records(&files, &mut input);
     files.kill();
@@ -98,7 +99,7 @@ fn open(files: &SimFiles) -> Result<Log, LogOpenError> {
 }
 
 /// Appends records chosen by the input. Returns the content of the log after each append.
-fn append_records(files: &SimFiles, input: &mut Input<'_>) -> Vec<LogContents> {
+fn append_records(files: &SimFiles, input: &mut FuzzInput<'_>) -> Vec<LogContents> {
     let log = open(files).expect("an empty disk");
     let mut history = vec![read_contents(&log).expect("an intact log")];
     for _ in 0..input.below(APPENDS_MAX) {
@@ -119,7 +120,7 @@ fn append_records(files: &SimFiles, input: &mut Input<'_>) -> Vec<LogContents> {
     history
 }
 
-fn choose_records(log: &Log, kind: u8, group: GroupId, input: &mut Input<'_>) -> Vec<Record> {
+fn choose_records(log: &Log, kind: u8, group: GroupId, input: &mut FuzzInput<'_>) -> Vec<Record> {
     let state = log.group_state(group);
     let last = state.last.unwrap_or_default();
     let term = last.term + u64::from(input.u8() % 3 == 2);
@@ -143,7 +144,7 @@ fn choose_records(log: &Log, kind: u8, group: GroupId, input: &mut Input<'_>) ->
             (0..=count).map(entry).collect()
         }
         9 => vec![Record::Vote { group, bytes: Bytes::copy_from_slice(input.take(5)) }],
-        // The log delays a committed record that is appended alone, so a checkpoint record is
+        // The log delays a `Record::Committed` that is appended alone, so a checkpoint record is
         // appended with it.
         10 => vec![Record::Committed { group, log_id: at }, Record::Checkpoint { group, at }],
         11 => vec![Record::Truncate { group, after: (back < 15).then_some(at) }],
@@ -164,8 +165,8 @@ fn read_contents(log: &Log) -> Option<LogContents> {
             while next <= last.index {
                 let read = log.read(group, next..last.index.saturating_add(1), 1 << 20).ok()?;
                 next = read.last().expect("entries up to the last").0.index.checked_add(1)?;
-                // The payloads are copied, because the original ones keep a memory map of their
-                // file.
+                // The payloads are copied, because the originals would keep their segment file
+                // memory-mapped.
                 entries
                     .extend(read.iter().map(|(log_id, payload)| (*log_id, copy_payload(payload))));
             }
@@ -203,7 +204,7 @@ enum Damage {
     Repaired,
 }
 
-fn change_files(files: &SimFiles, input: &mut Input<'_>) -> Damage {
+fn change_files(files: &SimFiles, input: &mut FuzzInput<'_>) -> Damage {
     let mut segments = read_segments(files);
     let before = segments.clone();
     let mut damage = Damage::None;
@@ -237,7 +238,7 @@ fn change_files(files: &SimFiles, input: &mut Input<'_>) -> Damage {
 }
 
 /// Makes one change to one file.
-fn change_file(segments: &mut BTreeMap<PathBuf, Vec<u8>>, kind: u8, input: &mut Input<'_>) {
+fn change_file(segments: &mut BTreeMap<PathBuf, Vec<u8>>, kind: u8, input: &mut FuzzInput<'_>) {
     let count = u8::try_from(segments.len()).unwrap_or(u8::MAX);
     let which = usize::from(input.below(count));
     let Some((path, bytes)) = segments.iter_mut().nth(which) else { return };
@@ -266,7 +267,7 @@ fn change_file(segments: &mut BTreeMap<PathBuf, Vec<u8>>, kind: u8, input: &mut 
 }
 
 /// Overwrites a part of the file with bytes of the input.
-fn overwrite(bytes: &mut [u8], at: usize, input: &mut Input<'_>) {
+fn overwrite(bytes: &mut [u8], at: usize, input: &mut FuzzInput<'_>) {
     let len = usize::from(input.u8());
     let new = input.take(len);
     if let Some(old) = bytes.get_mut(at..at + new.len()) {

@@ -8,8 +8,9 @@
 //! - An operation with an unknown outcome may be left out, or placed anywhere after its invocation.
 //!   Its effect is known from the outcomes of other operations, because each message id and
 //!   connection id is used once.
-//! - If a read fits the current state, it is placed next, and no alternative is tried. This loses
-//!   no valid order: a read changes nothing, so it can always be moved to this earlier place.
+//! - If a read's outcome matches the current state, it is placed next, and no alternative is tried.
+//!   This loses no valid order: a read changes nothing, so it can always be moved to this earlier
+//!   place.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -26,8 +27,8 @@ const CONFIGURATIONS_MAX: u64 = 400_000;
 pub enum Linearizability {
     /// There is a valid order.
     Linearizable,
-    /// There is no valid order. The text describes the longest valid beginning of an order, and the
-    /// operations that do not fit after it.
+    /// There is no valid order. The text describes the longest linearizable prefix, and the
+    /// operations that cannot follow it.
     Violated(String),
     /// The search reached its limit.
     Undecided,
@@ -98,7 +99,7 @@ fn prepare_operation<'a>(
         _ => None,
     };
     let returned = operation.returned.unwrap_or(u64::MAX);
-    // The totals may show any earlier state, so this read may be placed anywhere before its return.
+    // `Stat` may return any earlier state, so it may be placed anywhere before its return.
     let invoked = if operation.action == ClientAction::Stat { 0 } else { operation.invoked };
     Some(SearchedOperation { operation, invoked, returned, position })
 }
@@ -111,16 +112,16 @@ struct Search<'a> {
     /// Configurations that need not be visited again.
     visited: HashSet<(PlacedOperations, UserModel)>,
     configurations: u64,
-    /// Length and description of the longest valid beginning of an order.
+    /// Length and description of the longest linearizable prefix.
     longest_valid_order: (usize, String),
 }
 
-/// A valid beginning of the order, and the operations that may come next.
+/// A linearizable prefix, and the operations that may come next.
 struct SearchNode {
     placed: PlacedOperations,
     placed_count: usize,
     /// All operations before this index have been placed.
-    first_open: usize,
+    first_unplaced: usize,
     user: UserModel,
     candidates: Vec<usize>,
 }
@@ -130,7 +131,7 @@ impl Search<'_> {
         let words = self.operations.len().div_ceil(64);
         let mut path = vec![self.create_node(vec![0; words], 0, 0, UserModel::default())];
         while let Some(node) = path.last_mut() {
-            let is_complete = (node.first_open..self.operations.len())
+            let is_complete = (node.first_unplaced..self.operations.len())
                 .all(|at| is_placed(&node.placed, at) || self.operations[at].is_optional());
             if is_complete {
                 return Linearizability::Linearizable;
@@ -146,7 +147,7 @@ impl Search<'_> {
             }
             let mut placed = node.placed.clone();
             placed[candidate / 64] |= 1 << (candidate % 64);
-            let (placed_count, first_open) = (node.placed_count + 1, node.first_open);
+            let (placed_count, first_unplaced) = (node.placed_count + 1, node.first_unplaced);
             if !self.visited.insert((placed.clone(), user.clone())) {
                 continue;
             }
@@ -154,25 +155,25 @@ impl Search<'_> {
             if self.configurations > CONFIGURATIONS_MAX {
                 return Linearizability::Undecided;
             }
-            let node = self.create_node(placed, placed_count, first_open, user);
+            let node = self.create_node(placed, placed_count, first_unplaced, user);
             path.push(node);
         }
         Linearizability::Violated(self.longest_valid_order.1)
     }
 
     /// Creates a search node. Its candidates are the operations that were invoked before any other
-    /// open operation returned.
+    /// unplaced operation returned.
     fn create_node(
         &mut self,
         placed: PlacedOperations,
         placed_count: usize,
-        mut first_open: usize,
+        mut first_unplaced: usize,
         user: UserModel,
     ) -> SearchNode {
-        while first_open < self.operations.len() && is_placed(&placed, first_open) {
-            first_open += 1;
+        while first_unplaced < self.operations.len() && is_placed(&placed, first_unplaced) {
+            first_unplaced += 1;
         }
-        let open = (first_open..self.operations.len()).filter(|at| !is_placed(&placed, *at));
+        let open = (first_unplaced..self.operations.len()).filter(|at| !is_placed(&placed, *at));
         let mut first_return = u64::MAX;
         let mut candidates = Vec::new();
         for at in open {
@@ -198,7 +199,7 @@ impl Search<'_> {
             let description = format!("after {placed_count} operations: {user:?}; next {next:?}");
             self.longest_valid_order = (placed_count, description);
         }
-        SearchNode { placed, placed_count, first_open, user, candidates }
+        SearchNode { placed, placed_count, first_unplaced, user, candidates }
     }
 }
 

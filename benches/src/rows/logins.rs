@@ -2,7 +2,7 @@
 //! devices.
 //!
 //! 15,000 devices of `switchboard bench connections` log in to one gateway, without and with TLS.
-//! The peers are mosquitto and ejabberd, which write nothing durable. To measure the price of
+//! The peers are mosquitto and ejabberd, which write nothing durable. To measure the overhead of
 //! security, each device logs in with its own signed token, which the gateway verifies, and all
 //! processes use certificates. Devices do not use TLS in this measurement. Then `switchboard bench
 //! storm` kills six gateways with 100,000 devices at once. The devices reconnect to six others with
@@ -12,7 +12,7 @@ use anyhow::Result;
 
 use super::connections::open_connections;
 use super::security::{SecurityComparison, WITHOUT_SECURITY};
-use crate::deployment::{BenchReport, MessengerDeployment, MessengerSecurity};
+use crate::deployment::{BenchReport, DeploymentSecurity, FullDeployment};
 use crate::entry::{ReportEntry, cost, rate};
 use crate::peers::messenger_clients::measure_idle;
 use crate::peers::mqtt::Mosquitto;
@@ -20,7 +20,7 @@ use crate::peers::xmpp::Ejabberd;
 use crate::run::BenchRun;
 
 const LOGINS: u64 = 15_000;
-/// With few logins in progress, the rate would depend on the latency of one login.
+/// Runs 512 logins concurrently. With only a few, the login rate would be limited by latency.
 const LOGIN_ARGUMENTS: [&str; 4] = ["--hold", "0", "--opening", "512"];
 /// With security, a login may cost 15 % more, so the rate may fall to 87 %.
 const SECURED_RATE_MIN: f64 = 0.87;
@@ -28,15 +28,16 @@ const STORM_DEVICES: u64 = 100_000;
 const STORM_GATEWAYS: &str = "6";
 const STORM_CALM_SECONDS: &str = "8";
 const MOSQUITTO: &str = "mosquitto, no claim";
-/// Fewer than for other servers, because ejabberd accepts about a tenth as many logins per second.
+/// ejabberd gets fewer logins than the other servers, because it handles them about ten times more
+/// slowly.
 const EJABBERD_LOGINS: u64 = 3_000;
 
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let count = run.scaled(LOGINS);
     run.print_progress("C13: logins without TLS");
-    let plain = open_connections(run, 1, count, MessengerSecurity::Open, &LOGIN_ARGUMENTS)?;
+    let plain = open_connections(run, 1, count, DeploymentSecurity::Open, &LOGIN_ARGUMENTS)?;
     run.print_progress("C13: logins with TLS");
-    let tls = open_connections(run, 1, count, MessengerSecurity::DeviceTls, &LOGIN_ARGUMENTS)?;
+    let tls = open_connections(run, 1, count, DeploymentSecurity::DeviceTls, &LOGIN_ARGUMENTS)?;
     run.print_progress("C13: without and with security");
     let security = SecurityComparison::measure(run, |security| {
         let report = open_connections(run, 1, count, security, &LOGIN_ARGUMENTS)?;
@@ -65,10 +66,10 @@ fn run_storm(run: &BenchRun) -> Result<BenchReport> {
     let devices = run.scaled(STORM_DEVICES).to_string();
     run.print_progress(format_args!("C13: storm of {devices} devices"));
     // `bench storm` starts the gateways that it kills.
-    let messenger = MessengerDeployment::start(run, 0, MessengerSecurity::Open)?;
-    let store = messenger.store_addresses();
+    let deployment = FullDeployment::start(run, 0, DeploymentSecurity::Open)?;
+    let store = deployment.store_addresses();
     let storm = ["storm", "--quiet", "--devices", &devices, "--gateways", STORM_GATEWAYS];
-    messenger.bench(&[&storm[..], &["--calm", STORM_CALM_SECONDS, "--store", &store]].concat())
+    deployment.bench(&[&storm[..], &["--calm", STORM_CALM_SECONDS, "--store", &store]].concat())
 }
 
 fn storm_entries(storm: &BenchReport) -> [ReportEntry; 7] {

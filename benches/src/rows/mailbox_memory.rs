@@ -4,51 +4,57 @@
 //! a checkpoint. The figure is the growth of its anonymous memory per message.
 //! - The baseline is a shard whose mailboxes were filled, written to a checkpoint and emptied. It
 //!   includes buffers of the log, recent payloads and memory cached by the allocator, which do not
-//!   depend on the number of messages. It has its own entry, *fixed*.
-//! - Memory is read after two seconds of light load. The allocator returns freed memory after a
-//!   second, at its next request. An earlier reading would therefore include the buffers of the
-//!   checkpoint.
+//!   depend on the number of messages. The baseline is reported separately, as *fixed*.
+//! - Memory is read after two seconds of light load. The allocator returns freed memory to the
+//!   operating system only when it is called again, at least a second later. An earlier reading
+//!   would therefore include the buffers of the checkpoint.
 //!
-//! Shards remember up to a million message ids for ten minutes. Their memory does not depend on the
-//! number of queued messages and has its own entry, *dedup*; the other entries are measured without
-//! it. *idle* is the number of records that remain for users without a session and without
-//! messages. The peer is Redis with a stream per user, in memory.
+//! Shards remember up to a million message ids for ten minutes. The memory for these ids does not
+//! depend on the number of queued messages. It is reported separately, as *dedup*, and the other
+//! entries exclude it. *idle* is the number of records that remain for users without a session and
+//! without messages. The peer is Redis with a stream per user, in memory.
+//!
+//! *keys* is measured in the same way, for users who have published public keys and a device list
+//! with one device.
 
 use std::{ops::Range, path::PathBuf, time::Duration};
 
 use anyhow::Result;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use switchboard_engine::{Ack, Command, Rules, limits::DEDUP_SLICES};
+use switchboard_engine::{Ack, Command, PublishKeys, Rules, SetDeviceList, limits::DEDUP_SLICES};
 
 use crate::entry::{ReportEntry, cost};
 use crate::measure::{anonymous_bytes, own_anonymous_bytes};
 use crate::peers::redis::{IN_MEMORY, RedisServer};
 use crate::probe;
 use crate::run::{BenchRun, create_scratch_dir};
-use crate::workload::{BODY_BYTES, ShardDriver, device, message};
+use crate::workload::{
+    BODY_BYTES, DEVICE_LIST_BYTES, ONE_TIME_KEYS, PUBLIC_KEY_BYTES, ShardDriver, device, message,
+};
 
 const MESSAGES: u64 = 1_000_000;
+const USERS_WITH_KEYS: u64 = 1_000_000;
 /// Messages per call.
 const BATCH_MESSAGES: u64 = 2_000;
 /// Messages that are enqueued and acknowledged before the baseline is read.
 const WARM_UP_MESSAGES: u64 = 20_000;
 const REDIS_MESSAGES_PER_STREAM: u64 = 10;
-// The light load before memory is read consists of pauses, each after some entries.
+// The light load runs `PAUSES` rounds. Each applies `ENTRIES_PER_PAUSE` entries and then sleeps.
 const PAUSES: u64 = 8;
 const PAUSE: Duration = Duration::from_millis(250);
 const ENTRIES_PER_PAUSE: u64 = 200;
 /// A user without messages.
 const UNUSED_USER: u64 = u64::MAX / 2;
 
-/// The serialized names are part of the command that ADR 0011 documents.
+/// Arguments of the probe. ADR 0011 documents a command that uses the serialized field names.
 #[derive(Serialize, Deserialize)]
 pub(super) struct MailboxArguments {
     dir: PathBuf,
     messages: u64,
     #[serde(rename = "each")]
     messages_per_mailbox: u64,
-    /// Whether message ids are remembered, which is the default of shards.
+    /// Whether the shard remembers message ids for deduplication, as it does by default.
     #[serde(rename = "remembers")]
     remembers_ids: bool,
 }
@@ -56,7 +62,7 @@ pub(super) struct MailboxArguments {
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(super) struct MailboxFigures {
     bytes_per_message: f64,
-    /// The baseline.
+    /// The baseline memory, which does not depend on the number of messages.
     fixed_bytes: u64,
     /// User records after all messages were acknowledged.
     records_left: u64,
@@ -77,6 +83,9 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let (quarter, fourfold) =
         (measure(messages / 4, 10, false)?, measure(messages * 4, 10, false)?);
     let with_ids = measure(messages, 10, true)?;
+    run.print_progress("C4: public keys");
+    let users = run.scaled(USERS_WITH_KEYS);
+    let key_bytes = probe::run("key-memory", &KeyArguments { dir: run.dir().to_owned(), users })?;
     run.print_progress("C4: Redis");
     let redis = measure_redis(run, messages)?;
     let sizes = [quarter, ten, fourfold].map(|figures| figures.bytes_per_message);
@@ -95,6 +104,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
         cost("C4.fixed", "memory of a process with an emptied shard", ten.fixed_bytes as f64, "B"),
         cost("C4.idle", "records of users without data", records_left, "").target(0.0),
         cost("C4.dedup", "memory per remembered message id", id_bytes, "B"),
+        cost("C4.keys", format!("memory per user with public keys, {users} users"), key_bytes, "B"),
         ReportEntry::growth("C4.growth", growth, sizes),
     ])
 }
@@ -107,7 +117,7 @@ pub(super) fn measure_shard(arguments: &MailboxArguments) -> Result<MailboxFigur
         rules.dedup_ids_max = DEDUP_SLICES;
     }
     let mut driver = ShardDriver::new(scratch.path(), rules, true)?;
-    // These messages have other numbers than the measured messages, which would otherwise be
+    // The warm-up uses its own message numbers. Otherwise the measured messages would be
     // duplicates.
     let warm_up = messages..messages + WARM_UP_MESSAGES;
     enqueue(&mut driver, warm_up, messages_per_mailbox)?;
@@ -127,8 +137,39 @@ pub(super) fn measure_shard(arguments: &MailboxArguments) -> Result<MailboxFigur
     })
 }
 
-/// Enqueues one message to each mailbox in turn, again and again, so that the messages of a mailbox
-/// are not adjacent.
+#[derive(Serialize, Deserialize)]
+pub(super) struct KeyArguments {
+    dir: PathBuf,
+    users: u64,
+}
+
+/// Returns the memory per user.
+pub(super) fn measure_keys(arguments: &KeyArguments) -> Result<f64> {
+    let scratch = create_scratch_dir(&arguments.dir)?;
+    let mut driver = ShardDriver::new(scratch.path(), Rules::default(), true)?;
+    let keys = Bytes::from(vec![7; usize::from(ONE_TIME_KEYS + 1) * PUBLIC_KEY_BYTES]);
+    let list = Bytes::from(vec![7; DEVICE_LIST_BYTES]);
+    let publish = |n: u64| {
+        let (device, keys, list) = (device(n), keys.clone(), list.clone());
+        let user = device.user.clone();
+        [
+            Command::PublishKeys(PublishKeys { device, one_time_keys: ONE_TIME_KEYS, keys }),
+            Command::SetDeviceList(SetDeviceList { user, previous_version: 0, version: 1, list }),
+        ]
+    };
+    let mut memory_after = |users: Range<u64>| {
+        driver.apply(users.flat_map(publish))?;
+        driver.checkpoint()?;
+        run_light_load(&mut driver)?;
+        own_anonymous_bytes()
+    };
+    let fixed_bytes = memory_after(arguments.users..arguments.users + WARM_UP_MESSAGES)?;
+    let bytes = memory_after(0..arguments.users)?.saturating_sub(fixed_bytes);
+    Ok(bytes as f64 / arguments.users as f64)
+}
+
+/// Enqueues messages to the mailboxes round-robin, so that the messages of a mailbox are not
+/// adjacent.
 fn enqueue(driver: &mut ShardDriver, numbers: Range<u64>, messages_per_mailbox: u64) -> Result<()> {
     let body = Bytes::from(vec![b'x'; BODY_BYTES]);
     let mailboxes = (numbers.end - numbers.start) / messages_per_mailbox;

@@ -235,6 +235,16 @@ pub(crate) fn event(event: &MessengerEvent) -> Option<JsValue> {
         MessengerEvent::NotLinked { code, .. } => {
             ("notLinked", vec![("code", code.as_str().into())])
         }
+        MessengerEvent::Typing { user, is_typing } => {
+            ("typing", vec![user_field(user), ("typing", (*is_typing).into())])
+        }
+        MessengerEvent::Presence { user, is_present } => {
+            ("presence", vec![user_field(user), ("present", (*is_present).into())])
+        }
+        MessengerEvent::ReadOnOtherDevice { conversation, message_ids } => {
+            let ids: Array = message_ids.iter().map(|id| JsValue::from(id_to_text(*id))).collect();
+            ("shown", vec![user_field(conversation), ("ids", ids.into())])
+        }
         MessengerEvent::Linked => ("linked", Vec::new()),
         MessengerEvent::Removed => ("removed", Vec::new()),
         MessengerEvent::History { device, messages, total, .. } => {

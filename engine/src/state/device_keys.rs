@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::{
     ReplicatedState,
     apply::ApplyContext,
-    users::{DeviceKeys, DeviceList, KeyClaim, QueuedMessage, UserRecord},
+    users::{DeviceKeys, KeyClaim, QueuedMessage, StoredDeviceList, UserRecord},
 };
 use crate::{
     DeviceId, MessageKind,
@@ -40,7 +40,7 @@ impl ReplicatedState {
             }
             let device = user.device_or_insert(command.device.device);
             // A repeated command must not make assigned keys available again.
-            if !device.keys.as_ref().is_some_and(|keys| keys.has_same_record(&record)) {
+            if !device.keys.as_ref().is_some_and(|keys| keys.has_same_crc_and_length(&record)) {
                 let keys = DeviceKeys::new(record, command.one_time_keys);
                 device.keys = Some(Box::new(keys));
             }
@@ -63,15 +63,16 @@ impl ReplicatedState {
 
     pub(super) fn set_device_list(&self, command: &SetDeviceList) -> CommandStatus {
         self.users.write(&command.user, |user| {
-            let list = DeviceList { version: command.version, signed: command.list[..].into() };
+            let list =
+                StoredDeviceList { version: command.version, signed: command.list[..].into() };
             match user.device_list() {
-                // The client retries, because the first reply was lost.
+                // The same list again: the client is retrying after a lost reply.
                 Some(current) if *current == list => CommandStatus::Ok,
                 _ if command.previous_version != user.device_list_version() => {
                     CommandStatus::Fenced
                 }
                 Some(current) if current.version >= list.version => CommandStatus::Fenced,
-                // A list exists only while a device has published keys.
+                // A user may have a device list only while at least one device has published keys.
                 _ if !user.has_keys() => CommandStatus::Invalid,
                 _ => {
                     user.set_device_list(list);
@@ -81,7 +82,8 @@ impl ReplicatedState {
         })
     }
 
-    /// The record with the published keys of a device, and what `pin` returned for it.
+    /// Finds the record that holds a device's published keys, and calls `pin` on it. Returns the
+    /// record and the result of `pin`.
     pub(crate) fn published_keys<P, E>(
         &self,
         device: &DeviceId,

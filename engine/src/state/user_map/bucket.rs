@@ -20,7 +20,7 @@ use foldhash::fast::FixedState;
 use super::{
     session_index::SessionIndex,
     side_table::{LongNameRecords, MailboxTable},
-    slot::{SlotWords, UserKey, UserSlot, load_words},
+    slot::{SlotKey, SlotWords, UserSlot, load_words},
     slot_table::{SlotPosition, SlotTable},
 };
 use crate::state::users::{UserRecord, UserTotals};
@@ -28,7 +28,6 @@ use crate::state::users::{UserRecord, UserTotals};
 /// What a bucket stores besides its slots.
 #[derive(Debug)]
 pub(super) struct BucketContents {
-    /// Number of occupied slots.
     pub(super) occupied_slots: usize,
     mailboxes: MailboxTable,
     long_names: LongNameRecords,
@@ -176,7 +175,7 @@ impl LockedBucket<'_> {
         self.contents.next_expiry_ms = next_expiry_ms;
     }
 
-    fn find_slot(&self, key: &UserKey) -> Option<(usize, &SlotWords)> {
+    fn find_slot(&self, key: &SlotKey) -> Option<(usize, &SlotWords)> {
         let SlotPosition::Occupied(index) = self.table.find(key) else { return None };
         Some((index, self.table.slot(index)?))
     }
@@ -187,29 +186,29 @@ impl LockedBucket<'_> {
         self.free_references(slot);
     }
 
-    /// Stores a user who was in a slot: in the same slot, or in the overflow if the user no longer
+    /// Writes a user back to their slot, or moves the user to `overflow` if the record no longer
     /// fits.
     fn replace_slot(
         &mut self,
         index: usize,
         old: &UserSlot,
         name: &[u8],
-        key: &UserKey,
+        key: &SlotKey,
         user: UserRecord,
     ) {
         match self.pack_user(Some(old), name, key, user) {
             Ok(slot) => self.table.replace(index, slot.pack()),
             Err(user) => {
-                // This sets the overflow flag before the slot is freed. A reader without the lock
-                // that does not find the slot then knows that it needs the lock.
+                // This sets the overflow flag before the slot is freed. A lock-free reader that
+                // misses the slot then sees the flag, and retries under the lock.
                 self.insert_overflow(name, user);
                 self.remove_slot(index, old);
             }
         }
     }
 
-    /// Stores a user who was in no slot.
-    fn insert(&mut self, name: &[u8], key: &UserKey, user: UserRecord) {
+    /// Stores a user who does not have a slot yet.
+    fn insert(&mut self, name: &[u8], key: &SlotKey, user: UserRecord) {
         let slot = match self.pack_user(None, name, key, user) {
             Ok(slot) => slot,
             Err(user) => return self.insert_overflow(name, user),

@@ -1,7 +1,7 @@
 //! Errors of the HTTP API, in the format of RFC 9457.
 //!
-//! `reason` has the same values as in gRPC errors. `type` is a link to the reason in the
-//! description of the API.
+//! `reason` has the same values as in gRPC errors. `type` is a link to the reason in the API's
+//! documentation.
 
 use std::time::Duration;
 
@@ -19,14 +19,14 @@ use crate::limits;
 
 /// Why a request failed.
 #[derive(Debug)]
-pub(super) struct Problem {
+pub(super) struct ProblemDetails {
     status: StatusCode,
     reason: String,
     detail: String,
     retry_after: Option<Duration>,
 }
 
-impl Problem {
+impl ProblemDetails {
     fn new(status: StatusCode, reason: &str, detail: impl Into<String>) -> Self {
         let is_temporary =
             matches!(status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS);
@@ -34,14 +34,14 @@ impl Problem {
         Self { status, reason: reason.to_owned(), detail: detail.into(), retry_after }
     }
 
-    /// Counts this error of a route.
+    /// Counts this error in the metrics for `route`.
     pub(super) fn count(&self, route: &'static str) {
         let reason = self.reason.clone();
         counter!("switchboard_store_http_api_errors_total", "route" => route, "reason" => reason)
             .increment(1);
     }
 
-    /// Replaces the time after which the request may be repeated.
+    /// Sets the delay for the `Retry-After` header.
     pub(super) fn retry_after(self, wait: Duration) -> Self {
         Self { retry_after: Some(wait), ..self }
     }
@@ -167,7 +167,7 @@ impl Problem {
     }
 }
 
-impl From<Status> for Problem {
+impl From<Status> for ProblemDetails {
     fn from(status: Status) -> Self {
         let code = match status.code() {
             Code::InvalidArgument => StatusCode::BAD_REQUEST,
@@ -190,7 +190,7 @@ impl From<Status> for Problem {
     }
 }
 
-impl IntoResponse for Problem {
+impl IntoResponse for ProblemDetails {
     fn into_response(self) -> Response {
         let Self { status, reason, detail, retry_after } = self;
         let body = json!({
@@ -208,7 +208,7 @@ impl IntoResponse for Problem {
             headers.insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         if let Some(wait) = retry_after {
-            // The header contains whole seconds, so the time is rounded up.
+            // `Retry-After` takes whole seconds, so the delay is rounded up.
             let seconds = wait.as_secs() + u64::from(wait.subsec_nanos() > 0);
             headers.insert(header::RETRY_AFTER, HeaderValue::from(seconds));
         }

@@ -1,4 +1,4 @@
-//! A request whose key is valid.
+//! An authenticated request.
 
 use std::borrow::Cow;
 
@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use switchboard_api::validate;
 
-use super::problem::Problem;
+use super::problem::ProblemDetails;
 
 /// The parts of a request that a handler needs.
 pub(super) struct ApiRequest {
@@ -21,16 +21,15 @@ pub(super) struct ApiRequest {
 
 impl ApiRequest {
     pub(super) fn new(uri: &Uri, body: Bytes) -> Self {
-        // The user is read without an extractor of axum, because extractors refuse ids that are not
-        // UTF-8.
+        // The path is parsed by hand, because axum's extractors reject user ids that are not UTF-8.
         let user = uri.path().strip_prefix("/v1/users/").and_then(|rest| rest.split('/').next());
         let user = Cow::from(percent_decode_str(user.unwrap_or_default()));
         Self { user: Bytes::copy_from_slice(&user), body }
     }
 
-    /// The user in the path.
-    pub(super) fn user(&self) -> Result<Bytes, Problem> {
-        validate::user(&self.user).map_err(|fault| Problem::invalid(&fault))?;
+    /// Returns the user id from the URL path.
+    pub(super) fn user(&self) -> Result<Bytes, ProblemDetails> {
+        validate::user(&self.user).map_err(|fault| ProblemDetails::invalid(&fault))?;
         Ok(self.user.clone())
     }
 
@@ -38,9 +37,9 @@ impl ApiRequest {
         !self.body.is_empty()
     }
 
-    /// The JSON in the body.
-    pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, Problem> {
-        serde_json::from_slice(&self.body).map_err(|error| Problem::json(&error))
+    /// Parses the body as JSON.
+    pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, ProblemDetails> {
+        serde_json::from_slice(&self.body).map_err(|error| ProblemDetails::json(&error))
     }
 }
 
@@ -58,13 +57,13 @@ pub(super) fn text_or_base64(
     text: Option<String>,
     base64_field: &'static str,
     base64: Option<String>,
-) -> Result<Option<Bytes>, Problem> {
+) -> Result<Option<Bytes>, ProblemDetails> {
     match (text, base64) {
-        (Some(_), Some(_)) => Err(Problem::both_fields(field, base64_field)),
+        (Some(_), Some(_)) => Err(ProblemDetails::both_fields(field, base64_field)),
         (Some(text), None) => Ok(Some(text.into())),
         (None, Some(encoded)) => match STANDARD.decode(encoded) {
             Ok(bytes) => Ok(Some(bytes.into())),
-            Err(error) => Err(Problem::base64(base64_field, &error)),
+            Err(error) => Err(ProblemDetails::base64(base64_field, &error)),
         },
         (None, None) => Ok(None),
     }

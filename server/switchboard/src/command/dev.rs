@@ -3,6 +3,7 @@
 //! The servers start in the order store, chat, gateway, and stop in the reverse order, so that the
 //! gateway can still store the last acknowledgements of its devices.
 
+mod vapid_key;
 mod web_chat;
 
 use std::fs;
@@ -11,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde::{Deserialize, Serialize};
-use switchboard_chat::ChatConfig;
+use switchboard_chat::{ChatConfig, PushConfig};
 use switchboard_gateway::{GatewayConfig, SigningKey};
 use switchboard_process::addresses;
 use switchboard_process::config::{Config, Faults, string_list};
@@ -42,6 +43,9 @@ const SERVER_ROLES: [CertificateRole; 3] =
 
 /// The file with an API key, in the data directory.
 const API_KEY_FILE: &str = "api-key";
+
+/// Push services require a contact address.
+const VAPID_SUBJECT: &str = "mailto:switchboard-dev@example.org";
 
 /// The directory for certificates in the data directory.
 const TLS_DIR: &str = "tls";
@@ -151,6 +155,8 @@ struct DevConfig {
     /// Store, chat and gateway share the certificate.
     #[serde(flatten)]
     credentials: CredentialFiles,
+    /// Without `vapid_key_file`, `dev` keeps a key in the data directory.
+    push: PushConfig,
     log: LogConfig,
 }
 
@@ -177,6 +183,7 @@ impl Default for DevConfig {
             auth_audience: None,
             insecure: false,
             credentials: CredentialFiles::default(),
+            push: PushConfig { vapid_subject: VAPID_SUBJECT.to_owned(), ..PushConfig::default() },
             log: LogConfig { filter: "warn,openraft=error".to_owned(), ..LogConfig::default() },
         }
     }
@@ -203,16 +210,19 @@ impl Config for DevConfig {
         ] {
             faults.check_plain_text(key, address, self.insecure);
         }
-        // This checks the settings that `dev` passes to the gateway. The other settings of the
-        // gateway have valid defaults.
+        // This checks the settings that `dev` passes to the gateway and the chat. Their other
+        // settings have valid defaults.
         self.gateway().validate(faults);
+        ChatConfig { push: self.push.clone(), insecure: self.insecure, ..ChatConfig::default() }
+            .validate(faults);
         self.log.validate("log", faults);
     }
 }
 
 impl DevConfig {
-    /// Ignores the certificate in the environment if it is not for servers. Operators set
-    /// `SWITCHBOARD_CLUSTER_CERT` for their commands, and `dev` must also run in their shells.
+    /// Ignores a certificate set through environment variables if it lacks the server roles.
+    /// Operators set `SWITCHBOARD_CLUSTER_CERT` for their commands, and `dev` must also run in
+    /// their shells.
     fn ignore_certificate_for_commands(&mut self) {
         let in_environment = std::env::var_os("SWITCHBOARD_CLUSTER_CERT").map(PathBuf::from);
         let is_from_environment =
@@ -232,7 +242,7 @@ impl DevConfig {
         }
     }
 
-    /// The gateway's configuration of login tokens.
+    /// Builds a gateway configuration with the login token settings.
     fn gateway(&self) -> GatewayConfig {
         GatewayConfig {
             auth_keys: self.auth_keys.clone(),
@@ -247,8 +257,8 @@ impl DevConfig {
     }
 }
 
-/// A directory for application data of the user, or the current directory if there is no home
-/// directory.
+/// Returns a path in the user's application data directory, or in the current directory if there is
+/// no home directory.
 fn default_data_dir() -> PathBuf {
     let variable =
         |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
@@ -261,7 +271,8 @@ fn default_data_dir() -> PathBuf {
 }
 
 impl DevFlags {
-    /// Sets each address that has no flag to port 0 of loopback.
+    /// Sets every address not given by a flag to loopback port 0, so that the system picks a free
+    /// port.
     fn use_free_ports(&mut self) {
         for address in [
             &mut self.listen_tcp,
@@ -322,6 +333,8 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
     let store_address = address_of(store.addresses(), "store-grpc")
         .ok_or_else(|| CommandError::new("the store has no gRPC listener"))?;
     let store_addresses = vec![store_address.to_string()];
+    let vapid_key_file =
+        config.push.vapid_key_file.clone().map_or_else(|| vapid_key::ensure_file(data), Ok)?;
     let mut chat = switchboard_chat::start(ChatConfig {
         store: store_addresses.clone(),
         name: Some("dev".to_owned()),
@@ -329,6 +342,7 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
         http: config.http_chat,
         insecure: config.insecure,
         credentials: config.credentials.clone(),
+        push: PushConfig { vapid_key_file: Some(vapid_key_file.clone()), ..config.push.clone() },
         ..ChatConfig::default()
     })
     .await
@@ -357,7 +371,8 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
         let credentials = config.credentials.load().context("cannot read the certificate")?;
         let options = ClientOptions::default().with_credentials(credentials);
         let store = Client::connect(&store_addresses, options).context("cannot call the store")?;
-        let _ = web_chat_servers.set(web_chat::Servers { websocket, store });
+        let push_key = vapid_key::read_public_key(&vapid_key_file)?;
+        let _ = web_chat_servers.set(web_chat::Servers { websocket, store, push_key });
     }
     announce_addresses(&store);
     announce_addresses(&chat);
@@ -393,10 +408,9 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
     failure.map_or(Ok(()), |failure| Err(CommandError::new(failure)))
 }
 
-/// Returns the file with the key that signs login tokens for the printed instructions; `None` if
-/// the gateway requires no tokens. The key is the shared secret, if there is one. Otherwise it is a
-/// key in the data directory. This key is created if missing, and the gateway is configured to
-/// accept it.
+/// Returns the path of the token signing key to use in the printed instructions, or `None` if the
+/// gateway requires no tokens. Uses the shared secret if one is configured. Otherwise uses a key in
+/// the data directory, creates it if missing, and configures the gateway to accept it.
 fn prepare_token_key(
     gateway: &mut GatewayConfig,
     data: &Path,
@@ -445,12 +459,12 @@ fn issue_certificate(
     authority.issue(&request)?.replace(&dir, "gateway")
 }
 
-/// The address of a listener.
 fn address_of(listeners: &[(&'static str, SocketAddr)], listener: &str) -> Option<SocketAddr> {
     listeners.iter().find(|(name, _)| *name == listener).map(|(_, address)| *address)
 }
 
-/// `token_key` is the file with the key that signs login tokens; `None` if no tokens are required.
+/// Prints instructions for getting started. `token_key` is the path of the token signing key, or
+/// `None` if no tokens are required.
 fn print_instructions(
     config: &DevConfig,
     data: &Path,
@@ -480,8 +494,8 @@ fn print_instructions(
     ));
 }
 
-/// Returns the flag `--token` for `switchboard device`. The shell that runs the command mints the
-/// token.
+/// Formats the `--token` flag for a printed `switchboard device` command. The value is a shell
+/// command substitution that mints the token.
 fn token_flag(config: &DevConfig, user: &str, key: &Path) -> String {
     let claim = |flag, value: &Option<String>| {
         value

@@ -1,4 +1,4 @@
-//! The web chat: static files, the address of the gateway, and the devices of a user.
+//! Serves the web chat's static files, the gateway's address, and the device list of a user.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -24,26 +24,43 @@ macro_rules! files {
 files! {
     "": "text/html; charset=utf-8" = "chat/index.html",
     "chat.css": "text/css" = "chat/chat.css",
-    "chat.js": "text/javascript" = "chat/chat.js",
-    "log.js": "text/javascript" = "chat/log.js",
     "icon.svg": "image/svg+xml" = "chat/icon.svg",
-    "client/index.js": "text/javascript" = "dist/index.js",
-    "client/messenger.js": "text/javascript" = "dist/messenger.js",
-    "client/device.js": "text/javascript" = "dist/device.js",
+    "activity.js": "text/javascript" = "chat/activity.js",
+    "chat.js": "text/javascript" = "chat/chat.js",
+    "devices.js": "text/javascript" = "chat/devices.js",
+    "log.js": "text/javascript" = "chat/log.js",
+    "notifications.js": "text/javascript" = "chat/notifications.js",
+    "page.js": "text/javascript" = "chat/page.js",
+    "service_worker.js": "text/javascript" = "chat/service_worker.js",
+    "client/browser/indexed_database.js": "text/javascript" = "dist/browser/indexed_database.js",
+    "client/browser/shared_device.js": "text/javascript" = "dist/browser/shared_device.js",
+    "client/changes.js": "text/javascript" = "dist/changes.js",
     "client/connection.js": "text/javascript" = "dist/connection.js",
     "client/database.js": "text/javascript" = "dist/database.js",
+    "client/device.js": "text/javascript" = "dist/device.js",
+    "client/errors.js": "text/javascript" = "dist/errors.js",
+    "client/exports.js": "text/javascript" = "dist/exports.js",
+    "client/index.js": "text/javascript" = "dist/index.js",
+    "client/listeners.js": "text/javascript" = "dist/listeners.js",
+    "client/login_token.js": "text/javascript" = "dist/login_token.js",
+    "client/messenger.js": "text/javascript" = "dist/messenger.js",
+    "client/qr_code.js": "text/javascript" = "dist/qr_code.js",
+    "client/queries.js": "text/javascript" = "dist/queries.js",
     "client/switchboard_web.js": "text/javascript" = "dist/switchboard_web.js",
+    "client/watched_users.js": "text/javascript" = "dist/watched_users.js",
     "client/switchboard_web_bg.wasm": "application/wasm" = "dist/switchboard_web_bg.wasm",
 }
 
-/// What the pages need of the running servers.
+/// The running servers that the web chat's routes depend on.
 pub(super) struct Servers {
     /// The address of the gateway's WebSocket listener.
     pub(super) websocket: SocketAddr,
     pub(super) store: Client,
+    /// The public VAPID key, with which browsers subscribe to Web Push.
+    pub(super) push_key: String,
 }
 
-/// It is set when the servers have started.
+/// Empty until the servers have started.
 pub(super) type RunningServers = Arc<OnceLock<Servers>>;
 
 /// The routes of the web chat.
@@ -59,7 +76,7 @@ pub(super) fn router(servers: &RunningServers) -> Router {
 
 async fn serve_page(State(servers): State<RunningServers>, headers: HeaderMap) -> Response {
     if let Some(gateway) = gateway_url(&servers, &headers) {
-        return serve_file("", &gateway);
+        return serve_file("", &policy_source(&gateway));
     }
     let refresh = [(header::REFRESH, "1")];
     (StatusCode::SERVICE_UNAVAILABLE, refresh, "Switchboard is starting.\n").into_response()
@@ -67,7 +84,8 @@ async fn serve_page(State(servers): State<RunningServers>, headers: HeaderMap) -
 
 async fn serve_config(State(servers): State<RunningServers>, headers: HeaderMap) -> Json<Value> {
     let gateways: Vec<String> = gateway_url(&servers, &headers).into_iter().collect();
-    Json(json!({ "gateways": gateways }))
+    let push_key = servers.get().map(|servers| &servers.push_key);
+    Json(json!({ "gateways": gateways, "push_key": push_key }))
 }
 
 async fn serve_devices(
@@ -80,8 +98,8 @@ async fn serve_devices(
     }
 }
 
-/// The devices of a user that encrypt. A new browser takes another number. `None` if the store does
-/// not answer.
+/// Returns the device numbers in the user's signed device list, so that a new browser can pick an
+/// unused number. Returns `None` if the store does not answer.
 async fn devices_of(servers: &RunningServers, user: String) -> Option<Vec<u16>> {
     let request = v1::DevicesRequest { user: user.clone().into() };
     let list = servers.get()?.store.devices(request).await.ok()?.device_list;
@@ -98,28 +116,60 @@ fn gateway_url(servers: &RunningServers, headers: &HeaderMap) -> Option<String> 
     if !address.ip().is_unspecified() {
         return Some(format!("ws://{address}"));
     }
-    // The gateway listens on all addresses, so the one with which the browser gets this page works.
-    let host = headers.get(header::HOST)?.to_str().ok()?;
+    // The gateway listens on all interfaces, so the host in the browser's `Host` header reaches it
+    // too.
+    url_on_host(headers.get(header::HOST)?.to_str().ok()?, address.port())
+}
+
+/// The WebSocket URL of another port on the host of a `Host` header.
+fn url_on_host(host: &str, port: u16) -> Option<String> {
     let host = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
         _ => host,
     };
-    // The host becomes a part of a header.
+    // The host is validated, because it is copied into the `Content-Security-Policy` header.
     let is_valid =
-        host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-:[]".contains(&byte));
-    is_valid.then(|| format!("ws://{host}:{}", address.port()))
+        host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte));
+    is_valid.then(|| format!("ws://{host}:{port}"))
+}
+
+/// The source in a Content Security Policy that allows `url`. A policy cannot name an IPv6 address
+/// or a host with `_`, so for these it allows the port on any host.
+fn policy_source(url: &str) -> String {
+    match url.rsplit_once(':') {
+        Some((host, port)) if host.contains(['[', '_']) => format!("ws://*:{port}"),
+        _ => url.to_owned(),
+    }
 }
 
 fn serve_file(path: &str, gateway: &str) -> Response {
     let Some((_, kind, contents)) = FILES.iter().find(|(known, ..)| *known == path) else {
         return (StatusCode::NOT_FOUND, "no such file\n").into_response();
     };
-    // A page that another release has loaded must not mix its files with these.
+    // Caching is disabled, so that a browser does not mix files from different releases.
     let headers = [(header::CONTENT_TYPE, *kind), (header::CACHE_CONTROL, "no-store")];
-    // WebAssembly needs `wasm-unsafe-eval`, which does not allow scripts in texts.
+    // WebAssembly needs `wasm-unsafe-eval`, which does not permit JavaScript's `eval`.
     let policy = format!(
         "default-src 'none'; script-src 'self' 'wasm-unsafe-eval'; style-src 'self'; img-src 'self'; \
          connect-src 'self' {gateway}; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
     );
     (headers, [(header::CONTENT_SECURITY_POLICY, policy)], *contents).into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_policy_allows_the_gateway_on_every_kind_of_host() {
+        for (host, url, source) in [
+            ("example.org:1", "ws://example.org:2", "ws://example.org:2"),
+            ("my_host:1", "ws://my_host:2", "ws://*:2"),
+            ("[::1]", "ws://[::1]:2", "ws://*:2"),
+        ] {
+            assert_eq!(url_on_host(host, 2).as_deref(), Some(url));
+            assert_eq!(policy_source(url), source);
+        }
+        assert_eq!(url_on_host("host; script-src *", 2), None);
+    }
 }

@@ -1,0 +1,113 @@
+//! A complete deployment: a store node, a chat process and gateways.
+
+use anyhow::{Context, Result};
+use switchboard_loadgen::process::SwitchboardProcess;
+
+use super::security::{DeploymentSecurity, SecurityFiles};
+use super::{ANY_PORT, BenchReport, READY_TIMEOUT, StoreCluster, bench, pid_list, start_server};
+use crate::run::BenchRun;
+
+const SHARDS: u32 = 16;
+/// A long interval between keepalives of devices. With the default of 30 s, a million devices on
+/// this machine would send 33,000 frames per second, and connections would not be idle.
+const KEEPALIVE: (&str, &str) = ("SWITCHBOARD_KEEPALIVE_MS", "600000");
+/// Maximum number of gateways that run with the default lease duration. With more gateways, about a
+/// hundred processes share two cores while devices connect. A gateway may then wait longer for the
+/// CPU than its default lease lasts.
+const GATEWAYS_WITH_DEFAULT_LEASE_MAX: usize = 12;
+const LONG_LEASE: (&str, &str) = ("SWITCHBOARD_LEASE_MS", "60000");
+/// Lifts the login rate limit, because the benchmark measures the maximum login rate. In
+/// production, the limit keeps logins from crowding out other requests.
+const UNLIMITED_LOGINS: (&str, &str) = ("SWITCHBOARD_LOGINS_PER_SECOND", "1000000");
+
+/// Running processes of a complete system.
+pub struct FullDeployment {
+    // Fields are dropped in declaration order, so the store stops last.
+    gateways: Vec<SwitchboardProcess>,
+    chat: SwitchboardProcess,
+    store: StoreCluster,
+    files: SecurityFiles,
+    security: DeploymentSecurity,
+}
+
+impl FullDeployment {
+    /// Starts all processes and waits until they are ready.
+    pub fn start(run: &BenchRun, gateways: usize, security: DeploymentSecurity) -> Result<Self> {
+        let files = SecurityFiles::create(run, security)?;
+        let environment = files.environment();
+        let limits = match gateways {
+            // The load generator starts its own gateways and measures the defaults.
+            0 => &[][..],
+            1..=GATEWAYS_WITH_DEFAULT_LEASE_MAX => &[UNLIMITED_LOGINS],
+            _ => &[UNLIMITED_LOGINS, LONG_LEASE],
+        };
+        let settings = [limits, &environment].concat();
+        let store = StoreCluster::start_with_settings::<1>(run, SHARDS, &settings)?;
+        let addresses = store.addresses();
+        let any_port = ["--listen", ANY_PORT, "--http", ANY_PORT];
+        let chat = ["chat", "--name", "chat", "--store", &addresses];
+        let chat = start_ready_server(&[&chat[..], &any_port].concat(), &environment)?;
+        let start_gateway = |number: usize| {
+            let name = format!("gateway-{number}");
+            let mut arguments = vec!["gateway", "--name", &name, "--store", &addresses];
+            arguments.extend(any_port);
+            arguments.extend(["--listen-tcp", ANY_PORT, "--listen-ws", ANY_PORT]);
+            arguments.extend(files.gateway_arguments());
+            start_ready_server(&arguments, &[&[KEEPALIVE], &environment[..]].concat())
+        };
+        let gateways = (0..gateways).map(start_gateway).collect::<Result<_>>()?;
+        Ok(Self { gateways, chat, store, files, security })
+    }
+
+    /// Returns the gateway addresses, formatted as the `--gateway` argument.
+    pub fn gateway_addresses(&self) -> Result<String> {
+        let (listener, scheme) = match self.security {
+            DeploymentSecurity::DeviceTls => ("gateway-tls", "tls"),
+            DeploymentSecurity::Open | DeploymentSecurity::TokensAndRoles => ("gateway-tcp", "tcp"),
+        };
+        let url = |gateway: &SwitchboardProcess| {
+            let address = gateway.addresses().get(listener);
+            let address = address.with_context(|| format!("a gateway has no {listener}"))?;
+            Ok(format!("{scheme}://{address}"))
+        };
+        Ok(self.gateways.iter().map(url).collect::<Result<Vec<_>>>()?.join(","))
+    }
+
+    /// Returns the store addresses, formatted as the `--store` argument.
+    pub fn store_addresses(&self) -> String {
+        self.store.addresses()
+    }
+
+    /// The process ids of the gateways.
+    pub fn gateway_pids(&self) -> Vec<u32> {
+        self.gateways.iter().map(|gateway| gateway.process().pid()).collect()
+    }
+
+    /// The process ids of all servers.
+    pub fn pids(&self) -> Vec<u32> {
+        let mut pids = self.gateway_pids();
+        pids.push(self.chat.process().pid());
+        pids.extend(self.store.pids());
+        pids
+    }
+
+    /// Runs `switchboard bench message` with these arguments.
+    pub fn bench_messages(&self, arguments: &[&str]) -> Result<BenchReport> {
+        let (store, gateways) = (self.store_addresses(), self.gateway_addresses()?);
+        let pids = pid_list(&self.pids());
+        let servers = ["--store", &store, "--gateway", &gateways, "--pid", &pids];
+        self.bench(&[&["message", "--quiet"], &servers[..], arguments].concat())
+    }
+
+    /// Runs `switchboard bench` with these arguments.
+    pub fn bench(&self, arguments: &[&str]) -> Result<BenchReport> {
+        let arguments = [arguments, &self.files.bench_arguments()].concat();
+        bench(&arguments, &self.files.environment())
+    }
+}
+
+fn start_ready_server(arguments: &[&str], settings: &[(&str, &str)]) -> Result<SwitchboardProcess> {
+    let mut server = start_server(arguments, settings)?;
+    server.wait_ready(READY_TIMEOUT)?;
+    Ok(server)
+}
