@@ -30,7 +30,7 @@ fuzz *args:
 deny:
     cargo deny check
 
-# Build a .deb, a Python wheel and an npm package into target/packages.
+# Build a .deb, a Python wheel, an npm package and the clients into target/packages.
 packages:
     packaging/build
 
@@ -49,6 +49,10 @@ web:
 # Two browser tabs write to each other while the server is killed.
 test-web:
     scripts/web-chat
+
+# All clients write to each other. Kotlin and Swift: just test-clients kotlin, just test-clients swift.
+test-clients *args:
+    scripts/clients {{args}}
 
 # Format, and apply what the lints suggest.
 fix:
