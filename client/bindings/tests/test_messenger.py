@@ -124,8 +124,12 @@ class MessengerTest(unittest.IsolatedAsyncioTestCase):
 
     async def test_typing_and_presence_are_reported(self) -> None:
         grace, heidi = await self.introduce("grace", "heidi")
-        await grace.set_typing("heidi", True)
-        await expect(heidi, Event.TYPING, user="grace", typing=True)
+        # A signal may be lost, so Grace types until it is seen.
+        seen = asyncio.create_task(expect(heidi, Event.TYPING, user="grace", typing=True))
+        while not seen.done():
+            await grace.set_typing("heidi")
+            await asyncio.wait([seen], timeout=1)
+        await seen
         self.assertFalse(await grace.is_presence_allowed())
         await asyncio.gather(grace.allow_presence(True), heidi.allow_presence(True))
         await heidi.watch_presence(["grace"])
