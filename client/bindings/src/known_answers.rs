@@ -1,4 +1,4 @@
-//! Decrypts `client/core/tests/known_answers.json`, to check a build of the library on its platform.
+//! Decrypts `client/core/tests/known_answers.json`, to check the library on each platform.
 
 use serde_json::{Value, json};
 use switchboard_core::{ContentKind, DeviceIdentity, Keyring, MessageHeader, StoredRecord};

@@ -34,7 +34,8 @@ class Conversations {
 
   /** Waits until the recipients have exactly the texts for them: encrypted, once and in order. */
   expect(recipients) {
-    const texts = (messages, user) => messages.filter((it) => it.from === user).map((it) => it.text);
+    const texts = (messages, user) =>
+      messages.filter((it) => it.from === user).map((it) => it.text);
     return eventually(() => {
       for (const recipient of recipients) {
         const written = this.written.filter(({ to }) => to === recipient.user);
@@ -52,7 +53,10 @@ class Conversations {
   }
 }
 
-/** Whether a file below a directory contains a text. @param {string} directory @param {string} text */
+/**
+ * Whether a file below a directory contains a text.
+ * @param {string} directory @param {string} text
+ */
 async function isOnDisk(directory, text) {
   for (const entry of await readdir(directory, { recursive: true, withFileTypes: true })) {
     const path = `${entry.parentPath}/${entry.name}`;

@@ -1,6 +1,6 @@
 /**
- * Devices in a tab, in Node.js and in Python, with the methods of `RustDevice`. After `stop`, `start`
- * continues with the same database. `received` has every message that the client has reported.
+ * Devices in a tab, in Node.js and in Python, with the methods of `RustDevice`. After `stop`,
+ * `start` continues with the same database. `received` has every reported message.
  */
 import assert from "node:assert/strict";
 import { Messenger } from "switchboard-client";

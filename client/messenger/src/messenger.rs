@@ -165,20 +165,12 @@ impl Messenger {
     pub async fn show(
         &self,
         from_user: impl Into<Vec<u8>>,
-        mut message_ids: Vec<[u8; 16]>,
+        message_ids: Vec<[u8; 16]>,
     ) -> Result<(), MessengerError> {
         let from_user = from_user.into();
-        validate::user(&from_user).map_err(MessengerError::InvalidUser)?;
-        if from_user == self.user() {
-            // Messages that this user has sent keep their state. Otherwise a waiting message would
-            // not be sent after a restart.
-            for id in std::mem::take(&mut message_ids) {
-                let state = self.sent_message(id).await?.map(|message| message.state);
-                message_ids.extend((state == Some(MessageState::Unread)).then_some(id));
-            }
-            if message_ids.is_empty() {
-                return Ok(());
-            }
+        let message_ids = self.keep_received(&from_user, message_ids).await?;
+        if message_ids.is_empty() {
+            return Ok(());
         }
         self.call(move |state, now_ms| Ok(state.show(&from_user, message_ids, now_ms))).await
     }
@@ -190,8 +182,33 @@ impl Messenger {
         message_ids: Vec<[u8; 16]>,
     ) -> Result<(), MessengerError> {
         let user = from_user.into();
+        let message_ids = self.keep_received(&user, message_ids).await?;
+        if message_ids.is_empty() {
+            return Ok(());
+        }
         self.call(move |state, now_ms| Ok(state.show_on_this_device(&user, message_ids, now_ms)))
             .await
+    }
+
+    /// Leaves out the messages that this user has sent. If a waiting message were marked as shown,
+    /// it would not be sent after a restart.
+    async fn keep_received(
+        &self,
+        from_user: &[u8],
+        message_ids: Vec<[u8; 16]>,
+    ) -> Result<Vec<[u8; 16]>, MessengerError> {
+        validate::user(from_user).map_err(MessengerError::InvalidUser)?;
+        if from_user != self.user() {
+            return Ok(message_ids);
+        }
+        // Unencrypted messages from other devices of this user count as received.
+        let mut received = Vec::new();
+        for id in message_ids {
+            if self.sent_message(id).await?.is_some_and(|it| it.state == MessageState::Unread) {
+                received.push(id);
+            }
+        }
+        Ok(received)
     }
 
     /// Tells a user whether this user is typing. Call it with `true` at every key press. See

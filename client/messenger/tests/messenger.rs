@@ -59,6 +59,7 @@ async fn an_own_message_still_waits_after_it_was_shown() {
     let (alice, _updates, _events) = open(&dir.path().join("db")).await.unwrap();
     let id = alice.send("bob", "hello").await.unwrap();
     alice.show("alice", vec![id]).await.unwrap();
+    alice.show_on_this_device("alice", vec![id]).await.unwrap();
     assert_eq!(alice.sent_message(id).await.unwrap().unwrap().state, MessageState::Waiting);
 }
 
