@@ -88,3 +88,18 @@ async fn refused_tokens_are_reported() {
     let update = report(Event::Offline { reason, code, replaced: false, fatal: true }).await;
     assert!(matches!(update, Update::Offline { code: Some(Code::Unauthenticated), .. }));
 }
+
+#[tokio::test]
+async fn a_new_database_belongs_to_its_device_when_it_is_open() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, key) = (dir.path().join("db"), DatabaseKey::create());
+    let open_and_close = async |user: &'static str| {
+        let options = DeviceOptions::new(user, 1, Vec::new());
+        let options = DeviceOptions { manual_ack: true, start_online: false, ..options };
+        let (messenger, _) = Messenger::open(user, 1, &path, &key, Device::start(options)).await?;
+        messenger.shutdown().await;
+        Ok(())
+    };
+    open_and_close("alice").await.unwrap();
+    assert!(matches!(open_and_close("bob").await, Err(MessengerError::OtherDevice { .. })));
+}

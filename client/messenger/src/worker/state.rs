@@ -51,14 +51,22 @@ impl WorkerState {
         user: &[u8],
         device: u16,
     ) -> Result<Self, MessengerError> {
-        let database = Database::open(path, key)?;
+        let mut database = Database::open(path, key)?;
+        // A new device is stored at once. So the database has one owner and one set of keys, even
+        // if two processes create it at the same time.
+        database.begin()?;
         let records = database.records()?;
         let messenger = if records.is_empty() {
-            MessengerState::new(user, device)
+            let mut messenger = MessengerState::new(user, device);
+            for change in &messenger.tick(unix_ms()).changes {
+                database.apply(change)?;
+            }
+            messenger
         } else {
             let restored = MessengerState::restore(records, database.unfinished()?);
             restored.map_err(|error| DatabaseError::Damaged { reason: error.to_string() })?
         };
+        database.commit()?;
         if messenger.user() != user || messenger.device() != device {
             let user = messenger.user().escape_ascii().to_string();
             return Err(MessengerError::OtherDevice { user, device: messenger.device() });
