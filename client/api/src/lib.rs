@@ -11,6 +11,7 @@ pub mod limits;
 pub mod own_copy;
 mod pre_encoded;
 mod shard;
+pub mod silent_message;
 pub mod validate;
 
 #[allow(deprecated)]

@@ -31,6 +31,7 @@ mod webhook;
 
 use std::{sync::Arc, time::Duration};
 
+use switchboard_api::silent_message::is_silent;
 use switchboard_api::v1::{
     DeviceRef, ItemStatus, enqueue_request, enqueue_response, message::Kind, stat_request,
     stat_response,
@@ -212,12 +213,14 @@ impl WakeUpTask {
 /// Returns the devices that have the message in their mailbox but no session.
 ///
 /// A message answered DUPLICATE counts too: if the store's answer to the first attempt was lost, no
-/// wake-up has been scheduled yet. Receipts wake up no device.
+/// wake-up has been scheduled yet. Receipts and silent messages wake up no device.
 fn offline_devices<'a>(
     item: &'a enqueue_request::Item,
     result: &'a enqueue_response::Result,
 ) -> impl Iterator<Item = DeviceRef> + 'a {
     let user = item.to.as_ref().filter(|_| item.kind() == Kind::Content).map(|to| &to.user);
+    let from_user = item.from.as_ref().map_or(&[][..], |from| &from.user);
+    let user = user.filter(|user| !is_silent(&item.message_id, from_user, user));
     let is_connected = |number: u32| {
         let mut devices = result.sessions.iter().filter_map(|session| session.device.as_ref());
         devices.any(|device| device.device == number)
@@ -270,6 +273,21 @@ mod tests {
         assert_eq!(devices_to_wake_up(Kind::Content, ItemStatus::Ok), [1, 5]);
         assert_eq!(devices_to_wake_up(Kind::Content, ItemStatus::Duplicate), [1, 5]);
         assert_eq!(devices_to_wake_up(Kind::Content, ItemStatus::Unavailable), [0; 0]);
+    }
+
+    #[test]
+    fn only_the_own_user_can_send_a_message_that_wakes_up_no_device() {
+        let wake_ups = |from: &'static str, id: [u8; 16]| {
+            let device = |user: &'static str| Some(DeviceRef { user: user.into(), device: 1 });
+            let (from, to, message_id) = (device(from), device("bob"), id.to_vec().into());
+            let item = enqueue_request::Item { from, to, message_id, ..Default::default() };
+            let stored = Stored { device: 1, seq: 1, prev_seq: 0, status: ItemStatus::Ok.into() };
+            let result = enqueue_response::Result { stored: vec![stored], ..Default::default() };
+            offline_devices(&item, &result).count()
+        };
+        let silent = switchboard_api::silent_message::id([7; 16]);
+        assert_eq!(wake_ups("bob", silent), 0);
+        assert_eq!((wake_ups("alice", silent), wake_ups("bob", [7; 16])), (1, 1));
     }
 
     #[test]

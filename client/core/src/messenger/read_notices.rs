@@ -9,6 +9,7 @@
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
+use switchboard_api::silent_message;
 
 use super::{Change, MessageKey, MessageState, MessengerEvent, MessengerState};
 use crate::{
@@ -60,7 +61,7 @@ impl MessengerState {
             for ids in all_ids.chunks(READ_IDS_MAX) {
                 let (from_user, message_ids) = (from_user.to_vec(), ids.to_vec());
                 let notice = ReadNotice { for_device, from_user, message_ids, is_queued: false };
-                let id = *uuid::Uuid::new_v4().as_bytes();
+                let id = silent_message::id(uuid::Uuid::new_v4().into_bytes());
                 self.output.changes.push(Change::PutRecord(notice.to_record(id)));
                 self.read_notices.insert(id, notice);
             }

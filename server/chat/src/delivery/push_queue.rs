@@ -9,6 +9,7 @@ use std::collections::{HashMap, VecDeque};
 
 use switchboard_api::{
     own_copy,
+    silent_message::is_silent,
     v1::{
         DeliverRequest, DeliverResponse, DeviceRef, ItemStatus, deliver_request::Push,
         message::Kind,
@@ -123,13 +124,14 @@ impl RequestQueue for PushQueue {
     }
 }
 
-/// Returns the device that must be woken up if this push is not delivered. `None` for a receipt or
-/// a copy of the user's own message.
+/// Returns the device that must be woken up if this push is not delivered. `None` for a receipt, a
+/// silent message or a copy of the user's own message.
 pub(super) fn device_to_wake_up(push: &Push) -> Option<DeviceRef> {
     let (device, message) = (push.device.as_ref()?, push.message.as_ref()?);
-    let is_own_copy = own_copy::original(&message.message_id).is_some()
-        && message.from.as_ref().is_some_and(|from| from.user == device.user);
-    (message.kind() == Kind::Content && !is_own_copy).then(|| device.clone())
+    let from_user = message.from.as_ref().map_or(&[][..], |from| &from.user);
+    let is_own_copy = own_copy::original(&message.message_id).is_some() && from_user == device.user;
+    let is_exempt = is_own_copy || is_silent(&message.message_id, from_user, &device.user);
+    (message.kind() == Kind::Content && !is_exempt).then(|| device.clone())
 }
 
 fn body_bytes(push: &Push) -> usize {

@@ -28,6 +28,7 @@ mod tests;
 
 use std::{collections::VecDeque, time::Instant};
 
+use switchboard_api::silent_message::is_silent;
 use switchboard_api::v1::{Message, message::Kind};
 
 use self::early_acks::EarlyAcks;
@@ -167,7 +168,9 @@ impl Delivery {
     pub(crate) fn has_missed_messages(&self, user: &[u8]) -> bool {
         let is_missed = |message: &DeliveredMessage| {
             let is_new = message.seq > self.epoch;
-            is_new && message.kind == Kind::Content && !message.is_own_copy(user)
+            let is_exempt = message.is_own_copy(user)
+                || is_silent(&message.message_id, &message.from.user, user);
+            is_new && message.kind == Kind::Content && !is_exempt
         };
         self.known_tail > self.delivered_up_to.max(self.epoch) || self.unacked.iter().any(is_missed)
     }
