@@ -100,3 +100,7 @@ const _: () = {
     // it.
     assert!(IN_FLIGHT_MAX <= 500);
 };
+
+/// A received signal is dropped while this many events wait for the application. The window limits
+/// only messages, so signals could otherwise fill the memory.
+pub const EVENTS_BEFORE_SIGNAL_MAX: usize = 128;

@@ -43,13 +43,14 @@ pub use self::{
     event::{Accepted, DeviceStats, Event, Incoming, KeyStatus, SendError},
     outbox::{Outgoing, SendOptions},
 };
-use crate::limits::UNSENT_SIGNALS_MAX;
+use crate::limits::{EVENTS_BEFORE_SIGNAL_MAX, UNSENT_SIGNALS_MAX};
 
 /// The protocol state of a device, across connections.
 #[derive(Debug)]
 pub struct DeviceProtocol {
     manual_ack: bool,
     holds_receipts: bool,
+    ignores_signals: bool,
     outbox: Outbox,
     read_receipts: ReadReceipts,
     key_requests: KeyRequests,
@@ -72,6 +73,7 @@ impl DeviceProtocol {
         Self {
             manual_ack,
             holds_receipts: false,
+            ignores_signals: false,
             outbox: Outbox::default(),
             read_receipts: ReadReceipts::default(),
             key_requests: KeyRequests::default(),
@@ -82,6 +84,11 @@ impl DeviceProtocol {
             key_status: KeyStatus::default(),
             stats: DeviceStats::default(),
         }
+    }
+
+    /// Sets whether received signals are dropped instead of being reported as events.
+    pub fn set_ignores_signals(&mut self, ignores_signals: bool) {
+        self.ignores_signals = ignores_signals;
     }
 
     /// Adds a message to the outbox. `on_result` gets the result.
@@ -341,6 +348,9 @@ impl DeviceProtocol {
     }
 
     fn receive_signal(&mut self, signal: Signal) {
+        if self.ignores_signals || self.events.len() >= EVENTS_BEFORE_SIGNAL_MAX {
+            return;
+        }
         let Signal { from: Some(from), body } = signal else { return };
         let Ok(from_device) = u16::try_from(from.device) else { return };
         self.events.push_back((Event::Signal { from_user: from.user, from_device, body }, None));

@@ -108,8 +108,10 @@ impl Device {
     }
 
     fn start_task(options: DeviceOptions, tokens: TokenSource) -> (Self, mpsc::Receiver<Event>) {
+        let mut protocol = DeviceProtocol::new(options.manual_ack, options.seen_max);
+        protocol.set_ignores_signals(true);
         let shared = Arc::new(SharedDeviceState {
-            protocol: Mutex::new(DeviceProtocol::new(options.manual_ack, options.seen_max)),
+            protocol: Mutex::new(protocol),
             push_token: watch::Sender::new(PushTokenChoice::Use(options.push_token.clone())),
             protocol_changed: Notify::new(),
             network_changed: Notify::new(),
@@ -192,6 +194,12 @@ impl Device {
     pub fn read(&self, from_user: &Bytes, ids: Vec<[u8; 16]>) {
         self.shared.protocol.lock().read(from_user, ids);
         self.shared.protocol_changed.notify_one();
+    }
+
+    /// Reports received signals as [`Event::Signal`] from now on. Without this call, they are
+    /// dropped.
+    pub fn receive_signals(&self) {
+        self.shared.protocol.lock().set_ignores_signals(false);
     }
 
     /// Sends a signal to the connected devices of a user, which get [`Event::Signal`]. A signal is

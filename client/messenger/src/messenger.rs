@@ -73,6 +73,7 @@ impl Messenger {
             return Err(MessengerError::NoManualAck);
         }
         connection.hold_receipts();
+        connection.receive_signals();
         let user: Arc<[u8]> = user.into().into();
         validate::user(&user).map_err(MessengerError::InvalidUser)?;
         let (path, key, owner) = (database.to_owned(), key.clone(), user.clone());

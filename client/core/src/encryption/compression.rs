@@ -23,6 +23,7 @@ const TEXT_BYTES_USUAL: usize = 1_024;
 
 thread_local! {
     /// Used for all messages, because allocating its tables takes longer than compressing a text.
+    /// Its window keeps the last text in memory until the next text overwrites it.
     static DEFLATE: RefCell<Deflate> = RefCell::new(Deflate::new(LEVEL, false, WINDOW_BITS));
 }
 

@@ -243,3 +243,17 @@ fn signals_are_sent_only_on_a_connection_whose_gateway_accepts_them() {
     protocol.start_connection(2, 0, 0);
     assert_eq!(send_signals(&mut protocol), 0);
 }
+
+#[test]
+fn signals_do_not_pile_up_for_an_application_that_takes_no_events() {
+    let events_after_flood = |ignores_signals| {
+        let mut protocol = protocol(false);
+        protocol.set_ignores_signals(ignores_signals);
+        let from = Some(DeviceRef { user: "bob".into(), device: 1 });
+        let frame = server(server_frame::Frame::Signal(Signal { from, body: "typing".into() }));
+        (0..1_000).for_each(|_| protocol.receive_frame(frame.clone(), Duration::ZERO).unwrap());
+        std::iter::from_fn(|| protocol.take_event()).count()
+    };
+    assert_eq!(events_after_flood(false), EVENTS_BEFORE_SIGNAL_MAX);
+    assert_eq!(events_after_flood(true), 0);
+}

@@ -22,6 +22,7 @@ fn signal(to_user: &'static str, body: impl Into<Bytes>) -> client_frame::Frame 
 async fn connect(gateway: &TestGateway, user: &str, number: u16) -> TestDevice {
     let gateways = vec![gateway.tcp_address()];
     let mut device = TestDevice::start_with(user, gateways, |options| options.device = number);
+    device.device.receive_signals();
     device.wait_for_backlog().await;
     device
 }
