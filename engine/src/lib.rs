@@ -70,8 +70,8 @@ pub use shard::{
     PublishedKeys, Restoration, Shard, ShardOpenError, ShardOptions, StoredMessage,
 };
 pub use state::{
-    ActiveMove, ApiKeyInfo, ApplyError, ClusterInfo, CompactUserPresence, GatewayInfo, KeyStatus,
-    MailboxStat, MetaState, NodeInfo, NodeRole, Placement, RevokedSessions, SessionRecord,
+    ActiveMove, ApiKeyInfo, ApplyError, ClusterInfo, CompactUserPresence, GatewayInfo, MailboxStat,
+    MetaState, NodeInfo, NodeRole, Placement, PublishedKeyStatus, RevokedSessions, SessionRecord,
     ShardStats, UserPresence,
 };
 pub use storage::{

@@ -41,9 +41,9 @@ pub use import::{ExportHeader, Restoration};
 use current_session_index::CurrentSessionIndex;
 
 use crate::{
-    ApplyError, CheckpointMeta, CompactUserPresence, DeviceId, EntryPayload, GroupId, KeyStatus,
-    LogId, MailboxStat, MetaState, PRIMARY_DEVICE, Reply, RevokedSessions, Rules, SessionRecord,
-    ShardStats, UserPresence,
+    ApplyError, CheckpointMeta, CompactUserPresence, DeviceId, EntryPayload, GroupId, LogId,
+    MailboxStat, MetaState, PRIMARY_DEVICE, PublishedKeyStatus, Reply, RevokedSessions, Rules,
+    SessionRecord, ShardStats, UserPresence,
     log::Log,
     state::{ReplicatedState, SessionLookup, StateSnapshot},
     storage::{
@@ -212,7 +212,7 @@ impl Shard {
 
     /// How many one-time keys a device has left, and the version of the user's list of devices.
     #[must_use]
-    pub fn key_status(&self, device: &DeviceId) -> KeyStatus {
+    pub fn key_status(&self, device: &DeviceId) -> PublishedKeyStatus {
         self.state().key_status(device)
     }
 

@@ -50,7 +50,7 @@ pub(crate) use dedup::{
     Dedup, DedupEntry, DedupIndex, DedupWindow, decode_dedup, decode_dedup_index, decode_ids,
     encode_dedup, encode_dedup_index, encode_ids,
 };
-pub use device_keys::KeyStatus;
+pub use device_keys::PublishedKeyStatus;
 pub(crate) use header::GroupHeader;
 pub use mailboxes::MailboxStat;
 pub use meta::{

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use switchboard_messenger::{self as native, MessageBody, StoredMessage};
+use switchboard_messenger::{self as native, LocalMessage, MessageBody};
 
 use crate::{
     ids::{format_message_id, format_user},
@@ -89,8 +89,8 @@ impl From<native::MessageState> for MessageState {
     }
 }
 
-impl From<StoredMessage> for Message {
-    fn from(message: StoredMessage) -> Self {
+impl From<LocalMessage> for Message {
+    fn from(message: LocalMessage) -> Self {
         let (text, data) = match message.body {
             MessageBody::Text(text) => (Some(text), None),
             MessageBody::Data(data) | MessageBody::Unreadable(data) => (None, Some(data)),
@@ -111,14 +111,14 @@ impl From<StoredMessage> for Message {
     }
 }
 
-impl From<native::Page> for Page {
-    fn from(page: native::Page) -> Self {
+impl From<native::HistoryPage> for Page {
+    fn from(page: native::HistoryPage) -> Self {
         Self { messages: convert_all(page.messages), before: page.before }
     }
 }
 
-impl From<native::Conversation> for Conversation {
-    fn from(native::Conversation { newest, unread }: native::Conversation) -> Self {
+impl From<native::ConversationSummary> for Conversation {
+    fn from(native::ConversationSummary { newest, unread }: native::ConversationSummary) -> Self {
         Self { user: format_user(&newest.conversation), newest: newest.into(), unread }
     }
 }

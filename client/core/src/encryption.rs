@@ -34,7 +34,7 @@ mod signal;
 pub use content::{Content, ContentKind, HistoryPart, KnownContact, UserKeyTransfer};
 pub use device_list::{DeviceList, SignedDeviceList, UserKey};
 pub use envelope::is_envelope;
-pub use error::{DeviceListError, OpenError, RestoreError, SealError, SessionError};
+pub use error::{DeviceListError, OpenError, SealError, SessionError, StoredStateError};
 pub use header::MessageHeader;
 pub use identity::{DeviceIdentity, OneTimeKey};
 pub use keyring::{Keyring, StoredRecord};

@@ -22,7 +22,7 @@ pub mod protocol;
 
 pub use encryption::{
     Content, ContentKind, DeviceIdentity, DeviceList, DeviceListError, HistoryPart, Keyring,
-    KnownContact, MessageHeader, OneTimeKey, OpenError, RestoreError, SafetyNumber, SealError,
-    SessionError, SignedDeviceList, StoredRecord, UserKey, UserKeyTransfer, is_envelope,
+    KnownContact, MessageHeader, OneTimeKey, OpenError, SafetyNumber, SealError, SessionError,
+    SignedDeviceList, StoredRecord, StoredStateError, UserKey, UserKeyTransfer, is_envelope,
 };
 pub use messenger::MessengerState;

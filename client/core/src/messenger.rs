@@ -37,6 +37,7 @@ mod contact;
 mod held_messages;
 mod incoming;
 mod link_code;
+mod local_message;
 mod missing_messages;
 mod new_device;
 mod outgoing;
@@ -47,7 +48,6 @@ mod read_notices;
 mod resends;
 mod restore;
 mod signals;
-mod stored_message;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -64,11 +64,11 @@ use self::{
 pub use self::{
     held_messages::{HeldMessages, ReceivedMessage, ReceivedReceipt},
     link_code::{LinkCodeError, device_in_link_code},
+    local_message::{LocalMessage, MessageBody, MessageKey, MessageState},
     outgoing::WriteError,
     output::{Action, Change, EncryptedMessage, MessengerEvent, MessengerOutput},
     own_devices::RemoveDeviceError,
     signals::WatchPresenceError,
-    stored_message::{MessageBody, MessageKey, MessageState, StoredMessage},
 };
 use crate::{
     encryption::{DeviceList, Keyring, SafetyNumber, SignedDeviceList, UserKey},

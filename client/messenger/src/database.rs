@@ -16,7 +16,7 @@ use rusqlite::{
 };
 use switchboard_core::{
     StoredRecord,
-    messenger::{Change, MessageKey, MessageState, StoredMessage},
+    messenger::{Change, LocalMessage, MessageKey, MessageState},
 };
 use thiserror::Error;
 
@@ -123,9 +123,9 @@ impl std::fmt::Debug for Database {
 
 /// Messages of a conversation, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Page {
+pub struct HistoryPage {
     /// The messages.
-    pub messages: Vec<StoredMessage>,
+    pub messages: Vec<LocalMessage>,
     /// Number of further messages on this page that cannot be read, because the file is damaged.
     pub damaged: usize,
     /// Pass it to [`Database::page`] for the messages before these. `None` if there are none.
@@ -134,9 +134,9 @@ pub struct Page {
 
 /// A conversation, with its newest message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Conversation {
+pub struct ConversationSummary {
     /// The newest message.
-    pub newest: StoredMessage,
+    pub newest: LocalMessage,
     /// Number of messages that were not shown.
     pub unread: u64,
 }
@@ -259,7 +259,7 @@ impl Database {
     /// Stores why a message was refused.
     fn refuse(&self, key: &MessageKey, reason: &str) -> Result<bool, DatabaseError> {
         let Some(message) = self.find(key)? else { return Ok(false) };
-        let refused = StoredMessage { refusal: Some(reason.to_owned()), ..message };
+        let refused = LocalMessage { refusal: Some(reason.to_owned()), ..message };
         let key = self.message_hash(key);
         let content = self.cipher.encrypt(&key, &refused.encode());
         let sql = "UPDATE messages SET state = ?, content = ? WHERE key = ?";
@@ -271,7 +271,7 @@ impl Database {
         self.cipher.hash(&[&key.from_user, &key.message_id])
     }
 
-    fn add(&self, message: &StoredMessage) -> Result<bool, DatabaseError> {
+    fn add(&self, message: &LocalMessage) -> Result<bool, DatabaseError> {
         let sql = &format!(
             "INSERT INTO messages (id, key, conversation, state, content)
             VALUES (1 + max(?, ifnull((SELECT max(id) FROM messages), 0)), ?, ?, ?, ?)
@@ -282,7 +282,7 @@ impl Database {
 
     /// Adds a message of the history, unless this device has it. If its position is occupied,
     /// because another device has sent history before, the message is added after that history.
-    fn add_history(&self, position: u64, message: &StoredMessage) -> Result<bool, DatabaseError> {
+    fn add_history(&self, position: u64, message: &LocalMessage) -> Result<bool, DatabaseError> {
         let sql = &format!(
             "INSERT INTO messages (id, key, conversation, state, content)
             VALUES (CASE WHEN EXISTS (SELECT 1 FROM messages WHERE id = ?1)
@@ -293,7 +293,7 @@ impl Database {
         self.insert(sql, id, message)
     }
 
-    fn insert(&self, sql: &str, id: i64, message: &StoredMessage) -> Result<bool, DatabaseError> {
+    fn insert(&self, sql: &str, id: i64, message: &LocalMessage) -> Result<bool, DatabaseError> {
         let key = self.message_hash(&message.key);
         let conversation = self.cipher.hash(&[&message.conversation]);
         let content = self.cipher.encrypt(&key, &message.encode());
@@ -306,7 +306,7 @@ impl Database {
         &self,
         sql: &str,
         parameters: impl rusqlite::Params,
-    ) -> Result<Vec<(i64, Option<StoredMessage>)>, DatabaseError> {
+    ) -> Result<Vec<(i64, Option<LocalMessage>)>, DatabaseError> {
         let mut statement = self.connection.prepare_cached(sql)?;
         let mut rows = statement.query(parameters)?;
         let mut messages = Vec::new();
@@ -317,11 +317,11 @@ impl Database {
     }
 
     /// Decrypts a message. Returns `None` if it is damaged, so that all others can still be read.
-    fn message(&self, row: &Row<'_>) -> Result<Option<StoredMessage>, DatabaseError> {
+    fn message(&self, row: &Row<'_>) -> Result<Option<LocalMessage>, DatabaseError> {
         let (key, content): (KeyedHash, Vec<u8>) = (row.get("key")?, row.get("content")?);
         let state = MessageState::from_number(row.get("state")?);
         let plain = self.cipher.decrypt(&key, &content);
-        let message = plain.zip(state).and_then(|(it, state)| StoredMessage::decode(&it, state));
+        let message = plain.zip(state).and_then(|(it, state)| LocalMessage::decode(&it, state));
         if message.is_none() {
             let id: i64 = row.get("id")?;
             tracing::warn!(id, "a message in the database is damaged, and left out");
@@ -331,7 +331,7 @@ impl Database {
 
     /// The messages in one state, in the order of storing. The index `unfinished_messages` must
     /// contain the state.
-    fn in_state(&self, state: MessageState) -> Result<Vec<StoredMessage>, DatabaseError> {
+    fn in_state(&self, state: MessageState) -> Result<Vec<LocalMessage>, DatabaseError> {
         let sql =
             "SELECT * FROM messages WHERE state IN (0, 1, 15, 16, 17) AND state = ? ORDER BY id";
         let found = self.messages(sql, [state as u8])?;
@@ -339,7 +339,7 @@ impl Database {
     }
 
     /// Messages that no gateway has accepted, and those that could not be read.
-    pub(crate) fn unfinished(&self) -> Result<Vec<StoredMessage>, DatabaseError> {
+    pub(crate) fn unfinished(&self) -> Result<Vec<LocalMessage>, DatabaseError> {
         let states = [MessageState::Missing, MessageState::Unsupported, MessageState::Waiting];
         let found = states.map(|state| self.in_state(state)).into_iter();
         Ok(found.collect::<Result<Vec<_>, _>>()?.concat())
@@ -349,12 +349,12 @@ impl Database {
     ///
     /// # Errors
     /// See [`DatabaseError`].
-    pub fn unread(&self) -> Result<Vec<StoredMessage>, DatabaseError> {
+    pub fn unread(&self) -> Result<Vec<LocalMessage>, DatabaseError> {
         self.in_state(MessageState::Unread)
     }
 
     /// Messages that were shown, but not yet reported as read.
-    pub(crate) fn unreported(&self) -> Result<Vec<StoredMessage>, DatabaseError> {
+    pub(crate) fn unreported(&self) -> Result<Vec<LocalMessage>, DatabaseError> {
         self.in_state(MessageState::Shown)
     }
 
@@ -362,7 +362,7 @@ impl Database {
     ///
     /// # Errors
     /// See [`DatabaseError`].
-    pub fn find(&self, key: &MessageKey) -> Result<Option<StoredMessage>, DatabaseError> {
+    pub fn find(&self, key: &MessageKey) -> Result<Option<LocalMessage>, DatabaseError> {
         let found = self.messages("SELECT * FROM messages WHERE key = ?", [self.message_hash(key)]);
         Ok(found?.pop().and_then(|(_, message)| message))
     }
@@ -377,7 +377,7 @@ impl Database {
         user: &[u8],
         before: Option<i64>,
         count: usize,
-    ) -> Result<Page, DatabaseError> {
+    ) -> Result<HistoryPage, DatabaseError> {
         let sql =
             "SELECT * FROM messages WHERE conversation = ? AND id < ? AND state NOT IN (0, 15)
             ORDER BY id DESC LIMIT ?";
@@ -389,14 +389,14 @@ impl Database {
         let length = found.len();
         let messages: Vec<_> = found.into_iter().filter_map(|(_, message)| message).collect();
         let damaged = length - messages.len();
-        Ok(Page { messages, damaged, before })
+        Ok(HistoryPage { messages, damaged, before })
     }
 
     /// All conversations, the one with the newest message first.
     ///
     /// # Errors
     /// See [`DatabaseError`].
-    pub fn conversations(&self) -> Result<Vec<Conversation>, DatabaseError> {
+    pub fn conversations(&self) -> Result<Vec<ConversationSummary>, DatabaseError> {
         // Each step of the recursion jumps to the next conversation in the index. `GROUP BY` would
         // read every message.
         let sql = "WITH RECURSIVE conversations (hash) AS (
@@ -417,7 +417,7 @@ impl Database {
             let unread: i64 = row.get("unread")?;
             let unread = u64::try_from(unread).unwrap_or(0);
             if let Some((id, newest)) = self.newest_readable(row.get("hash")?)? {
-                by_newest_id.insert(id, Conversation { newest, unread });
+                by_newest_id.insert(id, ConversationSummary { newest, unread });
             }
         }
         Ok(by_newest_id.into_values().rev().collect())
@@ -427,7 +427,7 @@ impl Database {
     fn newest_readable(
         &self,
         conversation: KeyedHash,
-    ) -> Result<Option<(i64, StoredMessage)>, DatabaseError> {
+    ) -> Result<Option<(i64, LocalMessage)>, DatabaseError> {
         let sql = "SELECT * FROM messages WHERE conversation = ? AND state NOT IN (0, 15)
             ORDER BY id DESC";
         let mut statement = self.connection.prepare_cached(sql)?;
@@ -444,7 +444,7 @@ impl Database {
     ///
     /// # Errors
     /// See [`DatabaseError`].
-    pub fn search(&self, text: &str, count: usize) -> Result<Vec<StoredMessage>, DatabaseError> {
+    pub fn search(&self, text: &str, count: usize) -> Result<Vec<LocalMessage>, DatabaseError> {
         use switchboard_core::messenger::MessageBody;
         let wanted = text.to_lowercase();
         let sql = "SELECT * FROM messages WHERE state NOT IN (0, 15) ORDER BY id DESC";
@@ -470,7 +470,7 @@ impl Database {
         &self,
         skipped: u64,
         count: usize,
-    ) -> Result<(Vec<Option<StoredMessage>>, u64), DatabaseError> {
+    ) -> Result<(Vec<Option<LocalMessage>>, u64), DatabaseError> {
         let sql = "SELECT * FROM messages ORDER BY id LIMIT ? OFFSET ?";
         let skipped = i64::try_from(skipped).unwrap_or(i64::MAX);
         let found = self.messages(sql, params![count as i64, skipped])?;

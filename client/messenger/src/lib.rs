@@ -21,12 +21,12 @@ mod limits;
 mod messenger;
 mod worker;
 
-pub use database::{Conversation, Database, DatabaseError, DatabaseKey, Page};
+pub use database::{ConversationSummary, Database, DatabaseError, DatabaseKey, HistoryPage};
 pub use error::MessengerError;
 pub use messenger::Messenger;
 pub use switchboard_core::messenger::{
-    LinkCodeError, MessageBody, MessageKey, MessageState, MessengerEvent, RemoveDeviceError,
-    StoredMessage, WatchPresenceError, WriteError,
+    LinkCodeError, LocalMessage, MessageBody, MessageKey, MessageState, MessengerEvent,
+    RemoveDeviceError, WatchPresenceError, WriteError,
 };
 pub use switchboard_core::{SafetyNumber, limits::MESSAGE_BYTES_MAX};
 pub use worker::Update;

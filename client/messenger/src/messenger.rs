@@ -7,14 +7,14 @@ use switchboard_api::validate;
 use switchboard_core::{
     MessengerState, SafetyNumber,
     messenger::{
-        MessageBody, MessageKey, MessageState, MessengerOutput, StoredMessage, device_in_link_code,
+        LocalMessage, MessageBody, MessageKey, MessageState, MessengerOutput, device_in_link_code,
     },
 };
 use switchboard_device::{Device, Event, new_message_id};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
-    database::{Conversation, Database, DatabaseError, DatabaseKey, Page},
+    database::{ConversationSummary, Database, DatabaseError, DatabaseKey, HistoryPage},
     error::MessengerError,
     limits::{CALLS_QUEUED_MAX, EVENTS_MAX},
     worker::{Call, Update, Worker, WorkerState},
@@ -246,13 +246,13 @@ impl Messenger {
         user: impl Into<Vec<u8>>,
         before: Option<i64>,
         count: usize,
-    ) -> Result<Page, MessengerError> {
+    ) -> Result<HistoryPage, MessengerError> {
         let user = user.into();
         self.read(move |database| database.page(&user, before, count)).await
     }
 
     /// Received messages that were not shown. See [`Database::unread`].
-    pub async fn unread(&self) -> Result<Vec<StoredMessage>, MessengerError> {
+    pub async fn unread(&self) -> Result<Vec<LocalMessage>, MessengerError> {
         self.read(Database::unread).await
     }
 
@@ -260,13 +260,13 @@ impl Messenger {
     pub async fn sent_message(
         &self,
         message_id: [u8; 16],
-    ) -> Result<Option<StoredMessage>, MessengerError> {
+    ) -> Result<Option<LocalMessage>, MessengerError> {
         let key = MessageKey { from_user: self.user.to_vec(), message_id };
         self.read(move |database| database.find(&key)).await
     }
 
     /// All conversations. See [`Database::conversations`].
-    pub async fn conversations(&self) -> Result<Vec<Conversation>, MessengerError> {
+    pub async fn conversations(&self) -> Result<Vec<ConversationSummary>, MessengerError> {
         self.read(Database::conversations).await
     }
 
@@ -275,7 +275,7 @@ impl Messenger {
         &self,
         text: impl Into<String>,
         count: usize,
-    ) -> Result<Vec<StoredMessage>, MessengerError> {
+    ) -> Result<Vec<LocalMessage>, MessengerError> {
         let text = text.into();
         self.read(move |database| database.search(&text, count)).await
     }

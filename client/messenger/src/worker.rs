@@ -77,7 +77,7 @@ pub(crate) struct Call {
 
 /// An input of the messenger. It is handled again if its changes could not be stored.
 #[derive(Debug)]
-enum Input {
+enum WorkerInput {
     Connected(KeyStatus),
     Disconnected,
     Event(Event),
@@ -93,9 +93,9 @@ pub(crate) struct Worker {
     device: Device,
     events: mpsc::Receiver<Event>,
     calls: mpsc::Receiver<Call>,
-    responses: mpsc::UnboundedReceiver<Input>,
+    responses: mpsc::UnboundedReceiver<WorkerInput>,
     /// Unbounded, because the messenger makes few requests, and each gets one response.
-    response_sender: mpsc::UnboundedSender<Input>,
+    response_sender: mpsc::UnboundedSender<WorkerInput>,
     updates: mpsc::Sender<Update>,
     /// Updates that wait for room in the channel to the application. While any wait, no event is
     /// taken from the device.
@@ -144,8 +144,8 @@ impl Worker {
                     continue;
                 }
                 _ = self.stop.changed() => break,
-                _ = ticks.tick() => inputs.push(Input::Tick),
-                () = sleep_until_ms(signals_at_ms) => inputs.push(Input::SignalsDue),
+                _ = ticks.tick() => inputs.push(WorkerInput::Tick),
+                () = sleep_until_ms(signals_at_ms) => inputs.push(WorkerInput::SignalsDue),
             }
             // All waiting inputs and calls share one transaction, because each transaction costs a
             // sync.
@@ -178,7 +178,7 @@ impl Worker {
 
     /// Handles inputs and calls: stores their changes, and then carries out their actions. Repeats
     /// the inputs while the database cannot be written. Returns false if the worker has to stop.
-    async fn handle(&mut self, mut inputs: Vec<Input>, mut calls: VecDeque<Call>) -> bool {
+    async fn handle(&mut self, mut inputs: Vec<WorkerInput>, mut calls: VecDeque<Call>) -> bool {
         let mut has_failed = false;
         loop {
             let Some(mut state) = self.state.take() else { return false };
@@ -248,7 +248,7 @@ impl Worker {
                 let responses = self.response_sender.clone();
                 tokio::spawn(async move {
                     let response = response.await.map_err(|error| error.to_string());
-                    let _ = responses.send(Input::Keys { id, response });
+                    let _ = responses.send(WorkerInput::Keys { id, response });
                 });
             }
             Action::Acknowledge { seq } => self.device.acknowledge(seq),
@@ -264,17 +264,17 @@ impl Worker {
 
 /// Converts an event to an input. If the device has connected or disconnected, also queues an
 /// update, which tells the application at once.
-fn to_input(event: Event, device: &Device, queued: &mut VecDeque<Update>) -> Input {
+fn to_input(event: Event, device: &Device, queued: &mut VecDeque<Update>) -> WorkerInput {
     match event {
         Event::Online { .. } => {
             queued.push_back(Update::Online);
-            Input::Connected(device.key_status())
+            WorkerInput::Connected(device.key_status())
         }
         Event::Offline { reason, code, replaced, fatal } => {
             queued.push_back(Update::Offline { reason, code, replaced, fatal });
-            Input::Disconnected
+            WorkerInput::Disconnected
         }
-        event => Input::Event(event),
+        event => WorkerInput::Event(event),
     }
 }
 

@@ -3,7 +3,7 @@
 use js_sys::{Array, Object, Reflect, Uint8Array};
 use switchboard_core::{
     messenger::{
-        Action, Change, MessageBody, MessageKey, MessageState, MessengerEvent, StoredMessage,
+        Action, Change, LocalMessage, MessageBody, MessageKey, MessageState, MessengerEvent,
     },
     protocol::Disconnect,
 };
@@ -89,7 +89,7 @@ fn key_to_text(key: &MessageKey) -> String {
     format!("{}/{}", id_to_text(key.message_id), user_to_text(&key.from_user))
 }
 
-fn row(message: &StoredMessage) -> JsValue {
+fn row(message: &LocalMessage) -> JsValue {
     object(&[
         ("key", key_to_text(&message.key).into()),
         ("conversation", user_to_text(&message.conversation).into()),
@@ -163,7 +163,7 @@ fn state_name(state: MessageState) -> &'static str {
     }
 }
 
-fn message(message: &StoredMessage) -> JsValue {
+fn message(message: &LocalMessage) -> JsValue {
     let (name, body): (_, JsValue) = match &message.body {
         MessageBody::Text(text) => ("text", text.as_str().into()),
         MessageBody::Data(data) | MessageBody::Unreadable(data) => {
@@ -189,7 +189,7 @@ fn message(message: &StoredMessage) -> JsValue {
 #[must_use]
 pub fn decode_message(content: &[u8], state: u8) -> JsValue {
     let state = MessageState::from_number(state);
-    let decoded = state.and_then(|state| StoredMessage::decode(content, state));
+    let decoded = state.and_then(|state| LocalMessage::decode(content, state));
     decoded.map_or(JsValue::UNDEFINED, |decoded| message(&decoded))
 }
 
@@ -197,8 +197,8 @@ pub fn decode_message(content: &[u8], state: u8) -> JsValue {
 #[wasm_bindgen(js_name = withRefusal)]
 #[must_use]
 pub fn with_refusal(content: &[u8], reason: String) -> Option<Vec<u8>> {
-    let message = StoredMessage::decode(content, MessageState::Refused)?;
-    Some(StoredMessage { refusal: Some(reason), ..message }.encode())
+    let message = LocalMessage::decode(content, MessageState::Refused)?;
+    Some(LocalMessage { refusal: Some(reason), ..message }.encode())
 }
 
 pub(crate) fn event(event: &MessengerEvent) -> Option<JsValue> {

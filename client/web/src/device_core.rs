@@ -9,8 +9,8 @@ use js_sys::Array;
 use switchboard_core::{
     MessengerState,
     messenger::{
-        Action, EncryptedMessage, HeldMessages, MessageBody, MessageState, MessengerEvent,
-        MessengerOutput, StoredMessage,
+        Action, EncryptedMessage, HeldMessages, LocalMessage, MessageBody, MessageState,
+        MessengerEvent, MessengerOutput,
     },
     protocol::{Callback, DeviceProtocol, Event, Outgoing, SendError, SendOptions},
 };
@@ -87,7 +87,7 @@ impl DeviceCore {
     }
 
     /// Repeats the reports of shown messages that the store has not accepted.
-    fn report_read(&mut self, unreported: Vec<StoredMessage>) {
+    fn report_read(&mut self, unreported: Vec<LocalMessage>) {
         for message in unreported {
             let (user, id) = (message.key.from_user, message.key.message_id);
             if self.reported.insert(id, user.clone()).is_none() {
@@ -161,7 +161,7 @@ impl DeviceCore {
     pub fn sent_loaded(&mut self, request_id: &[u8], content: Option<Vec<u8>>, state: u8) {
         let Ok(request_id) = request_id.try_into() else { return };
         let state = MessageState::from_number(state).unwrap_or(MessageState::Sent);
-        let message = content.and_then(|content| StoredMessage::decode(&content, state));
+        let message = content.and_then(|content| LocalMessage::decode(&content, state));
         let output = self.messenger.send_again(request_id, message.as_ref(), unix_ms());
         self.collect(output);
     }
@@ -173,9 +173,9 @@ impl DeviceCore {
         let decode = |bytes: js_sys::Uint8Array| {
             let bytes = bytes.to_vec();
             let (state, content) = bytes.split_last()?;
-            StoredMessage::decode(content, MessageState::from_number(*state)?)
+            LocalMessage::decode(content, MessageState::from_number(*state)?)
         };
-        let messages: Vec<Option<StoredMessage>> = messages.into_iter().map(decode).collect();
+        let messages: Vec<Option<LocalMessage>> = messages.into_iter().map(decode).collect();
         let output = self.messenger.send_history(device, &messages, total as u64, unix_ms());
         self.collect(output);
     }

@@ -2,7 +2,7 @@
 
 use switchboard_core::{
     StoredRecord,
-    messenger::{MessageState, StoredMessage},
+    messenger::{LocalMessage, MessageState},
 };
 use wasm_bindgen::prelude::wasm_bindgen;
 
@@ -11,8 +11,8 @@ use wasm_bindgen::prelude::wasm_bindgen;
 #[derive(Debug, Default)]
 pub struct StoredDevice {
     pub(crate) records: Vec<StoredRecord>,
-    pub(crate) unfinished: Vec<StoredMessage>,
-    pub(crate) unreported: Vec<StoredMessage>,
+    pub(crate) unfinished: Vec<LocalMessage>,
+    pub(crate) unreported: Vec<LocalMessage>,
 }
 
 #[wasm_bindgen]
@@ -34,7 +34,7 @@ impl StoredDevice {
     #[wasm_bindgen(js_name = addMessage)]
     pub fn add_message(&mut self, content: &[u8], state: u8) -> bool {
         let state = MessageState::from_number(state);
-        let message = state.and_then(|state| StoredMessage::decode(content, state));
+        let message = state.and_then(|state| LocalMessage::decode(content, state));
         let Some(message) = message else { return false };
         match message.state {
             MessageState::Missing | MessageState::Unsupported | MessageState::Waiting => {

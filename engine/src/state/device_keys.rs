@@ -17,7 +17,7 @@ use crate::{
 
 /// What a device needs to know about the published keys when it connects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct KeyStatus {
+pub struct PublishedKeyStatus {
     /// Number of the device's one-time keys that are left.
     pub one_time_keys: u16,
     /// Version of the signed list of the user's devices; 0 if there is none.
@@ -105,11 +105,11 @@ impl ReplicatedState {
         })
     }
 
-    pub(crate) fn key_status(&self, device: &DeviceId) -> KeyStatus {
+    pub(crate) fn key_status(&self, device: &DeviceId) -> PublishedKeyStatus {
         self.users.read(&device.user, |user| {
-            let Some(user) = user else { return KeyStatus::default() };
+            let Some(user) = user else { return PublishedKeyStatus::default() };
             let keys = user.device(device.device).and_then(|device| device.keys.as_ref());
-            KeyStatus {
+            PublishedKeyStatus {
                 one_time_keys: keys.map_or(0, |keys| keys.one_time_keys_left()),
                 device_list_version: user.device_list_version(),
             }

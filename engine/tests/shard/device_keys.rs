@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use switchboard_engine::{
-    ClaimKey, ClaimedKey, Command, CommandStatus, Enqueue, EnqueueForDevices, Erase, KeyStatus,
-    PublishKeys, PublishedKeys, Reply, Rules, SetDeviceList, ShardOptions, Unregister,
+    ClaimKey, ClaimedKey, Command, CommandStatus, Enqueue, EnqueueForDevices, Erase, PublishKeys,
+    PublishedKeyStatus, PublishedKeys, Reply, Rules, SetDeviceList, ShardOptions, Unregister,
     limits::TTL_MS_MAX,
 };
 
@@ -102,7 +102,7 @@ fn a_list_of_devices_is_replaced_by_newer_ones_only() {
     let (user, list) = (Bytes::from_static(b"ann"), Bytes::new());
     let without_keys = SetDeviceList { user, previous_version: 0, version: 1, list };
     assert_eq!(status(Command::SetDeviceList(without_keys)), CommandStatus::Invalid);
-    let expected = KeyStatus { one_time_keys: 100, device_list_version: 8 };
+    let expected = PublishedKeyStatus { one_time_keys: 100, device_list_version: 8 };
     assert_eq!(replica.shard.key_status(&device("bob", 2)), expected);
 }
 

@@ -95,7 +95,7 @@ pub enum DeviceListError {
 
 /// Why a keyring could not be restored.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RestoreError {
+pub enum StoredStateError {
     /// The record of the device's own keys is missing.
     #[error("the keys of this device are missing")]
     NoAccount,

@@ -8,7 +8,7 @@ use vodozemac::{Curve25519PublicKey, KeyId};
 
 use super::content::Content;
 use super::envelope::{ContentKey, Envelope, WrappedKey};
-use super::error::{OpenError, RestoreError, SealError, SessionError};
+use super::error::{OpenError, SealError, SessionError, StoredStateError};
 use super::header::MessageHeader;
 use super::identity::{DeviceIdentity, OneTimeKey, signed_bytes};
 use super::ratchets::{Decrypted, Ratchets, StoredRatchets};
@@ -279,10 +279,12 @@ impl Keyring {
     ///
     /// # Errors
     /// When a record is damaged or missing.
-    pub fn restore(records: impl IntoIterator<Item = StoredRecord>) -> Result<Self, RestoreError> {
+    pub fn restore(
+        records: impl IntoIterator<Item = StoredRecord>,
+    ) -> Result<Self, StoredStateError> {
         let (mut account, mut ratchets) = (None, BTreeMap::new());
         for StoredRecord { name, value } in records {
-            let damaged = |_| RestoreError::Damaged { name: name.clone() };
+            let damaged = |_| StoredStateError::Damaged { name: name.clone() };
             if name == ACCOUNT {
                 let stored: (u16, AccountPickle) =
                     serde_json::from_slice(&value).map_err(damaged)?;
@@ -293,7 +295,7 @@ impl Keyring {
                 ratchets.insert(peer, Ratchets::from_stored(stored));
             }
         }
-        let (device, account) = account.ok_or(RestoreError::NoAccount)?;
+        let (device, account) = account.ok_or(StoredStateError::NoAccount)?;
         Ok(Self {
             device,
             account: Account::from_pickle(account),

@@ -178,7 +178,7 @@ impl AccountState {
         Some(StoredRecord { name: RECORD_NAME.to_owned(), value })
     }
 
-    pub(super) fn is_record(record: &StoredRecord) -> bool {
+    pub(super) fn matches_record(record: &StoredRecord) -> bool {
         record.name == RECORD_NAME
     }
 

@@ -209,7 +209,7 @@ impl Contact {
         Some((user, contact))
     }
 
-    pub(super) fn is_record(record: &StoredRecord) -> bool {
+    pub(super) fn matches_record(record: &StoredRecord) -> bool {
         record.name.starts_with(RECORD_PREFIX)
     }
 }

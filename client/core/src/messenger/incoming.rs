@@ -1,8 +1,8 @@
 //! Decrypts received messages, and stores them.
 
 use super::{
-    Action, Change, MessageBody, MessageKey, MessageState, MessengerEvent, MessengerOutput,
-    MessengerState, ReceivedMessage, StoredMessage,
+    Action, Change, LocalMessage, MessageBody, MessageKey, MessageState, MessengerEvent,
+    MessengerOutput, MessengerState, ReceivedMessage,
 };
 use crate::{
     encryption::{Content, ContentKind, DeviceIdentity, MessageHeader, OpenError, is_envelope},
@@ -185,7 +185,7 @@ impl MessengerState {
         };
         self.end_typing_of(&message.from_user, message.from_device, written_at_ms);
         let is_own = message.from_user == self.user;
-        self.store(StoredMessage {
+        self.store(LocalMessage {
             key: MessageKey { from_user: message.from_user.clone(), message_id },
             from_device: message.from_device,
             conversation: if is_own { to_user } else { message.from_user.clone() },
@@ -204,7 +204,7 @@ impl MessengerState {
             Err(error) => MessageBody::Data(error.into_bytes()),
         };
         let ReceivedMessage { message_id, from_user, from_device, .. } = message;
-        self.store(StoredMessage {
+        self.store(LocalMessage {
             conversation: from_user.clone(),
             key: MessageKey { from_user, message_id },
             from_device,
@@ -216,7 +216,7 @@ impl MessengerState {
         });
     }
 
-    fn store(&mut self, message: StoredMessage) {
+    fn store(&mut self, message: LocalMessage) {
         self.missing.remove(&message.key);
         self.unsupported.remove(&message.key);
         self.remember_recipient(&message);
@@ -225,14 +225,10 @@ impl MessengerState {
     }
 
     /// Stores a message that this device cannot read, so that it is not lost.
-    fn store_unread_body(
-        &mut self,
-        message: ReceivedMessage,
-        state: MessageState,
-    ) -> StoredMessage {
+    fn store_unread_body(&mut self, message: ReceivedMessage, state: MessageState) -> LocalMessage {
         self.acknowledge(message.seq);
         let ReceivedMessage { message_id, from_user, from_device, .. } = message;
-        let message = StoredMessage {
+        let message = LocalMessage {
             conversation: from_user.clone(),
             key: MessageKey { from_user, message_id },
             from_device,
@@ -256,7 +252,7 @@ impl MessengerState {
     }
 
     /// Tries to read a message that needed a newer release when it arrived.
-    pub(super) fn hold_for_retry(&mut self, message: StoredMessage) {
+    pub(super) fn hold_for_retry(&mut self, message: LocalMessage) {
         let MessageBody::Unreadable(body) = message.body else { return };
         self.unsupported.insert(message.key.clone());
         let MessageKey { from_user, message_id } = message.key;

@@ -1,6 +1,6 @@
 //! Requests messages again that this device could not decrypt.
 
-use super::{MessageKey, MessengerState, StoredMessage};
+use super::{LocalMessage, MessageKey, MessengerState};
 use crate::{
     encryption::{Content, ContentKind},
     limits::MISSING_MESSAGE_AGE_MAX_MS,
@@ -20,7 +20,7 @@ pub(super) struct MissingMessage {
 
 impl MessengerState {
     /// Remembers a message in the state [`MessageState::Missing`](super::MessageState).
-    pub(super) fn add_missing(&mut self, message: &StoredMessage) {
+    pub(super) fn add_missing(&mut self, message: &LocalMessage) {
         self.last_order += 1;
         let (order, from_device) = (self.last_order, message.from_device);
         let stored_at_ms = message.written_at_ms;

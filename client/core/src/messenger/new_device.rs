@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Action, Change, MessageState, MessengerEvent, MessengerOutput, MessengerState, StoredMessage,
+    Action, Change, LocalMessage, MessageState, MessengerEvent, MessengerOutput, MessengerState,
     link_code::{LinkCode, LinkCodeError},
 };
 use crate::{
@@ -41,7 +41,7 @@ impl NewDeviceSetup {
         StoredRecord { name: format!("{RECORD_PREFIX}{device}"), value }
     }
 
-    pub(super) fn is_record(record: &StoredRecord) -> bool {
+    pub(super) fn matches_record(record: &StoredRecord) -> bool {
         record.name.starts_with(RECORD_PREFIX)
     }
 
@@ -71,7 +71,7 @@ fn state_at_new_device(state: MessageState) -> MessageState {
 
 /// Encodes a message with its state. Returns an empty entry, which the new device skips, if the
 /// message is too long. Only unencrypted messages can be that long.
-fn encode_for_history(message: &StoredMessage) -> Vec<u8> {
+fn encode_for_history(message: &LocalMessage) -> Vec<u8> {
     let mut encoded = message.encode();
     encoded.push(state_at_new_device(message.state) as u8);
     match encoded.len() > HISTORY_MESSAGE_BYTES_MAX {
@@ -192,7 +192,7 @@ impl MessengerState {
     pub fn send_history(
         &mut self,
         for_device: u16,
-        messages: &[Option<StoredMessage>],
+        messages: &[Option<LocalMessage>],
         total: u64,
         now_ms: u64,
     ) -> MessengerOutput {
@@ -272,7 +272,7 @@ impl MessengerState {
         for (position, bytes) in (first..).zip(&part.messages) {
             let Some((state, message)) = bytes.split_last() else { continue };
             let state = MessageState::from_number(*state).unwrap_or(MessageState::ReadReported);
-            let Some(message) = StoredMessage::decode(message, state) else { continue };
+            let Some(message) = LocalMessage::decode(message, state) else { continue };
             if state == MessageState::Missing {
                 self.add_missing(&message);
             } else {

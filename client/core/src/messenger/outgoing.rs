@@ -10,8 +10,8 @@ use switchboard_api::{
 use thiserror::Error;
 
 use super::{
-    Action, Change, EncryptedMessage, KeyRequestPurpose, MessageBody, MessageKey, MessageState,
-    MessengerEvent, MessengerOutput, MessengerState, StoredMessage,
+    Action, Change, EncryptedMessage, KeyRequestPurpose, LocalMessage, MessageBody, MessageKey,
+    MessageState, MessengerEvent, MessengerOutput, MessengerState,
 };
 use crate::{
     encryption::{Content, DeviceIdentity, MessageHeader, OneTimeKey},
@@ -103,7 +103,7 @@ impl MessengerState {
         if length > MESSAGE_BYTES_MAX {
             return Err(WriteError::TooLong { length });
         }
-        let message = StoredMessage {
+        let message = LocalMessage {
             key: MessageKey { from_user: self.user.clone(), message_id },
             from_device: self.device(),
             conversation: to_user.to_vec(),
@@ -123,7 +123,7 @@ impl MessengerState {
     }
 
     /// Queues a stored message for its recipient.
-    pub(super) fn queue_stored(&mut self, message: &StoredMessage) {
+    pub(super) fn queue_stored(&mut self, message: &LocalMessage) {
         if let Some(content) = message.content() {
             self.queue(&message.conversation, message.key.message_id, content, None, true);
         }
@@ -133,7 +133,7 @@ impl MessengerState {
     /// `stored` has all messages in the state [`MessageState::Waiting`], in the order of writing.
     pub(super) fn refresh_waiting<'a>(
         &mut self,
-        stored: impl Iterator<Item = &'a StoredMessage> + Clone,
+        stored: impl Iterator<Item = &'a LocalMessage> + Clone,
     ) {
         let ids: BTreeSet<[u8; 16]> = stored.clone().map(|it| it.key.message_id).collect();
         let mut known = BTreeSet::new();

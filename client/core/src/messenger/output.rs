@@ -2,7 +2,7 @@
 
 use switchboard_api::device::v1::key_request;
 
-use super::stored_message::{MessageKey, MessageState, StoredMessage};
+use super::local_message::{LocalMessage, MessageKey, MessageState};
 use crate::encryption::StoredRecord;
 
 /// The result of a call. First store all changes in one transaction, then carry out the actions in
@@ -30,20 +30,20 @@ pub enum Change {
     },
     /// Adds a message. An existing message with the same key is replaced only if it could not be
     /// read. Otherwise it stays, and the event for the new message must not be shown.
-    AddMessage(StoredMessage),
+    AddMessage(LocalMessage),
     /// Adds a message of the history, before all messages that this device has received itself. An
     /// existing message with the same key stays, unless it could not be read.
     AddHistory {
         /// Ascending in the order of the history, from 1.
         position: u64,
         /// The message.
-        message: StoredMessage,
+        message: LocalMessage,
     },
     /// Marks a message of this user as [`MessageState::Refused`].
     Refuse {
         /// The message.
         message: MessageKey,
-        /// The reason as text, for [`StoredMessage::refusal`].
+        /// The reason as text, for [`LocalMessage::refusal`].
         reason: String,
     },
     /// Raises the state of a message. If the message has this state or a higher one, nothing
@@ -130,7 +130,7 @@ pub struct EncryptedMessage {
 #[non_exhaustive]
 pub enum MessengerEvent {
     /// A new message of another user, or one that this user has sent from another device.
-    Message(StoredMessage),
+    Message(LocalMessage),
     /// A message of this device has reached a state.
     State {
         /// The other user of the conversation.

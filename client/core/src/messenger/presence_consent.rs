@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{Change, MessengerState, StoredMessage};
+use super::{Change, LocalMessage, MessengerState};
 use crate::encryption::StoredRecord;
 
 /// The record of the setting. Its value is one byte, which is 1 if presence is allowed.
@@ -29,7 +29,7 @@ impl PresenceConsent {
         StoredRecord { name: SETTING_RECORD.to_owned(), value: vec![is_allowed.into()] }
     }
 
-    pub(super) fn is_record(record: &StoredRecord) -> bool {
+    pub(super) fn matches_record(record: &StoredRecord) -> bool {
         record.name == SETTING_RECORD || record.name.starts_with(RECIPIENT_PREFIX)
     }
 
@@ -50,7 +50,7 @@ impl MessengerState {
     }
 
     /// Remembers the recipient of a message, if this user has written it.
-    pub(super) fn remember_recipient(&mut self, message: &StoredMessage) {
+    pub(super) fn remember_recipient(&mut self, message: &LocalMessage) {
         let (recipients, user) = (&mut self.presence_consent.recipients, &message.conversation);
         if message.key.from_user != self.user || recipients.contains(user) {
             return;

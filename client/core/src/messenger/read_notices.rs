@@ -31,7 +31,7 @@ pub(super) struct ReadNotice {
 }
 
 impl ReadNotice {
-    pub(super) fn is_record(record: &StoredRecord) -> bool {
+    pub(super) fn matches_record(record: &StoredRecord) -> bool {
         record.name.starts_with(RECORD_PREFIX)
     }
 

@@ -9,7 +9,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Action, Change, MessengerOutput, MessengerState, StoredMessage};
+use super::{Action, Change, LocalMessage, MessengerOutput, MessengerState};
 use crate::encryption::{Content, StoredRecord};
 
 const RECORD_PREFIX: &str = "resend-";
@@ -36,7 +36,7 @@ enum ResendProgress {
 }
 
 impl ResendRequest {
-    pub(super) fn is_record(record: &StoredRecord) -> bool {
+    pub(super) fn matches_record(record: &StoredRecord) -> bool {
         record.name.starts_with(RECORD_PREFIX)
     }
 
@@ -126,17 +126,17 @@ impl MessengerState {
     pub fn send_again(
         &mut self,
         request_id: [u8; 16],
-        message: Option<&StoredMessage>,
+        message: Option<&LocalMessage>,
         now_ms: u64,
     ) -> MessengerOutput {
         self.call(now_ms, |messenger| {
             let Some(request) = messenger.resend_requests.get(&request_id) else { return };
             let (for_user, for_device) = (request.for_user.clone(), request.for_device);
             // Only the recipient and the user's own devices may have a message.
-            let is_reader = |message: &&StoredMessage| {
+            let is_reader = |message: &&LocalMessage| {
                 for_user == messenger.user || message.conversation == for_user
             };
-            let Some(mut content) = message.filter(is_reader).and_then(StoredMessage::content)
+            let Some(mut content) = message.filter(is_reader).and_then(LocalMessage::content)
             else {
                 return messenger.end_resend_request(request_id);
             };

@@ -4,11 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    HeldMessages, MessageKey, MessageState, MessengerState, StoredMessage, account::AccountState,
+    HeldMessages, LocalMessage, MessageKey, MessageState, MessengerState, account::AccountState,
     contact::Contact, new_device::NewDeviceSetup, presence_consent::PresenceConsent,
     read_notices::ReadNotice, resends::ResendRequest,
 };
-use crate::encryption::{Keyring, RestoreError, StoredRecord};
+use crate::encryption::{Keyring, StoredRecord, StoredStateError};
 
 impl MessengerState {
     /// Restores a device from its records. `unfinished` has its messages in the states
@@ -19,30 +19,30 @@ impl MessengerState {
     /// When a record is damaged or missing.
     pub fn restore(
         records: impl IntoIterator<Item = StoredRecord>,
-        unfinished: impl IntoIterator<Item = StoredMessage>,
-    ) -> Result<Self, RestoreError> {
+        unfinished: impl IntoIterator<Item = LocalMessage>,
+    ) -> Result<Self, StoredStateError> {
         let (mut account, mut contacts, mut setups) = (None, BTreeMap::new(), BTreeMap::new());
         let (mut resend_requests, mut keyring) = (BTreeMap::new(), Vec::new());
         let (mut read_notices, mut consent) = (BTreeMap::new(), PresenceConsent::default());
         for record in records {
-            let damaged = || RestoreError::Damaged { name: record.name.clone() };
-            if Contact::is_record(&record) {
+            let damaged = || StoredStateError::Damaged { name: record.name.clone() };
+            if Contact::matches_record(&record) {
                 contacts.extend([Contact::from_record(&record).ok_or_else(damaged)?]);
-            } else if AccountState::is_record(&record) {
+            } else if AccountState::matches_record(&record) {
                 account = Some(AccountState::from_record(&record).ok_or_else(damaged)?);
-            } else if NewDeviceSetup::is_record(&record) {
+            } else if NewDeviceSetup::matches_record(&record) {
                 setups.extend(NewDeviceSetup::from_record(&record).ok_or_else(damaged)?);
-            } else if ResendRequest::is_record(&record) {
+            } else if ResendRequest::matches_record(&record) {
                 resend_requests.extend([ResendRequest::from_record(&record).ok_or_else(damaged)?]);
-            } else if ReadNotice::is_record(&record) {
+            } else if ReadNotice::matches_record(&record) {
                 read_notices.extend([ReadNotice::from_record(&record).ok_or_else(damaged)?]);
-            } else if PresenceConsent::is_record(&record) {
+            } else if PresenceConsent::matches_record(&record) {
                 consent.add_record(record);
             } else {
                 keyring.push(record);
             }
         }
-        let account = account.ok_or(RestoreError::NoAccount)?;
+        let account = account.ok_or(StoredStateError::NoAccount)?;
         let mut messenger = Self::with_keys(Keyring::restore(keyring)?, account);
         (messenger.contacts, messenger.setups) = (contacts, setups);
         messenger.resend_requests = resend_requests;
@@ -68,9 +68,9 @@ impl MessengerState {
     pub fn reload(
         &mut self,
         records: Vec<StoredRecord>,
-        unfinished: Vec<StoredMessage>,
+        unfinished: Vec<LocalMessage>,
         held: HeldMessages,
-    ) -> Result<(), RestoreError> {
+    ) -> Result<(), StoredStateError> {
         let restored = match records.is_empty() {
             // Nothing was ever stored, so no keys were published.
             true => Self::new(&self.user[..], self.device()),
@@ -98,8 +98,8 @@ impl MessengerState {
     pub fn refresh(
         &mut self,
         records: Vec<StoredRecord>,
-        unfinished: &[StoredMessage],
-    ) -> Result<(), RestoreError> {
+        unfinished: &[LocalMessage],
+    ) -> Result<(), StoredStateError> {
         if records.is_empty() {
             // No process has stored anything yet.
             return Ok(());

@@ -11,8 +11,8 @@ use switchboard_api::{
 use switchboard_core::{
     MessengerState, StoredRecord,
     messenger::{
-        Action, Change, EncryptedMessage, MessageBody, MessageKey, MessageState, MessengerEvent,
-        MessengerOutput, ReceivedMessage, StoredMessage,
+        Action, Change, EncryptedMessage, LocalMessage, MessageBody, MessageKey, MessageState,
+        MessengerEvent, MessengerOutput, ReceivedMessage,
     },
     protocol::KeyStatus,
 };
@@ -46,7 +46,7 @@ pub(crate) struct TestDevice {
     name: DeviceName,
     pub(crate) messenger: MessengerState,
     records: BTreeMap<String, Vec<u8>>,
-    pub(crate) messages: Vec<StoredMessage>,
+    pub(crate) messages: Vec<LocalMessage>,
     pub(crate) events: Vec<MessengerEvent>,
     /// Actions that are still to be carried out.
     actions: VecDeque<Action>,
@@ -77,7 +77,7 @@ impl TestDevice {
         *record = text.replace(from, to).into_bytes();
     }
 
-    fn find(&mut self, key: &MessageKey) -> Option<&mut StoredMessage> {
+    fn find(&mut self, key: &MessageKey) -> Option<&mut LocalMessage> {
         self.messages.iter_mut().find(|message| message.key == *key)
     }
 
@@ -123,10 +123,10 @@ impl TestDevice {
     }
 
     /// What a process reads from the database at its start: the records and unfinished messages.
-    pub(crate) fn stored(&self) -> (Vec<StoredRecord>, Vec<StoredMessage>) {
+    pub(crate) fn stored(&self) -> (Vec<StoredRecord>, Vec<LocalMessage>) {
         let records = self.records.clone().into_iter();
         let records = records.map(|(name, value)| StoredRecord { name, value });
-        let is_unfinished = |it: &&StoredMessage| it.state <= MessageState::Waiting;
+        let is_unfinished = |it: &&LocalMessage| it.state <= MessageState::Waiting;
         (records.collect(), self.messages.iter().filter(is_unfinished).cloned().collect())
     }
 
@@ -162,7 +162,7 @@ impl TestDevice {
     /// The texts of a conversation, in the order of storing.
     pub(crate) fn texts(&self, with: &str) -> Vec<String> {
         let messages = self.messages.iter().filter(|it| it.conversation == with.as_bytes());
-        let text = |message: &StoredMessage| match &message.body {
+        let text = |message: &LocalMessage| match &message.body {
             MessageBody::Text(text) => Some(text.clone()),
             _ => None,
         };

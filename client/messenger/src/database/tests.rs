@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use switchboard_core::{
     StoredRecord,
-    messenger::{Change, MessageBody, MessageKey, MessageState, StoredMessage},
+    messenger::{Change, LocalMessage, MessageBody, MessageKey, MessageState},
 };
 
 use super::*;
@@ -15,9 +15,9 @@ fn open(path: &Path) -> Database {
     Database::open(path, &DatabaseKey::from_bytes(KEY)).unwrap()
 }
 
-fn message(id: u8, from: &str, with: &str, text: &str) -> StoredMessage {
+fn message(id: u8, from: &str, with: &str, text: &str) -> LocalMessage {
     let is_own = from != with;
-    StoredMessage {
+    LocalMessage {
         key: MessageKey { from_user: from.into(), message_id: [id; 16] },
         from_device: 1,
         conversation: with.into(),
@@ -37,7 +37,7 @@ fn apply(database: &mut Database, changes: &[Change]) -> Vec<bool> {
     applied
 }
 
-fn add(database: &mut Database, message: &StoredMessage) -> bool {
+fn add(database: &mut Database, message: &LocalMessage) -> bool {
     apply(database, &[Change::AddMessage(message.clone())])[0]
 }
 
@@ -71,7 +71,7 @@ fn a_database_of_the_first_version_opens_whole() {
     assert_eq!(database.records().unwrap().len(), 1);
     let page = database.page(b"bob", None, 10).unwrap();
     let delivered =
-        StoredMessage { state: MessageState::Delivered, ..message(2, "alice", "bob", "hello") };
+        LocalMessage { state: MessageState::Delivered, ..message(2, "alice", "bob", "hello") };
     assert_eq!(page.messages, [message(1, "bob", "bob", "Grüße, 世界 👋"), delivered]);
 }
 
@@ -99,7 +99,7 @@ fn a_message_is_stored_once_and_its_state_only_rises() {
     let states = [MessageState::Read, MessageState::Delivered, MessageState::Read];
     assert_eq!(apply(&mut database, &states.map(raise)), [true, false, false]);
     let found = database.find(&first.key).unwrap().unwrap();
-    assert_eq!(found, StoredMessage { state: MessageState::Read, ..first });
+    assert_eq!(found, LocalMessage { state: MessageState::Read, ..first });
     assert_eq!(database.unfinished().unwrap(), []);
 }
 
@@ -111,7 +111,7 @@ fn a_refused_message_is_stored_with_the_reason() {
     add(&mut database, &written);
     let (key, reason) = (written.key.clone(), "too many messages wait".to_owned());
     apply(&mut database, &[Change::Refuse { message: key, reason: reason.clone() }]);
-    let refused = StoredMessage { state: MessageState::Refused, refusal: Some(reason), ..written };
+    let refused = LocalMessage { state: MessageState::Refused, refusal: Some(reason), ..written };
     assert_eq!(database.page(b"bob", None, 10).unwrap().messages, [refused]);
     assert_eq!(database.unfinished().unwrap(), []);
 }
@@ -122,7 +122,7 @@ fn a_missing_message_is_replaced_when_it_arrives() {
     let mut database = open(&dir.path().join("a.db"));
     let arrived = message(1, "bob", "bob", "hello");
     let body = MessageBody::Unreadable(vec![1]);
-    let missing = StoredMessage { state: MessageState::Missing, body, ..arrived.clone() };
+    let missing = LocalMessage { state: MessageState::Missing, body, ..arrived.clone() };
     assert!(add(&mut database, &missing));
     assert_eq!(database.unfinished().unwrap(), std::slice::from_ref(&missing));
     assert_eq!(database.page(b"bob", None, 10).unwrap().messages, []);
@@ -139,7 +139,9 @@ fn pages_conversations_and_searches_find_messages() {
         let with = if id % 3 == 0 { "carol" } else { "bob" };
         add(&mut database, &message(id, with, with, &format!("Message {id}")));
     }
-    let ids = |page: &Page| page.messages.iter().map(|it| it.key.message_id[0]).collect::<Vec<_>>();
+    let ids = |page: &HistoryPage| {
+        page.messages.iter().map(|it| it.key.message_id[0]).collect::<Vec<_>>()
+    };
     let newest = database.page(b"bob", None, 4).unwrap();
     assert_eq!(ids(&newest), [4, 5, 7, 8]);
     let before = database.page(b"bob", newest.before, 4).unwrap();

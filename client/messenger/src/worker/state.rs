@@ -8,14 +8,14 @@ use std::{
 use switchboard_core::{
     MessengerState,
     messenger::{
-        Action, Change, HeldMessages, MessageKey, MessageState, MessengerEvent, MessengerOutput,
-        ReceivedMessage, ReceivedReceipt, StoredMessage,
+        Action, Change, HeldMessages, LocalMessage, MessageKey, MessageState, MessengerEvent,
+        MessengerOutput, ReceivedMessage, ReceivedReceipt,
     },
 };
 use switchboard_device::{Event, ReceiptState};
 use tokio::sync::oneshot;
 
-use super::{Call, Input, Update, unix_ms};
+use super::{Call, Update, WorkerInput, unix_ms};
 use crate::{
     database::{Database, DatabaseError, DatabaseKey},
     error::MessengerError,
@@ -88,7 +88,7 @@ impl WorkerState {
     /// Handles inputs and calls in one transaction.
     pub(super) fn handle(
         &mut self,
-        inputs: &[Input],
+        inputs: &[WorkerInput],
         mut calls: VecDeque<Call>,
     ) -> Result<PendingEffects, DatabaseError> {
         let mut done = Vec::new();
@@ -126,7 +126,7 @@ impl WorkerState {
     /// transaction.
     fn handle_in_transaction(
         &mut self,
-        inputs: &[Input],
+        inputs: &[WorkerInput],
         calls: &mut VecDeque<Call>,
         done: &mut Vec<oneshot::Sender<Result<(), MessengerError>>>,
         effects: &mut PendingEffects,
@@ -172,30 +172,30 @@ impl WorkerState {
 
     fn handle_input(
         &mut self,
-        input: &Input,
+        input: &WorkerInput,
         effects: &mut PendingEffects,
     ) -> Result<MessengerOutput, DatabaseError> {
         let now_ms = unix_ms();
         Ok(match input {
-            Input::Connected(status) => {
+            WorkerInput::Connected(status) => {
                 self.is_mailbox_read = false;
                 self.report_read(effects)?;
                 self.messenger.connected(*status, now_ms)
             }
-            Input::Disconnected => {
+            WorkerInput::Disconnected => {
                 self.messenger.disconnected();
                 MessengerOutput::default()
             }
-            Input::Event(Event::PushTokenRefused { reason }) => {
+            WorkerInput::Event(Event::PushTokenRefused { reason }) => {
                 effects.updates.push(Update::PushTokenRefused { reason: reason.clone() });
                 MessengerOutput::default()
             }
-            Input::Event(event) => self.handle_event(event, now_ms),
-            Input::Keys { id, response } => {
+            WorkerInput::Event(event) => self.handle_event(event, now_ms),
+            WorkerInput::Keys { id, response } => {
                 self.messenger.receive_keys(*id, response.clone(), now_ms)
             }
-            Input::Tick => self.messenger.tick(now_ms),
-            Input::SignalsDue => self.messenger.poll_signals(now_ms),
+            WorkerInput::Tick => self.messenger.tick(now_ms),
+            WorkerInput::SignalsDue => self.messenger.poll_signals(now_ms),
         })
     }
 
@@ -269,7 +269,7 @@ impl WorkerState {
             let mut known = Vec::new();
             for change in &changes {
                 if !self.database.apply(change)?
-                    && let Change::AddMessage(StoredMessage { key, .. })
+                    && let Change::AddMessage(LocalMessage { key, .. })
                     | Change::RaiseState { message: key, .. } = change
                 {
                     known.push(key);

@@ -4,7 +4,7 @@ use clap::Args;
 use serde::Serialize;
 use switchboard_core::is_envelope;
 use switchboard_device::{Event, Incoming};
-use switchboard_messenger::{MessageBody, StoredMessage};
+use switchboard_messenger::{LocalMessage, MessageBody};
 
 use super::connection_notice::ConnectionNotice;
 use super::encrypted_message::EncryptedMessageCounter;
@@ -63,7 +63,7 @@ impl PrintedMessage {
     }
 
     /// Converts a message from the device's database. The database does not store the seq.
-    pub(super) fn from_stored(message: &StoredMessage) -> PrintedMessage {
+    pub(super) fn from_stored(message: &LocalMessage) -> PrintedMessage {
         let (text, data) = match &message.body {
             MessageBody::Text(text) => (Some(text.clone()), None),
             MessageBody::Data(data) | MessageBody::Unreadable(data) => (None, Some(data)),

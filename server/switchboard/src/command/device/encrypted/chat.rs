@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, io::IsTerminal as _, time::Duration};
 
 use switchboard_messenger::{
-    MessageKey, MessageState, Messenger, MessengerEvent, Page, StoredMessage, Update,
+    HistoryPage, LocalMessage, MessageKey, MessageState, Messenger, MessengerEvent, Update,
 };
 use tokio::time::{Instant, sleep_until};
 
@@ -102,18 +102,21 @@ impl EncryptedChat {
     /// Loads the newest page of this conversation, and earlier pages until there is no gap to the
     /// messages already shown. Also includes this conversation's messages from `unread`, which
     /// covers all conversations.
-    async fn newest_messages(&self, unread: Vec<StoredMessage>) -> Result<Page, CommandError> {
+    async fn newest_messages(
+        &self,
+        unread: Vec<LocalMessage>,
+    ) -> Result<HistoryPage, CommandError> {
         let mut page = self.messenger().page(&self.with[..], None, HISTORY_SHOWN).await?;
         while self.shown.has_gap_before(&page.messages) && page.before.is_some() {
             let earlier = self.messenger().page(&self.with[..], page.before, HISTORY_SHOWN).await?;
-            page = Page { messages: [earlier.messages, page.messages].concat(), ..earlier };
+            page = HistoryPage { messages: [earlier.messages, page.messages].concat(), ..earlier };
         }
         let is_on_page =
-            |message: &StoredMessage| page.messages.iter().any(|other| other.key == message.key);
+            |message: &LocalMessage| page.messages.iter().any(|other| other.key == message.key);
         let mut messages = unread;
         messages.retain(|message| message.conversation == self.with && !is_on_page(message));
         messages.extend(page.messages);
-        Ok(Page { messages, ..page })
+        Ok(HistoryPage { messages, ..page })
     }
 
     async fn run(&mut self) -> Result<(), CommandError> {
@@ -231,7 +234,7 @@ impl EncryptedChat {
     async fn changed_message(
         &mut self,
         event: MessengerEvent,
-    ) -> Result<Option<StoredMessage>, CommandError> {
+    ) -> Result<Option<LocalMessage>, CommandError> {
         match event {
             MessengerEvent::Message(message) if message.conversation == self.with => {
                 return Ok(Some(message));
@@ -256,7 +259,7 @@ impl EncryptedChat {
         Ok(None)
     }
 
-    async fn mark_as_read(&self, message: &StoredMessage) -> Result<(), CommandError> {
+    async fn mark_as_read(&self, message: &LocalMessage) -> Result<(), CommandError> {
         if message.state == MessageState::Unread {
             let MessageKey { from_user, message_id } = message.key.clone();
             self.messenger().show(from_user, vec![message_id]).await?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde::Serialize;
-use switchboard_messenger::{MessageState, MessengerEvent, StoredMessage, Update};
+use switchboard_messenger::{LocalMessage, MessageState, MessengerEvent, Update};
 use switchboard_process::telemetry;
 use tokio::time::timeout;
 
@@ -59,7 +59,7 @@ impl EncryptedDevice {
 
     /// Waits until the store has accepted or refused a message of this device. The message is sent
     /// by whichever command holds the connection.
-    async fn wait_until_answered(&mut self, id: [u8; 16]) -> Result<StoredMessage, CommandError> {
+    async fn wait_until_answered(&mut self, id: [u8; 16]) -> Result<LocalMessage, CommandError> {
         loop {
             let message = self.messenger.sent_message(id).await?;
             if let Some(message) = message.filter(|it| it.state != MessageState::Waiting) {

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use switchboard_messenger::{MessageBody, MessageKey, MessageState, StoredMessage};
+use switchboard_messenger::{LocalMessage, MessageBody, MessageKey, MessageState};
 
 use super::super::chat::{MessageMark, format_body, shorten};
 use crate::command::format::{format_minute, format_user};
@@ -23,7 +23,7 @@ impl ShownMessages {
 
     /// Records `message` as shown and returns the line to print: the whole message if it is new, or
     /// its mark if its state has advanced. Otherwise returns `None`.
-    pub(super) fn update(&mut self, message: &StoredMessage) -> Option<String> {
+    pub(super) fn update(&mut self, message: &LocalMessage) -> Option<String> {
         let seen = self.states.get(&message.key).copied();
         if seen.is_some_and(|seen| seen >= message.state) {
             return None;
@@ -37,8 +37,8 @@ impl ShownMessages {
 
     /// Whether messages may be missing between those already shown and `messages`, because the two
     /// sets do not overlap. False if nothing has been shown yet.
-    pub(super) fn has_gap_before(&self, messages: &[StoredMessage]) -> bool {
-        let is_shown = |message: &StoredMessage| self.states.contains_key(&message.key);
+    pub(super) fn has_gap_before(&self, messages: &[LocalMessage]) -> bool {
+        let is_shown = |message: &LocalMessage| self.states.contains_key(&message.key);
         !self.states.is_empty() && !messages.iter().any(is_shown)
     }
 
@@ -49,18 +49,18 @@ impl ShownMessages {
 }
 
 /// Formats a message with its sender and its delivery mark.
-fn format_message(message: &StoredMessage) -> String {
+fn format_message(message: &LocalMessage) -> String {
     format_with_sender(&format_user(&message.key.from_user), message)
 }
 
 /// Like [`format_message`], with the time.
-pub(super) fn format_earlier(message: &StoredMessage) -> String {
+pub(super) fn format_earlier(message: &LocalMessage) -> String {
     format!("{}  {}", format_minute(message.written_at_ms), format_message(message))
 }
 
 /// Like [`format_earlier`], with the recipient of a message that this user has sent.
-pub(super) fn format_found(message: &StoredMessage) -> String {
-    let StoredMessage { key, conversation, .. } = message;
+pub(super) fn format_found(message: &LocalMessage) -> String {
+    let LocalMessage { key, conversation, .. } = message;
     let mut sender = format_user(&key.from_user);
     if key.from_user != *conversation {
         sender = format!("{sender} to {}", format_user(conversation));
@@ -68,7 +68,7 @@ pub(super) fn format_found(message: &StoredMessage) -> String {
     format!("{}  {}", format_minute(message.written_at_ms), format_with_sender(&sender, message))
 }
 
-fn format_with_sender(sender: &str, message: &StoredMessage) -> String {
+fn format_with_sender(sender: &str, message: &LocalMessage) -> String {
     let warning = if message.is_encrypted { "" } else { " (not encrypted)" };
     let text = body_text(message, format_body);
     let progress = match message.state {
@@ -81,7 +81,7 @@ fn format_with_sender(sender: &str, message: &StoredMessage) -> String {
 
 /// Formats the delivery mark of an outgoing message, with an excerpt of its text. Returns `None`
 /// for a received message.
-fn format_progress(message: &StoredMessage) -> Option<String> {
+fn format_progress(message: &LocalMessage) -> Option<String> {
     let text = body_text(message, |body| shorten(&String::from_utf8_lossy(body)));
     match message.state {
         MessageState::Refused => Some(format!("  not sent: {text} ({})", refusal(message))),
@@ -98,11 +98,11 @@ fn mark(state: MessageState) -> Option<MessageMark> {
     }
 }
 
-fn refusal(message: &StoredMessage) -> &str {
+fn refusal(message: &LocalMessage) -> &str {
     message.refusal.as_deref().unwrap_or("the server has refused it")
 }
 
-fn body_text(message: &StoredMessage, format_text: impl Fn(&[u8]) -> String) -> String {
+fn body_text(message: &LocalMessage, format_text: impl Fn(&[u8]) -> String) -> String {
     match &message.body {
         MessageBody::Text(text) => format_text(text.as_bytes()),
         MessageBody::Data(data) | MessageBody::Unreadable(data) => {
@@ -115,8 +115,8 @@ fn body_text(message: &StoredMessage, format_text: impl Fn(&[u8]) -> String) -> 
 mod tests {
     use super::*;
 
-    fn message(from: &str, state: MessageState) -> StoredMessage {
-        StoredMessage {
+    fn message(from: &str, state: MessageState) -> LocalMessage {
+        LocalMessage {
             key: MessageKey { from_user: from.into(), message_id: [1; 16] },
             from_device: 1,
             conversation: "bob".into(),

@@ -27,7 +27,7 @@ pub enum MessageState {
     Delivered = 3,
     /// The recipient has read it.
     Read = 4,
-    /// The message was refused permanently. [`StoredMessage::refusal`] says why.
+    /// The message was refused permanently. [`LocalMessage::refusal`] says why.
     Refused = 5,
     /// A newer release has written the message. This device reads it after an update.
     Unsupported = 15,
@@ -82,7 +82,7 @@ impl MessageBody {
 
 /// A message in the database of a device.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoredMessage {
+pub struct LocalMessage {
     /// Identifies the message.
     pub key: MessageKey,
     /// The sending device.
@@ -132,7 +132,7 @@ enum BodyRecord {
     Unreadable(Vec<u8>),
 }
 
-impl StoredMessage {
+impl LocalMessage {
     /// Encodes everything except the state, which changes.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
