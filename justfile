@@ -12,6 +12,7 @@ fmt-check:
     cargo fmt --all --check
     cargo fmt --manifest-path client/api/codegen/Cargo.toml --check
     cargo fmt --manifest-path client/web/Cargo.toml --check
+    cargo fmt --manifest-path client/web/bindgen/Cargo.toml --check
 
 clippy:
     cargo clippy --workspace --all-targets -- -D warnings
