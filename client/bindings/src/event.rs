@@ -18,9 +18,9 @@ pub enum Event {
     State { conversation: String, id: String, state: MessageState },
     /// A message was refused permanently.
     NotSent { conversation: String, id: String, reason: String },
-    /// Messages of this user were shown on another device.
+    /// Messages from `user` were shown on another device.
     Shown { user: String, ids: Vec<String> },
-    /// A user has begun or stopped to type.
+    /// A user has started or stopped typing.
     Typing { user: String, typing: bool },
     /// A watched user has become present or absent.
     Presence { user: String, present: bool },
@@ -34,7 +34,7 @@ pub enum Event {
     /// All messages that were waiting when the device connected are stored. All messages of this
     /// device are sent, except those that wait for keys.
     Drained,
-    /// No device of this user encrypts yet. Messages wait until one does.
+    /// No device of `user` encrypts yet. Messages wait until one does.
     WaitingForKeys { user: String },
     /// A user has new devices.
     DevicesAdded { user: String, devices: Vec<u16> },
@@ -44,20 +44,20 @@ pub enum Event {
     KeyChanged { user: String },
     /// The server has returned keys that are not authentic. They were ignored.
     InvalidKeys { user: String, reason: String },
-    /// A message of this user cannot be read. It was requested again.
+    /// A message from `user` cannot be read. It was requested again.
     Unreadable { user: String, reason: String },
-    /// A message that names this user as its sender was ignored, because it is not authentic.
+    /// A message that names `user` as its sender was ignored, because it is not authentic.
     Forged { user: String },
-    /// This user has written a message with a newer release. It appears after an update.
+    /// `user` has written a message with a newer release. It appears after an update.
     UpdateNeeded { user: String },
-    /// This device is new. Pass the code to `link` on another device of the user. If the number is
-    /// taken, linking replaces the device that has it.
+    /// This device is new. Pass the code to `link` on another device of the user. If another device
+    /// has the same device number, linking replaces that device.
     NotLinked { code: String, number_taken: bool },
     /// This device belongs to the account.
     Linked,
     /// Another device has removed this one.
     Removed,
-    /// A new device has got this number of earlier messages. It may be this device.
+    /// Progress of the history transfer to a new device, which may be this device.
     History { device: u16, messages: u64, total: u64, complete: bool },
     /// Another process has changed the database. Load the visible messages again.
     Changed,

@@ -58,7 +58,7 @@ pub struct Message {
 pub struct Page {
     /// The messages, oldest first.
     pub messages: Vec<Message>,
-    /// Pass it to `history` for the messages before these. Unset if there are none.
+    /// The cursor to pass to `history` for older messages. Unset if there are none.
     pub before: Option<i64>,
 }
 

@@ -24,7 +24,7 @@ pub struct Messenger {
     native: Mutex<Option<native::Messenger>>,
     /// Locked by the caller that waits for the next event.
     updates: AsyncMutex<mpsc::Receiver<Update>>,
-    /// The event that has left `updates`, until the application takes it.
+    /// Holds the event received from `updates` until the application takes it.
     next_event: Mutex<Option<Event>>,
 }
 
@@ -56,7 +56,8 @@ impl Messenger {
             native::Messenger::open(user, options.device, path, &key, connection).await
         })
         .await?;
-        // A login replaces the previous session of the device, so it waits for the database.
+        // A login replaces the previous session of the device, so connect only after the database
+        // is open.
         native.connection().go_online();
         Ok(Self {
             native: Mutex::new(Some(native)),
@@ -76,7 +77,7 @@ impl Messenger {
         true
     }
 
-    /// Takes the event that a wait has found. Applications use `events`.
+    /// Takes the event that `wait_for_event` has received. Applications use `events`.
     pub fn take_event(&self) -> Option<Event> {
         self.next_event.lock().take()
     }
@@ -93,7 +94,7 @@ impl Messenger {
         Ok(format_message_id(id))
     }
 
-    /// The application has shown these messages of a user. The user sees them as read.
+    /// Marks messages from `user` as shown. Their sender sees them as read.
     pub async fn mark_shown(&self, user: String, ids: Vec<String>) -> Result<(), MessengerError> {
         let ids = ids.iter().map(|id| parse_message_id(id)).collect::<Result<_, _>>()?;
         with_runtime(self.native()?.show(parse_user(&user)?, ids)).await
@@ -163,7 +164,8 @@ impl Messenger {
         Ok(self.native()?.has_changed_key(parse_user(&user)?).await?)
     }
 
-    /// The person who uses this device has seen that the key of a user has changed.
+    /// Accepts the new key of `user`. Call it when the person who uses this device has seen that
+    /// the key has changed.
     pub async fn confirm_key(&self, user: String) -> Result<(), MessengerError> {
         Ok(self.native()?.confirm_key(parse_user(&user)?).await?)
     }
@@ -194,8 +196,9 @@ impl Messenger {
         Ok(self.native()?.reset_account().await?)
     }
 
-    /// Changes the token that wakes this device up. Without a token, it is not woken up any more.
-    /// A connected device logs in again, and the event `Online` reports that the server knows.
+    /// Changes the token that wakes this device up. Without a token, it is not woken up any more. A
+    /// connected device logs in again, and the event `Online` reports that the server has received
+    /// the change.
     pub async fn set_push_token(&self, token: Option<String>) -> Result<(), MessengerError> {
         let token = token.unwrap_or_default();
         validate::push_token(&token).map_err(MessengerError::invalid)?;

@@ -10,7 +10,7 @@
 //! | module | contents |
 //! |---|---|
 //! | `keyring` | the keys of a device: it encrypts and decrypts |
-//! | `ratchets` | the sessions with one other device |
+//! | `ratchets` | the encryption sessions with one other device |
 //! | `envelope`, `content` | the format of an encrypted message, and of what it contains |
 //! | `signal` | the format and the keys of an encrypted signal |
 //! | `compression` | makes texts shorter |

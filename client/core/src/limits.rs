@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-/// Sessions that are kept with one other device. Usually there is one. Two devices create two
-/// sessions if they write to each other for the first time at the same moment.
+/// Maximum number of encryption sessions that are kept with one other device. Usually there is one.
+/// Two devices create two sessions if they write to each other for the first time at the same
+/// moment.
 pub const SESSIONS_PER_DEVICE_MAX: usize = 5;
 
-/// One-time keys that a device publishes at most.
+/// Maximum number of one-time keys that a device publishes.
 pub const ONE_TIME_KEYS_MAX: usize = 100;
 
 /// A device publishes new one-time keys when fewer than this number are left.
@@ -15,30 +16,31 @@ pub const ONE_TIME_KEYS_MIN: u32 = 25;
 /// A device replaces its fallback key after this time: a week.
 pub const FALLBACK_KEY_LIFE_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 
-/// Removed devices of a user whose keys are kept, because earlier messages may still arrive.
+/// Maximum number of removed devices per user whose keys are kept, because their earlier messages
+/// may still arrive.
 pub const FORMER_DEVICES_MAX: usize = 16;
 
-/// Messages that are sent again for one request of another device.
+/// Maximum number of messages that are sent again for one request from another device.
 pub const RESEND_IDS_MAX: usize = 16;
 
-/// A device stops requesting a message that it could not decrypt after this time: 30 days. The store
-/// keeps messages as long.
+/// A device stops requesting a message that it could not decrypt after this time: 30 days. The
+/// store keeps messages for the same time.
 pub const MISSING_MESSAGE_AGE_MAX_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 
-/// Bytes of the text or of the data in a message. After padding and encryption, it fits into a
-/// message body, even if both users have the maximum number of devices.
+/// Maximum size of a message's text or data, in bytes. After padding and encryption, this size fits
+/// into a message body, even if both users have the maximum number of devices.
 pub const MESSAGE_BYTES_MAX: usize = 55 * 1024;
 
 /// Bytes of messages in one part of the history, unless a single message is longer.
 pub const HISTORY_PART_BYTES: usize = 40 * 1024;
-/// Bytes of one message in the history. With the list of the other user's devices, it fits into a
-/// message body after padding and encryption.
+/// Maximum size of one message in the history, in bytes. Together with the contact's device list,
+/// such a message fits into a message body after padding and encryption.
 pub const HISTORY_MESSAGE_BYTES_MAX: usize = 57 * 1024;
 
-/// The smallest length that a content is padded to.
+/// The smallest length that an encoded `Content` is padded to.
 pub const PADDED_BYTES_MIN: usize = 64;
 
-/// Devices in a list. The store has the same limit for a user.
+/// Maximum number of devices in a device list. The store has the same limit for a user.
 pub const DEVICES_PER_USER_MAX: usize = 16;
 
 /// Messages on a connection that wait for `Accepted`.
@@ -89,7 +91,7 @@ pub const WATCHED_USERS_MAX: usize = 16;
 
 const _: () = {
     assert!(TYPING_INTERVAL_MS < TYPING_LIFE_MS);
-    // One lost signal does not end a presence.
+    // One lost signal does not make a user appear absent.
     assert!(2 * PRESENCE_INTERVAL_MS < PRESENCE_LIFE_MS);
     // A device can ask all watched users at once, and answer them.
     assert!(2 * WATCHED_USERS_MAX < switchboard_api::limits::SIGNALS_BURST as usize);

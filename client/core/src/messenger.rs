@@ -20,9 +20,9 @@
 //! | `own_devices` | publishes the keys of this device, and the list of the user's devices |
 //! | `link_code` | the text with which another device links this one |
 //! | `new_device` | links a new device: passes the user's key and the earlier messages to it |
-//! | `account_reset` | starts the account again, after all other devices were lost |
+//! | `account_reset` | resets the account after all other devices were lost |
 //! | `contact` | the devices of a user |
-//! | `restore` | takes over what the database has |
+//! | `restore` | loads the state from the database |
 //! | `output` | what the caller has to do |
 //!
 //! Invariants:
@@ -82,7 +82,7 @@ pub struct MessengerState {
     keyring: Keyring,
     account: AccountState,
     /// While this device is not linked: the list of the user's devices at the store. This device
-    /// does not know the user's key yet, so the server could have made the list.
+    /// does not know the user's key yet, so the server could have forged the list.
     unconfirmed_list: Option<DeviceList>,
     /// By user. The user of this device is a contact too.
     contacts: BTreeMap<Vec<u8>, Contact>,
@@ -121,7 +121,7 @@ pub struct MessengerState {
 enum KeyRequestPurpose {
     /// Gets the list of a user's devices.
     Devices { user: Vec<u8> },
-    /// Gets keys for new sessions with devices of a user.
+    /// Gets keys for new encryption sessions with devices of a user.
     Sessions { user: Vec<u8> },
     /// Publishes the keys of this device, and possibly a list of the user's devices.
     Publish { list: Option<SignedDeviceList> },
@@ -207,8 +207,8 @@ impl MessengerState {
         devices.iter().map(|identity| identity.device)
     }
 
-    /// The number that this user and another one compare. `None` until the devices of both are
-    /// known.
+    /// Returns the safety number of this device's user and `user`. `None` until the devices of both
+    /// are known.
     #[must_use]
     pub fn safety_number(&self, user: &[u8]) -> Option<SafetyNumber> {
         let own = self.account.user_key()?.public_key();
@@ -222,8 +222,9 @@ impl MessengerState {
         user != self.user && self.contacts.get(user).is_some_and(Contact::has_changed_key)
     }
 
-    /// The person who uses this device has seen that the key of a user has changed. The user's
-    /// devices get the earlier messages that they have requested.
+    /// Accepts the new key of `user`. Call it when the person who uses this device has seen that
+    /// the key has changed. The devices of `user` then get the earlier messages that they have
+    /// requested.
     pub fn confirm_key(&mut self, user: &[u8], now_ms: u64) -> MessengerOutput {
         self.call(now_ms, |messenger| {
             let Some(contact) = messenger.contacts.get_mut(user) else { return };
@@ -234,26 +235,29 @@ impl MessengerState {
         })
     }
 
-    /// The device has connected to a gateway.
+    /// Marks the device as online, and resumes pending requests and sends. Call it when the device
+    /// has connected to a gateway.
     pub fn connected(&mut self, status: KeyStatus, now_ms: u64) -> MessengerOutput {
         (self.is_online, self.key_status) = (true, status);
         self.is_mailbox_read = false;
         self.call(now_ms, Self::retry)
     }
 
-    /// All messages that were waiting when the device connected have arrived.
+    /// Records that the mailbox backlog has arrived, so that history transfers to new devices can
+    /// finish. Call it on `Event::Drained`.
     pub fn drained(&mut self, now_ms: u64) -> MessengerOutput {
         self.is_mailbox_read = true;
         self.call(now_ms, Self::continue_setups)
     }
 
-    /// The connection has ended.
+    /// Marks the device as offline. Call it when the connection has ended.
     pub fn disconnected(&mut self) {
         self.is_online = false;
         self.signals.end_connection();
     }
 
-    /// Retries what waits for the keys of other users. Call it once or twice a minute.
+    /// Retries the work that is waiting for the keys of other users. Call it once or twice a
+    /// minute.
     pub fn tick(&mut self, now_ms: u64) -> MessengerOutput {
         self.call(now_ms, Self::retry)
     }
@@ -275,7 +279,8 @@ impl MessengerState {
         self.continue_setups();
     }
 
-    /// The store has answered a request about keys, or has refused it.
+    /// Handles the store's response to the `Action::RequestKeys` with this `id`. `response` is an
+    /// error if the request was refused.
     pub fn receive_keys(
         &mut self,
         id: u64,
@@ -313,8 +318,8 @@ impl MessengerState {
         }
     }
 
-    /// Asks the store for the devices of a user, whose list has just changed. The answer to a request
-    /// in flight may be older than the change.
+    /// Asks the store for the devices of a user whose device list has just changed. A request in
+    /// flight is repeated, because its answer may be older than the change.
     fn request_changed_devices(&mut self, user: &[u8]) {
         let contact = self.contacts.entry(user.to_vec()).or_default();
         contact.is_request_outdated = contact.is_requested;

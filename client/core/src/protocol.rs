@@ -261,7 +261,8 @@ impl DeviceProtocol {
         Some(event)
     }
 
-    /// From now on, the application acknowledges receipts itself.
+    /// Turns off the automatic acknowledgement of receipts. The application must then call
+    /// `acknowledge` for them.
     pub fn hold_receipts(&mut self) {
         self.holds_receipts = true;
     }

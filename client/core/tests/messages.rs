@@ -170,7 +170,7 @@ fn a_device_that_lost_its_sessions_says_so_and_a_new_session_heals() {
     let (mut alice, mut bob) = alice_and_bob();
     let content = text("hello", "bob");
     assert_eq!(encrypt_and_decrypt(&mut alice, &mut bob, 1, &content), Ok(content.clone()));
-    // Bob answers, so that Alice's later messages no longer start the session.
+    // Bob answers, so that Alice's later messages no longer start the encryption session.
     let answer = header(2, "bob", 1);
     let body = bob.seal(&answer, &text("hi", "alice"), &[alice.identity()], &[]).unwrap();
     alice.open(&answer, &body, &bob.identity(), b"alice").unwrap();

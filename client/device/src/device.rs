@@ -62,7 +62,8 @@ use crate::options::DeviceOptions;
 pub struct Device {
     shared: Arc<SharedDeviceState>,
     mode_change: watch::Sender<ModeChange>,
-    /// The number of the last applied change; `u64::MAX` after the task has ended.
+    /// The number of the last `ModeChange` that the task has applied; `u64::MAX` after the task has
+    /// ended.
     applied_change: watch::Receiver<u64>,
 }
 
@@ -226,8 +227,8 @@ impl Device {
         self.shared.protocol_changed.notify_one();
     }
 
-    /// From now on, the application acknowledges receipts itself, with [`Device::acknowledge`]. For
-    /// applications that store receipts.
+    /// Turns off the automatic acknowledgement of receipts. The application must then acknowledge
+    /// them with [`Device::acknowledge`]. For applications that store receipts.
     pub fn hold_receipts(&self) {
         self.shared.protocol.lock().hold_receipts();
     }

@@ -25,8 +25,8 @@ use cipher::{Cipher, KeyedHash};
 
 use crate::limits::DATABASE_BUSY_TIMEOUT;
 
-/// Ids up to this one are for the history that another device has sent. So it comes before all
-/// other messages.
+/// Ids up to this one are for the history that another device has sent. So that history sorts
+/// before all other messages.
 const HISTORY_ID_MAX: i64 = 1 << 40;
 /// The version of the tables, in `PRAGMA user_version`.
 const VERSION: i64 = 1;
@@ -45,8 +45,8 @@ const TABLES: &str = "
     PRAGMA user_version = 1;
 ";
 
-/// The end of an `INSERT`. It replaces a message with the same key only if that message could not
-/// be read.
+/// The `ON CONFLICT` clause of an `INSERT`. It replaces a message with the same key only if that
+/// message could not be read.
 const REPLACE_UNREAD_BODY: &str = "
     ON CONFLICT (key) DO UPDATE SET state = excluded.state, content = excluded.content,
     conversation = excluded.conversation
@@ -128,7 +128,7 @@ pub struct HistoryPage {
     pub messages: Vec<LocalMessage>,
     /// Number of further messages on this page that cannot be read, because the file is damaged.
     pub damaged: usize,
-    /// Pass it to [`Database::page`] for the messages before these. `None` if there are none.
+    /// The cursor to pass to [`Database::page`] for older messages. `None` if there are none.
     pub before: Option<i64>,
 }
 
@@ -367,8 +367,8 @@ impl Database {
         Ok(found?.pop().and_then(|(_, message)| message))
     }
 
-    /// The newest messages of a conversation, at most `count`. With `before` of an earlier page,
-    /// the messages before that page.
+    /// The newest messages of a conversation, at most `count`. If `before` is the cursor of a page,
+    /// returns only messages that are older than that page.
     ///
     /// # Errors
     /// See [`DatabaseError`].
@@ -423,7 +423,7 @@ impl Database {
         Ok(by_newest_id.into_values().rev().collect())
     }
 
-    /// The newest message of a conversation that is not damaged, with its id.
+    /// Returns the newest undamaged message of a conversation, with its id.
     fn newest_readable(
         &self,
         conversation: KeyedHash,

@@ -10,7 +10,7 @@ pub(crate) const CALLS_QUEUED_MAX: usize = 256;
 pub(crate) const EVENTS_MAX: usize = 1_024;
 /// Messages that are loaded for one part of the history.
 pub(crate) const HISTORY_MESSAGES_MAX: usize = 512;
-/// How often the messenger retries what waits for the keys of other users.
+/// How often the messenger retries the work that is waiting for the keys of other users.
 pub(crate) const TICK_INTERVAL: Duration = Duration::from_secs(30);
 /// Pause after the database could not be written.
 pub(crate) const STORAGE_RETRY_PAUSE: Duration = Duration::from_secs(1);

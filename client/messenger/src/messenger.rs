@@ -45,10 +45,10 @@ use crate::{
 pub struct Messenger {
     user: Arc<[u8]>,
     calls: mpsc::Sender<Call>,
-    /// A change stops the worker. The channel closes when the worker has ended.
+    /// Sending on this channel stops the worker. The channel closes when the worker has ended.
     stop: watch::Sender<()>,
     device: Device,
-    /// A second connection, which can read while the worker writes. Locked during a query.
+    /// A second database connection, which can read while the worker writes. Locked during a query.
     reader: Arc<Mutex<Database>>,
 }
 
@@ -280,8 +280,9 @@ impl Messenger {
         self.read(move |database| database.search(&text, count)).await
     }
 
-    /// The number that this user and another one compare, to make sure that the server has not
-    /// replaced their keys. `None` until the devices of both users are known.
+    /// Returns the safety number of this device's user and `user`. They compare it to make sure
+    /// that the server has not replaced their keys. `None` until the devices of both users are
+    /// known.
     pub async fn safety_number(
         &self,
         user: impl Into<Vec<u8>>,
@@ -297,7 +298,8 @@ impl Messenger {
         self.ask(move |state| state.has_changed_key(&user)).await
     }
 
-    /// The person who uses this device has seen that the key of a user has changed.
+    /// Accepts the new key of `user`. Call it when the person who uses this device has seen that
+    /// the key has changed.
     pub async fn confirm_key(&self, user: impl Into<Vec<u8>>) -> Result<(), MessengerError> {
         let user = user.into();
         self.call(move |state, now_ms| Ok(state.confirm_key(&user, now_ms))).await

@@ -65,7 +65,7 @@ pub enum Update {
     },
 }
 
-/// Changes the state of the device. The number is the time, Unix milliseconds.
+/// Changes the state of the device. The `u64` argument is the current time, Unix milliseconds.
 type CallFunction =
     Box<dyn FnOnce(&mut MessengerState, u64) -> Result<MessengerOutput, MessengerError> + Send>;
 

@@ -55,7 +55,7 @@ pub(crate) fn object(fields: &[(&str, JsValue)]) -> JsValue {
     object.into()
 }
 
-/// The text of a user id. Ids that are not UTF-8 have a text too, so that no two ids have the same.
+/// Converts a user id to text, even if it is not UTF-8. Different ids give different texts.
 pub(crate) fn user_to_text(user: &[u8]) -> String {
     match str::from_utf8(user) {
         Ok(text) if !text.starts_with(BYTES_MARK) => text.to_owned(),
@@ -129,7 +129,7 @@ pub(crate) fn change(change: &Change) -> JsValue {
     }
 }
 
-/// The request to load something from the database, if the action is one.
+/// Converts `LoadSent` or `LoadHistory` to a database request. Returns `None` for other actions.
 pub(crate) fn load_request(action: &Action, own_user: &[u8]) -> Option<JsValue> {
     match action {
         Action::LoadSent { request_id, message_id } => {
@@ -193,7 +193,8 @@ pub fn decode_message(content: &[u8], state: u8) -> JsValue {
     decoded.map_or(JsValue::UNDEFINED, |decoded| message(&decoded))
 }
 
-/// The content of a message of the database, after it was refused. `undefined` if it is damaged.
+/// Adds the reason for a refusal to an encoded message. Returns `undefined` if the message is
+/// damaged.
 #[wasm_bindgen(js_name = withRefusal)]
 #[must_use]
 pub fn with_refusal(content: &[u8], reason: String) -> Option<Vec<u8>> {

@@ -86,7 +86,7 @@ impl DeviceCore {
         Ok(core)
     }
 
-    /// Repeats the reports of shown messages that the store has not accepted.
+    /// Resends the read receipts that the store has not accepted.
     fn report_read(&mut self, unreported: Vec<LocalMessage>) {
         for message in unreported {
             let (user, id) = (message.key.from_user, message.key.message_id);
@@ -150,13 +150,14 @@ impl DeviceCore {
         self.events.extend(output.events);
     }
 
-    /// What to store, and what to load, in this order.
+    /// Takes the pending database operations: the changes to store, then the requests to load.
     #[wasm_bindgen(js_name = takeChanges, unchecked_return_type = "Change[]")]
     pub fn take_changes(&mut self) -> Array {
         self.changes.drain(..).collect()
     }
 
-    /// The answer to `loadSent`. Without `content`, the database does not have the message.
+    /// Handles the result of `loadSent`. `content` is `None` if the database does not have the
+    /// message.
     #[wasm_bindgen(js_name = sentLoaded)]
     pub fn sent_loaded(&mut self, request_id: &[u8], content: Option<Vec<u8>>, state: u8) {
         let Ok(request_id) = request_id.try_into() else { return };
@@ -166,8 +167,8 @@ impl DeviceCore {
         self.collect(output);
     }
 
-    /// The answer to `loadHistory`: the next messages, with the state of each as its last byte, and
-    /// the number of all messages.
+    /// Handles the result of `loadHistory`: the next messages, with the state of each as its last
+    /// byte, and the number of all messages.
     #[wasm_bindgen(js_name = historyLoaded)]
     pub fn history_loaded(&mut self, device: u16, messages: Vec<js_sys::Uint8Array>, total: f64) {
         let decode = |bytes: js_sys::Uint8Array| {
@@ -180,8 +181,8 @@ impl DeviceCore {
         self.collect(output);
     }
 
-    /// Everything of the transaction is stored. Passes on what follows from it, and returns the
-    /// events for the application.
+    /// Carries out the actions of the transaction, and returns the events for the application. Call
+    /// it after all changes are stored.
     #[wasm_bindgen(unchecked_return_type = "any[]")]
     pub fn commit(&mut self) -> Array {
         for input in self.inputs.drain(..) {
@@ -195,7 +196,8 @@ impl DeviceCore {
         self.events.drain(..).filter_map(|event| convert::event(&event)).collect()
     }
 
-    /// Nothing of the transaction is stored. The next one handles the inputs again.
+    /// Abandons a transaction that could not be stored. The next transaction handles the inputs
+    /// again.
     #[wasm_bindgen(js_name = rollBack)]
     pub fn roll_back(&mut self) {
         self.changes.clear();
@@ -263,7 +265,7 @@ impl DeviceCore {
         Ok(())
     }
 
-    /// The application has shown messages of a user.
+    /// Marks messages from the user `from` as shown, and reports them as read.
     #[wasm_bindgen(js_name = markShown)]
     pub fn mark_shown(&mut self, from: &str, ids: Vec<String>) -> Result<(), JsError> {
         let ids = ids.iter().map(|id| id_from_text(id)).collect::<Result<Vec<_>, _>>()?;
@@ -287,7 +289,8 @@ impl DeviceCore {
         Ok(())
     }
 
-    /// The person who uses this device has seen that the key of a user has changed.
+    /// Accepts the new key of `user`. Call it when the person who uses this device has seen that
+    /// the key has changed.
     #[wasm_bindgen(js_name = confirmKey)]
     pub fn confirm_key(&mut self, user: &str) {
         let output = self.messenger.confirm_key(&user_from_text(user), unix_ms());
@@ -301,7 +304,8 @@ impl DeviceCore {
         self.collect(output);
     }
 
-    /// Retries what waits for the keys of other users. Call it once or twice a minute.
+    /// Retries the work that is waiting for the keys of other users. Call it once or twice a
+    /// minute.
     pub fn tick(&mut self) {
         self.queued.push(Input::Tick);
     }
@@ -312,7 +316,7 @@ impl DeviceCore {
         self.messenger.devices(&user_from_text(user)).collect()
     }
 
-    /// The number that this user and another one compare.
+    /// Returns the safety number of this device's user and `user`.
     #[wasm_bindgen(js_name = safetyNumber)]
     #[must_use]
     pub fn safety_number(&self, user: &str) -> Option<String> {

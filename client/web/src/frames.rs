@@ -23,10 +23,11 @@ export type LoginAnswer = { tokenExpiresAt: number } & (
 );
 "#;
 
-/// The connection. `now_ms` is the time since the start of the page.
+/// Methods for the gateway connection. `now_ms` is the time since the page was loaded.
 #[wasm_bindgen]
 impl DeviceCore {
-    /// The first frame of a connection. An empty `push_token` removes the stored one.
+    /// Encodes `Hello`, the first frame of a connection. An empty `push_token` removes the stored
+    /// one.
     #[must_use]
     pub fn hello(&self, token: String, push_token: Option<String>) -> Vec<u8> {
         encode(Frame::Hello(Hello {
@@ -79,7 +80,7 @@ impl DeviceCore {
         }
     }
 
-    /// The connection has ended.
+    /// Handles the end of the connection.
     pub fn disconnected(&mut self, reason: &str) {
         self.protocol.end_connection(&Disconnect::temporary(reason));
     }
@@ -97,19 +98,19 @@ impl DeviceCore {
         self.protocol.wake_at().map(|time| time.as_secs_f64() * 1000.0)
     }
 
-    /// A sign of life.
+    /// Encodes a `Ping` frame, which keeps the connection alive.
     #[must_use]
     pub fn ping() -> Vec<u8> {
         encode(Frame::Ping(Ping::default()))
     }
 
-    /// Replaces the login token of the connection.
+    /// Encodes the frame that replaces the login token of the connection.
     #[must_use]
     pub fn renew(token: String) -> Vec<u8> {
         encode(Frame::Renew(Renew { token }))
     }
 
-    /// The last frame of a connection.
+    /// Encodes `Goodbye`, the last frame of a connection.
     #[must_use]
     pub fn goodbye() -> Vec<u8> {
         encode(Frame::Goodbye(Goodbye {}))

@@ -3,7 +3,8 @@
 use qrcodegen::{QrCode, QrCodeEcc};
 use wasm_bindgen::prelude::{JsError, wasm_bindgen};
 
-/// The square of a QR code, row by row: 1 for a dark module, 0 for a light one.
+/// Encodes `text` as a QR code. Returns its square matrix, row by row: 1 for a dark module, 0 for a
+/// light one.
 #[wasm_bindgen(js_name = encodeQrCode)]
 pub fn encode_qr_code(text: &str) -> Result<Vec<u8>, JsError> {
     let code = &QrCode::encode_text(text, QrCodeEcc::Low).map_err(|_| {

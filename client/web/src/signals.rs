@@ -36,14 +36,14 @@ impl DeviceCore {
         self.messenger.is_presence_allowed()
     }
 
-    /// What the last event `typing` has said about a user.
+    /// Whether `user` is typing, according to the last `typing` event.
     #[wasm_bindgen(js_name = isTyping)]
     #[must_use]
     pub fn is_typing(&self, user: &str) -> bool {
         self.messenger.is_typing(&user_from_text(user))
     }
 
-    /// What the last event `presence` has said about a user.
+    /// Whether `user` is present, according to the last `presence` event.
     #[wasm_bindgen(js_name = isPresent)]
     #[must_use]
     pub fn is_present(&self, user: &str) -> bool {

@@ -15,10 +15,10 @@ const DICTIONARY: &[u8] = include_bytes!("dictionary.txt");
 /// The highest level: a message is too short for the difference in time to matter.
 const LEVEL: i32 = 9;
 
-/// Base-2 logarithm of the distance at which repetitions are found. It covers the dictionary.
+/// Base-2 logarithm of the size of the DEFLATE window. The whole dictionary fits into the window.
 const WINDOW_BITS: u8 = 13;
 
-/// The first size of the buffer for a decompressed text. Most texts are shorter.
+/// The initial size of the buffer for a decompressed text. Most texts are shorter.
 const TEXT_BYTES_USUAL: usize = 1_024;
 
 thread_local! {

@@ -26,8 +26,8 @@ pub enum ContentKind {
     Text(String),
     /// Data of the application.
     Data(Vec<u8>),
-    /// Requests messages again, because the sending device could not decrypt them. This request
-    /// starts a new session, in which they can be encrypted.
+    /// Requests messages again, because the requesting device could not decrypt them. The request
+    /// starts a new encryption session for the repeated messages.
     Resend {
         /// The ids of the messages.
         message_ids: Vec<[u8; 16]>,
@@ -75,13 +75,14 @@ pub struct HistoryPart {
     pub messages_total: u64,
     /// The encoded messages, which this module does not read.
     pub messages: Vec<Vec<u8>>,
-    /// The other users of these messages.
+    /// The contacts with whom these messages were exchanged.
     pub contacts: Vec<KnownContact>,
     /// Whether no further part follows.
     pub is_last: bool,
 }
 
-/// What a device knows of another user. With it, a new device notices if the user's key changes.
+/// A contact as it is passed to a new device, so that the new device can detect a change of the
+/// contact's user key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KnownContact {
     /// The user.
@@ -173,7 +174,7 @@ struct ResendMessage {
 }
 
 impl Content {
-    /// A content for a user, written at `written_at_ms`.
+    /// Creates a `Content` for `to_user`, written at `written_at_ms`.
     #[must_use]
     pub fn new(to_user: impl Into<Vec<u8>>, written_at_ms: u64, kind: ContentKind) -> Self {
         Self { to_user: to_user.into(), written_at_ms, repeats: None, kind }
@@ -214,7 +215,8 @@ impl Content {
         .encode_to_vec()
     }
 
-    /// Returns `None` if the bytes are not a content, or if this release does not know its kind.
+    /// Returns `None` if the bytes are not an encoded `Content`, or if this release does not know
+    /// its kind.
     pub(crate) fn decode(bytes: &[u8]) -> Option<Self> {
         let ContentMessage { to_user, written_at_ms, kind, repeats } =
             ContentMessage::decode(bytes).ok()?;

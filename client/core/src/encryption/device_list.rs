@@ -108,7 +108,7 @@ impl DeviceList {
 }
 
 impl SignedDeviceList {
-    /// Takes a list from the server. [`Self::verify`] checks it.
+    /// Wraps a list from the server without checking it. Call [`Self::verify`] before trusting it.
     #[must_use]
     pub fn from_bytes(bytes: Vec<u8>) -> Self {
         Self(bytes)

@@ -35,7 +35,7 @@ pub(crate) struct Envelope {
     pub(crate) keys: Vec<WrappedKey>,
 }
 
-/// The content key, encrypted in the session with one device.
+/// The content key, encrypted for one device with that device's encryption session.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct WrappedKey {
     /// Whether the device belongs to the sender's user and not to the recipient.
@@ -53,14 +53,14 @@ pub(crate) struct WrappedKey {
 /// The secret that each device gets through its session.
 ///
 /// The digest binds the key to one ciphertext. Without it, a device that knows the key could
-/// encrypt another content and present it to the other devices as the sender's.
+/// encrypt a different `Content` and present it to the other devices as the sender's.
 pub(crate) struct ContentKey {
     key: [u8; KEY_BYTES],
     ciphertext_digest: [u8; DIGEST_BYTES],
 }
 
 impl Envelope {
-    /// Encrypts a content. The caller must add the wrapped keys to the envelope.
+    /// Encrypts a `Content`. The caller must add the wrapped keys to the envelope.
     pub(crate) fn seal(header: &MessageHeader<'_>, content: &Content) -> (Self, ContentKey) {
         // A new secret key of Curve25519 consists of 32 random bytes, which serve as the content
         // key.
@@ -75,7 +75,7 @@ impl Envelope {
         (envelope, ContentKey { key, ciphertext_digest })
     }
 
-    /// The body of the message.
+    /// Encodes the envelope as a message body.
     pub(crate) fn to_body(&self) -> Vec<u8> {
         [&MAGIC[..], &[VERSION], &self.encode_to_vec()].concat()
     }
@@ -89,7 +89,8 @@ impl Envelope {
         }
     }
 
-    /// The key for a device. `is_own` says whether the device belongs to the sender's user.
+    /// Returns the wrapped content key for `device`. `is_own` says whether the device belongs to
+    /// the sender's user.
     pub(crate) fn key_for(&self, is_own: bool, device: u16) -> Option<&WrappedKey> {
         self.keys.iter().find(|key| key.is_own == is_own && key.device == u32::from(device))
     }
@@ -144,7 +145,7 @@ impl ContentKey {
     }
 }
 
-/// Each key encrypts one content, so the nonce can be constant.
+/// Each key encrypts only one `Content`, so the nonce can be constant.
 fn nonce() -> Nonce {
     Nonce::default()
 }

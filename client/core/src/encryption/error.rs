@@ -1,9 +1,9 @@
 //! The errors: one enum for each operation.
 
-/// Why a content was not encrypted.
+/// Why a `Content` was not encrypted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SealError {
-    /// There is no session with this device: claim one of its keys and call
+    /// There is no encryption session with `device`: claim one of its keys and call
     /// [`Keyring::start_session`](crate::Keyring::start_session).
     #[error("no session with device {device}: claim one of its one-time keys first")]
     NoSession {
@@ -55,8 +55,8 @@ pub enum OpenError {
     /// 40 skipped messages.
     #[error("the message was decrypted before")]
     Repeated,
-    /// A device with other keys has sent the message. It may have had the number of the sender
-    /// before.
+    /// A device with other keys has sent the message. It may be an earlier device with the same
+    /// device number.
     #[error("the message was sent by a device with other keys")]
     OtherDevice,
     /// The message was changed, or belongs to another sender, recipient or message id.

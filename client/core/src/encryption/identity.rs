@@ -15,7 +15,7 @@ pub struct DeviceIdentity {
     pub signing_key: Ed25519PublicKey,
 }
 
-/// A key of a device, with which one other device starts a session.
+/// A key that a device publishes, so that one other device can start an encryption session with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OneTimeKey {
     /// The public key.
@@ -28,7 +28,7 @@ impl DeviceIdentity {
     /// Length of [`Self::to_bytes`].
     pub(crate) const BYTES: usize = 66;
 
-    /// The number and the public keys.
+    /// Encodes the device number and the public keys.
     pub(crate) fn to_bytes(self) -> Vec<u8> {
         let number = self.device.to_le_bytes();
         [&number[..], self.agreement_key.as_bytes(), self.signing_key.as_bytes()].concat()

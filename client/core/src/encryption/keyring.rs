@@ -30,7 +30,7 @@ impl std::fmt::Debug for StoredRecord {
     }
 }
 
-/// The private keys of one device, and its sessions with other devices.
+/// The private keys of one device, and its encryption sessions with other devices.
 ///
 /// After each call that changes the keyring, store the result of [`Self::take_changes`] in one
 /// transaction with the result of that call. Only then send the encrypted message, or acknowledge
@@ -145,7 +145,8 @@ impl Keyring {
         self.start_session_with_trusted_key(user, device, key.key)
     }
 
-    /// Like [`Self::start_session`], with a key that this device has not got from the server.
+    /// Like [`Self::start_session`], but checks no signature, because the key did not come from the
+    /// server.
     pub(crate) fn start_session_with_trusted_key(
         &mut self,
         user: &[u8],
@@ -162,7 +163,7 @@ impl Keyring {
         Ok(())
     }
 
-    /// Encrypts a content for all devices of the recipient, and for the other devices of the
+    /// Encrypts a `Content` for all devices of the recipient, and for the other devices of the
     /// sender. The result is the body of the message.
     ///
     /// # Errors
@@ -308,7 +309,7 @@ impl Keyring {
 }
 
 /// The version of Olm that was audited. Its message authentication code has only 8 bytes. This
-/// suffices, because the content has its own code of 16 bytes.
+/// suffices, because the content has its own authentication tag of 16 bytes.
 const CONFIG: SessionConfig = SessionConfig::version_1();
 
 /// The name of the record with the device's own keys. Names of other records begin with `peer-`.

@@ -1,8 +1,8 @@
-//! Hides the exact length of a content.
+//! Hides the exact length of an encoded `Content`.
 //!
 //! Lengths are rounded up so that at most 12 % is added and that few different lengths remain: the
 //! "Padmé" scheme of Nikitin et al., "Reducing Metadata Leakage from Encrypted Files and
-//! Communication with PURBs", 2019. Short contents all get the same length.
+//! Communication with PURBs", 2019. All short messages get the same length.
 
 use crate::limits::PADDED_BYTES_MIN;
 

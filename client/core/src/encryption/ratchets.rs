@@ -1,4 +1,4 @@
-//! The sessions with one other device.
+//! The encryption sessions with one other device.
 //!
 //! A session is a double ratchet: each message has a key of its own, which is forgotten after use.
 //! Usually two devices have one session. If they write to each other for the first time at the same
@@ -59,7 +59,7 @@ impl Ratchets {
         Err(if is_repeated { OpenError::Repeated } else { OpenError::NoSession })
     }
 
-    /// Replaces a session by its state after a decrypted message.
+    /// Advances the session to the state in `decrypted`, which uses up the message's key.
     pub(crate) fn accept(&mut self, decrypted: Decrypted) {
         if let Some(position) = decrypted.position {
             self.sessions.remove(position);

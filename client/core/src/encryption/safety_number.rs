@@ -9,7 +9,7 @@ use vodozemac::Ed25519PublicKey;
 const ITERATIONS: u32 = 5_200;
 const GROUPS_PER_USER: usize = 6;
 
-/// Sixty digits that depend on the keys of two users. They compare the digits in person or by
+/// Sixty digits that depend on the keys of two users. The users compare the digits in person or by
 /// phone. The digits differ if the server has given one of the users a wrong key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct SafetyNumber([[u32; GROUPS_PER_USER]; 2]);

@@ -1,7 +1,7 @@
 //! The format and the keys of an encrypted signal. `docs/encryption.md` has a table of the bytes.
 //!
-//! Two devices derive the key from their agreement keys. So a signal changes no session, and
-//! nothing has to be stored for it.
+//! Two devices derive the key from their agreement keys. So a signal changes no encryption session,
+//! and nothing has to be stored for it.
 
 use chacha20poly1305::XChaCha20Poly1305;
 use chacha20poly1305::aead::{Aead, KeyInit};
@@ -16,7 +16,8 @@ use crate::limits::DEVICES_PER_USER_MAX;
 
 const VERSION: u8 = 1;
 const NONCE_BYTES: usize = 24;
-/// The part for one device: its number, the kind, the time and the authentication tag.
+/// Bytes for each recipient device: the device number, the kind, the time and the authentication
+/// tag.
 const PART_BYTES: usize = 2 + 1 + 8 + 16;
 
 const _: () = assert!(1 + NONCE_BYTES + DEVICES_PER_USER_MAX * PART_BYTES <= SIGNAL_BYTES_MAX);
@@ -81,7 +82,7 @@ impl SignalCipher {
         to_user: &[u8],
         devices: &[DeviceIdentity],
     ) -> Vec<u8> {
-        // A new secret key consists of random bytes.
+        // A new secret key serves as the source of random bytes for the nonce.
         let random = Curve25519SecretKey::new().to_bytes();
         let nonce: [u8; NONCE_BYTES] = *random.first_chunk().expect("a key is longer");
         let plaintext = [&[content.kind as u8][..], &content.sent_at_ms.to_le_bytes()].concat();

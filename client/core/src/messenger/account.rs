@@ -15,7 +15,8 @@ pub(super) struct AccountState {
     user: Vec<u8>,
     /// `None` until the device is linked.
     user_key: Option<UserKey>,
-    /// Another device of the user sends it back, to prove that it has seen the link code.
+    /// The secret in the link code. The linking device sends the secret back, to prove that it has
+    /// seen the code.
     link_secret: [u8; 16],
     /// The current fallback key of this device, for its link code.
     fallback_key: Curve25519PublicKey,
@@ -29,10 +30,10 @@ pub(super) struct AccountState {
     is_changed: bool,
 }
 
-/// A new start of the account that the store has not accepted yet.
+/// An account reset that the store has not accepted yet.
 #[derive(Debug)]
 struct PendingReset {
-    /// It replaces the current key of the user.
+    /// The key that will replace the current user key.
     user_key: UserKey,
     /// Devices to remove when the store has accepted the new key.
     lost_devices: BTreeSet<u16>,

@@ -1,7 +1,7 @@
-//! Starts the account of a user again, after all other devices were lost.
+//! Resets the account of a user after all other devices were lost.
 //!
-//! The new key of the user is stored before the store gets a list that is signed with it. So a
-//! reset continues after a restart.
+//! The device saves the new user key in its database before it publishes a device list signed with
+//! that key. So a reset continues after a restart.
 
 use super::{MessengerOutput, MessengerState};
 use crate::encryption::SignedDeviceList;
@@ -39,7 +39,7 @@ impl MessengerState {
         self.account.add_lost_devices(others);
         let list = self.next_list(vec![identity]);
         let signed = self.account.new_user_key().map(|key| list.sign(key));
-        // A request without a list may be in flight.
+        // Publish the new list even if a `Publish` request without a list is in flight.
         self.is_publishing = false;
         self.publish_keys(signed);
     }

@@ -20,7 +20,8 @@ pub(super) struct Activities {
 
 impl Activities {
     /// Records that a device is active until `until_ms`, or that it is not active. Returns false,
-    /// and changes nothing, if the signal is repeated or older than another one.
+    /// and changes nothing, if the signal is repeated or older than the newest signal of that
+    /// device.
     pub(super) fn record(
         &mut self,
         device: UserDevice,

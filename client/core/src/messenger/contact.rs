@@ -10,7 +10,7 @@ use crate::encryption::{
     StoredRecord,
 };
 
-/// Records of contacts have names that begin with this.
+/// Prefix of the names of contact records.
 const RECORD_PREFIX: &str = "contact-";
 
 /// A user whose list of devices is known or was requested.
@@ -24,13 +24,14 @@ pub(super) struct Contact {
     key_changed_at_ms: Option<u64>,
     /// Whether a request for the list is in flight.
     pub(super) is_requested: bool,
-    /// Whether the list has changed since this request was made. Then it is requested once more.
+    /// Whether the list has changed since the request in flight was made. If so, the list is
+    /// requested once more.
     pub(super) is_request_outdated: bool,
-    /// The last request for the list that was answered.
+    /// The id of the last answered request for the device list.
     pub(super) answered_request: u64,
     /// Whether the store has no list that this device can use. The list is requested again later.
     pub(super) has_no_usable_list: bool,
-    /// Whether a request for keys for new sessions is in flight.
+    /// Whether a request is in flight that claims keys for new encryption sessions.
     pub(super) is_claiming: bool,
     /// Devices that have published no usable key.
     pub(super) without_keys: BTreeSet<u16>,
@@ -88,13 +89,13 @@ impl Contact {
         self.key_changed_at_ms.take().is_some()
     }
 
-    /// Whether a message is older than a change of the user's key that is not confirmed.
+    /// Whether a message is older than an unconfirmed change of the user's key.
     pub(super) fn is_before_key_change(&self, written_at_ms: u64) -> bool {
         self.key_changed_at_ms.is_some_and(|changed_at_ms| written_at_ms <= changed_at_ms)
     }
 
     /// The keys of the devices that may have sent a message: the current device with this number,
-    /// and those that had it when the store got the message, newest first.
+    /// and removed devices that still had the number when the store got the message, newest first.
     pub(super) fn senders(&self, device: u16, stored_at_ms: u64) -> Vec<DeviceIdentity> {
         let former = self.former_devices.iter().rev();
         let former = former.filter(|former| stored_at_ms < former.removed_at_ms);
@@ -102,8 +103,8 @@ impl Contact {
         known.copied().filter(|identity| identity.device == device).collect()
     }
 
-    /// Whether a removed device has published this key. The store returns it until the device that
-    /// has the number now publishes keys.
+    /// Whether a removed device has published this key. The store hands out such keys until the new
+    /// device with the same number publishes its own.
     pub(super) fn is_key_of_former_device(&self, device: u16, key: &OneTimeKey) -> bool {
         let mut former = self.former_devices.iter().map(|former| &former.identity);
         former.any(|identity| identity.device == device && key.verify(identity).is_ok())
@@ -149,22 +150,22 @@ impl Contact {
         Ok(ListChange { is_key_changed, added, removed })
     }
 
-    /// Takes over what the database has. The state of requests stays.
+    /// Replaces the persistent fields with those of `stored`. Keeps the state of requests.
     pub(super) fn refresh(&mut self, stored: Self) {
         self.verified = stored.verified;
         self.former_devices = stored.former_devices;
         self.key_changed_at_ms = stored.key_changed_at_ms;
     }
 
-    /// What another device of this device's user has to know.
+    /// Exports this contact for the history transfer to a new device.
     pub(super) fn to_known(&self, user: &[u8]) -> Option<KnownContact> {
         let device_list = self.verified.as_ref()?.signed.as_bytes().to_vec();
         let has_changed_key = self.has_changed_key();
         Some(KnownContact { user: user.to_vec(), device_list, has_changed_key })
     }
 
-    /// Adopts what another device of this device's user knows. If that device knows another key,
-    /// the contact's key has changed.
+    /// Imports a contact from a history transfer. If `known` has a different user key, this counts
+    /// as a key change.
     pub(super) fn learn(
         &mut self,
         known: KnownContact,

@@ -49,8 +49,8 @@ pub struct HeldMessages {
 #[derive(Clone, Debug)]
 struct HeldMessage {
     message: ReceivedMessage,
-    /// The id of the last request made before the message arrived. Its answer may be older than the
-    /// sending device.
+    /// The id of the last request made before the message arrived. A device list from this request
+    /// or an earlier one may not contain the sending device yet.
     last_request: u64,
     /// Whether the list of the sender's devices was requested for this message.
     awaits_list: bool,
@@ -93,7 +93,7 @@ impl MessengerState {
         self.held.messages.push_back(held);
         let is_behind_others = self.held.messages.len() > 1;
         if self.is_online && is_behind_others && self.devices(&user).next().is_none() {
-            // The list arrives while the earlier messages wait.
+            // Prefetch the sender's device list while the earlier messages wait.
             self.request_devices(&user);
         }
     }
@@ -129,7 +129,7 @@ impl MessengerState {
     }
 
     /// If this device is not linked, handles the messages that other devices of the user have
-    /// encrypted for it, because they link it. All other messages wait.
+    /// encrypted for it, because linking needs these messages. All other messages wait.
     fn open_messages_of_own_devices(&mut self) {
         for held in std::mem::take(&mut self.held.messages) {
             let is_own = held.message.from_user == self.user;

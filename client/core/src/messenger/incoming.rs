@@ -13,14 +13,15 @@ use crate::{
 pub(super) struct DecryptedMessage {
     content: Content,
     sender: DeviceIdentity,
-    /// Whether the user has signed a list with the sender. Otherwise, only the server names it.
+    /// Whether the sending device is in a verified device list. Otherwise, only the server claims
+    /// that the device belongs to the user.
     is_sender_verified: bool,
 }
 
 impl MessengerState {
-    /// Handles a message. Returns it if the sender's list of devices has to be looked up first,
-    /// because the device is unknown or may have new keys. `is_list_current` means that the list
-    /// was looked up after the message had arrived.
+    /// Handles a message. Returns the message unhandled if the sender's list of devices has to be
+    /// looked up first, because the device is unknown or may have new keys. `is_list_current` means
+    /// that the list was looked up after the message had arrived.
     pub(super) fn open(
         &mut self,
         message: ReceivedMessage,
@@ -44,7 +45,8 @@ impl MessengerState {
                 self.report_unreadable(&message, format!("device {device} was replaced"));
                 self.store_and_request_again(message);
             }
-            // `Repeated` without a seq: the message waited for an update, and its keys are gone.
+            // `Repeated` with seq 0: the message was stored until a newer release could read it,
+            // and its keys are gone.
             Err(OpenError::NoSession | OpenError::NotForThisDevice | OpenError::Repeated) => {
                 let device = message.from_device;
                 let is_listed = self.devices(&message.from_user).any(|listed| listed == device);
@@ -119,8 +121,9 @@ impl MessengerState {
         }
     }
 
-    /// Accepts a message of a device that only the server names as one of this user. The user's key
-    /// comes with a proof. Everything else could be forged by the server.
+    /// Handles a message from a device that belongs to this user only according to the server.
+    /// Trusts only a `UserKeyTransfer`, which the link secret authenticates. The server could have
+    /// forged anything else.
     fn accept_unverified(
         &mut self,
         message: ReceivedMessage,
@@ -132,7 +135,7 @@ impl MessengerState {
                 self.acknowledge(message.seq);
                 self.accept_user_key(&transfer, sender);
             }
-            // The user's devices have the message if it is authentic.
+            // If the message is authentic, the user's other devices can send it again.
             ContentKind::Text(_) | ContentKind::Data(_) => {
                 let message_id = content.repeats.unwrap_or(message.message_id);
                 self.store_and_request_again(ReceivedMessage { message_id, ..message });
@@ -242,7 +245,7 @@ impl MessengerState {
         message
     }
 
-    /// Stores that this device lacks a message, and requests it again.
+    /// Stores a message in the state `Missing`, and requests it again.
     fn store_and_request_again(&mut self, message: ReceivedMessage) {
         let message = ReceivedMessage { body: Vec::new(), ..message };
         let message = self.store_unread_body(message, MessageState::Missing);
@@ -251,7 +254,8 @@ impl MessengerState {
         self.send_waiting(&message.key.from_user);
     }
 
-    /// Tries to read a message that needed a newer release when it arrived.
+    /// Queues an `Unsupported` message for another attempt to read it, because this release may
+    /// support it.
     pub(super) fn hold_for_retry(&mut self, message: LocalMessage) {
         let MessageBody::Unreadable(body) = message.body else { return };
         self.unsupported.insert(message.key.clone());
@@ -268,8 +272,8 @@ impl MessengerState {
         self.hold(received);
     }
 
-    /// The application has shown messages of a user. The sender and the other devices of this user
-    /// learn that they were read.
+    /// Marks messages from `from_user` as shown. Tells the sender and the other devices of this
+    /// device's user that they were read.
     pub fn show(
         &mut self,
         from_user: &[u8],
@@ -299,7 +303,7 @@ impl MessengerState {
         self.output.actions.push(Action::ReportRead { from_user, message_ids });
     }
 
-    /// The store has accepted the report that messages were read.
+    /// Marks messages as `ReadReported`. Call it when the store has accepted their read receipts.
     pub fn read_reported(
         &mut self,
         from_user: &[u8],

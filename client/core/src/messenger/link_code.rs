@@ -5,7 +5,6 @@ use vodozemac::{Curve25519PublicKey, base64_decode, base64_encode};
 
 use crate::{encryption::DeviceIdentity, limits::DEVICES_PER_USER_MAX};
 
-/// Link codes begin with this.
 const PREFIX: &str = "switchboard-link:";
 
 /// Why a device was not linked.
@@ -52,10 +51,10 @@ pub enum LinkCodeError {
 /// The content of a link code. Its bytes are the fields in this order.
 pub(super) struct LinkCode {
     pub(super) identity: DeviceIdentity,
-    /// The linking device sends it back, to prove that it has seen the code.
+    /// The linking device sends this secret back, to prove that it has seen the code.
     pub(super) secret: [u8; 16],
-    /// The linking device starts a session with this key. So the new device need not publish keys,
-    /// which would replace those of another device with its number.
+    /// The linking device starts an encryption session with this key. So the new device need not
+    /// publish keys, which would replace those of another device with its number.
     pub(super) session_key: Curve25519PublicKey,
     pub(super) user: Vec<u8>,
 }
@@ -86,7 +85,7 @@ impl LinkCode {
     }
 }
 
-/// The number of the device that shows a link code.
+/// Returns the device number in a link code.
 ///
 /// # Errors
 /// When the text is not a link code.

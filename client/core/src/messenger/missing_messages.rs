@@ -32,8 +32,9 @@ impl MessengerState {
         });
     }
 
-    /// Queues the requests for missing messages. Each process requests a message once, because other
-    /// devices store requests. Old messages may have been lost with their devices.
+    /// Queues the requests for missing messages. Each process requests a message once, because the
+    /// devices that get a request store it. Old messages are not requested: the devices that had
+    /// them may be lost.
     pub(super) fn request_missing_messages(&mut self) {
         // Only a linked device knows the other devices of its user.
         if !self.is_online || !self.is_linked() {
@@ -53,8 +54,8 @@ impl MessengerState {
         }
     }
 
-    /// Starts a new session with the sender of a message, and asks for the message again. All
-    /// devices of the sending user are asked, because the sending one may be lost.
+    /// Starts a new encryption session with the sender of a message, and asks for the message
+    /// again. All devices of the sending user are asked, because the sending one may be lost.
     fn request_again(&mut self, key: MessageKey, from_device: u16) {
         let MessageKey { from_user, message_id } = key;
         let contact = self.contacts.entry(from_user.clone()).or_default();

@@ -159,7 +159,7 @@ impl MessengerState {
             let (messages_sent, secret) = (setup.messages_sent, setup.secret);
             let identity = DeviceIdentity::from_bytes(&setup.identity);
             if !self.own_devices().iter().any(|known| Some(*known) == identity) {
-                // The next response about the list continues the setup.
+                // The setup continues with the store's next response about the device list.
                 self.change_device_list();
                 continue;
             }
@@ -197,8 +197,9 @@ impl MessengerState {
         now_ms: u64,
     ) -> MessengerOutput {
         self.call(now_ms, |messenger| {
-            // The new device does not get messages that waited for this device before the new one
-            // existed. So the history ends only after they have arrived here.
+            // The new device does not get copies of messages that were in this device's mailbox
+            // before the linking. So the last part of the history waits until this device has
+            // received them.
             let has_all_messages = messenger.is_mailbox_read && messenger.held.is_empty();
             if messages.is_empty() && !has_all_messages {
                 return messenger.repeat_setup(for_device);
@@ -238,7 +239,8 @@ impl MessengerState {
         })
     }
 
-    /// The store has accepted a message of a setup.
+    /// Advances the setup of `device` after the store has accepted the user key transfer or a part
+    /// of the history.
     pub(super) fn confirm_setup(&mut self, device: u16, kind: &ContentKind) {
         let Some(mut setup) = self.setups.get(&device).cloned() else { return };
         setup.is_busy = false;
@@ -250,15 +252,15 @@ impl MessengerState {
                 (setup.messages_sent, setup.is_complete) = (part.messages_sent, part.is_last);
                 self.report_history(device, part);
             }
-            // This is another message, or belongs to an earlier setup.
+            // The message is not a setup step, or belongs to an earlier setup.
             _ => return,
         }
         self.store_setup(device, setup);
         self.continue_setups();
     }
 
-    /// The store has refused a message of a setup, for example because the mailbox is full. The
-    /// step is repeated at the next tick.
+    /// Makes the next tick repeat the current setup step of `device`. Called when the store has
+    /// refused the step's message, for example because the mailbox is full.
     pub(super) fn repeat_setup(&mut self, device: u16) {
         if let Some(setup) = self.setups.get_mut(&device) {
             setup.is_busy = false;
@@ -298,7 +300,8 @@ impl MessengerState {
         }
         let contact = self.contacts.entry(user.clone()).or_default();
         let was_changed = contact.has_changed_key();
-        // An invalid list comes from a faulty device. Then this device asks the store.
+        // An invalid list comes from a faulty device. This device then gets the list from the
+        // store.
         if contact.learn(known, self.now_ms).is_err() {
             return;
         }

@@ -34,8 +34,8 @@ pub enum WriteError {
 pub(super) struct OutgoingQueue {
     /// Messages to all devices, in the order of writing.
     waiting: VecDeque<UnsentMessage>,
-    /// Messages to a single device, such as requests and repeated messages. Each waits for a
-    /// session with this device.
+    /// Messages to a single device, such as requests and repeated messages. Each waits for an
+    /// encryption session with its target device.
     to_single_devices: Vec<UnsentMessage>,
     /// Encrypted messages that the gateway has not accepted yet. If the devices of the recipient
     /// have changed, the gateway refuses them, and they are encrypted again.
@@ -68,9 +68,9 @@ impl OutgoingQueue {
         self.waiting.insert(position, message);
     }
 
-    /// Whether nothing may be sent to all devices until the messages in flight are answered, to
-    /// keep the order. Those that were encrypted for an outdated list of devices will be refused,
-    /// and wait again.
+    /// Whether the messages in `waiting` must be held back until those in flight are answered, to
+    /// keep the order. Messages that were encrypted for an outdated device list will be refused,
+    /// and return to `waiting`.
     fn awaits_refusals(&self, list_version: u64) -> bool {
         let next = self.waiting.front().map_or(0, |next| next.order);
         self.in_flight.iter().any(|message| {
@@ -248,7 +248,8 @@ impl MessengerState {
         devices.iter().any(|it| it.device == number && !self.is_this_device(user, it))
     }
 
-    /// The message is durable at the store, or every device that should have it has it.
+    /// Marks a message as `Sent` if it is in the database. Called when the message is durable at
+    /// the store, or when no other device needs it.
     fn confirm_sent(&mut self, message: &UnsentMessage) {
         if message.is_stored {
             let conversation = message.content.to_user.clone();
@@ -413,7 +414,8 @@ impl MessengerState {
         self.output.events.push(event);
     }
 
-    /// A gateway has accepted a message: it is durable.
+    /// Marks a message as sent, and sends the messages that waited for it. Call it when a gateway
+    /// has accepted the message, which is then durable.
     pub fn accepted(&mut self, message_id: [u8; 16], now_ms: u64) -> MessengerOutput {
         self.call(now_ms, |messenger| {
             let Some((user, message)) = messenger.take_in_flight(message_id) else { return };
@@ -429,7 +431,8 @@ impl MessengerState {
         })
     }
 
-    /// A gateway has refused a message permanently.
+    /// Handles a gateway's permanent refusal of a message. After `DevicesChanged`, the message is
+    /// encrypted again for the recipient's current devices. With any other code, it fails.
     pub fn refused(
         &mut self,
         message_id: [u8; 16],

@@ -56,7 +56,7 @@ pub enum Change {
     },
 }
 
-/// Something that needs the network or the database.
+/// A network or database operation that the caller has to carry out.
 #[derive(Debug, PartialEq)]
 pub enum Action {
     /// Send a message. The result goes to
@@ -227,8 +227,8 @@ pub enum MessengerEvent {
     NotLinked {
         /// The code.
         code: String,
-        /// Whether another device of the user has the number of this device. It is replaced if this
-        /// device is linked. Until then, its keys and its waiting messages are left alone.
+        /// Whether another device of the user has the number of this device. Linking this device
+        /// replaces the other one. Until then, its keys and its waiting messages are left alone.
         is_number_taken: bool,
     },
     /// This device belongs to the account.

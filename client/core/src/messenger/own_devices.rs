@@ -51,7 +51,9 @@ impl MessengerState {
         }
     }
 
-    /// Few of the published one-time keys are left.
+    /// Publishes new one-time keys and a new fallback key. Call it on `Event::KeysLow`. Does
+    /// nothing if keys are already being published, or if the published keys may belong to another
+    /// device with the same number.
     pub fn keys_low(&mut self, now_ms: u64) -> MessengerOutput {
         self.call(now_ms, |messenger| {
             if messenger.owns_mailbox() {
@@ -92,7 +94,7 @@ impl MessengerState {
         DeviceList { user: self.user.clone(), version, devices }
     }
 
-    /// Whether the list that this device knows is the one at the store.
+    /// Whether this device has the same version of its user's device list as the store.
     pub(super) fn is_own_list_current(&self) -> bool {
         self.contacts.get(&self.user).is_some_and(|own| {
             !own.is_requested && own.version() == self.key_status.device_list_version
@@ -122,8 +124,8 @@ impl MessengerState {
         }
     }
 
-    /// Publishes a list of the known devices and this one. For a user whose list is missing or
-    /// outdated at the store.
+    /// Publishes a list of the known devices and this one. Called when the user's list is missing
+    /// or outdated at the store.
     fn create_list(&mut self) {
         let identity = self.keyring.identity();
         let mut devices = self.own_devices();
@@ -283,7 +285,8 @@ impl MessengerState {
         }
     }
 
-    /// The store has accepted a list that this device has signed.
+    /// Adopts a device list that this device has signed and the store has accepted. Tells the
+    /// user's other devices about the new version.
     pub(super) fn accept_own_list(&mut self, list: &SignedDeviceList) {
         let is_new_account = self.finish_reset(list);
         let was_linked = self.is_linked() && !is_new_account;
@@ -293,7 +296,8 @@ impl MessengerState {
         if !was_linked && self.is_linked() {
             self.output.events.push(MessengerEvent::Linked);
         }
-        // Without this message, the other devices would learn of the change when they connect.
+        // Without this message, the other devices would learn of the change only when they next
+        // connect.
         let kind = ContentKind::NewDeviceList { version: self.key_status.device_list_version };
         let content = Content::new(&user[..], self.now_ms, kind);
         let (this_device, devices) = (self.device(), self.own_devices());
@@ -304,7 +308,8 @@ impl MessengerState {
         self.retry();
     }
 
-    /// Another device of this user has changed the list of devices.
+    /// Requests this user's device list if `version`, which another of the user's devices has
+    /// announced, is newer than the known version.
     pub(super) fn learn_list_version(&mut self, version: u64) {
         if version > self.key_status.device_list_version {
             self.key_status.device_list_version = version;
@@ -326,8 +331,9 @@ impl MessengerState {
         code.encode()
     }
 
-    /// If a device of this user has sent the message, returns its keys from the list that is not
-    /// verified yet. A device that is not linked needs them to decrypt the message that links it.
+    /// If a device of this user has sent the message, returns that device's keys from
+    /// `unconfirmed_list`. A device that is not linked needs them to decrypt the message that links
+    /// it.
     pub(super) fn unconfirmed_device(&self, message: &ReceivedMessage) -> Option<DeviceIdentity> {
         let list = self.unconfirmed_list.as_ref()?;
         let is_own = message.from_user == self.user;
@@ -335,7 +341,7 @@ impl MessengerState {
         device.filter(|_| is_own).copied()
     }
 
-    /// Adopts the user's key from the device that links this one. The secret proves that this device
+    /// Adopts the user's key from the device that links this one. The secret proves that `sender`
     /// has seen the link code.
     pub(super) fn accept_user_key(&mut self, transfer: &UserKeyTransfer, sender: DeviceIdentity) {
         if self.unconfirmed_list.is_none() {
@@ -348,7 +354,8 @@ impl MessengerState {
         }
         self.account.set_user_key(UserKey::from_bytes(&transfer.user_key));
         self.account.set_history_source(Some(sender));
-        // The key may be newer than this list, which another key has signed then.
+        // `unconfirmed_list` may have been signed with an older user key, so request the list
+        // again.
         self.unconfirmed_list = None;
         self.request_changed_devices(&user);
     }

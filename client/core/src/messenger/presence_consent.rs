@@ -8,7 +8,7 @@ use crate::encryption::StoredRecord;
 
 /// The record of the setting. Its value is one byte, which is 1 if presence is allowed.
 const SETTING_RECORD: &str = "presence";
-/// Each recipient has a record whose name begins with this. Its value is the user.
+/// Prefix of the names of recipient records. The value of each record is the recipient's user id.
 const RECIPIENT_PREFIX: &str = "recipient-";
 
 /// See the module documentation.

@@ -4,7 +4,8 @@
 //! device that is killed in between sends the notice after the next start.
 //!
 //! One notice at a time is in flight to a device. Messages that are shown meanwhile share the next
-//! notice, so that notices take little of the rate of sends and of the other device's mailbox.
+//! notice, so that notices use little of this device's rate limit and little space in the other
+//! device's mailbox.
 
 use std::collections::BTreeSet;
 
@@ -70,8 +71,9 @@ impl MessengerState {
         self.send_waiting(&user);
     }
 
-    /// Deletes a waiting notice that has room, and returns its messages. They need a notice with a
-    /// new id, because an earlier process may have sent this one.
+    /// Deletes a waiting notice that has room for more message ids, and returns the ids in it. The
+    /// notice that replaces it needs a new id, because an earlier process may have sent the deleted
+    /// notice.
     fn take_waiting_notice(&mut self, for_device: u16, from_user: &[u8]) -> Vec<[u8; 16]> {
         let waiting = self.read_notices.iter().find(|(_, notice)| {
             let has_room = !notice.is_queued && notice.message_ids.len() < READ_IDS_MAX;
@@ -85,7 +87,8 @@ impl MessengerState {
 
     /// Queues the next notice for each device that has none in flight.
     pub(super) fn queue_read_notices(&mut self) {
-        // While this process is offline, another one may send them.
+        // While this process is offline, another process with the same database may send the
+        // notices.
         if !self.is_online {
             return;
         }
@@ -103,8 +106,8 @@ impl MessengerState {
         self.read_notices = notices;
     }
 
-    /// Deletes the notice of a message that was accepted or refused permanently. Returns whether
-    /// the message had one.
+    /// Deletes the notice that message `message_id` carried, after a gateway has accepted or
+    /// permanently refused the message. Returns whether there was such a notice.
     pub(super) fn end_read_notice(&mut self, message_id: [u8; 16]) -> bool {
         let had_notice = self.read_notices.remove(&message_id).is_some();
         if had_notice {
@@ -119,7 +122,8 @@ impl MessengerState {
         conversation: Vec<u8>,
         mut message_ids: Vec<[u8; 16]>,
     ) {
-        // An unreadable message keeps its state. Otherwise its content would never replace it.
+        // An unreadable message keeps its state. Otherwise the readable version could not replace
+        // it later.
         message_ids.retain(|id| {
             let key = MessageKey { from_user: conversation.clone(), message_id: *id };
             !self.missing.contains_key(&key) && !self.unsupported.contains(&key)

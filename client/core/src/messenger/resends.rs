@@ -14,7 +14,7 @@ use crate::encryption::{Content, StoredRecord};
 
 const RECORD_PREFIX: &str = "resend-";
 
-/// A request of another device for a message of this user.
+/// Another device's request to resend a message that this user has written.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct ResendRequest {
     message_id: [u8; 16],
@@ -31,7 +31,7 @@ enum ResendProgress {
     New,
     /// The message is being loaded or sent.
     Loaded,
-    /// The message is older than a change of the user's key that is not confirmed.
+    /// The message is older than an unconfirmed change of the requesting user's key.
     AwaitsConfirmedKey,
 }
 
@@ -114,7 +114,7 @@ impl MessengerState {
             && contact.is_some_and(|contact| contact.is_before_key_change(content.written_at_ms))
     }
 
-    /// Loads the requested message again when the user's key is confirmed.
+    /// Postpones a request until the user's new key is confirmed. The message is then loaded again.
     pub(super) fn postpone_resend(&mut self, request_id: [u8; 16]) {
         if let Some(request) = self.resend_requests.get_mut(&request_id) {
             request.progress = ResendProgress::AwaitsConfirmedKey;
@@ -146,8 +146,8 @@ impl MessengerState {
         })
     }
 
-    /// Deletes the request that a message has answered, if there is one. The message was accepted
-    /// or refused permanently.
+    /// Deletes the request that a message has answered, if there is one. Called when a gateway has
+    /// accepted or permanently refused the message.
     pub(super) fn end_resend_request(&mut self, message_id: [u8; 16]) {
         if self.resend_requests.remove(&message_id).is_some() {
             self.output.changes.push(Change::DeleteRecord { name: record_name(message_id) });

@@ -1,5 +1,5 @@
-//! Takes over what the database has: at the start, after a failed transaction, and after another
-//! process has changed it.
+//! Loads the state from the database: at the start, after a failed transaction, and after another
+//! process has changed the database.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -90,8 +90,9 @@ impl MessengerState {
         Ok(())
     }
 
-    /// Takes over what another process has changed in the database. Messages and requests in flight
-    /// stay, so that [`Self::tick`] sends only what is new. `unfinished` is as in [`Self::restore`].
+    /// Loads the changes that another process has made to the database. Messages and requests in
+    /// flight stay, so that [`Self::tick`] sends only what is new. `unfinished` is as in
+    /// [`Self::restore`].
     ///
     /// # Errors
     /// Like [`Self::restore`]. The state is unchanged then.

@@ -1,6 +1,6 @@
 //! Sends and receives the signals for typing and presence.
 //!
-//! Signals may be lost. So a device repeats them, and what they say expires.
+//! Signals may be lost. So a device repeats them, and the state that they report expires.
 
 use std::collections::BTreeMap;
 
@@ -50,13 +50,15 @@ impl SignalState {
         self.watched.values_mut().for_each(|asked_at_ms| *asked_at_ms = None);
     }
 
-    /// Repeats the events, because those of a failed transaction were not shown.
+    /// Makes the next call report typing and presence again, because the events of a failed
+    /// transaction were not shown.
     pub(super) fn report_again(&mut self) {
         self.typing.report_again();
         self.presence.report_again();
     }
 
-    /// This user has written a message. For its recipient, it acts like [`SignalKind::NotTyping`].
+    /// Ends this user's typing after a message to `to_user`. Sends no signal, because the message
+    /// acts like [`SignalKind::NotTyping`].
     pub(super) fn end_own_typing(&mut self, to_user: &[u8], written_at_ms: u64) {
         self.own_typing.remove(to_user);
         self.last_sent_at_ms = self.last_sent_at_ms.max(written_at_ms.saturating_add(1));
@@ -132,13 +134,13 @@ impl MessengerState {
         Ok(self.poll_signals(now_ms))
     }
 
-    /// What the last [`MessengerEvent::Typing`] has said about a user.
+    /// Whether `user` is typing, according to the last [`MessengerEvent::Typing`].
     #[must_use]
     pub fn is_typing(&self, user: &[u8]) -> bool {
         self.signals.typing.is_reported(user)
     }
 
-    /// What the last [`MessengerEvent::Presence`] has said about a user.
+    /// Whether `user` is present, according to the last [`MessengerEvent::Presence`].
     #[must_use]
     pub fn is_present(&self, user: &[u8]) -> bool {
         self.signals.presence.is_reported(user)
@@ -162,8 +164,8 @@ impl MessengerState {
         })
     }
 
-    /// When to call [`Self::poll_signals`], Unix milliseconds. Every other call may change this
-    /// time, and it may have passed.
+    /// When to call [`Self::poll_signals`], Unix milliseconds. Any other call may change this time.
+    /// It may be in the past.
     #[must_use]
     pub fn signals_wake_at_ms(&self) -> Option<u64> {
         let SignalState { typing, presence, watched, .. } = &self.signals;
@@ -171,7 +173,7 @@ impl MessengerState {
         requests.chain(typing.next_expiry_ms()).chain(presence.next_expiry_ms()).min()
     }
 
-    /// Asks the watched users again, and reports typing and presence that have expired.
+    /// Sends the presence requests that are due, and reports typing and presence that have expired.
     pub fn poll_signals(&mut self, now_ms: u64) -> MessengerOutput {
         self.call(now_ms, |_| {})
     }
@@ -198,7 +200,8 @@ impl MessengerState {
         self.signals.watched = watched;
     }
 
-    /// A message ends the typing that came before it, even if the signal arrives later.
+    /// Marks a device as not typing, because its message has arrived. Typing signals from before
+    /// `written_at_ms` are ignored if they arrive later.
     pub(super) fn end_typing_of(&mut self, user: &[u8], device: u16, written_at_ms: u64) {
         if user != self.user {
             // The last key press may have been in the same millisecond.

@@ -24,7 +24,7 @@ pub struct Disconnect {
 }
 
 impl Disconnect {
-    /// A temporary failure, such as a broken connection.
+    /// Creates a `Disconnect` for a temporary failure, such as a broken connection.
     pub fn temporary(reason: impl Into<String>) -> Self {
         Self {
             reason: reason.into(),
@@ -36,7 +36,7 @@ impl Disconnect {
         }
     }
 
-    /// An error of the gateway that concerns the connection, not a message.
+    /// Converts a gateway error that concerns the connection, not a message.
     pub fn from_error(error: &Error) -> Self {
         let code = error.code();
         let permanent = [Code::Unauthenticated, Code::ExpiredToken, Code::Invalid];
@@ -48,7 +48,7 @@ impl Disconnect {
         }
     }
 
-    /// A request of the gateway to connect elsewhere.
+    /// Converts the gateway's request to connect elsewhere.
     pub fn from_redirect(redirect: Redirect) -> Self {
         let reason = redirect.reason();
         Self {

@@ -56,7 +56,7 @@ pub struct Incoming {
 pub enum Event {
     /// The device is connected to a gateway.
     Online {
-        /// The fencing token of the session. Each new session has a higher token.
+        /// The fencing token of the gateway session. Each new session has a higher token.
         epoch: u64,
         /// Messages that were waiting in the mailbox.
         backlog: u64,

@@ -192,7 +192,7 @@ fn a_changed_key_stays_marked_until_it_is_confirmed_and_new_devices_notice_it() 
         assert_eq!(bob.events.iter().filter(|event| **event == changed).count(), 1, "{name:?}");
         assert!(bob.messenger.has_changed_key(b"alice"), "{name:?}");
     }
-    // A device that is linked now gets the new key, and the mark.
+    // A device that is linked now gets the new key, and learns that the change is unconfirmed.
     cluster.add_linked(BOB_3, BOB);
     assert!(cluster.device(BOB_3).messenger.has_changed_key(b"alice"));
     let now_ms = cluster.now_ms;
@@ -406,7 +406,7 @@ fn a_message_of_a_device_that_is_not_listed_is_reported_and_requested_from_anoth
     cluster.send(ALICE_2, "bob", "from the second");
     cluster.run_device(ALICE_2);
     cluster.run_device(ALICE);
-    // The device is removed before Bob has ever seen a list with it.
+    // The device is removed before Bob has ever seen a device list that contains it.
     let now_ms = cluster.now_ms;
     let alice = cluster.device(ALICE);
     let output = alice.messenger.remove_device(2, now_ms).unwrap();
@@ -676,7 +676,8 @@ fn a_device_is_linked_although_it_knows_only_a_list_from_before_a_reset() {
     }
 }
 
-/// The code of a device as a server could make it, which does not know the secret.
+/// Changes the secret in a link code. A server could forge such a code, because it knows everything
+/// except the secret.
 fn with_wrong_secret(code: &str) -> String {
     // Before the secret, a code has the public keys: 66 bytes, which are 88 characters.
     let secret = code.find(':').unwrap() + 1 + 88;
@@ -775,7 +776,7 @@ fn killed_devices_show_every_message_once_and_in_order() {
                 })
                 .collect();
             let different: BTreeSet<_> = shown.iter().collect();
-            // The device has written the others itself.
+            // The device has written the other messages itself.
             assert_eq!((shown.len(), different.len()), (75, 75), "seed {seed}, {name:?}");
             for sender in ["alice/1", "alice/2", "bob/1", "bob/2"] {
                 let of_sender = texts.iter().filter(|text| text.starts_with(sender));

@@ -37,7 +37,7 @@ fn a_missing_message_still_arrives_after_it_was_read_on_another_device() {
     cluster.send(ALICE, "bob", "first");
     cluster.run();
     cluster.lose_sessions(BOB_2);
-    // This message starts a new session between Bob's devices.
+    // This message starts a new encryption session between Bob's devices.
     cluster.send(BOB_2, "bob", "note");
     cluster.run();
     let id = cluster.send(ALICE, "bob", "second");

@@ -11,7 +11,7 @@ use crate::{
     store::{DeviceName, TestCluster},
 };
 
-/// Alice and Bob have written to each other. Bob has two devices.
+/// Creates a cluster in which Alice and Bob have written to each other. Bob has two devices.
 fn conversation() -> TestCluster {
     let mut cluster = alice_and_bob();
     cluster.add_linked(BOB_2, BOB);
@@ -49,7 +49,7 @@ fn type_to_bob(cluster: &mut TestCluster, is_typing: bool) {
     cluster.call(ALICE, |alice, now_ms| alice.set_typing(b"bob", is_typing, now_ms));
 }
 
-/// Alice presses a key. Returns her signal instead of sending it.
+/// Simulates a key press of Alice. Returns her signal instead of sending it.
 fn typing_signal(cluster: &mut TestCluster) -> Option<Vec<u8>> {
     let now_ms = cluster.now_ms;
     let mut output = cluster.device(ALICE).messenger.set_typing(b"bob", true, now_ms);

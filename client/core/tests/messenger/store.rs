@@ -267,7 +267,7 @@ impl TestCluster {
         self.connect(name);
     }
 
-    /// Deletes the sessions of a device, and starts it again.
+    /// Deletes the encryption sessions of a device, and starts it again.
     pub(crate) fn lose_sessions(&mut self, name: DeviceName) {
         self.device(name).records.retain(|record, _| !record.starts_with("peer-"));
         self.kill(name);

@@ -28,7 +28,7 @@ pub(crate) fn header(id: u8, from: &str, device: u16) -> MessageHeader<'_> {
     MessageHeader { message_id: [id; 16], from_user: from.as_bytes(), from_device: device }
 }
 
-/// Starts a session from `one` to `other`, with a one-time key of `other`.
+/// Starts an encryption session from `one` to `other`, with a one-time key of `other`.
 pub(crate) fn connect(one: &mut Keyring, other_user: &str, other: &mut Keyring) {
     let key = other.create_one_time_keys(1)[0];
     one.start_session(other_user.as_bytes(), &other.identity(), &key).unwrap();

@@ -10,7 +10,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::byte_stream::AnyStream;
 
-/// The stream below a WebSocket, which itself shows only whole messages.
+/// Wraps the stream below a WebSocket to detect partial messages. The WebSocket itself reports only
+/// whole messages.
 #[derive(Debug)]
 pub(super) struct MonitoredStream {
     stream: AnyStream,

@@ -99,7 +99,8 @@ impl WorkerState {
             let mut effects = PendingEffects::default();
             if is_changed {
                 effects.updates.push(Update::Changed);
-                // The other process may have shown messages, but not be connected.
+                // The other process may have shown messages while offline, so their read receipts
+                // may be unsent.
                 self.report_read(&mut effects)?;
             }
             if is_changed || self.is_stale {
@@ -152,7 +153,7 @@ impl WorkerState {
         Ok(())
     }
 
-    /// Takes over the state of the database, and carries out what follows from it. After a failed
+    /// Reloads the state from the database, and resumes the pending work. After a failed
     /// transaction, it is unknown what was sent, so everything in flight is repeated.
     fn reload(
         &mut self,
