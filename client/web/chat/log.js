@@ -40,6 +40,7 @@ export class Log {
     });
     scroller.addEventListener("scroll", () => this.#loadEarlier());
     document.addEventListener("visibilitychange", () => this.#reportShown());
+    new ResizeObserver(() => this.#reportShown()).observe(scroller);
   }
 
   async open(user) {
@@ -163,6 +164,8 @@ export class Log {
 
   #reportShown() {
     if (document.visibilityState !== "visible" || this.#unseen.size === 0) return;
+    // On a narrow screen, the list of conversations hides the log.
+    if (this.scroller.clientHeight === 0) return;
     const ids = [...this.#unseen];
     this.#unseen.clear();
     this.markShown(this.#user, ids).catch(() => ids.forEach((id) => this.#unseen.add(id)));

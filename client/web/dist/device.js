@@ -1,7 +1,7 @@
 import { applyChanges, loadDevice } from "./changes.js";
 import { Connection } from "./connection.js";
 import { MessengerError, OwnerChangedError, reasonOf } from "./errors.js";
-import { listConversations, loadPage, searchMessages } from "./queries.js";
+import { keepUnread, listConversations, loadPage, searchMessages } from "./queries.js";
 import { DeviceCore } from "./switchboard_web.js";
 import { WatchedUsers } from "./watched_users.js";
 const TICK_INTERVAL_MS = 30_000;
@@ -115,7 +115,12 @@ export class Device {
             this.#core.send(id, to, text, data);
         }),
         markShown: async (from, ids) => {
-            await this.#store(() => this.#core.markShown(from, ids));
+            await this.#store(async (transaction) => {
+                if (from === this.#user)
+                    ids = await keepUnread(transaction, from, ids);
+                if (ids.length !== 0)
+                    this.#core.markShown(from, ids);
+            });
             this.#onEvent({ type: "shown", detail: { user: from, ids } });
         },
         history: (user, before, count) => this.#database.read((transaction) => loadPage(transaction, user, before, count)),

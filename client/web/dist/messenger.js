@@ -24,9 +24,8 @@ function checkDevice(device) {
     }
 }
 function checkUser(user) {
-    if (user.startsWith("\uFFFD"))
-        return;
-    const bytes = new TextEncoder().encode(user).length;
+    const isHex = /^\uFFFD([0-9a-f]{2})*$/i.test(user);
+    const bytes = isHex ? (user.length - 1) / 2 : new TextEncoder().encode(user).length;
     if (bytes < 1 || bytes > 64)
         throw new RangeError(`the user id has ${bytes} bytes: use 1 to 64`);
 }
@@ -64,7 +63,8 @@ export class BaseMessenger {
         await this.#call("send", id, to, body);
         return id;
     }
-    markShown(from, ids) {
+    async markShown(from, ids) {
+        checkUser(from);
         return this.#call("markShown", from, ids);
     }
     history(user, { before, count = 50 } = {}) {

@@ -7,3 +7,5 @@ export declare function loadPage(transaction: Transaction, user: string, before:
 export declare function searchMessages(transaction: Transaction, text: string, count: number): Promise<Message[]>;
 /** All conversations, the one with the newest message first. */
 export declare function listConversations(transaction: Transaction): Promise<Conversation[]>;
+/** Those of `ids` that belong to unread messages from a user. */
+export declare function keepUnread(transaction: Transaction, from: string, ids: string[]): Promise<string[]>;

@@ -1,4 +1,4 @@
-import { toMessage } from "./database.js";
+import { toMessage, UNREAD } from "./database.js";
 const SEARCH_BATCH = 250;
 const ID_MAX = Number.MAX_SAFE_INTEGER;
 export async function loadPage(transaction, user, before, count) {
@@ -43,4 +43,8 @@ export async function listConversations(transaction) {
             found.push([id, { user, newest, unread: await transaction.countUnread(user) }]);
     }
     return found.sort(([one], [other]) => other - one).map(([, conversation]) => conversation);
+}
+export async function keepUnread(transaction, from, ids) {
+    const rows = await Promise.all(ids.map((id) => transaction.findMessage(`${id}/${from}`)));
+    return ids.filter((_, at) => rows[at]?.state === UNREAD);
 }

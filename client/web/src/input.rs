@@ -64,6 +64,8 @@ impl DeviceCore {
                     let Some(user) = self.reported.get(&id) else { continue };
                     let reported = self.messenger.read_reported(user, &[id], now_ms);
                     output.changes.extend(reported.changes);
+                    output.actions.extend(reported.actions);
+                    output.events.extend(reported.events);
                 }
                 output
             }

@@ -117,3 +117,27 @@ test("the web chat reaches a gateway on [::1]", { skip: !hasIpv6 }, async (t) =>
   const { page } = await Chat.open(browser, `${server.url}?as=alice`);
   await page.getByText("online", { exact: true }).waitFor();
 });
+
+test("two calls to a frozen tab steal its lock once", async (t) => {
+  const page = await openPage(t);
+  const countSteals = async (options) => {
+    const { SharedDevice } = await import("/dist/browser/shared_device.js");
+    await (await import("/dist/switchboard_web.js")).default();
+    const request = navigator.locks.request.bind(navigator.locks);
+    request("switchboard/heidi/1", () => new Promise(() => undefined)).catch(() => undefined);
+    let steals = 0;
+    navigator.locks.request = (name, { steal }, run) => {
+      if (steal) steals++;
+      return request(name, { steal }, run);
+    };
+    const device = new SharedDevice(options, { emit: () => undefined });
+    // Both calls time out at once.
+    const { setTimeout } = globalThis;
+    globalThis.setTimeout = (expire) => expire();
+    const calls = [device.call("status", []), device.call("status", [])];
+    globalThis.setTimeout = setTimeout;
+    await Promise.all(calls);
+    return steals;
+  };
+  assert.equal(await page.evaluate(countSteals, { user: "heidi", gateways: server.gateways }), 1);
+});

@@ -1,7 +1,8 @@
-/** A long conversation in the web chat. */
+/** The log of a conversation in the web chat. */
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Chat, launchBrowser, problems } from "./browser.mjs";
+import { Chat, launchBrowser, PHONE, problems } from "./browser.mjs";
+import { expectHistory, openDevice } from "./node_device.mjs";
 import { eventually, Server } from "./server.mjs";
 
 const MESSAGES = 750;
@@ -33,4 +34,21 @@ test("distant messages leave the page, and return when the user scrolls to them"
     assert.deepEqual((await scrollTo(1e6)).slice(-50), texts.slice(-50)),
   );
   assert.deepEqual(problems, []);
+});
+
+test("a message stays unread while the list of conversations hides the log", async (t) => {
+  const [server, browser] = await Promise.all([new Server().start(), launchBrowser()]);
+  t.after(() => Promise.all([server.kill(), browser.close()]));
+  const alice = await openDevice(t, server, "alice");
+  const phone = await browser.newContext({ viewport: PHONE });
+  const bob = await Chat.open(phone, `${server.url}?as=bob&to=alice`);
+  await alice.send("bob", "one");
+  await expectHistory(alice, "bob", ["one"], "read");
+  await bob.press("Show conversations");
+  await alice.send("bob", "two");
+  await bob.page.getByRole("button", { name: /1 unread.*two/ }).waitFor();
+  await alice.send("bob", "three");
+  await bob.page.getByLabel("2 unread").waitFor();
+  await bob.page.setViewportSize({ width: 1200, height: 800 });
+  await expectHistory(alice, "bob", ["one", "two", "three"], "read");
 });

@@ -1,7 +1,9 @@
 /** The package in Node.js: its database, and what bad input gets. */
 import assert from "node:assert/strict";
 import { fork } from "node:child_process";
+import { open as openFile } from "node:fs/promises";
 import { after, test } from "node:test";
+import { ClassicLevel } from "classic-level";
 import { qrCode } from "switchboard-client";
 import { expectEvent, expectHistory, openDevice } from "./node_device.mjs";
 import { eventually, kill, newDirectory, run, Server } from "./server.mjs";
@@ -85,6 +87,9 @@ test("wrong arguments and directories get typed errors", async (t) => {
   await assert.rejects(grace.link("no code"), invalid);
   await assert.rejects(grace.setPushToken("x".repeat(5_000)), invalid);
   await assert.rejects(grace.send("", "hello"), RangeError);
+  for (const user of ["", "\uFFFD"]) {
+    await assert.rejects(grace.markShown(user, [crypto.randomUUID()]), RangeError);
+  }
   assert.throws(() => qrCode("x".repeat(5_000)), invalid);
   await assert.rejects(openDevice(t, server, "grace", { directory: undefined }), invalid);
   const open = (user) => openDevice(t, server, user, { directory });
@@ -92,4 +97,41 @@ test("wrong arguments and directories get typed errors", async (t) => {
   await grace.close();
   await assert.rejects(grace.send("bob", "hello"), { code: "closed" });
   await assert.rejects(open("heidi"), { code: "storage", message: /grace\/1, not heidi\/1/ });
+});
+
+test("a waiting message is sent although the application marks it as shown", async (t) => {
+  const directory = newDirectory();
+  const ivan = await openDevice(t, server, "ivan", { directory });
+  await ivan.markShown("ivan", [await ivan.send("judy", "hello")]);
+  await ivan.close();
+  const judy = await openDevice(t, server, "judy");
+  await openDevice(t, server, "ivan", { directory });
+  await expectHistory(judy, "ivan", ["hello"]);
+});
+
+test("a failed sync of the directory closes the messenger", async (t) => {
+  const directory = newDirectory();
+  const kim = await openDevice(t, server, "kim", { directory });
+  const handle = await openFile(directory);
+  const fail = () => Promise.reject(new Error("I/O error"));
+  const sync = t.mock.method(Object.getPrototypeOf(handle), "sync", fail);
+  await handle.close();
+  await assert.rejects(kim.send("bob", "hello"), { code: "closed" });
+  await expectEvent(kim, "storageFailed", /I\/O error/);
+  await kim.close();
+  sync.mock.restore();
+  await openDevice(t, server, "kim", { directory });
+});
+
+test("a failed write that has taken effect is not repeated", async (t) => {
+  const leo = await openDevice(t, server, "leo");
+  const createBatch = ClassicLevel.prototype.batch;
+  t.mock.method(ClassicLevel.prototype, "batch", function () {
+    const batch = createBatch.call(this);
+    const write = batch.write.bind(batch);
+    batch.write = (options) => write(options).then(() => Promise.reject(new Error("I/O error")));
+    return batch;
+  });
+  await assert.rejects(leo.send("bob", "hello"));
+  await assert.rejects(leo.send("bob", "hello"), { code: "closed" });
 });

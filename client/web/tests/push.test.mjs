@@ -101,7 +101,7 @@ test("a closed tab gets a notification, also after a restart of `dev`", async (t
   await eventually(async () => {
     const shown = await bob.page.evaluate(listNotifications);
     await devTools.send("ServiceWorker.deliverPushMessage", { origin, registrationId, data });
-    assert.match(shown.join(), /^(New message|\d new messages) for bob$/);
+    assert.deepEqual(shown, ["New message for bob"]);
   });
 
   await bob.page.goto(address);

@@ -33,7 +33,7 @@ export interface Database {
   /** All changes are durable when this resolves. Writes must not overlap. */
   write<T>(work: (transaction: Transaction) => Promise<T>): Promise<T>;
   close(): Promise<void>;
-  /** Called if the platform closes the database. */
+  /** Called if the platform closes the database, or if a failed write has taken effect. */
   onLost?: (reason: string) => void;
 }
 

@@ -8,7 +8,7 @@ import type { Database, Transaction } from "./database.js";
 import type { DeviceCalls } from "./device_calls.js";
 import { MessengerError, OwnerChangedError, reasonOf } from "./errors.js";
 import type { AnyEvent } from "./listeners.js";
-import { listConversations, loadPage, searchMessages } from "./queries.js";
+import { keepUnread, listConversations, loadPage, searchMessages } from "./queries.js";
 import { DeviceCore } from "./switchboard_web.js";
 import type { Message, MessengerOptions, Status } from "./types.js";
 import { WatchedUsers } from "./watched_users.js";
@@ -165,7 +165,11 @@ export class Device {
         this.#core.send(id, to, text, data);
       }),
     markShown: async (from, ids) => {
-      await this.#store(() => this.#core.markShown(from, ids));
+      await this.#store(async (transaction) => {
+        // An outgoing message that is marked as shown would never be sent.
+        if (from === this.#user) ids = await keepUnread(transaction, from, ids);
+        if (ids.length !== 0) this.#core.markShown(from, ids);
+      });
       this.#onEvent({ type: "shown", detail: { user: from, ids } });
     },
     history: (user, before, count) =>

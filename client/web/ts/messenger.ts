@@ -54,8 +54,8 @@ function checkDevice(device: number): void {
 
 function checkUser(user: string): void {
   // The text of an id that is not UTF-8, as events and messages have it.
-  if (user.startsWith("\uFFFD")) return;
-  const bytes = new TextEncoder().encode(user).length;
+  const isHex = /^\uFFFD([0-9a-f]{2})*$/i.test(user);
+  const bytes = isHex ? (user.length - 1) / 2 : new TextEncoder().encode(user).length;
   if (bytes < 1 || bytes > 64) throw new RangeError(`the user id has ${bytes} bytes: use 1 to 64`);
 }
 
@@ -110,7 +110,8 @@ export class BaseMessenger {
   }
 
   /** The application has shown these messages of a user. The user sees them as read. */
-  markShown(from: string, ids: string[]): Promise<void> {
+  async markShown(from: string, ids: string[]): Promise<void> {
+    checkUser(from);
     return this.#call("markShown", from, ids);
   }
 

@@ -1,5 +1,5 @@
 /** What the application reads from the database. */
-import { toMessage, type Transaction } from "./database.js";
+import { toMessage, UNREAD, type Transaction } from "./database.js";
 import type { Conversation, Message, Page } from "./types.js";
 
 /** Messages that a search reads at once. */
@@ -58,4 +58,14 @@ export async function listConversations(transaction: Transaction): Promise<Conve
     if (newest) found.push([id, { user, newest, unread: await transaction.countUnread(user) }]);
   }
   return found.sort(([one], [other]) => other - one).map(([, conversation]) => conversation);
+}
+
+/** Those of `ids` that belong to unread messages from a user. */
+export async function keepUnread(
+  transaction: Transaction,
+  from: string,
+  ids: string[],
+): Promise<string[]> {
+  const rows = await Promise.all(ids.map((id) => transaction.findMessage(`${id}/${from}`)));
+  return ids.filter((_, at) => rows[at]?.state === UNREAD);
 }

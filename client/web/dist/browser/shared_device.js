@@ -11,7 +11,7 @@ export class SharedDevice {
     #listeners;
     #pending = new Map();
     #running;
-    #endDevice = () => undefined;
+    #ownership;
     #isClosed = false;
     #watch;
     #active = new Map();
@@ -59,7 +59,7 @@ export class SharedDevice {
             this.#channel.postMessage(post);
     }
     #replaceSilentTab(id) {
-        if (!this.#pending.has(id) || this.#running || this.#isClosed)
+        if (!this.#pending.has(id) || this.#ownership || this.#isClosed)
             return;
         if (globalThis.document?.visibilityState === "hidden") {
             const checkAgain = () => this.#replaceSilentTab(id);
@@ -125,18 +125,24 @@ export class SharedDevice {
             this.call("watchPresence", this.#watch).catch(() => undefined);
     }
     #requestLock(steal) {
+        const ownership = new AbortController();
+        const run = () => this.#runDevice(ownership);
+        if (steal)
+            this.#ownership = ownership;
         if (!navigator.locks)
-            return void this.#runDevice();
+            return void run();
         const requestAgain = () => {
             if (!this.#isClosed)
                 this.#requestLock(false);
         };
-        const holding = navigator.locks.request(this.#name, { steal }, () => this.#runDevice());
+        const holding = navigator.locks.request(this.#name, { steal }, run);
         holding.then(requestAgain, (error) => {
+            ownership.abort();
+            if (this.#ownership === ownership)
+                this.#stopDevice();
             const isStolen = error.name === "AbortError";
             if (!isStolen)
                 return this.#reportOpenError(error);
-            this.#stopDevice();
             requestAgain();
         });
     }
@@ -144,26 +150,35 @@ export class SharedDevice {
         this.#rejectPending(toMessengerError(error));
         this.#listeners.emit({ type: "storageFailed", detail: { reason: reasonOf(error) } });
     }
-    async #runDevice() {
-        const ended = new Promise((resolve) => {
-            this.#endDevice = resolve;
-        });
-        while (!this.#isClosed && !this.#running) {
+    async #runDevice(ownership) {
+        const { signal } = ownership;
+        if (this.#isClosed || signal.aborted)
+            return;
+        if (this.#ownership !== ownership)
+            this.#stopDevice();
+        this.#ownership = ownership;
+        const ended = new Promise((resolve) => signal.addEventListener("abort", resolve));
+        while (!signal.aborted && !this.#running) {
             try {
-                this.#running = await this.#openDevice();
+                const device = await this.#openDevice(ownership);
+                if (signal.aborted)
+                    return device.close();
+                this.#running = device;
             }
             catch (error) {
+                if (signal.aborted)
+                    return;
                 this.#reportOpenError(error);
                 await new Promise((resolve) => setTimeout(resolve, OPEN_RETRY_PAUSE_MS));
             }
         }
-        if (this.#isClosed)
-            return this.#stopDevice();
+        if (signal.aborted)
+            return;
         this.#post({ kind: "started" });
         await this.#receive({ kind: "started" });
-        return ended;
+        await ended;
     }
-    async #openDevice() {
+    async #openDevice(ownership) {
         const database = await IndexedDatabase.open(this.#name);
         const device = await Device.open({ database, WebSocket }, this.#options, (event) => {
             this.#post({ kind: "event", event });
@@ -174,13 +189,15 @@ export class SharedDevice {
             if (this.#running !== device)
                 return;
             this.#running = undefined;
-            setTimeout(this.#endDevice, OPEN_RETRY_PAUSE_MS);
+            this.#ownership = undefined;
+            setTimeout(() => ownership.abort(), OPEN_RETRY_PAUSE_MS);
         };
         return device;
     }
     #stopDevice() {
         void this.#running?.close();
         this.#running = undefined;
-        this.#endDevice();
+        this.#ownership?.abort();
+        this.#ownership = undefined;
     }
 }

@@ -1,6 +1,7 @@
 import type { Database, Transaction } from "../database.js";
 export declare class LevelDatabase implements Database {
     #private;
+    onLost?: (reason: string) => void;
     private constructor();
     /** Opens or creates the database of `device`, which is a name like `alice/1`. */
     static open(directory: string, device: string): Promise<Database>;

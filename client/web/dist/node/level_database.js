@@ -1,21 +1,26 @@
 import { mkdir, open } from "node:fs/promises";
 import { dirname, resolve } from "node:path";
 import { ClassicLevel } from "classic-level";
-import { reasonOf } from "../errors.js";
+import { OwnerChangedError, reasonOf } from "../errors.js";
 import { LevelTransaction } from "./level_transaction.js";
 const VERSION = "1";
+async function openDirectory(path) {
+    return process.platform === "win32" ? undefined : open(path);
+}
 async function syncDirectory(path) {
-    if (process.platform === "win32")
-        return;
-    const directory = await open(path);
-    await directory.sync().finally(() => directory.close());
+    const directory = await openDirectory(path);
+    await directory?.sync().finally(() => directory.close());
 }
 export class LevelDatabase {
     #level;
+    #directory;
     #idle = Promise.resolve();
     #needsOpening = true;
-    constructor(directory) {
-        this.#level = new ClassicLevel(directory, { valueEncoding: "buffer" });
+    #failedCommit;
+    onLost;
+    constructor(path, directory) {
+        this.#directory = directory;
+        this.#level = new ClassicLevel(path, { valueEncoding: "buffer" });
     }
     static async open(directory, device) {
         const path = resolve(directory);
@@ -23,7 +28,7 @@ export class LevelDatabase {
         for (let at = path; firstCreated && at.startsWith(firstCreated); at = dirname(at)) {
             await syncDirectory(dirname(at));
         }
-        const database = new LevelDatabase(path);
+        const database = new LevelDatabase(path, await openDirectory(path));
         try {
             await database.write(async (transaction) => {
                 for (const [name, value] of Object.entries({ version: VERSION, device })) {
@@ -49,15 +54,11 @@ export class LevelDatabase {
             if (this.#needsOpening)
                 await this.#openLevel();
             const transaction = new LevelTransaction(this.#level);
+            if (this.#failedCommit && this.#failedCommit === (await transaction.setting("lastCommit"))) {
+                this.#stop("a transaction was stored although its write had failed");
+            }
             const value = await work(transaction);
-            try {
-                if (await transaction.commit())
-                    await syncDirectory(this.#level.location);
-            }
-            catch (error) {
-                this.#needsOpening = true;
-                throw error;
-            }
+            await this.#commit(transaction);
             return value;
         });
         this.#idle = result.catch(() => undefined);
@@ -65,7 +66,26 @@ export class LevelDatabase {
     }
     async close() {
         await this.#idle;
-        await this.#level.close();
+        await this.#level.close().finally(() => this.#directory?.close());
+    }
+    async #commit(transaction) {
+        const id = crypto.randomUUID();
+        try {
+            if (!(await transaction.commit(id)))
+                return;
+        }
+        catch (error) {
+            this.#needsOpening = true;
+            this.#failedCommit = id;
+            throw error;
+        }
+        await this.#directory?.sync().catch((error) => this.#stop(reasonOf(error)));
+    }
+    #stop(reason) {
+        if (!this.onLost)
+            throw new Error(reason);
+        this.onLost(reason);
+        throw new OwnerChangedError();
     }
     async #openLevel() {
         try {

@@ -18,7 +18,7 @@ export declare class LevelTransaction implements Transaction {
     #private;
     constructor(level: Level);
     /** Writes and syncs the changes. Returns whether there were any. */
-    commit(): Promise<boolean>;
+    commit(id: string): Promise<boolean>;
     records(): Promise<[string, Uint8Array][]>;
     putRecord(name: string, value: Uint8Array): Promise<void>;
     deleteRecord(name: string): Promise<void>;

@@ -18,9 +18,10 @@ export class LevelTransaction {
     constructor(level) {
         this.#level = level;
     }
-    async commit() {
+    async commit(id) {
         if (this.#changes.size === 0)
             return false;
+        await this.putSetting("lastCommit", id);
         const batch = this.#level.batch();
         for (const [key, value] of this.#changes) {
             if (value)

@@ -46,7 +46,8 @@ export class SharedDevice implements DeviceHost {
   readonly #pending = new Map<string, PendingCall>();
   /** Only in the tab that runs the device. */
   #running: Device | undefined;
-  #endDevice: () => void = () => undefined;
+  /** Set while this tab steals the lock, opens the device or runs it. Aborting frees the lock. */
+  #ownership: AbortController | undefined;
   #isClosed = false;
   /** The last call of `watchPresence`. A device does not store it. */
   #watch: unknown[] | undefined;
@@ -98,7 +99,7 @@ export class SharedDevice implements DeviceHost {
 
   /** The system may have suspended the tab that runs the device. */
   #replaceSilentTab(id: string): void {
-    if (!this.#pending.has(id) || this.#running || this.#isClosed) return;
+    if (!this.#pending.has(id) || this.#ownership || this.#isClosed) return;
     if (globalThis.document?.visibilityState === "hidden") {
       const checkAgain = () => this.#replaceSilentTab(id);
       document.addEventListener("visibilitychange", checkAgain, { once: true });
@@ -164,18 +165,22 @@ export class SharedDevice implements DeviceHost {
 
   /** Runs the device in this tab as soon as no other tab does. `steal`: at once. */
   #requestLock(steal: boolean): void {
+    const ownership = new AbortController();
+    const run = () => this.#runDevice(ownership);
+    if (steal) this.#ownership = ownership;
     // Browsers have no locks on pages without TLS, except on localhost. There, the newest tab runs
     // the device.
-    if (!navigator.locks) return void this.#runDevice();
+    if (!navigator.locks) return void run();
     const requestAgain = () => {
       if (!this.#isClosed) this.#requestLock(false);
     };
-    const holding = navigator.locks.request(this.#name, { steal }, () => this.#runDevice());
+    const holding = navigator.locks.request(this.#name, { steal }, run);
     holding.then(requestAgain, (error: DOMException) => {
+      ownership.abort();
+      if (this.#ownership === ownership) this.#stopDevice();
       // A browser that denies storage to a page also denies locks.
       const isStolen = error.name === "AbortError";
       if (!isStolen) return this.#reportOpenError(error);
-      this.#stopDevice();
       requestAgain();
     });
   }
@@ -186,25 +191,30 @@ export class SharedDevice implements DeviceHost {
   }
 
   /** Resolves when this tab no longer runs the device. */
-  async #runDevice(): Promise<void> {
-    const ended = new Promise<void>((resolve) => {
-      this.#endDevice = resolve;
-    });
-    while (!this.#isClosed && !this.#running) {
+  async #runDevice(ownership: AbortController): Promise<void> {
+    const { signal } = ownership;
+    if (this.#isClosed || signal.aborted) return;
+    if (this.#ownership !== ownership) this.#stopDevice();
+    this.#ownership = ownership;
+    const ended = new Promise((resolve) => signal.addEventListener("abort", resolve));
+    while (!signal.aborted && !this.#running) {
       try {
-        this.#running = await this.#openDevice();
+        const device = await this.#openDevice(ownership);
+        if (signal.aborted) return device.close();
+        this.#running = device;
       } catch (error) {
+        if (signal.aborted) return;
         this.#reportOpenError(error);
         await new Promise((resolve) => setTimeout(resolve, OPEN_RETRY_PAUSE_MS));
       }
     }
-    if (this.#isClosed) return this.#stopDevice();
+    if (signal.aborted) return;
     this.#post({ kind: "started" });
     await this.#receive({ kind: "started" });
-    return ended;
+    await ended;
   }
 
-  async #openDevice(): Promise<Device> {
+  async #openDevice(ownership: AbortController): Promise<Device> {
     const database = await IndexedDatabase.open(this.#name);
     const device = await Device.open({ database, WebSocket }, this.#options, (event) => {
       this.#post({ kind: "event", event });
@@ -214,7 +224,8 @@ export class SharedDevice implements DeviceHost {
       console.warn("the device has ended:", error);
       if (this.#running !== device) return;
       this.#running = undefined;
-      setTimeout(this.#endDevice, OPEN_RETRY_PAUSE_MS);
+      this.#ownership = undefined;
+      setTimeout(() => ownership.abort(), OPEN_RETRY_PAUSE_MS);
     };
     return device;
   }
@@ -222,6 +233,7 @@ export class SharedDevice implements DeviceHost {
   #stopDevice(): void {
     void this.#running?.close();
     this.#running = undefined;
-    this.#endDevice();
+    this.#ownership?.abort();
+    this.#ownership = undefined;
   }
 }

@@ -49,8 +49,9 @@ export class LevelTransaction implements Transaction {
   }
 
   /** Writes and syncs the changes. Returns whether there were any. */
-  async commit(): Promise<boolean> {
+  async commit(id: string): Promise<boolean> {
     if (this.#changes.size === 0) return false;
+    await this.putSetting("lastCommit", id);
     const batch = this.#level.batch();
     for (const [key, value] of this.#changes) {
       if (value) batch.put(key, value);
