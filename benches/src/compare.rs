@@ -169,7 +169,7 @@ async fn publish_keys(addresses: &str, users: u64) -> Result<()> {
         ensure!(status == ItemStatus::Ok, "the keys of user {number} were refused: {status:?}");
         Ok(())
     };
-    let publishes = stream::iter(0..users).map(|number| publish(number));
+    let publishes = stream::iter(0..users).map(publish);
     publishes.buffer_unordered(PUBLISHES_IN_FLIGHT).try_collect().await
 }
 

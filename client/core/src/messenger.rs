@@ -109,7 +109,7 @@ pub struct MessengerState {
     last_order: u64,
     is_online: bool,
     /// Whether all messages that were waiting when the device connected have arrived.
-    is_mailbox_read: bool,
+    is_mailbox_drained: bool,
     /// The time of the current call, Unix milliseconds.
     now_ms: u64,
     /// What the current call has produced so far.
@@ -161,7 +161,7 @@ impl MessengerState {
             last_request: 0,
             last_order: 0,
             is_online: false,
-            is_mailbox_read: false,
+            is_mailbox_drained: false,
             now_ms: 0,
             output: MessengerOutput::default(),
         }
@@ -239,14 +239,14 @@ impl MessengerState {
     /// has connected to a gateway.
     pub fn connected(&mut self, status: KeyStatus, now_ms: u64) -> MessengerOutput {
         (self.is_online, self.key_status) = (true, status);
-        self.is_mailbox_read = false;
+        self.is_mailbox_drained = false;
         self.call(now_ms, Self::retry)
     }
 
     /// Records that the mailbox backlog has arrived, so that history transfers to new devices can
     /// finish. Call it on `Event::Drained`.
     pub fn drained(&mut self, now_ms: u64) -> MessengerOutput {
-        self.is_mailbox_read = true;
+        self.is_mailbox_drained = true;
         self.call(now_ms, Self::continue_setups)
     }
 

@@ -47,7 +47,7 @@ const TABLES: &str = "
 
 /// The `ON CONFLICT` clause of an `INSERT`. It replaces a message with the same key only if that
 /// message could not be read.
-const REPLACE_UNREAD_BODY: &str = "
+const REPLACE_UNREADABLE_BODY: &str = "
     ON CONFLICT (key) DO UPDATE SET state = excluded.state, content = excluded.content,
     conversation = excluded.conversation
     WHERE state IN (0, 15) AND excluded.state NOT IN (0, 15)";
@@ -275,7 +275,7 @@ impl Database {
         let sql = &format!(
             "INSERT INTO messages (id, key, conversation, state, content)
             VALUES (1 + max(?, ifnull((SELECT max(id) FROM messages), 0)), ?, ?, ?, ?)
-            {REPLACE_UNREAD_BODY}"
+            {REPLACE_UNREADABLE_BODY}"
         );
         self.insert(sql, HISTORY_ID_MAX, message)
     }
@@ -287,7 +287,7 @@ impl Database {
             "INSERT INTO messages (id, key, conversation, state, content)
             VALUES (CASE WHEN EXISTS (SELECT 1 FROM messages WHERE id = ?1)
                 THEN (SELECT 1 + max(id) FROM messages WHERE id <= {HISTORY_ID_MAX}) ELSE ?1 END,
-                ?2, ?3, ?4, ?5) {REPLACE_UNREAD_BODY}"
+                ?2, ?3, ?4, ?5) {REPLACE_UNREADABLE_BODY}"
         );
         let id = i64::try_from(position).unwrap_or(HISTORY_ID_MAX).min(HISTORY_ID_MAX);
         self.insert(sql, id, message)

@@ -64,7 +64,7 @@ impl MessengerState {
             }
             Err(OpenError::Version { .. } | OpenError::Content) => {
                 let from_user = message.from_user.clone();
-                let stored = self.store_unread_body(message, MessageState::Unsupported);
+                let stored = self.store_unreadable_body(message, MessageState::Unsupported);
                 self.unsupported.insert(stored.key);
                 self.output.events.push(MessengerEvent::UpdateNeeded { from_user });
             }
@@ -228,7 +228,11 @@ impl MessengerState {
     }
 
     /// Stores a message that this device cannot read, so that it is not lost.
-    fn store_unread_body(&mut self, message: ReceivedMessage, state: MessageState) -> LocalMessage {
+    fn store_unreadable_body(
+        &mut self,
+        message: ReceivedMessage,
+        state: MessageState,
+    ) -> LocalMessage {
         self.acknowledge(message.seq);
         let ReceivedMessage { message_id, from_user, from_device, .. } = message;
         let message = LocalMessage {
@@ -248,7 +252,7 @@ impl MessengerState {
     /// Stores a message in the state `Missing`, and requests it again.
     fn store_and_request_again(&mut self, message: ReceivedMessage) {
         let message = ReceivedMessage { body: Vec::new(), ..message };
-        let message = self.store_unread_body(message, MessageState::Missing);
+        let message = self.store_unreadable_body(message, MessageState::Missing);
         self.add_missing(&message);
         self.request_missing_messages();
         self.send_waiting(&message.key.from_user);

@@ -200,7 +200,7 @@ impl MessengerState {
             // The new device does not get copies of messages that were in this device's mailbox
             // before the linking. So the last part of the history waits until this device has
             // received them.
-            let has_all_messages = messenger.is_mailbox_read && messenger.held.is_empty();
+            let has_all_messages = messenger.is_mailbox_drained && messenger.held.is_empty();
             if messages.is_empty() && !has_all_messages {
                 return messenger.repeat_setup(for_device);
             }

@@ -81,7 +81,7 @@ impl MessengerState {
             // The request ids continue, so that late responses do not match new requests.
             last_request: self.last_request,
             is_online: self.is_online,
-            is_mailbox_read: self.is_mailbox_read,
+            is_mailbox_drained: self.is_mailbox_drained,
             key_status: self.key_status,
             signals: std::mem::take(&mut self.signals),
             held,

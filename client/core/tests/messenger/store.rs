@@ -332,8 +332,8 @@ impl TestCluster {
 
     fn has_work(&self, name: DeviceName) -> bool {
         let device = &self.devices[&name];
-        let is_mailbox_read = device.delivered == self.mailboxes[&name].len();
-        !device.actions.is_empty() || !is_mailbox_read || !device.is_drained
+        let is_mailbox_drained = device.delivered == self.mailboxes[&name].len();
+        !device.actions.is_empty() || !is_mailbox_drained || !device.is_drained
     }
 
     /// Delivers the next message, or tells the device that no message is left.

@@ -34,7 +34,7 @@ pub(crate) struct WorkerState {
     held_before_failure: Option<HeldMessages>,
     /// Whether all messages of the mailbox have arrived. Some may still wait for the keys of their
     /// senders, or have to be requested again.
-    is_mailbox_read: bool,
+    is_mailbox_drained: bool,
 }
 
 /// What remains to do after a transaction.
@@ -77,7 +77,7 @@ impl WorkerState {
             is_stale: false,
             reported: HashMap::new(),
             held_before_failure: None,
-            is_mailbox_read: false,
+            is_mailbox_drained: false,
         })
     }
 
@@ -94,7 +94,7 @@ impl WorkerState {
         let mut done = Vec::new();
         let held = self.held_before_failure.take();
         let held = held.unwrap_or_else(|| self.messenger.held_messages().clone());
-        let (held_before, was_mailbox_read) = (held.clone(), self.is_mailbox_read);
+        let (held_before, was_mailbox_drained) = (held.clone(), self.is_mailbox_drained);
         let effects = self.database.begin().and_then(|is_changed| {
             let mut effects = PendingEffects::default();
             if is_changed {
@@ -118,7 +118,7 @@ impl WorkerState {
         }
         effects.inspect_err(|_| {
             self.database.roll_back();
-            (self.is_stale, self.is_mailbox_read) = (true, was_mailbox_read);
+            (self.is_stale, self.is_mailbox_drained) = (true, was_mailbox_drained);
             self.held_before_failure = Some(held_before);
         })
     }
@@ -146,8 +146,8 @@ impl WorkerState {
             }
         }
         let is_waiting = !self.messenger.held_messages().is_empty() || self.messenger.is_sending();
-        if self.is_mailbox_read && !is_waiting {
-            self.is_mailbox_read = false;
+        if self.is_mailbox_drained && !is_waiting {
+            self.is_mailbox_drained = false;
             effects.updates.push(Update::Drained);
         }
         Ok(())
@@ -179,7 +179,7 @@ impl WorkerState {
         let now_ms = unix_ms();
         Ok(match input {
             WorkerInput::Connected(status) => {
-                self.is_mailbox_read = false;
+                self.is_mailbox_drained = false;
                 self.report_read(effects)?;
                 self.messenger.connected(*status, now_ms)
             }
@@ -251,7 +251,7 @@ impl WorkerState {
             }
             Event::KeysLow { .. } => self.messenger.keys_low(now_ms),
             Event::Drained => {
-                self.is_mailbox_read = true;
+                self.is_mailbox_drained = true;
                 self.messenger.drained(now_ms)
             }
             _ => MessengerOutput::default(),

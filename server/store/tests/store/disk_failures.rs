@@ -4,7 +4,6 @@
 use std::{collections::BTreeMap, io, path::Path, sync::Arc};
 
 use bytes::Bytes;
-use futures::StreamExt as _;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use parking_lot::{Condvar, Mutex};
 use switchboard_api::v1::{self, ItemStatus};
