@@ -222,9 +222,9 @@ impl Shard {
         self.state().mailbox_stat(device)
     }
 
-    /// When the device was last connected or disconnected, Unix milliseconds. 0 if the time is
-    /// unknown, because the device has no record. A primary device has a record only while it has a
-    /// session, a push token, messages or public keys.
+    /// The time at which the device was last connected or disconnected, Unix milliseconds. 0 if the
+    /// time is unknown, because the device has no record. A primary device has a record only while
+    /// it has a session, a push token, messages or public keys.
     #[must_use]
     pub fn last_seen_ms(&self, device: &DeviceId) -> u64 {
         self.state().last_seen_ms(device)

@@ -39,7 +39,7 @@ pub struct Message {
     pub from_device: u16,
     /// The other user of the conversation.
     pub conversation: String,
-    /// When it was written, by the clock of the sending device.
+    /// The time at which it was written, by the clock of the sending device.
     pub written_at: SystemTime,
     /// Whether it was encrypted between the devices.
     pub encrypted: bool,

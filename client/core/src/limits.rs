@@ -31,7 +31,8 @@ pub const MISSING_MESSAGE_AGE_MAX_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 /// into a message body, even if both users have the maximum number of devices.
 pub const MESSAGE_BYTES_MAX: usize = 55 * 1024;
 
-/// Bytes of messages in one part of the history, unless a single message is longer.
+/// Maximum size of one part of a history transfer, in bytes. A part with only one message may be
+/// larger.
 pub const HISTORY_PART_BYTES: usize = 40 * 1024;
 /// Maximum size of one message in the history, in bytes. Together with the contact's device list,
 /// such a message fits into a message body after padding and encryption.

@@ -301,7 +301,7 @@ impl MessengerState {
         })
     }
 
-    fn request_keys(&mut self, purpose: KeyRequestPurpose, request: Request) {
+    fn send_key_request(&mut self, purpose: KeyRequestPurpose, request: Request) {
         self.last_request += 1;
         self.requests.insert(self.last_request, purpose);
         self.output.actions.push(Action::RequestKeys { id: self.last_request, request });
@@ -314,7 +314,7 @@ impl MessengerState {
             contact.is_request_outdated = false;
             let purpose = KeyRequestPurpose::Devices { user: user.to_vec() };
             let request = v1::DevicesRequest { user: user.to_vec().into() };
-            self.request_keys(purpose, Request::Devices(request));
+            self.send_key_request(purpose, Request::Devices(request));
         }
     }
 

@@ -104,7 +104,7 @@ impl DeviceProtocol {
     }
 
     /// Sends a request about public keys. It is repeated until a gateway has answered it.
-    pub fn request_keys(
+    pub fn send_key_request(
         &mut self,
         request: key_request::Request,
         on_response: Callback<Result<key_response::Response, SendError>>,

@@ -164,11 +164,11 @@ impl Device {
     }
 
     /// Asks the store about public keys. The request is repeated until a gateway has answered it.
-    pub fn request_keys(
+    pub fn send_key_request(
         &self,
         request: key_request::Request,
     ) -> impl Future<Output = Result<key_response::Response, SendError>> + Send + use<> {
-        self.request(|protocol, on_response| protocol.request_keys(request, on_response))
+        self.request(|protocol, on_response| protocol.send_key_request(request, on_response))
     }
 
     /// Starts a request at once. The returned future resolves with its result.

@@ -244,7 +244,7 @@ impl Worker {
                 }
             }
             Action::RequestKeys { id, request } => {
-                let response = self.device.request_keys(request);
+                let response = self.device.send_key_request(request);
                 let responses = self.response_sender.clone();
                 tokio::spawn(async move {
                     let response = response.await.map_err(|error| error.to_string());

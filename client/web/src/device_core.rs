@@ -225,7 +225,7 @@ impl DeviceCore {
                     let response = response.map_err(|error| error.to_string());
                     let _ = responses.send(Input::Keys { id, response });
                 });
-                self.protocol.request_keys(request, on_response);
+                self.protocol.send_key_request(request, on_response);
             }
             Action::Signal { to_user, body } => {
                 // Signals may be lost.

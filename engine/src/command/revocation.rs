@@ -15,7 +15,7 @@ use crate::{
 pub struct ClaimWithToken {
     /// The claim.
     pub claim: Claim,
-    /// When the token was issued, Unix milliseconds.
+    /// The time at which the token was issued, Unix milliseconds.
     pub token_issued_at_ms: u64,
 }
 

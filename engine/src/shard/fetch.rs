@@ -26,9 +26,9 @@ pub struct StoredMessage {
     /// The highest seq in the mailbox just before this message was enqueued. 0 if the mailbox was
     /// empty.
     pub prev_seq: u64,
-    /// When the message was enqueued, in log time (Unix milliseconds).
+    /// The time at which the message was enqueued, in log time (Unix milliseconds).
     pub enqueued_at_ms: u64,
-    /// When the message expires, in log time (Unix milliseconds).
+    /// The time at which the message expires, in log time (Unix milliseconds).
     pub expires_at_ms: u64,
     /// Content or receipt.
     pub kind: MessageKind,

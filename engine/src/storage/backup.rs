@@ -43,8 +43,8 @@ pub struct Manifest {
     pub cluster_id: [u8; 16],
     /// The number of shards of the cluster.
     pub shards: u32,
-    /// When the backup began, in Unix milliseconds by the clock of the machine that made the
-    /// backup.
+    /// The time at which the backup began, in Unix milliseconds by the clock of the machine that
+    /// made the backup.
     pub created_at_ms: u64,
     /// The build that made the backup, as text for operators.
     pub made_by: String,

@@ -89,7 +89,7 @@ fn set_newer_version(disk: &SimFiles, disk_id: [u8; 16], offset: u64) {
 
 #[test]
 fn a_frame_of_a_newer_version_is_refused_even_behind_a_possible_end() {
-    // `before` is the condition of the frame that precedes the newer-version frame.
+    // The frame with the newer version follows a valid, a torn or a missing frame.
     for before in ["valid", "torn", "missing"] {
         let disk = log_with_entries(5);
         let disk_id = inspect::inspect(&disk, Path::new(DIR)).unwrap().disk_id.unwrap();

@@ -1,7 +1,7 @@
 //! Watches for failures after which the process has to end: a stopped group, a closed log, or a
 //! data format that this build cannot read.
 //!
-//! While no group writes, nothing else would notice these failures.
+//! Without this task, these failures would go unnoticed until a group writes.
 
 use std::sync::Arc;
 

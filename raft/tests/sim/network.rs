@@ -143,8 +143,8 @@ struct SimNetworkState {
     in_flight: BTreeMap<(u64, u64), SimMessage>,
     /// The last number given to a message or a call.
     last_number: u64,
-    /// When the last ordered request of a stream arrives. Later requests of the stream do not
-    /// arrive before this time.
+    /// For each stream, the arrival time of its latest ordered request. Later requests of the
+    /// stream do not arrive before this time.
     streams: BTreeMap<(NodeId, NodeId, GroupId), u64>,
     /// Links that are cut, each in one direction.
     cut_links: BTreeSet<(NodeId, NodeId)>,

@@ -137,7 +137,8 @@ fn replaced_event(
 pub(crate) struct RegisteredConnection {
     pub(crate) gateway: Arc<Gateway>,
     pub(crate) handle: Arc<ConnectionHandle>,
-    /// When the current login token was issued, Unix milliseconds; 0 if there is no token.
+    /// The time at which the current login token was issued, Unix milliseconds; 0 if there is no
+    /// token.
     pub(crate) token_issued_at_ms: u64,
 }
 

@@ -30,8 +30,8 @@ pub const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of concurrent TLS handshakes per gRPC listener. Further connections wait.
 pub const HANDSHAKES_MAX: usize = 1024;
 
-/// How often a process checks when its certificate expires. After a renewal, the metric shows the
-/// old date for this time at most.
+/// How often a process checks the expiry date of its certificate. After a renewal, the metric shows
+/// the old date for this time at most.
 pub const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the log warns about a certificate that expires soon.
 pub const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(60 * 60);

@@ -10,7 +10,8 @@ pub struct Content {
     /// The recipient. The sender's other devices get a copy of the message, and show it in the
     /// conversation with this user.
     pub to_user: Vec<u8>,
-    /// When the message was written, in Unix milliseconds by the clock of the sending device.
+    /// The time at which the message was written, in Unix milliseconds by the clock of the sending
+    /// device.
     pub written_at_ms: u64,
     /// The id of the earlier message, if this one repeats it after a [`ContentKind::Resend`].
     pub repeats: Option<[u8; 16]>,

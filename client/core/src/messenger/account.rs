@@ -20,7 +20,8 @@ pub(super) struct AccountState {
     link_secret: [u8; 16],
     /// The current fallback key of this device, for its link code.
     fallback_key: Curve25519PublicKey,
-    /// When keys were last published, Unix milliseconds; 0 if the store has no keys of this device.
+    /// The time at which keys were last published, Unix milliseconds; 0 if the store has no keys of
+    /// this device.
     published_at_ms: u64,
     /// Devices of the user that have to be removed.
     removals: BTreeSet<u16>,

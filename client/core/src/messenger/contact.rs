@@ -19,8 +19,9 @@ pub(super) struct Contact {
     verified: Option<VerifiedList>,
     /// Removed and replaced devices, whose earlier messages may still arrive.
     former_devices: Vec<FormerDevice>,
-    /// When this device learned that the user's key has changed, Unix milliseconds. `None` if the
-    /// key has not changed, or if the person who uses this device has confirmed the change.
+    /// The time at which this device learned that the user's key has changed, Unix milliseconds.
+    /// `None` if the key has not changed, or if the person who uses this device has confirmed the
+    /// change.
     key_changed_at_ms: Option<u64>,
     /// Whether a request for the list is in flight.
     pub(super) is_requested: bool,

@@ -19,7 +19,7 @@ pub struct ReceivedMessage {
     pub from_device: u16,
     /// The position in the mailbox.
     pub seq: u64,
-    /// When the store got the message, Unix milliseconds.
+    /// The time at which the store got the message, Unix milliseconds.
     pub stored_at_ms: u64,
     /// The envelope, or the body of a message that is not encrypted.
     pub body: Vec<u8>,

@@ -89,7 +89,8 @@ pub struct LocalMessage {
     pub from_device: u16,
     /// The other user of the conversation.
     pub conversation: Vec<u8>,
-    /// When the message was written, in Unix milliseconds by the clock of the sending device.
+    /// The time at which the message was written, in Unix milliseconds by the clock of the sending
+    /// device.
     pub written_at_ms: u64,
     /// Whether the message was encrypted.
     pub is_encrypted: bool,

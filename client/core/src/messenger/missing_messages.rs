@@ -12,7 +12,7 @@ pub(super) struct MissingMessage {
     /// Ascending in the order of storing.
     order: u64,
     from_device: u16,
-    /// When the store got the message, Unix milliseconds.
+    /// The time at which the store got the message, Unix milliseconds.
     stored_at_ms: u64,
     /// Whether this process has requested it.
     is_requested: bool,

@@ -305,7 +305,7 @@ impl MessengerState {
         let request_id = uuid::Uuid::new_v4().as_bytes().to_vec().into();
         let user = user.to_vec().into();
         let request = v1::ClaimKeysRequest { claimer: None, request_id, user, devices };
-        self.request_keys(purpose, Request::Claim(request));
+        self.send_key_request(purpose, Request::Claim(request));
         true
     }
 

@@ -76,7 +76,7 @@ impl MessengerState {
             keys: Some(v1::DeviceKeys { one_time_keys, fallback_key }),
             device_list: list.as_ref().map(|list| self.list_message(list)),
         };
-        self.request_keys(KeyRequestPurpose::Publish { list }, Request::Publish(request));
+        self.send_key_request(KeyRequestPurpose::Publish { list }, Request::Publish(request));
     }
 
     fn list_message(&self, signed: &SignedDeviceList) -> v1::DeviceList {
@@ -170,7 +170,7 @@ impl MessengerState {
             }
         };
         self.is_changing_list = true;
-        self.request_keys(KeyRequestPurpose::ChangeList { list, removed }, request);
+        self.send_key_request(KeyRequestPurpose::ChangeList { list, removed }, request);
     }
 
     /// Compares the list at the store with what this device knows of its account.

@@ -38,7 +38,8 @@ pub(super) struct SignalState {
     /// The watched users, each with the time of the last request; `None` if the user is to be asked
     /// as soon as possible.
     watched: BTreeMap<Vec<u8>, Option<u64>>,
-    /// The time in the last signal. It rises with each signal, so that recipients notice repeats.
+    /// The timestamp of the last signal sent. It rises with each signal, so that recipients notice
+    /// repeats.
     last_sent_at_ms: u64,
 }
 

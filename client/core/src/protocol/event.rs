@@ -44,7 +44,7 @@ pub struct Incoming {
     pub seq: u64,
     /// When the message was stored, Unix milliseconds.
     pub enqueued_at_ms: u64,
-    /// When the message expires, Unix milliseconds.
+    /// The time at which the message expires, Unix milliseconds.
     pub expires_at_ms: u64,
     /// The contents, which servers do not interpret.
     pub body: Bytes,
@@ -111,7 +111,7 @@ pub enum Event {
         by_user: Bytes,
         /// The device that received the message.
         by_device: u16,
-        /// When the message was delivered or read, Unix milliseconds.
+        /// The time at which the message was delivered or read, Unix milliseconds.
         at_ms: u64,
         /// The position in the mailbox of this device, with which the receipt is acknowledged after
         /// `Device::hold_receipts`.

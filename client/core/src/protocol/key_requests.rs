@@ -13,8 +13,8 @@ use crate::limits::ANSWER_TIMEOUT;
 struct PendingRequest {
     request: KeyRequest,
     on_response: Callback<Result<Response, SendError>>,
-    /// When the request is sent, or sent again. Zero for a request that was not sent on this
-    /// connection.
+    /// The time at which the request is sent, or sent again. Zero for a request that was not sent
+    /// on this connection.
     due_at: Duration,
 }
 
@@ -47,7 +47,8 @@ impl KeyRequests {
         Some(due.request.clone())
     }
 
-    /// When the next request has to be sent again. `None` if no sent request waits for its answer.
+    /// The time at which the next request has to be sent again. `None` if no sent request waits for
+    /// its answer.
     pub(super) fn wake_at(&self) -> Option<Duration> {
         let due = self.pending.iter().map(|pending| pending.due_at);
         due.filter(|due_at| !due_at.is_zero()).min()

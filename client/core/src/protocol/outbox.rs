@@ -73,7 +73,7 @@ pub(crate) struct Outbox {
     window_reduction: usize,
     /// Nothing is sent before this time, because a gateway requested a pause.
     paused_until: Option<Duration>,
-    /// When the messages in flight are sent again.
+    /// The time at which the messages in flight are sent again.
     overdue_at: Option<Duration>,
     /// Counts messages that were sent again.
     pub(crate) resends: u64,

@@ -26,7 +26,7 @@ pub(super) struct ReadReceipts {
     in_flight: VecDeque<ReadBatch>,
     /// All ids in `waiting` and `in_flight`, each with the sender of the message.
     pending: HashMap<[u8; 16], Bytes>,
-    /// When the batches in flight are sent again.
+    /// The time at which the batches in flight are sent again.
     overdue_at: Option<Duration>,
 }
 

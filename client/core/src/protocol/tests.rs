@@ -208,7 +208,7 @@ fn a_request_about_keys_is_repeated_until_it_is_answered() {
     let mut protocol = protocol(false);
     let (sender, responses) = mpsc::channel();
     let request = Request::Devices(switchboard_api::v1::DevicesRequest { user: "bob".into() });
-    protocol.request_keys(request.clone(), Callback::new(move |it| sender.send(it).unwrap()));
+    protocol.send_key_request(request.clone(), Callback::new(move |it| sender.send(it).unwrap()));
     let sent = [client_frame::Frame::KeyRequest(KeyRequest { id: 1, request: Some(request) })];
     assert_eq!(frames(&mut protocol, now), sent);
     assert_eq!(frames(&mut protocol, now), []);

@@ -393,7 +393,7 @@ fn a_device_is_sending_until_the_store_has_its_messages() {
     assert!(cluster.device(BOB).messenger.is_sending());
     cluster.run_device(BOB);
     assert!(!cluster.device(BOB).messenger.is_sending());
-    // A message to a user without keys waits, and is not being sent.
+    // `is_sending` ignores a message that is waiting because its recipient has no keys.
     cluster.send(ALICE, "carol", "are you there?");
     cluster.run();
     assert!(!cluster.device(ALICE).messenger.is_sending());

@@ -115,7 +115,7 @@ impl<C: PipelinedCall> PipelineQueue<C> {
             .collect()
     }
 
-    /// When the oldest request without a response was sent.
+    /// The time at which the oldest request without a response was sent.
     pub(super) fn oldest_in_flight(&self) -> Option<Instant> {
         self.in_flight.first_key_value().map(|(_, request)| request.sent_at)
     }

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_that_are_not_connected_are_returned_for_messages_only() {
+    fn a_disconnected_device_is_reported_for_content_but_not_for_receipts() {
         let to = |device, kind: Kind| {
             let message = Some(Message { kind: kind.into(), ..Message::default() });
             let device = Some(DeviceRef { user: Bytes::from_static(b"bob"), device });

@@ -36,7 +36,8 @@ pub(super) struct WebPushRequest {
     pub(super) subscription: Box<Subscription>,
     /// The number of messages in the mailbox of the device.
     pub(super) messages: u64,
-    /// When the last of these messages expires, Unix milliseconds; 0 if the store does not say.
+    /// The time at which the last of these messages expires, Unix milliseconds; 0 if the store does
+    /// not say.
     pub(super) expires_at_ms: u64,
 }
 

@@ -6,7 +6,7 @@ use switchboard_api::v1::{ItemStatus, enqueue_response};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ItemOutcome {
     pub(super) status: ItemStatus,
-    /// When the item was stored, Unix milliseconds; 0 if it was not stored.
+    /// The time at which the item was stored, Unix milliseconds; 0 if it was not stored.
     pub(super) at_ms: u64,
 }
 

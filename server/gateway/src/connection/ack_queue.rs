@@ -182,7 +182,7 @@ impl AckQueue {
         false
     }
 
-    /// When the next retry is due.
+    /// The time at which the next retry is due.
     pub(crate) fn wake_at(&self) -> Option<Instant> {
         self.retry_at.filter(|_| self.in_flight.is_none() && !self.ready.is_empty())
     }

@@ -9,7 +9,7 @@ use switchboard_api::{device::v1::error::Code, v1::ItemStatus};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ChatReply {
     pub(crate) status: ItemStatus,
-    /// When the item was stored, in Unix milliseconds.
+    /// The time at which the item was stored, in Unix milliseconds.
     pub(crate) at_ms: u64,
     pub(crate) retry_after_ms: u64,
 }

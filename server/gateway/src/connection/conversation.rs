@@ -243,7 +243,7 @@ impl Conversation {
         }
     }
 
-    /// When [`Conversation::poll`] has to be called even without an input.
+    /// The time at which [`Conversation::poll`] has to be called even without an input.
     pub(crate) fn wake_at(&self) -> Option<Instant> {
         let acknowledging = [self.receipts.wake_at(), self.acks.wake_at(), self.fenced_close_at];
         let serving = [self.delivery.wake_at(), self.sends.wake_at()];

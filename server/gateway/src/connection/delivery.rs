@@ -95,7 +95,7 @@ pub(crate) struct Delivery {
     /// The earliest time of the next fetch after a failed one.
     fetch_retry_at: Option<Instant>,
     fetch_backoff: SeededBackoff,
-    /// When the messages in `unacked` are written again.
+    /// When to resend the messages in `unacked`.
     resend_at: Option<Instant>,
     resend_backoff: SeededBackoff,
 }
@@ -292,7 +292,7 @@ impl Delivery {
         }
     }
 
-    /// When [`Delivery::poll`] has to be called even without an input.
+    /// The time at which [`Delivery::poll`] has to be called even without an input.
     pub(crate) fn wake_at(&self) -> Option<Instant> {
         if self.fetch_in_flight.is_some() {
             return None;

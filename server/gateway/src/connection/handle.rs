@@ -79,7 +79,7 @@ pub(crate) struct ConnectionHandle {
     /// The epoch of the session, or 0 while the claim is in flight.
     epoch: AtomicU64,
     delivered_up_to: AtomicU64,
-    /// When data was last received from the device, as a [`CoarseInstant`].
+    /// The time at which data was last received from the device, as a [`CoarseInstant`].
     last_data_at: AtomicU32,
     /// When the login token expires, Unix time in seconds; 0 for never.
     token_expires_at_s: AtomicU32,

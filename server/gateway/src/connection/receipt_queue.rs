@@ -127,7 +127,7 @@ impl ReceiptQueue {
         Some(CompletedReceipts { purpose, message_ids, rejection })
     }
 
-    /// When the next retry is due.
+    /// The time at which the next retry is due.
     pub(crate) fn wake_at(&self) -> Option<Instant> {
         self.retries.iter().map(|(at, _)| *at).min()
     }

@@ -67,7 +67,8 @@ struct InFlightSend {
 struct RecipientQueue {
     in_flight: Vec<InFlightSend>,
     waiting: VecDeque<Send>,
-    /// When the current series of failed attempts began. `None` if the last attempt succeeded.
+    /// The time at which the current series of failed attempts began. `None` if the last attempt
+    /// succeeded.
     failing_since: Option<Instant>,
     retry_backoff: SeededBackoff,
 }
@@ -246,7 +247,7 @@ impl SendQueue {
         true
     }
 
-    /// When [`SendQueue::next_batches`] has to be called even without an input.
+    /// The time at which [`SendQueue::next_batches`] has to be called even without an input.
     pub(crate) fn wake_at(&self) -> Option<Instant> {
         let retry_at = self.retries.first().map(|(at, _)| *at);
         let send_at = match self.overload.paused_until() {

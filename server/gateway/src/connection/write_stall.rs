@@ -9,7 +9,7 @@ use crate::limits::WRITE_PROGRESS_BYTES_MIN;
 /// reading.
 #[derive(Debug, Default)]
 pub(crate) struct WriteStallDetector {
-    /// When the device last read enough; `None` while nothing is queued.
+    /// The time at which the device last read enough; `None` while nothing is queued.
     since: Option<CoarseInstant>,
     /// The count of written bytes at the time `since`.
     bytes_written: u32,

@@ -35,8 +35,8 @@ pub(super) struct RouteQueue {
     /// number, so that the chat process knows which sends the gateway wrote before it had read a
     /// failure.
     failures_seen: u64,
-    /// When the wait for the next response began: at the last response, or at the first request
-    /// after an idle period. `None` while no item is in flight.
+    /// The time at which the wait for the next response began: at the last response, or at the
+    /// first request after an idle period. `None` while no item is in flight.
     waiting_since: Option<Instant>,
 }
 

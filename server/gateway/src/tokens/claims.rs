@@ -15,7 +15,7 @@ use crate::limits::CLOCK_SKEW_MAX;
 pub(crate) struct TokenGrant {
     /// When the token expires, Unix time in seconds. 0: never.
     pub(crate) expires_at_s: u32,
-    /// When the token was issued, Unix milliseconds. 0: the token cannot be revoked.
+    /// The time at which the token was issued, Unix milliseconds. 0: the token cannot be revoked.
     pub(crate) issued_at_ms: u64,
 }
 

@@ -114,8 +114,8 @@ pub(super) struct LoginKeys {
     ring: RwLock<Arc<KeyRing>>,
     http: Arc<HttpClient>,
     signature_threads: SignatureThreads,
-    /// When a token with an unknown key last triggered a fetch of the key URLs. The lock is held
-    /// during the fetch, so that other logins wait for its result.
+    /// The time at which a token with an unknown key last triggered a fetch of the key URLs. The
+    /// lock is held during the fetch, so that other logins wait for its result.
     requested_at: tokio::sync::Mutex<Option<Instant>>,
     /// Start time of the last refresh in which every URL answered, in Unix milliseconds; 0 if there
     /// was none. `ring` has all keys that the URLs served at that time.
@@ -159,7 +159,7 @@ impl LoginKeys {
             Err(refusal) if has_urls && refusal.may_have_unknown_key() => refusal,
             result => return result,
         };
-        let are_keys_current = self.request_keys().await;
+        let are_keys_current = self.refetch_keys().await;
         // Load the timestamp first, so that `new_ring` is at least as recent as `refreshed_at_ms`.
         let refreshed_at_ms = self.refreshed_at_ms.load(Ordering::Acquire);
         let new_ring = self.ring.read().clone();
@@ -196,7 +196,7 @@ impl LoginKeys {
     /// Refreshes the keys from the URLs, unless another token has triggered a refresh within
     /// `AUTH_KEYS_REFETCH_INTERVAL`. Returns `true` only if the refresh ran and every URL
     /// answered.
-    async fn request_keys(&self) -> bool {
+    async fn refetch_keys(&self) -> bool {
         let mut requested_at = self.requested_at.lock().await;
         let now = Instant::now();
         if requested_at.is_some_and(|then| now < then + AUTH_KEYS_REFETCH_INTERVAL) {

@@ -107,7 +107,7 @@ pub struct LatencyStep {
 /// The result of looking up a sample of the crowd's devices.
 #[derive(Debug, Serialize)]
 pub struct StaleSessionSample {
-    /// When the look-up was made, relative to the kill.
+    /// The time at which the look-up was made, relative to the kill.
     pub at_ms: u64,
     /// Devices looked up.
     pub asked: usize,

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 #[derive(Debug)]
 pub struct LogThrottle {
     interval: Duration,
-    /// When the last line was allowed. The lock is held for one access.
+    /// The time at which the last line was allowed. The lock is held for one access.
     last: Mutex<Option<Instant>>,
 }
 

@@ -13,7 +13,7 @@ pub struct ProcessCertificate {
     pub roles: Vec<CertificateRole>,
     /// When the certificate becomes valid, in Unix seconds.
     pub valid_from: i64,
-    /// When the certificate expires, in Unix seconds.
+    /// The time at which the certificate expires, in Unix seconds.
     pub expires_at: i64,
 }
 

@@ -24,8 +24,8 @@ impl StoreNode {
         }
     }
 
-    /// Asks the other nodes for a newer membership whenever this node has refused another node.
-    /// Runs until the shutdown.
+    /// Each time this node refuses a peer, it asks the other members for a newer membership. Runs
+    /// until the shutdown.
     ///
     /// Suppose that the disk of another node was replaced while this node was down. This node does
     /// not know the new disk, so it refuses the other node. If the other node leads the meta group,

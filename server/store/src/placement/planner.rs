@@ -133,12 +133,12 @@ impl ReplicaLayout {
         nodes.map(zone).collect::<BTreeSet<_>>().len()
     }
 
-    fn zones_after(&self, shard: u32, from: NodeId, to: NodeId) -> usize {
+    fn zone_count_after(&self, shard: u32, from: NodeId, to: NodeId) -> usize {
         let replicas = self.replicas.get(&shard).into_iter().flatten().copied();
         self.count_zones(replicas.filter(|node| *node != from).chain([to]))
     }
 
-    fn zones_of(&self, shard: u32) -> usize {
+    fn zone_count(&self, shard: u32) -> usize {
         self.count_zones(self.replicas.get(&shard).into_iter().flatten().copied())
     }
 
@@ -174,7 +174,7 @@ impl ReplicaLayout {
             let Some(from) = replicas.find(|node| !self.keeps_replicas(*node)) else { continue };
             let best = self.targets(shard).into_iter().max_by_key(|to| {
                 let emptiest = std::cmp::Reverse((self.replica_count(*to), *to));
-                (self.zones_after(shard, from, *to), emptiest)
+                (self.zone_count_after(shard, from, *to), emptiest)
             });
             if let Some(to) = best {
                 self.add_move(shard, from, to);
@@ -189,10 +189,10 @@ impl ReplicaLayout {
             let pairs = replicas.iter().flat_map(|from| targets.iter().map(move |to| (*from, *to)));
             let best = pairs.max_by_key(|(from, to)| {
                 let emptiest = std::cmp::Reverse(self.replica_count(*to));
-                (self.zones_after(shard, *from, *to), (self.replica_count(*from), emptiest))
+                (self.zone_count_after(shard, *from, *to), (self.replica_count(*from), emptiest))
             });
             if let Some((from, to)) = best
-                && self.zones_after(shard, from, to) > self.zones_of(shard)
+                && self.zone_count_after(shard, from, to) > self.zone_count(shard)
             {
                 self.add_move(shard, from, to);
             }
@@ -230,7 +230,9 @@ impl ReplicaLayout {
                     has_from |= *node == from;
                     has_to |= *node == to;
                 }
-                has_from && !has_to && self.zones_after(**shard, from, to) >= self.zones_of(**shard)
+                has_from
+                    && !has_to
+                    && self.zone_count_after(**shard, from, to) >= self.zone_count(**shard)
             };
             movable.iter().find(can_move).map(|shard| (*shard, from, to))
         })

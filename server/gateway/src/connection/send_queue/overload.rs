@@ -23,7 +23,7 @@ pub(super) struct OverloadControl {
     in_flight_max: usize,
     paused_until: Option<Instant>,
     pause_backoff: SeededBackoff,
-    /// When the current overload began. Cleared when `in_flight_max` has recovered to
+    /// The time at which the current overload began. Cleared when `in_flight_max` has recovered to
     /// `SENDS_PENDING_LIMIT_MIN`.
     overloaded_since: Option<Instant>,
 }

@@ -169,7 +169,7 @@ fn a_message_delivered_twice_is_found_and_read_once() {
 }
 
 #[test]
-fn another_body_and_another_sender_are_found() {
+fn a_wrong_body_or_sender_counts_as_altered() {
     let mut checker = checker_with_accepted_messages();
     checker.on_delivered(BOB, &id(0), Some(ALICE), &body(1), 9);
     checker.on_delivered(BOB, &id(1), Some(BOB), &body(1), 9);

@@ -21,7 +21,7 @@ const META_TIMEOUT: Duration = Duration::from_secs(1);
 /// The response or error of each request for one sample.
 #[derive(Debug, Clone)]
 pub(super) struct PollResult {
-    /// When the responses arrived, measured from the first poll.
+    /// The time at which the responses arrived, measured from the first poll.
     pub(super) at: Duration,
     pub(super) cluster: Result<ClusterState, String>,
     pub(super) gateways: Result<Vec<v1::GatewayInfo>, String>,

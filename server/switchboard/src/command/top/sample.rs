@@ -66,7 +66,7 @@ pub(super) struct NodeSample {
     /// The applied index of each replica, by shard.
     #[serde(skip)]
     pub(super) applied: BTreeMap<u32, u64>,
-    /// When the node answered.
+    /// The time at which the node answered.
     #[serde(skip)]
     pub(super) at: Duration,
 }

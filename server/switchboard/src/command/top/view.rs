@@ -42,7 +42,7 @@ pub(super) struct View {
     store_addresses: String,
     sample: ClusterSample,
     rates: ApplyRates,
-    /// When the store answered last.
+    /// The time at which the store answered last.
     last_answer: Option<Duration>,
     has_polled: bool,
     is_paused: bool,

@@ -40,8 +40,8 @@ struct EncryptedChat {
     /// Whether nothing can be sent now, because this device is not linked, or because the other user
     /// has no device that encrypts.
     is_blocked: bool,
-    /// When the store last accepted or refused a message, or when the user quit. `END_TIMEOUT`
-    /// counts from here.
+    /// The time at which the store last accepted or refused a message, or when the user quit.
+    /// `END_TIMEOUT` counts from here.
     progress_at: Instant,
 }
 
