@@ -60,12 +60,13 @@ export class DeviceCore {
      */
     begin(): boolean;
     /**
-     * Everything of the transaction is stored. Passes on what follows from it, and returns the
-     * events for the application.
+     * Carries out the actions of the transaction, and returns the events for the application. Call
+     * it after all changes are stored.
      */
     commit(): any[];
     /**
-     * The person who uses this device has seen that the key of a user has changed.
+     * Accepts the new key of `user`. Call it when the person who uses this device has seen that
+     * the key has changed.
      */
     confirmKey(user: string): void;
     /**
@@ -73,11 +74,11 @@ export class DeviceCore {
      */
     devices(user: string): Uint16Array;
     /**
-     * The connection has ended.
+     * Handles the end of the connection.
      */
     disconnected(reason: string): void;
     /**
-     * The last frame of a connection.
+     * Encodes `Goodbye`, the last frame of a connection.
      */
     static goodbye(): Uint8Array;
     /**
@@ -89,12 +90,13 @@ export class DeviceCore {
      */
     hasInputs(): boolean;
     /**
-     * The first frame of a connection. An empty `push_token` removes the stored one.
+     * Encodes `Hello`, the first frame of a connection. An empty `push_token` removes the stored
+     * one.
      */
     hello(token: string, push_token?: string | null): Uint8Array;
     /**
-     * The answer to `loadHistory`: the next messages, with the state of each as its last byte, and
-     * the number of all messages.
+     * Handles the result of `loadHistory`: the next messages, with the state of each as its last
+     * byte, and the number of all messages.
      */
     historyLoaded(device: number, messages: Uint8Array[], total: number): void;
     /**
@@ -102,11 +104,11 @@ export class DeviceCore {
      */
     isPresenceAllowed(): boolean;
     /**
-     * What the last event `presence` has said about a user.
+     * Whether `user` is present, according to the last `presence` event.
      */
     isPresent(user: string): boolean;
     /**
-     * What the last event `typing` has said about a user.
+     * Whether `user` is typing, according to the last `typing` event.
      */
     isTyping(user: string): boolean;
     /**
@@ -114,7 +116,7 @@ export class DeviceCore {
      */
     link(code: string): void;
     /**
-     * The application has shown messages of a user.
+     * Marks messages from the user `from` as shown, and reports them as read.
      */
     markShown(from: string, ids: string[]): void;
     /**
@@ -126,7 +128,7 @@ export class DeviceCore {
      */
     constructor(user: string, device: number, stored: StoredDevice);
     /**
-     * A sign of life.
+     * Encodes a `Ping` frame, which keeps the connection alive.
      */
     static ping(): Uint8Array;
     /**
@@ -147,7 +149,7 @@ export class DeviceCore {
      */
     removeDevice(device: number): void;
     /**
-     * Replaces the login token of the connection.
+     * Encodes the frame that replaces the login token of the connection.
      */
     static renew(token: string): Uint8Array;
     /**
@@ -155,11 +157,12 @@ export class DeviceCore {
      */
     resetAccount(): void;
     /**
-     * Nothing of the transaction is stored. The next one handles the inputs again.
+     * Abandons a transaction that could not be stored. The next transaction handles the inputs
+     * again.
      */
     rollBack(): void;
     /**
-     * The number that this user and another one compare.
+     * Returns the safety number of this device's user and `user`.
      */
     safetyNumber(user: string): string | undefined;
     /**
@@ -167,7 +170,8 @@ export class DeviceCore {
      */
     send(id: string, to: string, text?: string | null, data?: Uint8Array | number[] | null): void;
     /**
-     * The answer to `loadSent`. Without `content`, the database does not have the message.
+     * Handles the result of `loadSent`. `content` is `None` if the database does not have the
+     * message.
      */
     sentLoaded(request_id: Uint8Array | number[], content: Uint8Array | number[] | null | undefined, state: number): void;
     /**
@@ -179,11 +183,12 @@ export class DeviceCore {
      */
     signalsWakeAt(): number | undefined;
     /**
-     * What to store, and what to load, in this order.
+     * Takes the pending database operations: the changes to store, then the requests to load.
      */
     takeChanges(): Change[];
     /**
-     * Retries what waits for the keys of other users. Call it once or twice a minute.
+     * Retries the work that is waiting for the keys of other users. Call it once or twice a
+     * minute.
      */
     tick(): void;
     /**
@@ -222,7 +227,8 @@ export class StoredDevice {
 export function decodeMessage(content: Uint8Array | number[], state: number): any;
 
 /**
- * The square of a QR code, row by row: 1 for a dark module, 0 for a light one.
+ * Encodes `text` as a QR code. Returns its square matrix, row by row: 1 for a dark module, 0 for a
+ * light one.
  */
 export function encodeQrCode(text: string): Uint8Array;
 
@@ -233,7 +239,8 @@ export function encodeQrCode(text: string): Uint8Array;
 export function openEnvelope(recipient: StoredDevice, to_user: string, from_user: string, from_device: number, from_keys: Uint8Array | number[], message_id: Uint8Array | number[], body: Uint8Array | number[]): any;
 
 /**
- * The content of a message of the database, after it was refused. `undefined` if it is damaged.
+ * Adds the reason for a refusal to an encoded message. Returns `undefined` if the message is
+ * damaged.
  */
 export function withRefusal(content: Uint8Array | number[], reason: string): Uint8Array | undefined;
 

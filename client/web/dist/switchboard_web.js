@@ -34,8 +34,8 @@ export class DeviceCore {
         return ret !== 0;
     }
     /**
-     * Everything of the transaction is stored. Passes on what follows from it, and returns the
-     * events for the application.
+     * Carries out the actions of the transaction, and returns the events for the application. Call
+     * it after all changes are stored.
      * @returns {any[]}
      */
     commit() {
@@ -43,7 +43,8 @@ export class DeviceCore {
         return ret;
     }
     /**
-     * The person who uses this device has seen that the key of a user has changed.
+     * Accepts the new key of `user`. Call it when the person who uses this device has seen that
+     * the key has changed.
      * @param {string} user
      */
     confirmKey(user) {
@@ -65,7 +66,7 @@ export class DeviceCore {
         return v2;
     }
     /**
-     * The connection has ended.
+     * Handles the end of the connection.
      * @param {string} reason
      */
     disconnected(reason) {
@@ -74,7 +75,7 @@ export class DeviceCore {
         wasm.devicecore_disconnected(this.__wbg_ptr, ptr0, len0);
     }
     /**
-     * The last frame of a connection.
+     * Encodes `Goodbye`, the last frame of a connection.
      * @returns {Uint8Array}
      */
     static goodbye() {
@@ -98,7 +99,8 @@ export class DeviceCore {
         return ret !== 0;
     }
     /**
-     * The first frame of a connection. An empty `push_token` removes the stored one.
+     * Encodes `Hello`, the first frame of a connection. An empty `push_token` removes the stored
+     * one.
      * @param {string} token
      * @param {string | null} [push_token]
      * @returns {Uint8Array}
@@ -121,8 +123,8 @@ export class DeviceCore {
         return v3;
     }
     /**
-     * The answer to `loadHistory`: the next messages, with the state of each as its last byte, and
-     * the number of all messages.
+     * Handles the result of `loadHistory`: the next messages, with the state of each as its last
+     * byte, and the number of all messages.
      * @param {number} device
      * @param {Uint8Array[]} messages
      * @param {number} total
@@ -143,7 +145,7 @@ export class DeviceCore {
         return ret !== 0;
     }
     /**
-     * What the last event `presence` has said about a user.
+     * Whether `user` is present, according to the last `presence` event.
      * @param {string} user
      * @returns {boolean}
      */
@@ -154,7 +156,7 @@ export class DeviceCore {
         return ret !== 0;
     }
     /**
-     * What the last event `typing` has said about a user.
+     * Whether `user` is typing, according to the last `typing` event.
      * @param {string} user
      * @returns {boolean}
      */
@@ -177,7 +179,7 @@ export class DeviceCore {
         }
     }
     /**
-     * The application has shown messages of a user.
+     * Marks messages from the user `from` as shown, and reports them as read.
      * @param {string} from
      * @param {string[]} ids
      */
@@ -240,7 +242,7 @@ export class DeviceCore {
         return this;
     }
     /**
-     * A sign of life.
+     * Encodes a `Ping` frame, which keeps the connection alive.
      * @returns {Uint8Array}
      */
     static ping() {
@@ -295,7 +297,7 @@ export class DeviceCore {
         }
     }
     /**
-     * Replaces the login token of the connection.
+     * Encodes the frame that replaces the login token of the connection.
      * @param {string} token
      * @returns {Uint8Array}
      */
@@ -314,13 +316,14 @@ export class DeviceCore {
         wasm.devicecore_resetAccount(this.__wbg_ptr);
     }
     /**
-     * Nothing of the transaction is stored. The next one handles the inputs again.
+     * Abandons a transaction that could not be stored. The next transaction handles the inputs
+     * again.
      */
     rollBack() {
         wasm.devicecore_rollBack(this.__wbg_ptr);
     }
     /**
-     * The number that this user and another one compare.
+     * Returns the safety number of this device's user and `user`.
      * @param {string} user
      * @returns {string | undefined}
      */
@@ -366,7 +369,8 @@ export class DeviceCore {
         }
     }
     /**
-     * The answer to `loadSent`. Without `content`, the database does not have the message.
+     * Handles the result of `loadSent`. `content` is `None` if the database does not have the
+     * message.
      * @param {Uint8Array | number[]} request_id
      * @param {Uint8Array | number[] | null | undefined} content
      * @param {number} state
@@ -406,7 +410,7 @@ export class DeviceCore {
         return ret[0] === 0 ? undefined : ret[1];
     }
     /**
-     * What to store, and what to load, in this order.
+     * Takes the pending database operations: the changes to store, then the requests to load.
      * @returns {Change[]}
      */
     takeChanges() {
@@ -414,7 +418,8 @@ export class DeviceCore {
         return ret;
     }
     /**
-     * Retries what waits for the keys of other users. Call it once or twice a minute.
+     * Retries the work that is waiting for the keys of other users. Call it once or twice a
+     * minute.
      */
     tick() {
         wasm.devicecore_tick(this.__wbg_ptr);
@@ -515,7 +520,8 @@ export function decodeMessage(content, state) {
 }
 
 /**
- * The square of a QR code, row by row: 1 for a dark module, 0 for a light one.
+ * Encodes `text` as a QR code. Returns its square matrix, row by row: 1 for a dark module, 0 for a
+ * light one.
  * @param {string} text
  * @returns {Uint8Array}
  */
@@ -576,7 +582,8 @@ export function openEnvelope(recipient, to_user, from_user, from_device, from_ke
 }
 
 /**
- * The content of a message of the database, after it was refused. `undefined` if it is damaged.
+ * Adds the reason for a refusal to an encoded message. Returns `undefined` if the message is
+ * damaged.
  * @param {Uint8Array | number[]} content
  * @param {string} reason
  * @returns {Uint8Array | undefined}
