@@ -103,6 +103,15 @@ start_cluster() {
   start_chat_and_gateway
 }
 
+# Waits until the cluster is healthy. After a change of its nodes, leaderships move for a moment.
+wait_until_healthy() {
+  for _ in $(seq 120); do
+    ! "$binary" cluster status --store "$stores" || return 0
+    sleep 0.5
+  done
+  fail "the cluster did not become healthy within a minute"
+}
+
 # Starts a chat and a gateway for `stores`.
 start_chat_and_gateway() {
   start chat "$binary" chat --store "$stores" --name chat-1 --listen 127.0.0.1:0 --http 127.0.0.1:0
