@@ -96,7 +96,11 @@ impl FullDeployment {
         let (store, gateways) = (self.store_addresses(), self.gateway_addresses()?);
         let pids = pid_list(&self.pids());
         let servers = ["--store", &store, "--gateway", &gateways, "--pid", &pids];
-        self.bench(&[&["message", "--quiet"], &servers[..], arguments].concat())
+        let arguments = [&["message", "--quiet"], &servers[..], arguments].concat();
+        match self.security {
+            DeploymentSecurity::DeviceTls => bench(&arguments, &self.files.environment()),
+            DeploymentSecurity::Open | DeploymentSecurity::TokensAndRoles => self.bench(&arguments),
+        }
     }
 
     /// Runs `switchboard bench` with these arguments.
