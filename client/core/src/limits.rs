@@ -107,3 +107,8 @@ const _: () = {
 /// A received signal is dropped while this many events wait for the application. The window limits
 /// only messages, so signals could otherwise fill the memory.
 pub const EVENTS_BEFORE_SIGNAL_MAX: usize = 128;
+
+/// If the user has several devices: the maximum number of messages that are encrypted, counted from
+/// the oldest one that no gateway has accepted. vodozemac keeps the keys of 40 overtaken messages.
+/// The other half is for the messages that were in flight before a restart.
+pub const ENCRYPTED_AHEAD_MAX: u64 = 20;

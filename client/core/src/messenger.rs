@@ -107,6 +107,8 @@ pub struct MessengerState {
     requests: BTreeMap<u64, KeyRequestPurpose>,
     last_request: u64,
     last_order: u64,
+    /// How many messages this process has encrypted.
+    encrypted_messages: u64,
     is_online: bool,
     /// Whether all messages that were waiting when the device connected have arrived.
     is_mailbox_drained: bool,
@@ -160,6 +162,7 @@ impl MessengerState {
             requests: BTreeMap::new(),
             last_request: 0,
             last_order: 0,
+            encrypted_messages: 0,
             is_online: false,
             is_mailbox_drained: false,
             now_ms: 0,

@@ -103,11 +103,7 @@ impl MessengerState {
         if !self.owns_mailbox() {
             return self.open_messages_of_own_devices();
         }
-        for receipt in std::mem::take(&mut self.held.receipts) {
-            let ReceivedReceipt { message_id, by_user, state, seq } = receipt;
-            self.raise_state(by_user, message_id, state);
-            self.output.actions.push(Action::Acknowledge { seq });
-        }
+        self.apply_held_receipts();
         while self.owns_mailbox()
             && let Some(held) = self.held.messages.pop_front()
         {
@@ -125,6 +121,19 @@ impl MessengerState {
                 self.held.messages.push_front(held);
                 return self.request_devices(&user);
             }
+        }
+    }
+
+    /// Stores and acknowledges the receipts that need not wait.
+    pub(super) fn apply_held_receipts(&mut self) {
+        for receipt in std::mem::take(&mut self.held.receipts) {
+            if !self.owns_mailbox() || self.is_copy_pending(&receipt.by_user, receipt.message_id) {
+                self.held.receipts.push(receipt);
+                continue;
+            }
+            let ReceivedReceipt { message_id, by_user, state, seq } = receipt;
+            self.raise_state(by_user, message_id, state);
+            self.output.actions.push(Action::Acknowledge { seq });
         }
     }
 

@@ -1,5 +1,7 @@
 //! Encrypts and sends the messages to each user in order, for the current devices of the user.
 
+mod own_copies;
+
 use std::collections::{BTreeSet, VecDeque};
 
 use switchboard_api::{
@@ -56,6 +58,8 @@ pub(super) struct UnsentMessage {
     is_stored: bool,
     /// The version of the list of devices for which the message in flight was encrypted.
     list_version: u64,
+    /// For a message in flight: how many messages this process had encrypted before it.
+    encrypted_before: u64,
 }
 
 impl OutgoingQueue {
@@ -161,8 +165,15 @@ impl MessengerState {
     ) {
         self.last_order += 1;
         let order = self.last_order;
-        let message =
-            UnsentMessage { order, message_id, content, to_device, is_stored, list_version: 0 };
+        let message = UnsentMessage {
+            order,
+            message_id,
+            content,
+            to_device,
+            is_stored,
+            list_version: 0,
+            encrypted_before: 0,
+        };
         let queue = self.outgoing.entry(to_user.to_vec()).or_default();
         match to_device {
             None => queue.waiting.push_back(message),
@@ -219,7 +230,9 @@ impl MessengerState {
             return;
         }
         queue.is_wait_reported = false;
-        for message in std::mem::take(&mut queue.waiting) {
+        while self.may_encrypt()
+            && let Some(message) = self.outgoing.get_mut(user).and_then(|it| it.waiting.pop_front())
+        {
             self.encrypt_and_send(user, message, &recipients, &own);
         }
     }
@@ -232,7 +245,7 @@ impl MessengerState {
             let device = message.to_device.unwrap_or(0);
             if self.awaits_confirmed_key(user, &message.content) {
                 self.postpone_resend(message.message_id);
-            } else if readers.iter().any(|reader| reader.device == device) {
+            } else if self.may_encrypt() && readers.iter().any(|reader| reader.device == device) {
                 self.encrypt_and_send(user, message, readers, &[]);
             } else if !self.has_other_device(user, device) {
                 self.fail(&message, "the device was removed".to_owned());
@@ -381,7 +394,9 @@ impl MessengerState {
             device_list_version: to_device.is_none().then_some(list_version),
         }));
         let queue = self.outgoing.entry(user.to_vec()).or_default();
-        queue.in_flight.push_back(UnsentMessage { list_version, ..message });
+        let encrypted_before = self.encrypted_messages;
+        queue.in_flight.push_back(UnsentMessage { list_version, encrypted_before, ..message });
+        self.encrypted_messages += 1;
     }
 
     fn fail(&mut self, message: &UnsentMessage, reason: String) {
@@ -427,7 +442,7 @@ impl MessengerState {
             if let Some(device) = message.to_device.filter(|_| user == messenger.user) {
                 messenger.confirm_setup(device, &message.content.kind);
             }
-            messenger.send_waiting(&user);
+            messenger.continue_after_answer();
         })
     }
 
@@ -449,7 +464,7 @@ impl MessengerState {
                 }
                 _ => messenger.fail(&message, reason),
             }
-            messenger.send_waiting(&user);
+            messenger.continue_after_answer();
         })
     }
 

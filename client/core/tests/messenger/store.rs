@@ -159,6 +159,13 @@ impl TestDevice {
         self.actions.iter().filter(|action| matches!(action, Action::Send(_))).count()
     }
 
+    /// Lets the messages to `user` reach the store before all others.
+    pub(crate) fn overtake_with_messages_to(&mut self, user: &str) {
+        let is_to_user =
+            |action: &Action| matches!(action, Action::Send(it) if it.to_user == user.as_bytes());
+        self.actions.make_contiguous().sort_by_key(|action| !is_to_user(action));
+    }
+
     /// The texts of a conversation, in the order of storing.
     pub(crate) fn texts(&self, with: &str) -> Vec<String> {
         let messages = self.messages.iter().filter(|it| it.conversation == with.as_bytes());

@@ -1,0 +1,39 @@
+//! Makes sure that the user's other devices get a readable copy of each sent message.
+//!
+//! The server stores a copy after its message, and keeps the order only within one conversation.
+//! So a later message can overtake a copy, and a receipt can arrive before the copy is stored.
+
+use crate::{limits::ENCRYPTED_AHEAD_MAX, messenger::MessengerState};
+
+impl MessengerState {
+    /// Whether the next message could overtake all copies in flight without making them unreadable.
+    pub(super) fn may_encrypt(&self) -> bool {
+        let in_flight = self.outgoing.values().filter_map(|queue| queue.in_flight.front());
+        let oldest = in_flight.map(|message| message.encrypted_before).min();
+        self.is_only_device()
+            || oldest.is_none_or(|oldest| self.encrypted_messages - oldest < ENCRYPTED_AHEAD_MAX)
+    }
+
+    /// Whether the copy of a message to `user` may not be stored yet. Receipts for the message wait
+    /// meanwhile, because a delivered message would not be sent again after a restart.
+    pub(in crate::messenger) fn is_copy_pending(&self, user: &[u8], message_id: [u8; 16]) -> bool {
+        let Some(queue) = self.outgoing.get(user) else { return false };
+        // A message to a user without keys may wait permanently, and its receipts must not.
+        let can_send = self.contacts.get(user).is_some_and(|it| !it.has_no_usable_list);
+        let mut unsent = queue.in_flight.iter().chain(&queue.waiting);
+        can_send && !self.is_only_device() && unsent.any(|it| it.message_id == message_id)
+    }
+
+    /// Handles the receipts and sends the messages that have waited for a gateway's answer. The
+    /// conversation with the oldest waiting message goes first.
+    pub(super) fn continue_after_answer(&mut self) {
+        self.apply_held_receipts();
+        let queues = self.outgoing.iter().filter_map(|(user, queue)| {
+            let next = queue.waiting.front().into_iter().chain(queue.to_single_devices.first());
+            Some((next.map(|message| message.order).min()?, user.clone()))
+        });
+        let mut users: Vec<(u64, Vec<u8>)> = queues.collect();
+        users.sort_unstable();
+        users.iter().for_each(|(_, user)| self.send_waiting(user));
+    }
+}
