@@ -190,7 +190,7 @@ impl Worker {
             let Ok((state, same_inputs, result)) = handled.await else { return false };
             self.state = Some(state);
             match result {
-                Ok(PendingEffects { actions, updates }) => {
+                Ok(PendingEffects { actions, updates, .. }) => {
                     actions.into_iter().for_each(|action| self.execute(action));
                     self.queued.extend(updates);
                     return true;

@@ -6,7 +6,7 @@ use std::{
 };
 
 use switchboard_core::{
-    MessengerState,
+    MessengerState, StoredRecord,
     messenger::{
         Action, Change, HeldMessages, LocalMessage, MessageKey, MessageState, MessengerEvent,
         MessengerOutput, ReceivedMessage, ReceivedReceipt,
@@ -42,6 +42,9 @@ pub(crate) struct WorkerState {
 pub(super) struct PendingEffects {
     pub(super) actions: Vec<Action>,
     pub(super) updates: Vec<Update>,
+    /// The last change of each record, by name. These are written just before the commit, because
+    /// every message of a transaction changes the same encryption sessions.
+    record_changes: HashMap<String, Change>,
 }
 
 impl WorkerState {
@@ -107,6 +110,9 @@ impl WorkerState {
                 self.reload(held, &mut effects)?;
             }
             self.handle_in_transaction(inputs, &mut calls, &mut done, &mut effects)?;
+            for (_, change) in effects.record_changes.drain() {
+                self.database.apply(&change)?;
+            }
             self.database.commit()?;
             Ok(effects)
         });
@@ -268,8 +274,12 @@ impl WorkerState {
         while let Some(MessengerOutput { changes, actions, events }) = outputs.pop_front() {
             // Messages that were stored before, or that have reached their new state before.
             let mut known = Vec::new();
-            for change in &changes {
-                if !self.database.apply(change)?
+            for change in changes {
+                if let Change::PutRecord(StoredRecord { name, .. })
+                | Change::DeleteRecord { name } = &change
+                {
+                    effects.record_changes.insert(name.clone(), change);
+                } else if !self.database.apply(&change)?
                     && let Change::AddMessage(LocalMessage { key, .. })
                     | Change::RaiseState { message: key, .. } = change
                 {
@@ -277,7 +287,7 @@ impl WorkerState {
                 }
             }
             let is_known = |event: &MessengerEvent| match event {
-                MessengerEvent::Message(message) => known.contains(&&message.key),
+                MessengerEvent::Message(message) => known.contains(&message.key),
                 MessengerEvent::State { message_id, .. } => {
                     known.iter().any(|key| key.message_id == *message_id)
                 }

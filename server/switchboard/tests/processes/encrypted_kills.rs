@@ -9,7 +9,6 @@
 //! | `SWITCHBOARD_TEST_KILLS` | 1 | kills of the server |
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
@@ -71,8 +70,12 @@ impl KilledDevices {
             }
             if Instant::now() < killed_at {
                 chat.write_line("/quit");
-                assert!(chat.wait().success(), "{device}: {}", chat.stderr());
-                return;
+                if chat.wait().success() {
+                    return;
+                }
+                // The chat gives up if the server is unreachable for long. The next one continues.
+                assert!(chat.stderr().contains("disconnected"), "{device}: {}", chat.stderr());
+                continue;
             }
             chat.kill();
         }
@@ -136,19 +139,16 @@ fn killed_devices_with_encryption_show_every_message_once_and_in_order() {
         devices.link(&format!("{user}/2"), user);
         devices.link(&format!("{user}/3"), user);
     }
-    let running = AtomicUsize::new(DEVICES.len());
-    let count = messages / DEVICES.len();
+    let count = messages.div_ceil(DEVICES.len());
     std::thread::scope(|scope| {
+        let mut writers = Vec::new();
         for (number, device) in (0_u64..).zip(DEVICES) {
-            let (devices, running) = (&devices, &running);
-            scope.spawn(move || {
-                let mut random = StdRng::seed_from_u64(seed.wrapping_add(number));
-                devices.write(device, count, &mut random);
-                running.fetch_sub(1, Ordering::Relaxed);
-            });
+            let devices = &devices;
+            let mut random = StdRng::seed_from_u64(seed.wrapping_add(number));
+            writers.push(scope.spawn(move || devices.write(device, count, &mut random)));
         }
         let mut random = StdRng::seed_from_u64(seed);
-        while running.load(Ordering::Relaxed) > 0 {
+        while !writers.iter().all(|writer| writer.is_finished()) {
             std::thread::sleep(Duration::from_millis(random.random_range(1_000..4_000)));
             if server.kills < kills {
                 server.kill_and_restart(&mut random);
