@@ -19,8 +19,8 @@ use crate::support::cluster::TestServer;
 use crate::support::{TestProcess, env_or, run_successfully};
 
 const DEVICES: [&str; 6] = ["alice", "alice/2", "alice/3", "bob", "bob/2", "bob/3"];
-/// How long a device may take to receive the remaining messages after the last kill.
-const RECEIVE_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a device may take to send or to receive the remaining messages after the last kill.
+const BACKLOG_TIMEOUT: Duration = Duration::from_secs(300);
 
 struct KilledDevices {
     gateway: String,
@@ -70,6 +70,11 @@ impl KilledDevices {
             }
             if Instant::now() < killed_at {
                 chat.write_line("/quit");
+                // The chat first sends the messages that were written while the server was down.
+                let deadline = Instant::now() + BACKLOG_TIMEOUT;
+                while chat.is_running() && Instant::now() < deadline {
+                    std::thread::sleep(Duration::from_millis(20));
+                }
                 if chat.wait().success() {
                     return;
                 }
@@ -83,7 +88,7 @@ impl KilledDevices {
 
     /// Receives until the device has all messages, and checks them.
     fn check(&self, device: &str, total: usize) {
-        let deadline = Instant::now() + RECEIVE_TIMEOUT;
+        let deadline = Instant::now() + BACKLOG_TIMEOUT;
         let texts = loop {
             run_successfully(self.args(device, &["recv"]));
             let texts = self.texts(device, ":");
