@@ -65,6 +65,10 @@ impl FullDeployment {
             DeploymentSecurity::DeviceTls => ("gateway-tls", "tls"),
             DeploymentSecurity::Open | DeploymentSecurity::TokensAndRoles => ("gateway-tcp", "tcp"),
         };
+        self.gateway_urls(listener, scheme)
+    }
+
+    fn gateway_urls(&self, listener: &str, scheme: &str) -> Result<String> {
         let url = |gateway: &SwitchboardProcess| {
             let address = gateway.addresses().get(listener);
             let address = address.with_context(|| format!("a gateway has no {listener}"))?;
@@ -91,9 +95,9 @@ impl FullDeployment {
         pids
     }
 
-    /// Runs `switchboard bench message` with these arguments.
+    /// Runs `switchboard bench message` with these arguments. Its devices always use plain TCP.
     pub fn bench_messages(&self, arguments: &[&str]) -> Result<BenchReport> {
-        let (store, gateways) = (self.store_addresses(), self.gateway_addresses()?);
+        let (store, gateways) = (self.store_addresses(), self.gateway_urls("gateway-tcp", "tcp")?);
         let pids = pid_list(&self.pids());
         let servers = ["--store", &store, "--gateway", &gateways, "--pid", &pids];
         let arguments = [&["message", "--quiet"], &servers[..], arguments].concat();

@@ -48,8 +48,6 @@ impl SecurityFiles {
                 for listener in ["--listen-tls", "--listen-quic"] {
                     gateway_arguments.extend([listener, ANY_PORT].map(str::to_owned));
                 }
-                // For `bench message`, which has no `--ca` and trusts the CAs of the system.
-                environment = vec![("SSL_CERT_FILE", path("ca.pem"))];
                 bench_arguments = vec!["--ca".to_owned(), path("ca.pem")];
             }
             DeploymentSecurity::TokensAndRoles => {

@@ -1,6 +1,6 @@
 //! `C11.disturbed`: the latency of messages while other clients misbehave.
 //!
-//! Devices send 2,000 messages per second over TLS, alternately without and with misbehaving
+//! Devices send 2,000 messages per second, alternately without and with misbehaving
 //! clients. These clients open 100 connections per second, split evenly among five kinds:
 //! - to the gateway: TLS 1.2, an oversized handshake, and a handshake that stalls;
 //! - to the store: 2,000 requests that are reset at once, and 800 KB of headers.
@@ -47,7 +47,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<[ReportEntry; 2]> {
             let path = format!("latency_ms.p{percentile}");
             median(&mut reports.iter().map(|report| report.number(&path)).collect::<Vec<_>>())
         };
-        let description = format!("latency over TLS while other clients misbehave, p{percentile}");
+        let description = format!("latency while other clients misbehave, p{percentile}");
         cost(&format!("C11.disturbed{percentile}"), description, latency(&disturbed), "ms")
             .peer("the same without them", Some(latency(&calm)))
             .target_times_peer(LATENCY_RATIO_MAX)
