@@ -44,10 +44,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     let init = Init { generation: 0, dedup_key: [7; 16], rules: Rules::default() };
     applier.apply(&[Command::Init(init)])?;
     for first in (0..sessions).step_by(CLAIMS_PER_ENTRY as usize) {
-        let claims: Vec<_> = (first..(first + CLAIMS_PER_ENTRY).min(sessions)).map(claim).collect();
+        let claims: Vec<_> =
+            (first..(first + CLAIMS_PER_ENTRY).min(sessions)).map(claim_command).collect();
         applier.apply(&claims)?;
     }
-    println!("{sessions} sessions, {} MiB", memory_mib()?);
+    println!("{sessions} sessions, {} MiB", read_memory_mib()?);
 
     let mut times = Vec::new();
     while times.len() < BASELINE_ENTRIES {
@@ -62,14 +63,14 @@ fn main() -> Result<(), Box<dyn Error>> {
             let started = now();
             let taken = shard.checkpoint();
             is_done.store(true, Ordering::Release);
-            (taken, since(started))
+            (taken, elapsed_since(started))
         }
     });
     let (mut times, mut memory_max) = (Vec::new(), 0);
     while !is_done.load(Ordering::Acquire) {
         times.push(applier.claim_again(sessions)?);
         if times.len() % 1_000 == 0 {
-            memory_max = memory_max.max(memory_mib()?);
+            memory_max = memory_max.max(read_memory_mib()?);
         }
     }
     print_percentiles("during checkpoint", &mut times);
@@ -81,7 +82,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     for _ in 0..LOADS {
         let started = now();
         let shard = open(dir.path())?;
-        let took = since(started).as_secs_f64();
+        let took = elapsed_since(started).as_secs_f64();
         println!("load: {took:.3} s, {} sessions", shard.stats().sessions);
     }
     Ok(())
@@ -102,16 +103,16 @@ impl EntryApplier {
         self.next_index += 1;
         let started = now();
         self.shard.apply(at, &payload)?;
-        Ok(since(started))
+        Ok(elapsed_since(started))
     }
 
     /// Applies a new claim for a random, already connected user, and returns how long that took.
     fn claim_again(&mut self, sessions: u64) -> Result<Duration, Box<dyn Error>> {
-        self.apply(&[claim(scatter(self.next_index) % sessions)])
+        self.apply(&[claim_command(scatter(self.next_index) % sessions)])
     }
 }
 
-fn claim(n: u64) -> Command {
+fn claim_command(n: u64) -> Command {
     let mut user = [0; 16];
     user[..8].copy_from_slice(&scatter(n).to_be_bytes());
     user[8..].copy_from_slice(&n.to_be_bytes());
@@ -138,7 +139,7 @@ fn now() -> Instant {
 }
 
 #[expect(clippy::disallowed_methods, reason = "a measurement needs the clock")]
-fn since(started: Instant) -> Duration {
+fn elapsed_since(started: Instant) -> Duration {
     started.elapsed()
 }
 
@@ -159,7 +160,7 @@ fn print_percentiles(what: &str, times: &mut [Duration]) {
     );
 }
 
-fn memory_mib() -> Result<u64, Box<dyn Error>> {
+fn read_memory_mib() -> Result<u64, Box<dyn Error>> {
     let status = std::fs::read_to_string("/proc/self/status")?;
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
     let kib = line.and_then(|line| line.split_whitespace().next()).ok_or("no RssAnon")?;

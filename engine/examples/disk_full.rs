@@ -43,7 +43,7 @@ fn main() -> Result<(), Box<dyn Error>> {
             }
         }
         free_space(&store)?;
-        store.enqueue(&[message(next)])?;
+        store.enqueue(&[new_message(next)])?;
         next += 1;
         let left = count_messages(&store)?;
         println!(
@@ -59,14 +59,14 @@ fn main() -> Result<(), Box<dyn Error>> {
     free_space(&store)?;
     // Another program fills the disk and frees the space again.
     let mut taken = Vec::new();
-    while store.enqueue(&[message(next)]).is_ok() {
+    while store.enqueue(&[new_message(next)]).is_ok() {
         next += 1;
         taken.resize(taken.len() + (1 << 20), 1);
         fs::write(&ballast, &taken)?;
     }
-    assert!(is_disk_full(&store.enqueue(&[message(next)]).expect_err("still full")));
+    assert!(is_disk_full(&store.enqueue(&[new_message(next)]).expect_err("still full")));
     fs::remove_file(&ballast)?;
-    store.enqueue(&[message(next)])?;
+    store.enqueue(&[new_message(next)])?;
     println!(
         "a file of {} MiB filled the disk, and its removal made the store accept messages again",
         taken.len() >> 20
@@ -83,7 +83,7 @@ fn open(dir: &Path) -> Result<Store, Box<dyn Error>> {
 /// Stores messages until the disk is full. Returns the number of the next message.
 fn fill_disk(store: &Store, mut next: u64) -> Result<u64, Box<dyn Error>> {
     loop {
-        match store.enqueue(&[message(next), message(next + 1)]) {
+        match store.enqueue(&[new_message(next), new_message(next + 1)]) {
             Ok(_) => next += 2,
             Err(error) if is_disk_full(&error) => return Ok(next),
             Err(error) => return Err(error.into()),
@@ -91,9 +91,9 @@ fn fill_disk(store: &Store, mut next: u64) -> Result<u64, Box<dyn Error>> {
     }
 }
 
-/// Takes the two checkpoints that free the space of removed messages: the first counts how much of
-/// each body file is in use, the second rewrites the files that are mostly unused. A store also
-/// takes these checkpoints automatically as acks arrive.
+/// Takes the two checkpoints that free the space of removed messages: the first measures how full
+/// each body file is, and the second rewrites the files that are mostly unused. A store also takes
+/// these checkpoints automatically as acks arrive.
 fn free_space(store: &Store) -> Result<(), StoreError> {
     for _ in 0..2 {
         store.ack(&device(0), u64::MAX)?;
@@ -128,7 +128,7 @@ fn device(mailbox: u64) -> DeviceId {
     DeviceId::new(format!("user-{mailbox}"), 1)
 }
 
-fn message(number: u64) -> Enqueue {
+fn new_message(number: u64) -> Enqueue {
     let to = device(number % MAILBOXES);
     Enqueue {
         to_user: to.user,

@@ -13,7 +13,7 @@ use switchboard_engine::{
 const SENDERS: u16 = 4;
 const MESSAGES: u16 = 50;
 
-fn message(to: &DeviceId, sender: u16, number: u16, ttl: Duration) -> Enqueue {
+fn new_message(to: &DeviceId, sender: u16, number: u16, ttl: Duration) -> Enqueue {
     let mut message_id = [0; 16];
     message_id[..2].copy_from_slice(&number.to_le_bytes());
     Enqueue {
@@ -42,7 +42,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
             let (store, bob) = (&store, &bob);
             scope.spawn(move || {
                 for number in 0..MESSAGES {
-                    let replies = store.enqueue(&[message(bob, sender, number, day)]);
+                    let replies = store.enqueue(&[new_message(bob, sender, number, day)]);
                     assert_eq!(replies.expect("a send")[0].status, CommandStatus::Ok);
                 }
             });
@@ -51,7 +51,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("bob has {} messages", store.stat(&bob)?.messages);
 
     // A sender that did not get a reply repeats the message. It is stored only once.
-    let again = store.enqueue(&[message(&bob, 1, 0, day)])?;
+    let again = store.enqueue(&[new_message(&bob, 1, 0, day)])?;
     println!("sent again: {:?}", again[0].status);
     assert_eq!(again[0].status, CommandStatus::Duplicate);
 

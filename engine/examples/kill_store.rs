@@ -8,9 +8,9 @@
 //!     └──── pipe ◀───────┘
 //!   kill -9, read the pipe to its end, open the store, compare, next round
 //! ```
-//! Each thread has its own user and makes one call at a time. So after a kill, the outcome of at
-//! most one call of each thread is unknown. This program tests the death of a process. Power cuts
-//! are simulated by `tests/crash.rs`.
+//! Each thread has its own user and makes one call at a time. So a kill leaves at most one call per
+//! thread with an unknown outcome. This program tests the death of a process. Power cuts are
+//! simulated by `tests/crash.rs`.
 
 use std::{
     collections::BTreeMap,
@@ -58,7 +58,7 @@ fn device(thread: u64) -> DeviceId {
     DeviceId::new(format!("user-{thread}"), 1)
 }
 
-fn body(number: u64) -> Bytes {
+fn message_body(number: u64) -> Bytes {
     let len = 8 + number as usize * 7 % 1_000;
     number.to_le_bytes().into_iter().cycle().take(len).collect()
 }
@@ -111,7 +111,7 @@ fn call_forever(store: &Store, thread: u64, round: u64) -> Result<()> {
                     from: DeviceId::new("sender", 1),
                     ttl_ms: 0,
                     kind: MessageKind::Content,
-                    body: body(number),
+                    body: message_body(number),
                 }])?;
                 let [answer] = answers.as_slice() else { return Err("no answer".into()) };
                 // `MailboxFull` is a valid reply: the message is not stored.
@@ -218,7 +218,7 @@ fn check_user(store: &Store, thread: u64, expected: &mut ExpectedUser) -> Result
         let page = store.fetch(&device, after, 1_024)?;
         for message in &page.messages {
             let number = u128::from_le_bytes(message.message_id) as u64 & ((1 << 48) - 1);
-            if message.body != body(number) {
+            if message.body != message_body(number) {
                 return Err(format!("message {number} has the body of another message").into());
             }
             found.insert(message.seq, number);

@@ -73,7 +73,7 @@ pub enum Command {
     Ack(Ack),
     /// Empties a mailbox, on request of an operator.
     Purge(Purge),
-    /// Does nothing itself. Proposed so that the timestamp of its entry advances log time.
+    /// Only advances log time, through the timestamp of the entry that carries it.
     Tick,
     /// Initializes the meta group.
     InitCluster(InitCluster),

@@ -20,15 +20,14 @@ pub const PUSH_TOKEN_BYTES_MAX: usize = 4_096;
 pub const SHORT_PUSH_TOKEN_BYTES_MAX: usize = 512;
 /// Maximum number of one-time keys that a device can publish.
 pub const ONE_TIME_KEYS_MAX: usize = 100;
-/// Maximum number of a device's one-time keys that one user can claim: enough for all devices of
-/// the claiming user. Further claims get the fallback key. Changing this number requires a new
-/// format.
+/// How many one-time keys one user can claim from one device: enough for all of the claimer's
+/// devices. Further claims get the fallback key. Changing this number requires a new format.
 pub const KEYS_PER_CLAIMER_MAX: usize = 16;
-/// Maximum length of the signed list of a user's devices.
+/// Maximum length of a user's signed device list.
 pub const DEVICE_LIST_BYTES_MAX: usize = 4 * 1024;
-/// Maximum length of the reason for a purge.
+/// Maximum length of a purge's reason text.
 pub const REASON_BYTES_MAX: usize = 256;
-/// Maximum length of the name of a gateway or chat process.
+/// Maximum name length for a gateway or chat process.
 pub const NAME_BYTES_MAX: usize = 64;
 /// Maximum length of an address, `host:port`.
 pub const ADDRESS_BYTES_MAX: usize = 256;
@@ -55,7 +54,7 @@ pub const COMMAND_BYTES_MAX: usize = RECORD_BYTES_MAX + 1 + 10 + 3 + 1 + USER_BY
 
 /// Default limit for the number of content messages in a mailbox.
 pub const MAILBOX_MESSAGES_MAX: u32 = 10_000;
-/// Default limit for the total size of the bodies of the content messages in a mailbox.
+/// Default limit for a mailbox's content messages, in total body bytes.
 pub const MAILBOX_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Receipts have separate limits. Before
 /// [`FORMAT_FULL_RECEIPT_LIMITS`](crate::FORMAT_FULL_RECEIPT_LIMITS), the limits for receipts are
@@ -69,12 +68,12 @@ pub const DEVICE_IDLE_MS: u64 = 60 * DAY_MS;
 pub const TTL_MS_MAX: u64 = 30 * DAY_MS;
 /// How long a repeated message id is recognised, in log time: 10 minutes.
 pub const DEDUP_HORIZON_MS: u64 = 10 * 60 * 1000;
-/// Maximum number of message ids in the dedup window of a shard.
+/// Maximum number of message ids in a shard's dedup window.
 pub const DEDUP_IDS_MAX: u32 = 1_000_000;
-/// Number of slices of the dedup window. The window forgets all ids of a slice together.
+/// The dedup window is divided into this many time slices. The window forgets all ids of a slice
+/// together.
 pub const DEDUP_SLICES: u32 = 8;
-/// Number of message ids in a block of the dedup window. Snapshots of the window share its full
-/// blocks.
+/// Message ids per block in the dedup window. Snapshots of the window share its full blocks.
 pub const DEDUP_BLOCK_IDS: usize = 4_096;
 /// Before the commands of an entry are applied, at most this many forgotten ids are removed from
 /// the dedup table.
@@ -82,10 +81,10 @@ pub const DEDUP_SWEEP_ENTRY: u64 = 256;
 /// Maximum number of forgotten ids that each insertion removes from the dedup table. It is above 1,
 /// so that removals outpace insertions.
 pub const DEDUP_SWEEP_ID: u64 = 2;
-/// Maximum number of id files of a group. When a group has this many, its next checkpoint replaces
+/// Maximum number of id files per group. When a group has this many, its next checkpoint replaces
 /// them with one file.
 pub const ID_FILES_MAX: usize = 64;
-/// Maximum number of message ids in a section of an id file.
+/// Maximum number of message ids per section in an id file.
 pub const ID_FILE_SECTION_IDS: usize = 32_768;
 
 /// Longest time from the issue of a login token to its expiry: 30 days.
@@ -98,8 +97,8 @@ pub const REVOCATION_LIFE_MS: u64 = TOKEN_LIFE_MAX_MS + 60 * 60 * 1000;
 /// this number requires a new format.
 pub const REVOCATIONS_MAX: usize = 100_000;
 
-/// Number of buckets of a shard's users. Expiry and sweeps visit the buckets in order on all
-/// replicas, so changing this number requires a new format.
+/// A shard's users are divided into this many buckets. Expiry and sweeps visit the buckets in order
+/// on all replicas, so changing this number requires a new format.
 pub const USER_BUCKETS: usize = 1_024;
 /// Maximum number of 24 MiB chunks for the sessions of a shard. They hold about 200 million
 /// sessions. Further users are stored in their bucket's overflow map, which takes more memory.
@@ -107,7 +106,8 @@ pub const USER_CHUNKS_MAX: usize = 512;
 /// Maximum number of different gateway incarnations among the sessions of a shard. Sessions of
 /// further incarnations are stored in their bucket's overflow map.
 pub const SESSION_GATEWAYS_MAX: usize = 1 << 20;
-/// After this many imports, look-ups in a shard use a lock until the shard is opened again.
+/// Number of imports after which a shard's session look-ups stop being lock-free, until the shard
+/// is opened again.
 pub const IMPORTS_MAX: usize = 64;
 /// Log time that the expiry scan takes to visit every user bucket once: 32.768 s.
 pub const EXPIRY_ROUND_MS: u64 = USER_BUCKETS as u64 * EXPIRY_SLOT_MS;
@@ -116,9 +116,9 @@ pub const EXPIRY_SLOT_MS: u64 = 32;
 /// After this many removed sessions, a sweep stops at the end of the current bucket.
 pub const SWEEP_SESSIONS_MAX: u32 = 10_000;
 
-/// Maximum number of messages in a page of a fetch.
+/// Maximum number of messages that one fetch returns.
 pub const FETCH_MESSAGES_MAX: usize = 1_024;
-/// Maximum total size of the bodies in a page of a fetch.
+/// Maximum total body bytes that one fetch returns.
 pub const FETCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The embedded store writes a checkpoint after this many bytes of log, by default.
@@ -128,7 +128,7 @@ pub const STORE_CHECKPOINT_BYTES: u64 = 64 * 1024 * 1024;
 pub const SHARDS_MAX: u32 = 4_096;
 /// Maximum number of nodes.
 pub const NODES_MAX: usize = 256;
-/// Maximum length of the name of a zone.
+/// Maximum length of a zone name.
 pub const ZONE_BYTES_MAX: usize = 64;
 /// Maximum length of the text that explains why a move is stalled.
 pub const STALLED_BYTES_MAX: usize = 256;
@@ -143,7 +143,7 @@ pub const EXPIRY_MS_MAX: u64 = (1 << 47) - 1;
 /// One day in milliseconds. Body files are grouped by the day on which their messages expire.
 pub const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// Maximum length of a section of a checkpoint or export. The largest user fits: 16 devices, each
+/// Maximum length of one section in a checkpoint or export. The largest user fits: 16 devices, each
 /// with a million messages and a million receipts of 44 bytes.
 pub const SECTION_BYTES_MAX: usize = 2 * 1024 * 1024 * 1024;
 /// Data that can be split is written in sections of at most this length.
@@ -154,7 +154,7 @@ pub const USERS_SECTION_BYTES: usize = 1024 * 1024;
 pub const BODY_FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Maximum number of threads that load a checkpoint.
 pub const LOAD_THREADS_MAX: usize = 8;
-/// Maximum number of body files of a group.
+/// Maximum number of body files per group.
 pub const BODY_FILES_MAX: usize = 100_000;
 /// Approximate length of one write to a checkpoint, body file or id file.
 pub const FILE_WRITE_BYTES: usize = 1024 * 1024;

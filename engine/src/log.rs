@@ -233,7 +233,7 @@ impl Log {
         }
     }
 
-    /// The log id of the entry at an index, if the entry exists or is the last purged entry.
+    /// Returns the log id at `index`. It is known for stored entries and for the last purged entry.
     #[must_use]
     pub fn log_id_at(&self, group: GroupId, index: u64) -> Option<LogId> {
         self.shared().index.read().group(group)?.log_id_at(index)
@@ -261,19 +261,19 @@ impl Log {
     /// Bytes that the entries of a group take in the log.
     #[must_use]
     pub fn retained_bytes(&self, group: GroupId) -> u64 {
-        self.shared().index.read().group(group).map_or(0, GroupIndex::bytes)
+        self.shared().index.read().group(group).map_or(0, GroupIndex::retained_bytes)
     }
 
     /// Free space on the disk. This makes a system call that takes about a microsecond.
     #[must_use]
     pub fn space(&self) -> Space {
-        stats::space(self.shared())
+        stats::measure_space(self.shared())
     }
 
     /// Metrics of the log.
     #[must_use]
     pub fn stats(&self) -> LogStats {
-        stats::stats(self.shared())
+        stats::collect_stats(self.shared())
     }
 }
 

@@ -64,7 +64,7 @@ pub use active_bug::PlantGuard;
 pub const SKIPPED_SYNC: PlantedBug = PlantedBug("skipped-sync");
 /// Segments are recycled when a purge is queued, before the purge is durable.
 pub const EARLY_RECYCLE: PlantedBug = PlantedBug("early-recycle");
-/// A frame contains the CRC of an older frame instead of the CRC of the previous frame.
+/// A frame stores an older frame's CRC in place of the previous frame's CRC.
 pub const WRONG_CHAIN: PlantedBug = PlantedBug("wrong-chain");
 /// A segment is reused while a reader still uses it.
 pub const HELD_SEGMENT_REUSED: PlantedBug = PlantedBug("held-segment-reused");
@@ -80,5 +80,5 @@ pub const ID_FILES_NOT_SYNCED: PlantedBug = PlantedBug("id-files-not-synced");
 pub const CHECKPOINT_NAME_NOT_SYNCED: PlantedBug = PlantedBug("checkpoint-name-not-synced");
 /// The log is purged before the checkpoint is durable.
 pub const EARLY_PURGE: PlantedBug = PlantedBug("early-purge");
-/// Files of an older checkpoint are removed before the name of the newer one is durable.
+/// An older checkpoint's files are removed before the newer checkpoint's rename is durable.
 pub const EARLY_REMOVAL: PlantedBug = PlantedBug("early-removal");

@@ -1,8 +1,8 @@
 //! Replies to commands.
 //!
-//! The kind of a command determines the type of its reply, even if the command is refused. The
-//! status of a refusal is `Unavailable` if the group has not been initialised, and `Invalid` if the
-//! group does not support the command.
+//! The kind of a command determines the type of its reply, even if the command is refused. A group
+//! that is not initialised refuses a command with `Unavailable`. A group that does not support the
+//! command refuses it with `Invalid`.
 
 use smallvec::SmallVec;
 
@@ -195,8 +195,8 @@ pub struct EnqueueReply {
     /// `Ok` if the message was stored for at least one device. `Fenced` if the recipient's device
     /// list is not at the version given in the command.
     pub status: CommandStatus,
-    /// The result for each device. For a duplicate, the list has only the devices whose mailboxes
-    /// still contain the original message.
+    /// The result for each device. For a duplicate, only devices that still have the original
+    /// message are listed.
     pub stored: SmallVec<[DeviceEnqueueReply; 1]>,
     /// The sessions of the addressed devices at the moment of the enqueue.
     pub sessions: SmallVec<[Session; 1]>,
@@ -206,8 +206,8 @@ pub struct EnqueueReply {
     /// Time at which the message expires. For a duplicate, this is the time at which the original
     /// message expires, or 0 if no mailbox contains that message.
     pub expires_at_ms: u64,
-    /// Number of older messages that were dropped from the mailboxes of all devices to make room
-    /// for this message. See `Rules::drop_oldest`.
+    /// Number of older messages dropped to make room for this one, summed over all devices. See
+    /// `Rules::drop_oldest`.
     pub dropped: u32,
 }
 
@@ -262,7 +262,7 @@ pub struct PurgeReply {
     pub status: CommandStatus,
     /// Number of messages removed.
     pub messages: u64,
-    /// Total size of the bodies of these messages.
+    /// Total body bytes of the removed messages.
     pub bytes: u64,
 }
 

@@ -6,16 +6,16 @@
 //!   checkpoint ─┴─▶ body files ─▶ id file ─▶ checkpoint file ─▶ checkpoint record in the log
 //! ```
 //! A shard is opened from its newest checkpoint and the committed log entries after it. A message
-//! body is read from the log until a checkpoint has copied it to a body file. A reader first pins
-//! the location of the body, while it holds the lock of the user's bucket, and then reads the body.
-//! So a checkpoint never removes a body that is being read.
+//! body is read from the log until a checkpoint has copied it to a body file. A reader pins the
+//! body's location under the user's bucket lock, and then reads the body. So a checkpoint never
+//! removes a body that is being read.
 //!
 //! Invariants:
 //! - `purged ≤ checkpoint ≤ applied`.
 //! - The log records a checkpoint only after the checkpoint file, the files it refers to and their
 //!   directories are durable.
-//! - The log may be purged up to a checkpoint only after the state in memory refers to the body
-//!   files, which is the case when [`Shard::checkpoint`] returns.
+//! - The log may be purged up to a checkpoint only after [`Shard::checkpoint`] has returned. Until
+//!   then, the state in memory may still read bodies from the log.
 
 mod checkpoint;
 mod current_session_index;
@@ -143,9 +143,9 @@ impl Shard {
         self.state().header().format.into()
     }
 
-    /// Returns the sessions that still exist although their device's login tokens were revoked
-    /// after the claim. `after` is 0, or the value of `settled` from an earlier result. The caller
-    /// closes the connections and releases the sessions.
+    /// Returns the sessions that still exist although their login tokens have been revoked. `after`
+    /// is 0, or the value of `settled` from an earlier result. The caller closes the connections
+    /// and releases the sessions.
     #[must_use]
     pub fn revoked_sessions(&self, after: u64) -> RevokedSessions {
         self.state().revoked_sessions(after)
@@ -204,13 +204,13 @@ impl Shard {
         self.state().push_token(device)
     }
 
-    /// The signed list of a user's devices and its version; `None` if there is none.
+    /// The version and content of a user's signed device list; `None` if there is none.
     #[must_use]
     pub fn device_list(&self, user: &[u8]) -> Option<(u64, Bytes)> {
         self.state().device_list(user)
     }
 
-    /// How many one-time keys a device has left, and the version of the user's list of devices.
+    /// How many one-time keys a device has left, and the version of the user's device list.
     #[must_use]
     pub fn key_status(&self, device: &DeviceId) -> PublishedKeyStatus {
         self.state().key_status(device)
@@ -230,8 +230,8 @@ impl Shard {
         self.state().last_seen_ms(device)
     }
 
-    /// The latest expiry of the content messages in a device's mailbox, Unix milliseconds; 0 if the
-    /// mailbox has no such message.
+    /// The time by which all content messages in a device's mailbox have expired, in Unix
+    /// milliseconds; 0 if the mailbox has no content message.
     #[must_use]
     pub fn content_expires_at_ms(&self, device: &DeviceId) -> u64 {
         self.state().content_expires_at_ms(device)

@@ -324,8 +324,8 @@ impl Store {
         self.commit(vec![command])?.pop().ok_or(StoreError::Closed)
     }
 
-    /// Commits the valid commands. `refuse` creates the replies to invalid commands, and to those
-    /// that were not committed because the disk became full.
+    /// Commits the valid commands. `refuse` creates the reply for every other command: an invalid
+    /// one, or one that found the disk full.
     fn commit_batch<T>(
         &self,
         commands: Vec<Command>,

@@ -29,7 +29,7 @@ fn sample_backup() -> Vec<u8> {
     bytes
 }
 
-fn read(mut bytes: &[u8]) -> Result<Vec<(GroupId, Vec<u8>)>, BackupError> {
+fn read_backup(mut bytes: &[u8]) -> Result<Vec<(GroupId, Vec<u8>)>, BackupError> {
     let mut reader = BackupReader::new(&mut bytes)?;
     let mut parts = Vec::new();
     while let Some(mut part) = reader.next_part()? {
@@ -45,7 +45,7 @@ fn read(mut bytes: &[u8]) -> Result<Vec<(GroupId, Vec<u8>)>, BackupError> {
 
 #[test]
 fn a_backup_reads_back() {
-    let parts = read(&sample_backup()).expect("an undamaged backup");
+    let parts = read_backup(&sample_backup()).expect("an undamaged backup");
     assert_eq!(parts, [(1, b"onetwo".to_vec()), (2, Vec::new()), (0, b"meta".to_vec())]);
 }
 
@@ -53,12 +53,12 @@ fn a_backup_reads_back() {
 fn every_truncation_and_every_flipped_bit_is_detected() {
     let whole = sample_backup();
     for end in 0..whole.len() {
-        assert!(read(&whole[..end]).is_err(), "cut at {end}");
+        assert!(read_backup(&whole[..end]).is_err(), "cut at {end}");
     }
     for bit in 0..whole.len() * 8 {
         let mut flipped = whole.clone();
         flipped[bit / 8] ^= 1 << (bit % 8);
-        assert!(read(&flipped).is_err(), "bit {bit}");
+        assert!(read_backup(&flipped).is_err(), "bit {bit}");
     }
 }
 
@@ -66,7 +66,7 @@ fn every_truncation_and_every_flipped_bit_is_detected() {
 fn a_later_format_version_is_refused() {
     let mut later = sample_backup();
     later[8] = 2;
-    let error = read(&later).expect_err("refused").to_string();
+    let error = read_backup(&later).expect_err("refused").to_string();
     assert!(error.contains("format version 2 of a backup"), "{error}");
 }
 
@@ -84,7 +84,7 @@ fn missing_repeated_or_foreign_groups_are_refused() {
             writer.end_part().expect("writes to memory succeed");
         }
         writer.finish().expect("writes to memory succeed");
-        assert!(matches!(read(&bytes), Err(BackupError::Order { .. })), "{groups:?}");
+        assert!(matches!(read_backup(&bytes), Err(BackupError::Order { .. })), "{groups:?}");
     }
 }
 

@@ -11,21 +11,21 @@ use switchboard_engine::{
     Unregister,
 };
 
-fn device() -> impl Strategy<Value = DeviceId> {
+fn any_device() -> impl Strategy<Value = DeviceId> {
     (proptest::collection::vec(any::<u8>(), 1..=64), 1_u16..)
         .prop_map(|(user, device)| DeviceId::new(user, device))
 }
 
-fn bytes(max: usize) -> impl Strategy<Value = Bytes> {
+fn any_bytes(max: usize) -> impl Strategy<Value = Bytes> {
     proptest::collection::vec(any::<u8>(), 0..=max).prop_map(Bytes::from)
 }
 
-fn text() -> impl Strategy<Value = String> {
+fn any_text() -> impl Strategy<Value = String> {
     "[a-z0-9:.-]{1,40}"
 }
 
-fn claim() -> impl Strategy<Value = Claim> {
-    (device(), any::<u32>(), any::<u64>(), any::<u64>(), bytes(4_096)).prop_map(
+fn any_claim() -> impl Strategy<Value = Claim> {
+    (any_device(), any::<u32>(), any::<u64>(), any::<u64>(), any_bytes(4_096)).prop_map(
         |(device, gateway_id, incarnation, connection_id, push_token)| Claim {
             device,
             gateway_id,
@@ -36,10 +36,10 @@ fn claim() -> impl Strategy<Value = Claim> {
     )
 }
 
-fn enqueue() -> impl Strategy<Value = Enqueue> {
+fn any_enqueue() -> impl Strategy<Value = Enqueue> {
     let kind = prop_oneof![Just(MessageKind::Content), Just(MessageKind::Receipt)];
-    (device(), 0_u16.., any::<[u8; 16]>(), device(), any::<u64>(), kind, bytes(2_000)).prop_map(
-        |(to, to_device, message_id, from, ttl_ms, kind, body)| Enqueue {
+    (any_device(), 0_u16.., any::<[u8; 16]>(), any_device(), any::<u64>(), kind, any_bytes(2_000))
+        .prop_map(|(to, to_device, message_id, from, ttl_ms, kind, body)| Enqueue {
             to_user: to.user,
             to_device,
             message_id,
@@ -47,29 +47,28 @@ fn enqueue() -> impl Strategy<Value = Enqueue> {
             ttl_ms,
             kind,
             body,
-        },
-    )
+        })
 }
 
-fn command() -> impl Strategy<Value = Command> {
+fn any_command() -> impl Strategy<Value = Command> {
     prop_oneof![
         (any::<[u8; 16]>(), 0_u8..=127).prop_map(|(dedup_key, generation)| {
             Command::Init(Init { generation, dedup_key, rules: Rules::default() })
         }),
         Just(Command::SetRules(Rules::default())),
         Just(Command::Tick),
-        claim().prop_map(Command::Claim),
-        (claim(), any::<u64>()).prop_map(|(claim, token_issued_at_ms)| {
+        any_claim().prop_map(Command::Claim),
+        (any_claim(), any::<u64>()).prop_map(|(claim, token_issued_at_ms)| {
             Command::ClaimWithToken(ClaimWithToken { claim, token_issued_at_ms })
         }),
-        (device(), 0_u16..).prop_map(|(device, number)| {
+        (any_device(), 0_u16..).prop_map(|(device, number)| {
             Command::Revoke(Revoke { device: DeviceId { device: number, ..device } })
         }),
-        device().prop_map(|device| Command::Erase(Erase { user: device.user })),
-        (device(), any::<u64>())
+        any_device().prop_map(|device| Command::Erase(Erase { user: device.user })),
+        (any_device(), any::<u64>())
             .prop_map(|(device, epoch)| Command::Release(Release { device, epoch })),
-        device().prop_map(|device| Command::Unregister(Unregister { device })),
-        (device(), bytes(4_096)).prop_map(|(device, push_token)| {
+        any_device().prop_map(|device| Command::Unregister(Unregister { device })),
+        (any_device(), any_bytes(4_096)).prop_map(|(device, push_token)| {
             Command::ForgetPushToken(ForgetPushToken { device, push_token })
         }),
         (any::<u32>(), any::<u64>(), any::<u32>(), 1_u32..10_000).prop_map(
@@ -77,20 +76,20 @@ fn command() -> impl Strategy<Value = Command> {
                 Command::Sweep(Sweep { gateway_id, up_to_incarnation, cursor, sessions_max })
             }
         ),
-        enqueue().prop_map(Command::Enqueue),
-        (device(), any::<u64>(), any::<u64>(), proptest::collection::vec(any::<u64>(), 0..20))
+        any_enqueue().prop_map(Command::Enqueue),
+        (any_device(), any::<u64>(), any::<u64>(), proptest::collection::vec(any::<u64>(), 0..20))
             .prop_map(|(device, epoch, up_to_seq, seqs)| {
                 Command::Ack(Ack { device, epoch, up_to_seq, seqs })
             }),
-        (device(), bytes(200))
+        (any_device(), any_bytes(200))
             .prop_map(|(device, reason)| Command::Purge(Purge { device, reason })),
         (any::<[u8; 16]>(), 0_u32..12).prop_map(|(cluster_id, log2)| {
             Command::InitCluster(InitCluster { cluster_id, shards: 1 << log2, generation: 0 })
         }),
-        (any::<u64>(), text(), any::<[u8; 16]>()).prop_map(|(node_id, address, disk_id)| {
+        (any::<u64>(), any_text(), any::<[u8; 16]>()).prop_map(|(node_id, address, disk_id)| {
             Command::SetNode(SetNode { node_id, address, disk_id })
         }),
-        (text(), text(), any::<bool>()).prop_map(|(name, address, is_chat)| {
+        (any_text(), any_text(), any::<bool>()).prop_map(|(name, address, is_chat)| {
             let kind = if is_chat { GatewayKind::Chat } else { GatewayKind::Gateway };
             Command::RegisterGateway(RegisterGateway { name, address, kind })
         }),
@@ -98,36 +97,38 @@ fn command() -> impl Strategy<Value = Command> {
             Command::EndIncarnation(EndIncarnation { gateway_id, incarnation })
         }),
         any::<u32>().prop_map(|to| Command::RaiseFormat(RaiseFormat { to })),
-        (any::<[u8; 32]>(), any::<u32>(), text()).prop_map(|(sha256, scopes, name)| {
+        (any::<[u8; 32]>(), any::<u32>(), any_text()).prop_map(|(sha256, scopes, name)| {
             Command::AddApiKey(AddApiKey { sha256, scopes, name })
         }),
         any::<[u8; 8]>().prop_map(|id| Command::RemoveApiKey(RemoveApiKey { id })),
-        placement_command(),
-        device_key_command(),
+        any_placement_command(),
+        any_device_key_command(),
     ]
 }
 
-fn device_key_command() -> impl Strategy<Value = Command> {
+fn any_device_key_command() -> impl Strategy<Value = Command> {
     prop_oneof![
-        (device(), 0_u16..=100, bytes(2_000)).prop_map(|(device, one_time_keys, keys)| {
+        (any_device(), 0_u16..=100, any_bytes(2_000)).prop_map(|(device, one_time_keys, keys)| {
             Command::PublishKeys(PublishKeys { device, one_time_keys, keys })
         }),
-        (device(), device(), any::<[u8; 16]>()).prop_map(|(device, claimer, request_id)| {
-            Command::ClaimKey(ClaimKey { device, claimer, request_id })
-        }),
-        (device(), any::<u64>(), any::<u64>(), bytes(2_000)).prop_map(
+        (any_device(), any_device(), any::<[u8; 16]>()).prop_map(
+            |(device, claimer, request_id)| {
+                Command::ClaimKey(ClaimKey { device, claimer, request_id })
+            }
+        ),
+        (any_device(), any::<u64>(), any::<u64>(), any_bytes(2_000)).prop_map(
             |(device, previous_version, version, list)| {
                 let user = device.user;
                 Command::SetDeviceList(SetDeviceList { user, previous_version, version, list })
             }
         ),
-        (any::<u64>(), enqueue()).prop_map(|(device_list_version, enqueue)| {
+        (any::<u64>(), any_enqueue()).prop_map(|(device_list_version, enqueue)| {
             Command::EnqueueForDevices(EnqueueForDevices { device_list_version, enqueue })
         }),
     ]
 }
 
-fn placement_command() -> impl Strategy<Value = Command> {
+fn any_placement_command() -> impl Strategy<Value = Command> {
     let node_state =
         prop_oneof![Just(NodeState::Active), Just(NodeState::Draining), Just(NodeState::Removed)];
     let replica_move = (any::<u32>(), any::<u64>(), any::<u64>())
@@ -157,25 +158,27 @@ fn placement_command() -> impl Strategy<Value = Command> {
     ]
 }
 
-fn decode(payload: Bytes) -> Vec<Command> {
+fn decode_commands(payload: Bytes) -> Vec<Command> {
     let reader = EntryReader::new(payload).expect("an entry");
     reader.map(|decoded| decoded.expect("a command").command).collect()
 }
 
 proptest! {
     #[test]
-    fn entry_round_trips_with_the_predicted_length(commands in proptest::collection::vec(command(), 1..20)) {
+    fn entry_round_trips_with_the_predicted_length(
+        commands in proptest::collection::vec(any_command(), 1..20),
+    ) {
         let mut builder = EntryBuilder::new(1_700_000_000_000);
         for command in &commands {
             let len_before = builder.bytes();
             builder.push(command).expect("the command fits into the entry");
             prop_assert_eq!(builder.bytes() - len_before, command.encoded_len());
         }
-        prop_assert_eq!(decode(builder.finish()), commands);
+        prop_assert_eq!(decode_commands(builder.finish()), commands);
     }
 
     #[test]
-    fn decoding_arbitrary_bytes_never_panics(bytes in bytes(300)) {
+    fn decoding_arbitrary_bytes_never_panics(bytes in any_bytes(300)) {
         if let Ok(reader) = EntryReader::new(bytes) {
             let _ = reader.collect::<Result<Vec<_>, _>>();
         }
@@ -183,7 +186,7 @@ proptest! {
 
     #[test]
     fn decoding_a_damaged_entry_never_panics(
-        commands in proptest::collection::vec(command(), 1..5),
+        commands in proptest::collection::vec(any_command(), 1..5),
         at in any::<prop::sample::Index>(),
         mask in 1_u8..,
     ) {
@@ -231,7 +234,7 @@ fn golden_commands_of_format_2() {
         builder.push(&command).expect("the command fits into the entry");
         let payload = builder.finish();
         assert_eq!(payload[11..], *expected);
-        assert_eq!(decode(payload), [command]);
+        assert_eq!(decode_commands(payload), [command]);
     }
 }
 
@@ -283,7 +286,7 @@ fn golden_commands_of_format_3() {
         builder.push(&command).expect("the command fits into the entry");
         let payload = builder.finish();
         assert_eq!(payload[11..], *expected, "{:?}", payload.slice(11..));
-        assert_eq!(decode(payload), [command]);
+        assert_eq!(decode_commands(payload), [command]);
     }
 }
 
@@ -362,5 +365,5 @@ fn golden_version_1() {
         "03",
     );
     assert_eq!(hex, golden);
-    assert_eq!(decode(payload), commands);
+    assert_eq!(decode_commands(payload), commands);
 }

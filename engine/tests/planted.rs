@@ -30,18 +30,21 @@ mod store_under_test;
 use switchboard_engine::planted::{self, PlantedBug};
 
 use point_names::CrashPointHits;
-use runner::{RUNS, first_failure};
+use runner::{RUNS, find_first_failure};
 
 /// Plants a bug and checks that the crash tests of the store or of the node find it.
 fn assert_bug_found(bug: PlantedBug) {
     let guard = bug.plant();
     let mut hits = CrashPointHits::default();
-    let found =
-        first_failure::<store_under_test::StoreUnderTest>(0..RUNS, crash_points::STORE, &mut hits)
-            .or_else(|| {
-                let points = crash_points::NODE;
-                first_failure::<node_under_test::NodeUnderTest>(0..RUNS, points, &mut hits)
-            });
+    let found = find_first_failure::<store_under_test::StoreUnderTest>(
+        0..RUNS,
+        crash_points::STORE,
+        &mut hits,
+    )
+    .or_else(|| {
+        let points = crash_points::NODE;
+        find_first_failure::<node_under_test::NodeUnderTest>(0..RUNS, points, &mut hits)
+    });
     drop(guard);
     let Some((seed, what)) = found else { panic!("{bug:?} was not found") };
     println!("{bug:?}: found with seed {seed}: {}", what.chars().take(200).collect::<String>());

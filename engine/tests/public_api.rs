@@ -2,6 +2,9 @@
 //!
 //! It must always compile, so that programs written against that version compile too. A released
 //! name that was renamed stays as a deprecated alias. Items that a release adds are added here.
+//!
+//! A function is named after the path of the item that it uses: `log_log_open` calls
+//! `log::Log::open`.
 
 #![allow(
     dead_code,
@@ -1536,16 +1539,16 @@ fn call_scrub_scrub(
 ) -> Result<scrub::ScrubReport, log::Fault> {
     scrub::scrub(files, dir, threads, progress)
 }
-fn traits_0() {
+fn types_with_traits_of_system_clock() {
     fn has<T: Clone + Copy + std::fmt::Debug + Default>() {}
     has::<SystemClock>();
     has::<fs::RealFiles>();
 }
-fn traits_1() {
+fn types_with_traits_of_log_place() {
     fn has<T: Clone + Copy + std::fmt::Debug + Default + Eq + Ord + PartialEq + PartialOrd>() {}
     has::<log::LogPlace>();
 }
-fn traits_2() {
+fn types_with_traits_of_rules() {
     fn has<T: Clone + Copy + std::fmt::Debug + Default + Eq + PartialEq>() {}
     has::<MailboxStat>();
     has::<Rules>();
@@ -1553,7 +1556,7 @@ fn traits_2() {
     has::<ShardStats>();
     has::<log::WriteMethod>();
 }
-fn traits_3() {
+fn types_with_traits_of_move_step() {
     fn has<
         T: Clone
             + Copy
@@ -1569,11 +1572,11 @@ fn traits_3() {
     has::<MoveStep>();
     has::<NodeState>();
 }
-fn traits_4() {
+fn types_with_traits_of_formats() {
     fn has<T: Clone + Copy + std::fmt::Debug + Default + std::fmt::Display + Eq + PartialEq>() {}
     has::<Formats>();
 }
-fn traits_5() {
+fn types_with_traits_of_log_id() {
     fn has<
         T: Clone
             + Copy
@@ -1590,12 +1593,12 @@ fn traits_5() {
     has::<LogId>();
     has::<Position>();
 }
-fn traits_6() {
+fn types_with_traits_of_space_level() {
     fn has<T: Clone + Copy + std::fmt::Debug + Eq + Ord + PartialEq + PartialOrd>() {}
     has::<fs::sim::TouchKind>();
     has::<log::SpaceLevel>();
 }
-fn traits_7() {
+fn types_with_traits_of_init() {
     fn has<T: Clone + Copy + std::fmt::Debug + Eq + PartialEq>() {}
     has::<Acked>();
     has::<ClusterInfo>();
@@ -1618,7 +1621,7 @@ fn traits_7() {
     has::<log::Space>();
     has::<log::WriterMode>();
 }
-fn traits_8() {
+fn types_with_traits_of_gateway_kind() {
     fn has<
         T: Clone + Copy + std::fmt::Debug + Eq + std::hash::Hash + Ord + PartialEq + PartialOrd,
     >() {
@@ -1627,31 +1630,31 @@ fn traits_8() {
     has::<MoveEnd>();
     has::<ReplicaMove>();
 }
-fn traits_9() {
+fn types_with_traits_of_message_kind() {
     fn has<T: Clone + Copy + std::fmt::Debug + Eq + std::hash::Hash + PartialEq>() {}
     has::<MessageKind>();
     has::<Status>();
 }
-fn traits_10() {
+fn types_with_traits_of_push_error() {
     fn has<
         T: Clone + Copy + std::fmt::Debug + std::fmt::Display + Eq + std::error::Error + PartialEq,
     >() {
     }
     has::<PushError>();
 }
-fn traits_11() {
+fn types_with_traits_of_entry_reader() {
     fn has<T: Clone + std::fmt::Debug>() {}
     has::<EntryReader>();
     has::<fs::sim::Random>();
     has::<fs::sim::SimFiles>();
     has::<log::Log>();
 }
-fn traits_12() {
+fn types_with_traits_of_options() {
     fn has<T: Clone + std::fmt::Debug + Default>() {}
     has::<Options>();
     has::<log::LogOptions>();
 }
-fn traits_13() {
+fn types_with_traits_of_meta_state() {
     fn has<T: Clone + std::fmt::Debug + Default + Eq + PartialEq>() {}
     has::<MetaState>();
     has::<NodeRole>();
@@ -1660,11 +1663,11 @@ fn traits_13() {
     has::<log::GroupState>();
     has::<scrub::ScrubReport>();
 }
-fn traits_14() {
+fn types_with_traits_of_scrub_fault() {
     fn has<T: Clone + std::fmt::Debug + Eq + Ord + PartialEq + PartialOrd>() {}
     has::<scrub::ScrubFault>();
 }
-fn traits_15() {
+fn types_with_traits_of_command() {
     fn has<T: Clone + std::fmt::Debug + Eq + PartialEq>() {}
     has::<Ack>();
     has::<BeginMoves>();
@@ -1707,21 +1710,21 @@ fn traits_15() {
     has::<log::inspect::RecordReport>();
     has::<log::inspect::SegmentReport>();
 }
-fn traits_16() {
+fn types_with_traits_of_device_id() {
     fn has<T: Clone + std::fmt::Debug + Eq + std::hash::Hash + Ord + PartialEq + PartialOrd>() {}
     has::<DeviceId>();
 }
-fn traits_17() {
+fn types_with_traits_of_decode_error() {
     fn has<T: Clone + std::fmt::Debug + std::fmt::Display + Eq + std::error::Error + PartialEq>() {}
     has::<DecodeError>();
 }
-fn traits_18() {
+fn types_with_traits_of_append_error() {
     fn has<T: Clone + std::fmt::Debug + std::fmt::Display + std::error::Error>() {}
     has::<log::AppendError>();
     has::<log::Fault>();
     has::<log::ReadError>();
 }
-fn traits_19() {
+fn types_with_traits_of_store() {
     fn has<T: std::fmt::Debug>() {}
     has::<EntryBuilder>();
     has::<Shard>();
@@ -1729,15 +1732,15 @@ fn traits_19() {
     has::<fs::FileLock>();
     has::<log::PinnedEntry>();
 }
-fn traits_20() {
+fn types_with_traits_of_manual_clock() {
     fn has<T: std::fmt::Debug + Default>() {}
     has::<ManualClock>();
 }
-fn traits_21() {
+fn types_with_traits_of_apply_error() {
     fn has<T: std::fmt::Debug + std::fmt::Display + Eq + std::error::Error + PartialEq>() {}
     has::<ApplyError>();
 }
-fn traits_22() {
+fn types_with_traits_of_store_error() {
     fn has<T: std::fmt::Debug + std::fmt::Display + std::error::Error>() {}
     has::<BodyError>();
     has::<CheckpointError>();

@@ -33,7 +33,7 @@ fn message(id: u64, to: &DeviceId, body: &[u8]) -> Enqueue {
     }
 }
 
-fn bodies(store: &Store, device: &DeviceId) -> Vec<Bytes> {
+fn fetch_bodies(store: &Store, device: &DeviceId) -> Vec<Bytes> {
     let page = store.fetch(device, 0, 1_024).expect("fetch");
     assert!(!page.more);
     page.messages.into_iter().map(|m| m.body).collect()
@@ -64,7 +64,7 @@ fn concurrent_calls_get_their_own_replies() {
     files.kill();
     let store = open(&files, &clock);
     for thread in 0..8 {
-        let found = bodies(&store, &DeviceId::new(format!("user{thread}"), 1));
+        let found = fetch_bodies(&store, &DeviceId::new(format!("user{thread}"), 1));
         let expected: Vec<Bytes> = (0..50).map(|n| Bytes::from(format!("{n}"))).collect();
         assert_eq!(found, expected);
     }
@@ -85,8 +85,8 @@ fn a_long_log_is_checkpointed_and_purged() {
     drop(store);
     files.kill();
     let store = Store::open(Path::new("/store"), small()).expect("reopen");
-    assert_eq!(bodies(&store, &kept), [Bytes::from_static(b"stays")]);
-    assert!(bodies(&store, &gone).is_empty());
+    assert_eq!(fetch_bodies(&store, &kept), [Bytes::from_static(b"stays")]);
+    assert!(fetch_bodies(&store, &gone).is_empty());
     // Message ids are remembered across checkpoints and restarts.
     let again = store.enqueue(&[message(1, &kept, b"stays")]).expect("enqueue");
     assert_eq!(again[0].status, CommandStatus::Duplicate);
@@ -147,7 +147,7 @@ fn a_failed_checkpoint_is_tried_again_after_a_pause_even_while_messages_are_refu
     assert!(is_refused() && store.checkpoint_error().is_some(), "the pause has not ended");
     clock.advance(Duration::from_secs(60));
     assert!(is_refused() && store.checkpoint_error().is_none(), "the checkpoint has succeeded");
-    assert_eq!(bodies(&store, &to).len(), 15);
+    assert_eq!(fetch_bodies(&store, &to).len(), 15);
 }
 
 #[test]
@@ -208,9 +208,9 @@ fn messages_expire_without_writes() {
     let brief = Enqueue { ttl_ms: 5_000, ..message(1, &to, b"brief") };
     store.enqueue(&[brief, message(2, &to, b"long")]).expect("enqueue");
     clock.advance(Duration::from_millis(4_999));
-    assert_eq!(bodies(&store, &to).len(), 2);
+    assert_eq!(fetch_bodies(&store, &to).len(), 2);
     clock.advance(Duration::from_millis(1_001));
-    assert_eq!(bodies(&store, &to), [Bytes::from_static(b"long")]);
+    assert_eq!(fetch_bodies(&store, &to), [Bytes::from_static(b"long")]);
     assert_eq!(store.stat(&to).expect("stat").messages, 1);
 }
 
@@ -316,7 +316,7 @@ fn a_full_disk_refuses_messages_and_takes_acks_until_there_is_space_again() {
         };
         assert!(is_disk_full(&refused), "{refused}");
         assert!(is_disk_full(&store.claim(&devices[0], 1, 1).expect_err("claims are refused too")));
-        let waiting: usize = devices.iter().map(|device| bodies(&store, device).len()).sum();
+        let waiting: usize = devices.iter().map(|device| fetch_bodies(&store, device).len()).sum();
         assert_eq!(store.stats().messages, waiting as u64);
         store.ack(&devices[0], u64::MAX).expect("acks succeed");
         store.purge(&devices[1], "full").expect("purges succeed");
@@ -333,7 +333,7 @@ fn a_full_disk_refuses_messages_and_takes_acks_until_there_is_space_again() {
     drop(store);
     files.power_cut();
     let store = Store::open(Path::new("/store"), options).expect("reopen");
-    assert_eq!(bodies(&store, &devices[0]), [Bytes::from_static(b"kept")]);
+    assert_eq!(fetch_bodies(&store, &devices[0]), [Bytes::from_static(b"kept")]);
 }
 
 #[test]

@@ -17,8 +17,9 @@ fn is_checkpoint(path: &Path) -> bool {
     path.extension().is_some_and(|suffix| suffix == "ckpt")
 }
 
-/// Returns the path and the content of every file of a checkpoint. The log is not included.
-fn checkpoint_files() -> Vec<(PathBuf, Vec<u8>)> {
+/// Takes a sample checkpoint, and returns the path and content of each of its files. The log is not
+/// included.
+fn create_checkpoint_files() -> Vec<(PathBuf, Vec<u8>)> {
     let replica = sample_shard();
     replica.shard.checkpoint().expect("a checkpoint");
     let is_state = |path: &PathBuf| {
@@ -35,7 +36,7 @@ fn checkpoint_files() -> Vec<(PathBuf, Vec<u8>)> {
 
 /// Returns the seed corpus: a valid checkpoint.
 pub fn seeds() -> Vec<SeedInput> {
-    let files = checkpoint_files().into_iter();
+    let files = create_checkpoint_files().into_iter();
     files.filter(|(path, _)| is_checkpoint(path)).map(|(_, bytes)| ("valid", bytes)).collect()
 }
 
@@ -45,11 +46,13 @@ pub fn seeds() -> Vec<SeedInput> {
 /// If a check fails.
 pub fn run(data: &[u8]) {
     thread_local! {
-        static OTHER_FILES: Vec<(PathBuf, Vec<u8>)> =
-            checkpoint_files().into_iter().filter(|(path, _)| !is_checkpoint(path)).collect();
+        static OTHER_FILES: Vec<(PathBuf, Vec<u8>)> = create_checkpoint_files()
+            .into_iter()
+            .filter(|(path, _)| !is_checkpoint(path))
+            .collect();
     }
     let checkpoint = sections::repair(MAGIC, data);
-    let index = sections::applied_index(&checkpoint).unwrap_or(0);
+    let index = sections::read_applied_index(&checkpoint).unwrap_or(0);
     let files = SimFiles::new(1);
     let name = format!("checkpoints/{GROUP}-{index:016x}.ckpt");
     create_file(&files, &Path::new(DIR).join(name), &checkpoint);
@@ -60,7 +63,7 @@ pub fn run(data: &[u8]) {
     });
     let Ok(replica) = FuzzReplica::open(files) else { return };
 
-    read_all(&replica);
+    call_read_methods(&replica);
     let (at, hash) = replica.shard.state_hash();
     assert_eq!(replica.shard.state_hash(), (at, hash), "a hash changes nothing");
     // Appends one more entry, because a checkpoint is written only if there is a new entry.
@@ -76,11 +79,11 @@ pub fn run(data: &[u8]) {
     }
     let replica = replica.reopen(true).expect("a new checkpoint loads");
     assert_eq!(replica.shard.state_hash(), after_append, "a new checkpoint has the same state");
-    read_all(&replica);
+    call_read_methods(&replica);
 }
 
 /// Calls all read methods. Damage must cause an error, never a panic.
-fn read_all(replica: &FuzzReplica) {
+fn call_read_methods(replica: &FuzzReplica) {
     let _ = replica.export();
     let _ = (replica.shard.stats(), replica.shard.next_due_ms(), replica.shard.rules());
     for number in 1..=2 {

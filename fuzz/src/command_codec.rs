@@ -18,7 +18,7 @@ use crate::{
 /// Returns the seed corpus: an entry with all commands of a shard, and an entry with all commands
 /// of the meta group.
 pub fn seeds() -> Vec<SeedInput> {
-    vec![("shard", shard_entry()), ("meta", meta_entry())]
+    vec![("shard", build_shard_entry()), ("meta", build_meta_entry())]
 }
 
 /// Checks one entry.
@@ -78,7 +78,7 @@ fn check_record(payload: &Bytes, item: &DecodedCommand) {
     assert!(head.is_none_or(|head| head == found_head));
 }
 
-fn shard_entry() -> Vec<u8> {
+fn build_shard_entry() -> Vec<u8> {
     let device = DeviceId::new("ann", 2);
     let mut builder = EntryBuilder::new(1_700_000_000_000);
     let mut push = |command: Command| builder.push(&command).expect("the commands fit an entry");
@@ -111,7 +111,7 @@ fn shard_entry() -> Vec<u8> {
     builder.finish().to_vec()
 }
 
-fn meta_entry() -> Vec<u8> {
+fn build_meta_entry() -> Vec<u8> {
     let mut builder = EntryBuilder::new(1_700_000_000_000);
     let mut push = |command: Command| builder.push(&command).expect("the commands fit an entry");
     push(Command::InitCluster(InitCluster { cluster_id: [1; 16], shards: 16, generation: 0 }));

@@ -24,10 +24,10 @@ pub fn seeds() -> Vec<SeedInput> {
     let frames = [Frame::Hello(hello), Frame::Send(send), Frame::Ack(ack)];
     let mut stream = BytesMut::from(&[3][..]);
     for frame in frames {
-        encode(&ClientFrame { frame: Some(frame) }, &mut stream);
+        encode_frame(&ClientFrame { frame: Some(frame) }, &mut stream);
     }
     let mut ping = BytesMut::from(&[1][..]);
-    encode(&ClientFrame { frame: Some(Frame::Ping(Ping { nonce: 300 })) }, &mut ping);
+    encode_frame(&ClientFrame { frame: Some(Frame::Ping(Ping { nonce: 300 })) }, &mut ping);
     vec![("frames", stream.to_vec()), ("ping", ping.to_vec())]
 }
 
@@ -37,12 +37,12 @@ pub fn seeds() -> Vec<SeedInput> {
 /// If a check fails.
 pub fn run(data: &[u8]) {
     let Some((read_size, stream)) = data.split_first() else { return };
-    let whole = decode(stream, stream.len().max(1));
-    let pieces = decode(stream, usize::from(*read_size).max(1));
+    let whole = decode_frames(stream, stream.len().max(1));
+    let pieces = decode_frames(stream, usize::from(*read_size).max(1));
     assert_eq!(whole, pieces, "the size of reads changes nothing");
     for frame in &whole.0 {
         let mut again = BytesMut::new();
-        encode(frame, &mut again);
+        encode_frame(frame, &mut again);
         let decoded = Decoder::new().next::<ClientFrame>(&mut again).expect("a valid frame");
         assert_eq!(decoded.as_ref(), Some(frame));
         assert!(again.is_empty());
@@ -50,7 +50,7 @@ pub fn run(data: &[u8]) {
 }
 
 /// Decodes all frames up to the end or the first error.
-fn decode(stream: &[u8], read_size: usize) -> (Vec<ClientFrame>, Result<(), FrameError>) {
+fn decode_frames(stream: &[u8], read_size: usize) -> (Vec<ClientFrame>, Result<(), FrameError>) {
     let decoder = Decoder::new();
     let (mut buffer, mut frames) = (BytesMut::new(), Vec::new());
     for piece in stream.chunks(read_size) {
@@ -75,6 +75,6 @@ fn decode(stream: &[u8], read_size: usize) -> (Vec<ClientFrame>, Result<(), Fram
     (frames, end)
 }
 
-fn encode(frame: &ClientFrame, out: &mut BytesMut) {
+fn encode_frame(frame: &ClientFrame, out: &mut BytesMut) {
     frame::encode(frame, out).expect("the frame is within the limits");
 }

@@ -48,8 +48,8 @@ pub fn list_entries(segment: &[u8]) -> Vec<StoredEntry> {
     found
 }
 
-/// Returns the length of the frame at an offset, but at most the number of bytes up to the end of
-/// the file. `None` if no frame begins there.
+/// Returns the length of the frame at an offset, cut off at the end of the file. `None` if no frame
+/// begins there.
 fn frame_len(segment: &[u8], at: usize) -> Option<usize> {
     let frame = segment.get(at..).filter(|frame| frame.len() >= FRAME_HEAD_BYTES)?;
     let len = FRAME_HEAD_BYTES.saturating_add(u32_at(frame, 40) as usize);

@@ -4,9 +4,9 @@
 //! corrected afterwards, so that the changes look like valid data. Three rules must hold:
 //! - After any change, the log is refused or returns only entries that are in its files. It never
 //!   panics.
-//! - If the CRCs are not corrected, the log either fails to open, or has the content that it had
-//!   right after one of the appends. A single changed byte can lose only the last append, because
-//!   each frame confirms that all previous frames are durable.
+//! - If the CRCs are not corrected, the log either fails to open, or contains a prefix of the
+//!   appends. A single changed byte can lose only the last append, because each frame confirms that
+//!   all previous frames are durable.
 //! - A log that opens works: another entry can be appended and survives a power cut.
 
 use std::{

@@ -47,7 +47,7 @@ pub fn seeds() -> Vec<SeedInput> {
     let mut clock = with_kind(9);
     clock.put_u64_le(1_700_000_000_000);
     vec![
-        ("append", append(&log_id, with_vote(1))),
+        ("append", build_append_request(&log_id, with_vote(1))),
         ("vote", vote_request),
         ("transfer", transfer),
         ("clock", with_kind(5)),
@@ -63,7 +63,7 @@ pub fn seeds() -> Vec<SeedInput> {
 
 /// An append with one entry of each kind: blank, commands, and a joint membership with two sets of
 /// voters.
-fn append(log_id: &impl Fn(&mut Vec<u8>, u64), mut out: Vec<u8>) -> Vec<u8> {
+fn build_append_request(log_id: &impl Fn(&mut Vec<u8>, u64), mut out: Vec<u8>) -> Vec<u8> {
     log_id(&mut out, 4);
     log_id(&mut out, 3);
     let mut membership = vec![1, 2];

@@ -19,11 +19,11 @@ pub fn repair(magic: &[u8; 8], data: &[u8]) -> Vec<u8> {
     {
         let len = u32::from_le_bytes([head[1], head[2], head[3], head[4]]) as usize;
         let (payload, after) = after.split_at(len.min(after.len()));
-        push(&mut out, head[0], payload);
+        push_section(&mut out, head[0], payload);
         sections += 1;
         rest = after;
     }
-    push(&mut out, END, &sections.to_le_bytes());
+    push_section(&mut out, END, &sections.to_le_bytes());
     out
 }
 
@@ -33,15 +33,15 @@ pub fn first_payload(file: &[u8]) -> Option<&[u8]> {
     rest.get(..u32::from_le_bytes([head[1], head[2], head[3], head[4]]) as usize)
 }
 
-/// Returns the log index in the header of a checkpoint or export. The header starts with the
-/// applied log id: one byte that tells whether it is present, the term and the index.
-pub fn applied_index(file: &[u8]) -> Option<u64> {
+/// Reads the index of the last applied entry from a checkpoint or export. The file's header starts
+/// with three fields: a flag byte (1 if any entry was applied), the term, and the index.
+pub fn read_applied_index(file: &[u8]) -> Option<u64> {
     let payload = first_payload(file)?;
     let index = payload.get(9..17)?.try_into().ok()?;
     (payload.first() == Some(&1)).then(|| u64::from_le_bytes(index))
 }
 
-fn push(out: &mut Vec<u8>, kind: u8, payload: &[u8]) {
+fn push_section(out: &mut Vec<u8>, kind: u8, payload: &[u8]) {
     let len = u32::try_from(payload.len()).expect("inputs are small").to_le_bytes();
     let mut crc = crc32fast::Hasher::new();
     crc.update(&[kind]);

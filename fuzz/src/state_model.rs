@@ -20,7 +20,7 @@ const STEPS_MAX: usize = 100;
 const CONNECTIONS: u8 = 5;
 
 /// Rules with small limits, so that short inputs reach them.
-fn rules(is_tight: bool, drop_oldest: bool) -> Rules {
+fn small_rules(is_tight: bool, drop_oldest: bool) -> Rules {
     Rules {
         mailbox_messages_max: if is_tight { 10 } else { 20 },
         mailbox_bytes_max: if is_tight { 1_000 } else { 4_000 },
@@ -46,8 +46,8 @@ pub fn seeds() -> Vec<SeedInput> {
 /// If a check fails.
 pub fn run(data: &[u8]) {
     let mut input = FuzzInput::new(data);
-    let mut replica = FuzzReplica::new_initialized(rules(false, false));
-    let mut model = ShardModel::new(rules(false, false), START_MS);
+    let mut replica = FuzzReplica::new_initialized(small_rules(false, false));
+    let mut model = ShardModel::new(small_rules(false, false), START_MS);
     let mut now_ms = START_MS;
     let mut steps_left = STEPS_MAX;
     while !input.is_empty() && steps_left > 0 {
@@ -84,7 +84,7 @@ pub fn run(data: &[u8]) {
 /// Exports the shard and imports it on another disk.
 fn move_to_other_disk(replica: &FuzzReplica) -> FuzzReplica {
     let export = replica.export().expect("an export");
-    let other = FuzzReplica::new_initialized(rules(true, false));
+    let other = FuzzReplica::new_initialized(small_rules(true, false));
     other.import(&export).expect("a whole export");
     assert_eq!(other.shard.state_hash(), replica.shard.state_hash(), "a move changes nothing");
     other
@@ -156,10 +156,10 @@ fn choose_command(model: &ShardModel, kind: u8, input: &mut FuzzInput<'_>) -> Co
             sessions_max: 10_000,
         }),
         23 if choice < 32 => Command::RaiseFormat(RaiseFormat { to: 1 + u32::from(choice % 2) }),
-        23 => Command::SetRules(rules(choice % 2 == 1, choice % 4 > 1)),
+        23 => Command::SetRules(small_rules(choice % 2 == 1, choice % 4 > 1)),
         _ => {
             let generation = model.generation + u8::from(choice % 4 == 3 && model.generation < 100);
-            Command::Init(Init { generation, dedup_key: [1; 16], rules: rules(true, false) })
+            Command::Init(Init { generation, dedup_key: [1; 16], rules: small_rules(true, false) })
         }
     }
 }

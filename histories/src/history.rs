@@ -142,7 +142,7 @@ impl History {
 
     /// Number of operations with an unknown outcome.
     #[must_use]
-    pub fn unknown_outcomes(&self) -> usize {
+    pub fn count_unknown_outcomes(&self) -> usize {
         let is_unknown = |operation: &&Operation| operation.outcome == Some(ClientOutcome::Unknown);
         self.operations.iter().filter(is_unknown).count()
     }

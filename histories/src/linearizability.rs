@@ -6,8 +6,7 @@
 //! such cache, and in practice never finishes for histories with about thirty unknown outcomes.
 //!
 //! - An operation with an unknown outcome may be left out, or placed anywhere after its invocation.
-//!   Its effect is known from the outcomes of other operations, because each message id and
-//!   connection id is used once.
+//!   Other operations reveal its effect, because each message id and connection id is used once.
 //! - If a read's outcome matches the current state, it is placed next, and no alternative is tried.
 //!   This loses no valid order: a read changes nothing, so it can always be moved to this earlier
 //!   place.
@@ -161,8 +160,8 @@ impl Search<'_> {
         Linearizability::Violated(self.longest_valid_order.1)
     }
 
-    /// Creates a search node. Its candidates are the operations that were invoked before any other
-    /// unplaced operation returned.
+    /// Creates a search node. An unplaced operation is a candidate if no other unplaced operation
+    /// returned before it began.
     fn create_node(
         &mut self,
         placed: PlacedOperations,
@@ -211,7 +210,7 @@ fn is_placed(placed: &[u64], at: usize) -> bool {
 mod tests {
     use super::*;
 
-    fn history(operations: &[(ClientAction, u64, Option<u64>, ClientOutcome)]) -> History {
+    fn build_history(operations: &[(ClientAction, u64, Option<u64>, ClientOutcome)]) -> History {
         let mut history = History::default();
         for (action, invoked, returned, outcome) in operations {
             history.operations.push(Operation {
@@ -225,20 +224,20 @@ mod tests {
         history
     }
 
-    fn enqueued(seq: u64, prev_seq: u64) -> ClientOutcome {
+    fn enqueue_outcome(seq: u64, prev_seq: u64) -> ClientOutcome {
         ClientOutcome::Enqueued { seq, prev_seq, session: None }
     }
 
-    fn fetched(messages: &[(u64, u64)]) -> ClientOutcome {
+    fn fetch_outcome(messages: &[(u64, u64)]) -> ClientOutcome {
         ClientOutcome::Fetched { messages: messages.to_vec() }
     }
 
     #[test]
     fn concurrent_read_may_see_the_write_or_not() {
         for seen in [&[][..], &[(10, 1)]] {
-            let history = history(&[
-                (ClientAction::Enqueue { message: 1 }, 1, Some(4), enqueued(10, 0)),
-                (ClientAction::Fetch, 2, Some(3), fetched(seen)),
+            let history = build_history(&[
+                (ClientAction::Enqueue { message: 1 }, 1, Some(4), enqueue_outcome(10, 0)),
+                (ClientAction::Fetch, 2, Some(3), fetch_outcome(seen)),
             ]);
             assert_eq!(check_linearizability(&history, 0), Linearizability::Linearizable);
         }
@@ -246,9 +245,9 @@ mod tests {
 
     #[test]
     fn later_read_must_see_the_write() {
-        let history = history(&[
-            (ClientAction::Enqueue { message: 1 }, 1, Some(2), enqueued(10, 0)),
-            (ClientAction::Fetch, 3, Some(4), fetched(&[])),
+        let history = build_history(&[
+            (ClientAction::Enqueue { message: 1 }, 1, Some(2), enqueue_outcome(10, 0)),
+            (ClientAction::Fetch, 3, Some(4), fetch_outcome(&[])),
         ]);
         assert!(matches!(check_linearizability(&history, 0), Linearizability::Violated(_)));
     }
@@ -257,13 +256,16 @@ mod tests {
     fn unknown_write_may_take_effect_late_and_must_then_remain() {
         let mut operations = vec![
             (ClientAction::Enqueue { message: 1 }, 1, None, ClientOutcome::Unknown),
-            (ClientAction::Fetch, 3, Some(4), fetched(&[])),
-            (ClientAction::Fetch, 5, Some(6), fetched(&[(10, 1)])),
+            (ClientAction::Fetch, 3, Some(4), fetch_outcome(&[])),
+            (ClientAction::Fetch, 5, Some(6), fetch_outcome(&[(10, 1)])),
         ];
-        assert_eq!(check_linearizability(&history(&operations), 0), Linearizability::Linearizable);
-        operations.push((ClientAction::Fetch, 7, Some(8), fetched(&[])));
+        assert_eq!(
+            check_linearizability(&build_history(&operations), 0),
+            Linearizability::Linearizable
+        );
+        operations.push((ClientAction::Fetch, 7, Some(8), fetch_outcome(&[])));
         assert!(matches!(
-            check_linearizability(&history(&operations), 0),
+            check_linearizability(&build_history(&operations), 0),
             Linearizability::Violated(_)
         ));
     }
@@ -272,15 +274,18 @@ mod tests {
     fn totals_may_be_old_but_must_have_been_true() {
         let stat = |messages, tail| ClientOutcome::Stat { messages, tail };
         let mut operations = vec![
-            (ClientAction::Enqueue { message: 1 }, 1, Some(2), enqueued(10, 0)),
-            (ClientAction::Enqueue { message: 2 }, 3, Some(4), enqueued(11, 10)),
+            (ClientAction::Enqueue { message: 1 }, 1, Some(2), enqueue_outcome(10, 0)),
+            (ClientAction::Enqueue { message: 2 }, 3, Some(4), enqueue_outcome(11, 10)),
             (ClientAction::Stat, 5, Some(6), stat(1, 10)),
             (ClientAction::Stat, 7, Some(8), stat(0, 0)),
         ];
-        assert_eq!(check_linearizability(&history(&operations), 0), Linearizability::Linearizable);
+        assert_eq!(
+            check_linearizability(&build_history(&operations), 0),
+            Linearizability::Linearizable
+        );
         operations.push((ClientAction::Stat, 9, Some(10), stat(1, 11)));
         assert!(matches!(
-            check_linearizability(&history(&operations), 0),
+            check_linearizability(&build_history(&operations), 0),
             Linearizability::Violated(_)
         ));
     }
@@ -290,16 +295,19 @@ mod tests {
         let claimed = |epoch, backlog, tail| ClientOutcome::Claimed { epoch, backlog, tail };
         let ack = |epoch| ClientAction::Ack { epoch, up_to_seq: 10 };
         let mut operations = vec![
-            (ClientAction::Enqueue { message: 1 }, 1, Some(2), enqueued(10, 0)),
+            (ClientAction::Enqueue { message: 1 }, 1, Some(2), enqueue_outcome(10, 0)),
             (ClientAction::Claim { connection: 1 }, 3, Some(4), claimed(11, 1, 10)),
             (ClientAction::Claim { connection: 2 }, 5, Some(6), claimed(12, 1, 10)),
             (ack(11), 7, Some(8), ClientOutcome::AckFenced),
-            (ClientAction::Fetch, 9, Some(10), fetched(&[(10, 1)])),
+            (ClientAction::Fetch, 9, Some(10), fetch_outcome(&[(10, 1)])),
         ];
-        assert_eq!(check_linearizability(&history(&operations), 0), Linearizability::Linearizable);
+        assert_eq!(
+            check_linearizability(&build_history(&operations), 0),
+            Linearizability::Linearizable
+        );
         operations.push((ack(11), 11, Some(12), ClientOutcome::Acked { removed: None }));
         assert!(matches!(
-            check_linearizability(&history(&operations), 0),
+            check_linearizability(&build_history(&operations), 0),
             Linearizability::Violated(_)
         ));
     }
@@ -320,10 +328,13 @@ mod tests {
             ),
             (ClientAction::Locate, 7, Some(8), located(9, 2)),
         ];
-        assert_eq!(check_linearizability(&history(&operations), 0), Linearizability::Linearizable);
+        assert_eq!(
+            check_linearizability(&build_history(&operations), 0),
+            Linearizability::Linearizable
+        );
         operations.push((ClientAction::Locate, 9, Some(10), located(5, 1)));
         assert!(matches!(
-            check_linearizability(&history(&operations), 0),
+            check_linearizability(&build_history(&operations), 0),
             Linearizability::Violated(_)
         ));
     }

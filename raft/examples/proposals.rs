@@ -23,7 +23,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let node = Node::open(NodeOptions::new(&dir, 1, "127.0.0.1:0")).await?;
     node.bootstrap_single_node(u32::try_from(shards)?).await?;
     let applied = Arc::new(AtomicU64::new(0));
-    let (started, cpu) = (Instant::now(), cpu_seconds());
+    let (started, cpu) = (Instant::now(), read_cpu_seconds());
     let body = Bytes::from(vec![7; usize::try_from(body_bytes)?]);
     let tasks: Vec<_> = (0..callers)
         .map(|caller| {
@@ -35,7 +35,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     for task in tasks {
         task.await?;
     }
-    let (elapsed, cpu) = (started.elapsed().as_secs_f64(), cpu_seconds() - cpu);
+    let (elapsed, cpu) = (started.elapsed().as_secs_f64(), read_cpu_seconds() - cpu);
     let commands = applied.load(Ordering::Relaxed) as f64;
     let entries: u64 = node.shards().iter().map(|group| group.status().proposer.entries).sum();
     println!(
@@ -95,7 +95,7 @@ async fn send_messages(
 }
 
 /// User and system time of this process, which Linux counts in ticks of 10 ms.
-fn cpu_seconds() -> f64 {
+fn read_cpu_seconds() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields: Vec<&str> = stat.rsplit(')').next().unwrap_or("").split_whitespace().collect();
     let ticks = |index: usize| fields.get(index).and_then(|field| field.parse::<f64>().ok());

@@ -87,7 +87,7 @@ impl LocalCluster {
     }
 
     /// Waits for the replica that leads a group.
-    async fn leader(&self, group: GroupId) -> Arc<Group> {
+    async fn wait_for_leader(&self, group: GroupId) -> Arc<Group> {
         let leader = async {
             loop {
                 if let Some(leader) = self.current_leader(group) {
@@ -102,7 +102,8 @@ impl LocalCluster {
     /// Proposes a command to the meta group until it is applied.
     async fn propose_to_meta(&self, command: Command) {
         loop {
-            let replies = self.leader(0).await.propose(vec![command.clone()]).expect("room");
+            let replies =
+                self.wait_for_leader(0).await.propose(vec![command.clone()]).expect("room");
             match replies.await.as_deref() {
                 Ok([Reply::Done(CommandStatus::Ok)]) => return,
                 Ok(other) => panic!("{other:?} to {command:?}"),
@@ -114,7 +115,7 @@ impl LocalCluster {
     /// Appends an entry to a group.
     async fn tick(&self, group: GroupId) {
         loop {
-            let leader = self.leader(group).await;
+            let leader = self.wait_for_leader(group).await;
             if leader.propose(vec![Command::Tick]).expect("room").await.is_ok() {
                 return;
             }
@@ -122,7 +123,7 @@ impl LocalCluster {
     }
 
     /// The node that leads the meta group, among those that are not cut off.
-    async fn meta_leader(&self) -> Node {
+    async fn wait_for_meta_leader(&self) -> Node {
         loop {
             let is_reachable = |node: &&Node| !self.network.is_cut_off(node.node_id());
             let mut reachable = self.nodes.iter().filter(is_reachable);
@@ -136,7 +137,7 @@ impl LocalCluster {
     /// Applies commands in the meta group, and returns the node that led it.
     async fn write_to_meta(&self, commands: Vec<Command>) -> Node {
         loop {
-            let leader = self.meta_leader().await;
+            let leader = self.wait_for_meta_leader().await;
             let Ok(replies) = leader.meta().propose(commands.clone()) else {
                 // This leader has no room on its disk.
                 leader.hand_over_leadership().await;
@@ -161,7 +162,7 @@ impl LocalCluster {
 }
 
 /// A command that records node `number` in the meta group.
-fn set_node(number: u64) -> Command {
+fn set_node_command(number: u64) -> Command {
     let address = format!("node-{number}");
     Command::SetNode(SetNode { node_id: number, address, disk_id: [7; 16] })
 }

@@ -52,7 +52,7 @@ pub enum ProposeError {
     /// Leadership changed, or the group stopped, while the entry was in flight.
     ///
     /// The commands may have been applied already, may be applied later, or may never be applied. A
-    /// retry has to use the same ids, so that it is recognised as a duplicate.
+    /// retry has to use the same message ids, so that the shard recognises duplicates.
     #[error("outcome unknown: the leader changed or stopped while the entry was in flight")]
     OutcomeUnknown,
     /// The group was shut down before the commands were submitted. Nothing was applied.
@@ -274,9 +274,8 @@ pub enum MembershipError {
     /// The change was proposed but is not committed yet. It may be committed later.
     #[error("no majority of the voters has confirmed the change yet")]
     NoQuorum,
-    /// A new voter has not caught up yet, or did not confirm that it has. It must not vote before
-    /// it has caught up, so a group that needs its vote would have no majority. A new voter usually
-    /// catches up within moments.
+    /// A new voter has not confirmed that it has caught up. Until then it must not vote, so the
+    /// group could be left without a majority. A new voter usually catches up within moments.
     #[error("replica of node {node} has not caught up yet: try again")]
     TooNew {
         /// The node with the replica.

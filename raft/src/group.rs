@@ -93,8 +93,8 @@ pub struct Group {
     /// Set before this replica is dropped, so that the failure watch does not report the stopped
     /// group.
     is_leaving: AtomicBool,
-    /// After a restart, this replica grants no vote before this time. Before the restart, it may
-    /// have promised a leader not to vote during the leader's lease.
+    /// After a restart, this replica grants no vote before this time. Before the restart, the
+    /// replica may have promised not to vote while a leader's lease lasts.
     no_votes_until: Option<Instant>,
 }
 
@@ -327,8 +327,8 @@ impl Group {
         let log_time = self.log_time();
         GroupStatus {
             log_time_ms: self.shard.log_time_ms(),
-            clock_alarms: log_time.alarms(),
-            clock_leaping: log_time.is_leaping(),
+            clock_alarms: log_time.alarm_count(),
+            clock_leaping: log_time.is_alarm_active(),
             proposer: self.proposer.stats(),
             log_bytes: self.log.retained_bytes(self.id),
             ..GroupStatus::from_metrics(self.id, &self.raft.metrics().borrow_watched())
@@ -365,8 +365,8 @@ impl Group {
         self.admission.is_disk_full()
     }
 
-    /// Deletes snapshot files that will not be sent again: their receiver has left the group, or
-    /// another replica leads.
+    /// Deletes the snapshot files of failed transfers that will not be resumed, because the
+    /// receiver has left the group or another replica leads.
     pub(crate) fn drop_unsent_snapshots(&self) {
         let mut unsent = self.unsent_snapshots.lock();
         if unsent.is_empty() {

@@ -21,8 +21,8 @@ pub const OVERLOADED_RETRY_MIN: Duration = Duration::from_millis(5);
 /// Maximum `retry_after` in an `Overloaded` error.
 pub const OVERLOADED_RETRY_MAX: Duration = Duration::from_millis(1_000);
 
-/// How long the proposer retries an entry that a new leader refuses because its lease is not
-/// confirmed yet. A leader that has no quorum for this long does not count as a leader.
+/// A new leader refuses entries until its lease is confirmed. The proposer retries for this long. A
+/// leader that has no quorum for this long does not count as a leader.
 pub const LEASE_WAIT_MAX: Duration = Duration::from_secs(2);
 /// Pause between two retries of an entry that waits for the leader's lease. Followers usually
 /// confirm the lease within about this time.
@@ -32,8 +32,8 @@ pub const LEASE_RETRY_PAUSE: Duration = Duration::from_millis(2);
 /// `ProposeError::OutcomeUnknown`. This happens only if there is no quorum, or if the disks of the
 /// quorum hang. Callers' own timeouts are longer, so the error reaches them.
 pub const COMMIT_WAIT_MAX: Duration = Duration::from_secs(5);
-/// How often the proposer fails all queued proposals once the entry in flight has exceeded
-/// [`COMMIT_WAIT_MAX`]. It stops when that entry is committed or discarded.
+/// While the entry in flight has waited longer than [`COMMIT_WAIT_MAX`], the proposer fails all
+/// queued proposals at this interval.
 pub const FAIL_QUEUED_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A commit that takes longer counts as slow. The next entries are then smaller, because the disks
@@ -54,8 +54,8 @@ pub const APPLY_READ_BYTES_MAX: usize = 4 << 20;
 pub const APPEND_ENTRIES_MAX: u64 = 1_024;
 /// Appends in flight to one follower, for each group.
 pub const APPENDS_IN_FLIGHT_MAX: usize = 4;
-/// How long an append without entries, which only announces a commit, is held back. If an append
-/// with entries follows within this time, it announces the commit instead.
+/// An append without entries only announces a commit, and is held back for this long. An append
+/// with entries that follows within this time replaces it.
 pub const COMMIT_NOTICE_WAIT: Duration = Duration::from_millis(2);
 
 /// How many applied entries a subscriber may fall behind before it misses some.
@@ -97,15 +97,15 @@ pub const CLOCK_JUMP_MAX_MS: u64 = 500;
 /// A correct clock drifts by at most the elapsed time divided by this number. Oscillators are off
 /// by up to 1 in 10,000, and NTP speeds a clock up by at most 1 in 2,000.
 pub const CLOCK_DRIFT_MAX_PART: u64 = 1_000;
-/// How long the clock must keep pace with monotonic time after a leap before log time follows it. A
-/// clock that was set wrong by mistake may be corrected meanwhile.
+/// After a leap, log time jumps to the clock once the clock has kept pace with monotonic time for
+/// this long. A clock that was set wrong by mistake may be corrected meanwhile.
 pub const CLOCK_STEADY_MIN: Duration = Duration::from_secs(20);
 /// If the clock leaps ahead by more than this, log time does not jump to it, but catches up slowly.
 /// A machine may be paused for a night or a weekend. A larger leap more likely means a wrong clock,
 /// and following it would expire most messages.
 pub const LEAP_FOLLOWED_MS_MAX: u64 = 7 * 24 * 60 * 60 * 1_000;
-/// How long the timestamps of received entries must advance at the rate of monotonic time before a
-/// replica trusts them as the current time.
+/// A replica trusts received timestamps as the current time once they have kept pace with monotonic
+/// time for this long.
 pub const STAMP_PACE_MIN_MS: u64 = 10 * CLOCK_JUMP_MAX_MS;
 
 /// How often a node reads the clocks of its peers.
@@ -142,7 +142,7 @@ pub const DISK_REPLACEMENT_INTERVAL: Duration = Duration::from_millis(500);
 pub const TRANSFER_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How often a leader checks whether a transfer is complete.
 pub const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// How often a node checks whether it leads a group that another node should lead.
+/// How often a node looks for groups whose leadership it should hand to another node.
 pub const BALANCE_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum lag, in entries, of a replica to which the balancer transfers leadership. A few entries
 /// are always in flight. The group accepts no writes until the replica has caught up. Under load,

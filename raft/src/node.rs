@@ -230,7 +230,7 @@ impl Node {
     /// Creates an empty snapshot file, for [`Group::receive_snapshot`]. This call blocks the
     /// calling thread, and so do writes to the file.
     pub fn begin_snapshot(&self) -> std::io::Result<PartialSnapshot> {
-        self.inner.opener.snapshots.begin()
+        self.inner.opener.snapshots.create_partial()
     }
 
     pub(crate) fn downgrade(&self) -> WeakNode {

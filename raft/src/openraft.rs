@@ -32,8 +32,8 @@ pub(crate) mod wire;
 ///
 /// To find out whether a future is `Send`, the compiler checks every type inside it, and openraft's
 /// futures contain hundreds of types. With a trait object and boxed futures, the compiler checks
-/// these types once. Otherwise it would check them again for each async function that uses a group,
-/// in every crate. This would take most of the time of a build.
+/// these types once. With the concrete types, it would check them again for each async function
+/// that uses a group, in every crate. This would take most of the time of a build.
 #[derive(Clone)]
 pub(crate) struct GroupRaft(Arc<dyn AsRef<OpenRaft> + Send + Sync>);
 

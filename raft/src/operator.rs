@@ -10,7 +10,7 @@ use switchboard_engine::GroupId;
 use tokio::time::sleep;
 
 use crate::NodeId;
-use crate::background::checkpointer::checkpoint;
+use crate::background::checkpointer::take_checkpoint_and_purge;
 use crate::error::MembershipError;
 use crate::group::Group;
 use crate::node::Node;
@@ -113,7 +113,7 @@ pub async fn transfer_leader(group: &Group, to: NodeId) -> bool {
 
 /// Takes a checkpoint and purges the log up to it, even if other nodes have replicas.
 pub async fn checkpoint_and_purge(group: &Arc<Group>) -> bool {
-    checkpoint(group, true).await.is_some()
+    take_checkpoint_and_purge(group, true).await.is_some()
 }
 
 /// Returns why openraft has stopped the replica, or `None` if the replica is running.

@@ -213,7 +213,7 @@ fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-/// The properties in which the restored cluster differs from the cluster that was backed up.
+/// The values that a restored cluster does not take from the backup.
 struct ClusterIdentity {
     node_id: NodeId,
     generation: u8,
@@ -221,7 +221,7 @@ struct ClusterIdentity {
 }
 
 impl ClusterIdentity {
-    fn restoration(&self) -> Restoration {
+    fn to_restoration(&self) -> Restoration {
         let voters = BTreeSet::from([self.node_id]);
         let membership = Membership::new_with_defaults(vec![voters], []);
         Restoration {
@@ -245,7 +245,7 @@ fn restore_groups(
         let part = reader.part();
         let options = ShardOptions::default();
         let shard = Shard::open(log.clone(), files.clone(), dir, part.group, options)?;
-        let restored = shard.restore(&mut reader, &identity.restoration());
+        let restored = shard.restore(&mut reader, &identity.to_restoration());
         if let Some(failure) = reader.take_failure() {
             return Err(VerifyError::from(failure).into());
         }

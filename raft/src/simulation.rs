@@ -1,10 +1,10 @@
 //! What this crate's tests need to simulate a whole cluster in one process. Production builds do
 //! not have the feature `simulation`.
 //!
-//! A simulation runs on one thread. While the guard of [`enter`] exists, everything that is
-//! otherwise random follows from a seed: openraft's random numbers, and the order in which the
-//! tasks that watch a value wake up ([`SimRuntime`]). Blocking work runs on the same thread. Clock,
-//! disk and network are simulated through [`NodeOptions`](crate::NodeOptions).
+//! A simulation runs on one thread. While the guard of [`enter`] exists, a seed determines all
+//! randomness: openraft's random numbers, and the wake-up order of tasks waiting on a watch channel
+//! ([`SimRuntime`]). Blocking work runs on the same thread. Clock, disk and network are simulated
+//! through [`NodeOptions`](crate::NodeOptions).
 //!
 //! The operations that tests perform on a cluster are in [`operator`](crate::operator).
 

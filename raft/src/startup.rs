@@ -14,7 +14,7 @@ use switchboard_engine::log::Log;
 
 use crate::NodeId;
 use crate::background::checkpointer::{CheckpointPolicy, Checkpointer};
-use crate::background::failure_watch::unreadable_format;
+use crate::background::failure_watch::find_unreadable_format;
 use crate::background::{clock_exchange, disk_space, failure_watch, heartbeats, ticker};
 use crate::blocking;
 use crate::error::NodeOpenError;
@@ -39,7 +39,7 @@ impl Node {
         let opener = GroupOpener { options, log, snapshots, admission, clocks };
         let meta = opener.open_or_create(META_GROUP).await?;
         let formats = opener.options.formats;
-        if let Some(active) = unreadable_format(&meta, formats) {
+        if let Some(active) = find_unreadable_format(&meta, formats) {
             // Stop before the node serves data that it cannot read.
             meta.shutdown().await;
             return Err(NodeOpenError::Format { active, formats });
@@ -76,9 +76,13 @@ impl Node {
         self.set_tasks(vec![
             tokio::spawn(heartbeats::run(groups.clone(), stop.clone())),
             tokio::spawn(ticker::run(groups.clone(), stop.clone())),
-            tokio::spawn(leadership::balance(options.node_id, groups.clone(), stop.clone())),
+            tokio::spawn(leadership::balance_leaders(
+                options.node_id,
+                groups.clone(),
+                stop.clone(),
+            )),
             tokio::spawn(disk_replacement::run(node.clone(), stop.clone())),
-            tokio::spawn(placement::follow(node, stop.clone())),
+            tokio::spawn(placement::follow_placement(node, stop.clone())),
             tokio::spawn(checkpointer.run(stop.clone())),
             tokio::spawn(disk_space::run(log.clone(), admission.clone(), stop.clone())),
             tokio::spawn(clock_exchange::run(

@@ -36,7 +36,7 @@ pub struct ClaimKey {
     pub request_id: [u8; MESSAGE_ID_BYTES],
 }
 
-/// Replaces the list of a user's devices, which is signed with the user's key.
+/// Replaces a user's device list. The list is signed with the user's key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SetDeviceList {
     /// The user.
@@ -60,27 +60,27 @@ pub struct EnqueueForDevices {
 }
 
 impl PublishKeys {
-    /// Builds the record head for the keys, which are stored as if they were the body of a message
-    /// from the device to itself.
-    fn record_head(&self) -> RecordHead {
+    /// The keys are stored like a message from the device to itself. Builds the head of that
+    /// message record.
+    fn build_record_head(&self) -> RecordHead {
         let message_id = [0; MESSAGE_ID_BYTES];
         RecordHead { kind: MessageKind::Content, message_id, from: self.device.clone() }
     }
 
     pub(super) fn record_len(&self) -> usize {
-        self.record_head().encoded_len() + self.keys.len()
+        self.build_record_head().encoded_len() + self.keys.len()
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
         put_varint(out, u64::from(self.one_time_keys));
-        encode_record(out, &self.record_head(), &self.keys);
+        encode_record(out, &self.build_record_head(), &self.keys);
     }
 
     pub(super) fn decode(reader: &mut ByteReader) -> Result<(Self, RecordRef), DecodeError> {
         let one_time_keys = reader.varint_u16("number of one-time keys")?;
         let (head, keys, record) = decode_record(reader)?;
         let publish = Self { device: head.from.clone(), one_time_keys, keys };
-        if head != publish.record_head() {
+        if head != publish.build_record_head() {
             return Err(DecodeError::Range { what: "record of keys", at: reader.offset() });
         }
         Ok((publish, record))

@@ -1,7 +1,7 @@
 //! Mailbox commands, and the message record.
 //!
-//! The last field of an encoded [`Enqueue`] is the *message record*. It contains the fields of the
-//! message that are not kept in memory.
+//! The last field of an encoded [`Enqueue`] is the *message record*. The record holds those message
+//! fields that are not kept in memory.
 //!
 //! ```text
 //! byte 0       kind: 0 content, 1 receipt

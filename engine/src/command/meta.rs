@@ -66,8 +66,8 @@ pub struct EndIncarnation {
 }
 
 /// Raises the active format. In the meta group, it raises the cluster's format. In a shard, it
-/// raises the format whose rules the shard follows when it applies commands. The proposer has
-/// checked that every node can read the new format.
+/// raises the shard's own format, which decides how commands are applied. The proposer has checked
+/// that every node can read the new format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaiseFormat {
     /// The new format. A format below the active format is refused.

@@ -43,11 +43,11 @@ pub struct SetNodeState {
 pub struct ReadmitNode {
     /// The node.
     pub node_id: u64,
-    /// Id of the disk with which the node returns. If this is the recorded disk, the node has not
-    /// lost its disk.
+    /// Id of the disk that the node has now. If the meta group already records this id, the node
+    /// has its old disk back.
     pub disk_id: [u8; 16],
-    /// Set once every group has removed the node and every voter knows of the removal. The new disk
-    /// is then recorded.
+    /// True if every group has removed the node, and every voter knows this. The command then
+    /// records the new disk. If false, the command only marks the node as returning.
     pub is_forgotten: bool,
 }
 
@@ -188,7 +188,7 @@ impl SetPlacement {
 }
 
 impl ReplicaMove {
-    /// Encoded length.
+    /// Length of one encoded move in bytes.
     pub(super) const BYTES: usize = 4 + 8 + 8;
 
     pub(crate) fn encode(&self, out: &mut BytesMut) {

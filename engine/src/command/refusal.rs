@@ -8,7 +8,7 @@ use crate::reply::{
 
 impl Command {
     /// Builds the reply that refuses this command. Only its `status` is set.
-    pub(crate) fn refusal(&self, status: CommandStatus) -> Reply {
+    pub(crate) fn build_refusal(&self, status: CommandStatus) -> Reply {
         match self {
             Self::Claim(_) | Self::ClaimWithToken(_) => Reply::Claimed(ClaimReply::refused(status)),
             Self::Release(_) => Reply::Released(ReleaseReply { status, session: None }),

@@ -53,16 +53,16 @@ pub struct Release {
     pub epoch: u64,
 }
 
-/// Removes a device with its session and mailbox. A primary device itself is never removed, only
-/// its session and mailbox.
+/// Removes a device with its session and mailbox. A primary device stays, and loses only its
+/// session and mailbox.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unregister {
     /// The device to remove.
     pub device: DeviceId,
 }
 
-/// Removes the sessions of a gateway's ended incarnations. Visits the buckets of the shard's users
-/// in order.
+/// Removes the sessions of a gateway's ended incarnations. Visits the shard's user buckets in
+/// order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sweep {
     /// The gateway.

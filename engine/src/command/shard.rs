@@ -11,12 +11,12 @@ use crate::{
 /// limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rules {
-    /// Maximum number of content messages in a mailbox. Receipts have a separate limit of the same
-    /// value. Before [`FORMAT_FULL_RECEIPT_LIMITS`](crate::FORMAT_FULL_RECEIPT_LIMITS), the limit
-    /// for receipts is a tenth of this value.
+    /// Maximum number of content messages in a mailbox. Receipts are counted separately, against
+    /// the same limit. Before [`FORMAT_FULL_RECEIPT_LIMITS`](crate::FORMAT_FULL_RECEIPT_LIMITS),
+    /// the limit for receipts is a tenth of this value.
     pub mailbox_messages_max: u32,
-    /// Maximum total size of the bodies of the content messages in a mailbox. Receipts have a
-    /// separate limit, derived in the same way as for `mailbox_messages_max`.
+    /// Limit for a mailbox's content messages, in total body bytes. Receipts have a separate limit,
+    /// derived in the same way as for `mailbox_messages_max`.
     pub mailbox_bytes_max: u64,
     /// Maximum number of devices of a user, including the primary one.
     pub devices_max: u16,
@@ -124,7 +124,7 @@ impl Init {
 mod tests {
     use super::*;
 
-    fn encoded(rules: &Rules) -> BytesMut {
+    fn encode_to_bytes(rules: &Rules) -> BytesMut {
         let mut out = BytesMut::new();
         rules.encode(&mut out);
         out
@@ -134,7 +134,7 @@ mod tests {
     fn dropping_the_oldest_is_one_bit_that_is_clear_by_default() {
         let rules = Rules::default();
         let changed = Rules { drop_oldest: true, ..rules };
-        let (before, after) = (encoded(&rules), encoded(&changed));
+        let (before, after) = (encode_to_bytes(&rules), encode_to_bytes(&changed));
         let xor: Vec<u8> = before.iter().zip(&after).map(|(a, b)| a ^ b).collect();
         assert_eq!((xor[13], xor.iter().filter(|byte| **byte != 0).count()), (0x80, 1));
         assert_eq!(Rules::decode(&mut ByteReader::new(after.freeze())), Ok(changed));

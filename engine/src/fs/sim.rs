@@ -5,15 +5,15 @@
 //! - *Power cut* at any operation: choose the operation by its number ([`SimFiles::crash_at`]) or
 //!   with a function ([`SimFiles::watch`]), then call [`SimFiles::power_cut`]. For each 512-byte
 //!   sector with unsynced writes, one version survives at random: the durable content, or any
-//!   content that was written later. So writes are lost, torn and reordered. Of the unsynced
-//!   directory changes, a prefix of random length survives, as on a journaling file system.
+//!   content that was written later. So writes are lost, torn and reordered. Unsynced directory
+//!   changes survive in order up to a random point, as on a journaling file system.
 //! - *Kill* of the process ([`SimFiles::kill`]): the page cache survives, locks and handles do not.
 //! - *Failed sync* ([`SimFiles::fail_sync_at`]): only one sync returns the error. After that, the
 //!   data counts as written, although a part of it never reached the disk. Linux does the same.
 //! - *Failed write* ([`SimFiles::fail_write_at`]), *full disk* ([`SimFiles::set_capacity`]) and
 //!   *flipped bits* ([`SimFiles::flip`]).
 //!
-//! Writing to a file while a map of it is alive panics.
+//! A write to a memory-mapped file panics.
 //!
 //! Like `docs/file-format.md`, the simulation assumes that a sector is written completely or not at
 //! all.

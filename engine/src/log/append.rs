@@ -13,9 +13,9 @@ use super::segment_pool::NextSegmentStatus;
 use super::shared::LogShared;
 use crate::GroupId;
 
-/// Queues `records`. If the result is known at once (a refusal, or only lazy records), returns
-/// `callback` with the result to pass to it. Otherwise returns `None`, and the caller must wake or
-/// run the writer.
+/// Queues `records`. Returns `None` if they have to be written first; the caller must then wake or
+/// run the writer. Returns `callback` and its argument if the result is known at once: the append
+/// is refused, or has only lazy (`Committed`) records.
 pub(super) fn append(
     shared: &LogShared,
     records: Vec<Record>,
@@ -63,12 +63,12 @@ fn check_append(
     if let Some(closed) = &queue.closed {
         return Err(closed.clone());
     }
-    let bytes: u64 = records.iter().map(PreparedRecord::bytes).sum();
-    let queued_bytes = queue.bytes().saturating_add(bytes);
+    let bytes: u64 = records.iter().map(PreparedRecord::encoded_len).sum();
+    let queued_bytes = queue.queued_bytes().saturating_add(bytes);
     let bytes_max = shared.options.queue_bytes_max;
     if queued_bytes > bytes_max as u64 {
         return Err(AppendError::QueueFull {
-            bytes: usize::try_from(queue.bytes()).unwrap_or(usize::MAX),
+            bytes: usize::try_from(queue.queued_bytes()).unwrap_or(usize::MAX),
             bytes_max,
         });
     }
@@ -77,7 +77,7 @@ fn check_append(
     if has_entries && queue.next_segment != NextSegmentStatus::Ready {
         // An eighth of the segment is reserved for other records, such as the purges that free
         // space. If the disk has no space for another segment, entries that would use this reserve
-        // are refused. Otherwise they would wait in the queue, and block a later purge.
+        // are refused. If they were accepted, they would wait in the queue and block a later purge.
         let left_for_entries =
             queue.active_bytes_left.saturating_sub(shared.options.segment_bytes / 8);
         if frame_bytes(queued_bytes) > left_for_entries
@@ -143,12 +143,12 @@ fn push_in_frames(
     let records_bytes_max = frame_bytes_max - FRAME_HEADER_BYTES as u64;
     let (mut frame, mut bytes) = (Vec::new(), 0);
     for record in records {
-        if bytes + record.bytes() > records_bytes_max {
+        if bytes + record.encoded_len() > records_bytes_max {
             let records = std::mem::take(&mut frame);
             queue.push(QueuedAppend { records, callback: None, is_flush: false });
             bytes = 0;
         }
-        bytes += record.bytes();
+        bytes += record.encoded_len();
         frame.push(record);
     }
     queue.push(QueuedAppend { records: frame, callback: Some(callback), is_flush: false });

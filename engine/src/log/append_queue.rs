@@ -27,12 +27,12 @@ pub(super) struct QueuedRecord {
 }
 
 impl QueuedRecord {
-    pub(super) fn bytes(&self) -> u64 {
+    pub(super) fn encoded_len(&self) -> u64 {
         (RECORD_HEADER_BYTES + self.payload.len()) as u64
     }
 
-    /// Whether `next` is the entry that directly follows this entry: it has the same group, life
-    /// and term, the next index, and was appended next.
+    /// Whether `next` is the entry that directly follows this entry: same group, `life` and term,
+    /// the next index, and no other entry appended in between.
     pub(super) fn is_followed_by(&self, next: &QueuedRecord) -> bool {
         let (GroupChange::Entry { id, .. }, GroupChange::Entry { id: next_id, .. }) =
             (&self.change, &next.change)
@@ -54,8 +54,8 @@ pub(super) struct QueuedAppend {
 }
 
 impl QueuedAppend {
-    pub(super) fn bytes(&self) -> u64 {
-        self.records.iter().map(QueuedRecord::bytes).sum()
+    pub(super) fn encoded_len(&self) -> u64 {
+        self.records.iter().map(QueuedRecord::encoded_len).sum()
     }
 
     pub(super) fn complete(self, result: Result<(), AppendError>) {
@@ -103,7 +103,7 @@ impl AppendQueue {
         self.appends.is_empty()
     }
 
-    pub(super) fn bytes(&self) -> u64 {
+    pub(super) fn queued_bytes(&self) -> u64 {
         self.bytes
     }
 
@@ -112,7 +112,7 @@ impl AppendQueue {
     }
 
     pub(super) fn push(&mut self, append: QueuedAppend) {
-        self.bytes += append.bytes();
+        self.bytes += append.encoded_len();
         self.appends.push_back(append);
     }
 
@@ -125,7 +125,8 @@ impl AppendQueue {
     }
 
     /// Takes the appends that fit into a frame of at most `bytes_max`. Lazy records are added only
-    /// if no append is left in the queue, because they may refer to entries that are still queued.
+    /// if no append is left in the queue, because a lazy record may refer to an entry that is still
+    /// queued.
     pub(super) fn take_batch(&mut self, bytes_max: u64) -> NextBatch {
         if self.appends.is_empty() {
             return NextBatch::Empty;
@@ -133,7 +134,7 @@ impl AppendQueue {
         let mut batch = Vec::new();
         let mut bytes = 0;
         while let Some(append) = self.appends.front() {
-            let new_bytes = bytes + append.bytes();
+            let new_bytes = bytes + append.encoded_len();
             // An append without records needs no frame, so it always fits.
             if new_bytes > 0 && frame_bytes(new_bytes) > bytes_max {
                 break;
@@ -152,7 +153,7 @@ impl AppendQueue {
 
     /// Takes the lazy records if no append is queued and the records fit into `bytes_max`.
     pub(super) fn take_lazy(&mut self, bytes_max: u64) -> Option<QueuedAppend> {
-        let bytes: u64 = self.lazy_records.values().map(QueuedRecord::bytes).sum();
+        let bytes: u64 = self.lazy_records.values().map(QueuedRecord::encoded_len).sum();
         if !self.appends.is_empty() || self.lazy_records.is_empty() || bytes > bytes_max {
             return None;
         }

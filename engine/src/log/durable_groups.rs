@@ -1,10 +1,10 @@
 //! The state of each group according to its durable records. The writer stores these states in the
-//! header of the next segment, and uses them to find the segments that are still needed.
+//! next segment's header, and uses them to decide which segments are still needed.
 //!
-//! The writer applies the records of a frame to these states only after the sync of the frame. The
-//! index, in contrast, already shows queued records. So the index must not decide which segments
-//! are retired: a segment could then be reused before the purge of its entries is durable, and a
-//! crash would lose both the purge and the entries.
+//! The writer updates these states only after it has synced a frame. The index, in contrast,
+//! already shows queued records. So the index must not decide which segments are retired: a segment
+//! could then be reused before the purge of its entries is durable, and a crash would lose both the
+//! purge and the entries.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -121,7 +121,7 @@ impl DurableGroup {
 mod tests {
     use super::*;
 
-    fn entry(index: u64) -> GroupChange {
+    fn entry_change(index: u64) -> GroupChange {
         let id = LogId::new(1, index);
         GroupChange::Entry { id, kind: PayloadKind::Blank, payload_bytes: 0 }
     }
@@ -130,9 +130,9 @@ mod tests {
     fn a_segment_is_needed_as_long_as_it_holds_an_entry() {
         let mut groups = DurableGroups::default();
         for index in 0..30 {
-            groups.apply(1, 1, &entry(index), 1 + index / 10).unwrap();
+            groups.apply(1, 1, &entry_change(index), 1 + index / 10).unwrap();
         }
-        groups.apply(2, 1, &entry(5), 2).unwrap();
+        groups.apply(2, 1, &entry_change(5), 2).unwrap();
         assert_eq!(groups.oldest_segment(), Some(1));
         groups.apply(1, 1, &GroupChange::Purge(LogId::new(1, 8)), 3).unwrap();
         assert_eq!(groups.oldest_segment(), Some(1), "entry 9 is still there");
@@ -148,21 +148,21 @@ mod tests {
     fn entries_appended_after_a_truncation_are_in_the_newer_segment() {
         let mut groups = DurableGroups::default();
         for index in 0..10 {
-            groups.apply(1, 1, &entry(index), 1).unwrap();
+            groups.apply(1, 1, &entry_change(index), 1).unwrap();
         }
         groups.apply(1, 1, &GroupChange::Truncate(None), 2).unwrap();
         assert_eq!(groups.oldest_segment(), None);
-        groups.apply(1, 1, &entry(0), 2).unwrap();
+        groups.apply(1, 1, &entry_change(0), 2).unwrap();
         assert_eq!(groups.oldest_segment(), Some(2));
     }
 
     #[test]
     fn records_of_another_life_or_out_of_order_are_refused() {
         let mut groups = DurableGroups::default();
-        groups.apply(1, 1, &entry(0), 1).unwrap();
-        let error = groups.apply(1, 1, &entry(2), 1).unwrap_err();
+        groups.apply(1, 1, &entry_change(0), 1).unwrap();
+        let error = groups.apply(1, 1, &entry_change(2), 1).unwrap_err();
         assert_eq!(error, RecordOrderError::Entry { group: 1, index: 2 });
-        let error = groups.apply(1, 2, &entry(1), 1).unwrap_err();
+        let error = groups.apply(1, 2, &entry_change(1), 1).unwrap_err();
         assert_eq!(error, RecordOrderError::Life { group: 1, found: 2, life: 1 });
     }
 }

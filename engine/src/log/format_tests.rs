@@ -151,7 +151,7 @@ fn a_frame_of_another_disk_or_segment_is_not_valid() {
     );
 }
 
-fn file_with(bytes: &[u8]) -> Arc<dyn FileHandle> {
+fn create_file_with(bytes: &[u8]) -> Arc<dyn FileHandle> {
     let disk = SimFiles::new(0);
     disk.create_dir_all(Path::new("/")).unwrap();
     let file = disk.open(Path::new("/f"), OpenMode::CreateNew).unwrap();
@@ -211,7 +211,7 @@ proptest! {
         prop_assert_eq!(rest, b"rest");
         prop_assert_eq!((decoded.header.group, decoded.header.life), (prepared.group, life));
         prop_assert_eq!(decoded.payload, &prepared.payload[..]);
-        prop_assert_eq!(decoded.change().unwrap(), prepared.change);
+        prop_assert_eq!(decoded.decode_change().unwrap(), prepared.change);
     }
 
     #[test]
@@ -225,7 +225,7 @@ proptest! {
     #[test]
     fn arbitrary_bytes_are_decoded_or_refused(bytes in vec(any::<u8>(), 0..200)) {
         if let Ok((record, _)) = RawRecord::split_first(&bytes) {
-            let _ = record.change();
+            let _ = record.decode_change();
         }
         let _ = segment_header::decode(&bytes);
         let _ = FrameHeader::probe(&bytes, 0, 0);
@@ -256,7 +256,7 @@ proptest! {
         bytes.extend_from_slice(&sample_frame());
         let at = at.min(bytes.len());
         bytes.splice(at..at, noise);
-        let file = file_with(&bytes);
+        let file = create_file_with(&bytes);
         let mut scanner = FrameScanner::new(&*file, 9, crc_seed(&DISK_ID), Vec::new()).unwrap();
         let mut valid_frames = 0;
         while matches!(scanner.next_frame().unwrap(), NextFrame::Valid(_)) {

@@ -32,11 +32,11 @@ pub(super) mod scanner;
 use buffer::FrameBuffer;
 
 use super::limits::BLOCK_BYTES;
-use super::record::field;
+use super::record::read_field;
 
 /// Size of the frame header in bytes.
 pub(super) const FRAME_HEADER_BYTES: usize = 64;
-/// The version of the format that this build writes, and the newest that it reads.
+/// The frame version that this build writes. It cannot read newer versions.
 pub(super) const FRAME_VERSION: u8 = 1;
 
 const MAGIC: [u8; 4] = *b"SBLF";
@@ -113,16 +113,16 @@ impl FrameHeader {
         let Some(header) = bytes.first_chunk::<FRAME_HEADER_BYTES>() else {
             return HeaderProbe::Absent;
         };
-        let u32_at = |at: usize| u32::from_le_bytes(field(header, at));
-        let u64_at = |at: usize| u64::from_le_bytes(field(header, at));
-        if field(header, 0) != MAGIC || u64_at(8) != segment {
+        let u32_at = |at: usize| u32::from_le_bytes(read_field(header, at));
+        let u64_at = |at: usize| u64::from_le_bytes(read_field(header, at));
+        if read_field(header, 0) != MAGIC || u64_at(8) != segment {
             return HeaderProbe::Absent;
         }
         let crc = u32_at(60);
         if seeded_crc(crc_seed, header.get(..60).unwrap_or_default()) != crc {
             return HeaderProbe::Torn;
         }
-        let [version, kind] = field(header, 4);
+        let [version, kind] = read_field(header, 4);
         if version > FRAME_VERSION {
             return HeaderProbe::NewerVersion(version);
         }

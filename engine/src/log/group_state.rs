@@ -102,7 +102,7 @@ mod tests {
     use super::super::record::PayloadKind;
     use super::*;
 
-    fn entry(term: u64, index: u64) -> GroupChange {
+    fn entry_change(term: u64, index: u64) -> GroupChange {
         let id = LogId::new(term, index);
         GroupChange::Entry { id, kind: PayloadKind::Blank, payload_bytes: 0 }
     }
@@ -111,7 +111,7 @@ mod tests {
         let mut state = GroupState::empty();
         for index in first..=last {
             assert!(state.accepts(LogId::new(1, index)));
-            state.apply(&entry(1, index));
+            state.apply(&entry_change(1, index));
         }
         state
     }

@@ -1,9 +1,9 @@
 //! The index in memory. It contains the location of every entry.
 //!
 //! The index shows entries as soon as they are appended, before they are on disk. It caches the
-//! payloads of all unwritten entries, and of the newest written ones up to a limit on their size
-//! and count. Most reads then need no disk access, because the state machine and the replication to
-//! followers usually read entries that were just appended.
+//! payloads of all unwritten entries. It also caches the newest written payloads, up to a size
+//! limit and a count limit. Most reads then need no disk access, because the state machine and the
+//! replication to followers usually read entries that were just appended.
 //!
 //! ```text
 //! LogIndex ─ one GroupIndex for each group
@@ -55,8 +55,8 @@ pub(super) struct LogIndex {
     groups: BTreeMap<GroupId, GroupIndex>,
     /// All segments with a header, except retired segments.
     pub(super) segments: BTreeMap<u64, Arc<Segment>>,
-    /// Group id and entry number of each cached payload, in eviction order. May still list entries
-    /// that have been removed from the log.
+    /// Group id and entry number of each cached payload, in eviction order. Entries that were
+    /// removed from the log may still be listed.
     eviction_order: VecDeque<(GroupId, u64)>,
     cached_bytes: usize,
     /// Number of entries appended so far, across all groups. Each new entry takes the incremented

@@ -62,9 +62,9 @@ pub struct SegmentReport {
     pub has_header: bool,
     /// Valid frames, including the segment header.
     pub frames: u64,
-    /// Records in these frames, without the records of the segment header.
+    /// Number of records in the valid frames, not counting the segment header.
     pub records: u64,
-    /// Offset of the end of the last valid frame.
+    /// Offset at which the last valid frame ends.
     pub used_bytes: u64,
     /// Everything before this place was durable, according to the frames of this segment.
     pub durable: LogPlace,

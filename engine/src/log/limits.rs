@@ -28,11 +28,12 @@ pub const SILENCE_MS: u64 = 10;
 pub const RECENT_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Maximum number of written entries whose payloads stay in memory.
 pub const RECENT_ENTRIES_MAX: usize = 64 * 1024;
-/// Default size limit of the write queue, in bytes. Beyond this, the log refuses appends. Its
-/// callers have far lower bounds on requests in flight.
+/// Default size limit of the write queue, in bytes. Beyond this, the log refuses appends. Callers
+/// normally stay far below it, because they bound their own requests in flight.
 pub const QUEUE_BYTES_MAX: usize = 512 * 1024 * 1024;
-/// Default free disk space below which callers should refuse new messages and sessions. One half is
-/// for segments with acknowledgements, votes and headers, the other half for a checkpoint.
+/// Default free disk space below which callers should refuse new messages and sessions. Half of
+/// this reserve is for logging acknowledgements, votes and headers. The other half is for a
+/// checkpoint.
 pub const RESERVE_BYTES: u64 = 256 * 1024 * 1024;
 /// Maximum number of retired segments that wait for reuse. Surplus segments are removed.
 pub const SPARES_MAX: usize = 2;
@@ -43,9 +44,8 @@ pub const FILL_BYTES: usize = 4 * 1024 * 1024;
 pub const SCAN_BYTES: usize = 1024 * 1024;
 /// Maximum number of threads that check segments during recovery.
 pub const RECOVERY_THREADS_MAX: usize = 8;
-/// Maximum number of checked segments that wait for their replay, in addition to one segment for
-/// each thread. The records of a checked segment take memory: about a thirtieth of the segment size
-/// if its entries are small.
+/// How many checked segments may wait for their replay, in addition to one per thread. This bounds
+/// memory: with small entries, each waiting segment takes about a thirtieth of its file size.
 pub const RECOVERY_AHEAD_MAX: usize = 2;
 /// Pause between attempts to prepare a segment on a full disk, in milliseconds.
 pub const FULL_RETRY_MS: u64 = 200;

@@ -50,8 +50,8 @@ pub struct LogOptions {
     /// [`SpaceLevel::Reserve`](super::SpaceLevel). A new segment is created only if half of this
     /// space stays free. Default: 256 MiB.
     pub reserve_bytes: u64,
-    /// The disk id that a new directory gets, and that an existing directory must have. Default: a
-    /// random id for a new directory, and any id for an existing one.
+    /// The expected disk id. A new directory gets this id, and an existing directory must have it.
+    /// Default: a random id for a new directory, and any id for an existing one.
     pub disk_id: Option<[u8; 16]>,
     /// Which thread writes frames. Default: a dedicated writer thread.
     pub writer: WriterMode,

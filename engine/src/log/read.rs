@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use super::error::ReadError;
 use super::index::{EntryRef, PayloadSource};
-use super::record::payload_parts;
+use super::record::split_payload;
 use super::segment::{EntryLocation, Segment};
 use super::shared::LogShared;
 use crate::{EntryPayload, GroupId, LogId};
@@ -124,7 +124,7 @@ impl std::fmt::Debug for PinnedEntry {
 }
 
 fn slice_payload(payload: &EntryPayload, offset: usize, len: usize) -> Bytes {
-    payload_parts(payload).1.slice(offset..offset.saturating_add(len))
+    split_payload(payload).1.slice(offset..offset.saturating_add(len))
 }
 
 fn read_part(

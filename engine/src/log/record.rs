@@ -18,8 +18,7 @@
 //! ```
 //!
 //! Integers are little-endian. Records are packed; only frames are aligned. The CRC covers the
-//! payload first, so that the caller's thread can compute this part of the CRC before it takes a
-//! lock.
+//! payload before the header, so that callers can hash the payload before they take a lock.
 
 mod prepared;
 
@@ -105,7 +104,7 @@ impl PayloadKind {
 }
 
 /// Splits a payload into its kind and its bytes.
-pub(super) fn payload_parts(payload: &EntryPayload) -> (PayloadKind, Bytes) {
+pub(super) fn split_payload(payload: &EntryPayload) -> (PayloadKind, Bytes) {
     match payload {
         EntryPayload::Blank => (PayloadKind::Blank, Bytes::new()),
         EntryPayload::Commands(bytes) => (PayloadKind::Commands, bytes.clone()),
@@ -165,9 +164,9 @@ impl RecordHeader {
     }
 
     fn decode(bytes: &[u8; RECORD_HEADER_BYTES]) -> Self {
-        let u32_at = |at: usize| u32::from_le_bytes(field(bytes, at));
-        let u64_at = |at: usize| u64::from_le_bytes(field(bytes, at));
-        let [kind, detail] = field(bytes, 32);
+        let u32_at = |at: usize| u32::from_le_bytes(read_field(bytes, at));
+        let u64_at = |at: usize| u64::from_le_bytes(read_field(bytes, at));
+        let [kind, detail] = read_field(bytes, 32);
         Self {
             payload_bytes: u32_at(0),
             crc: u32_at(4),
@@ -181,7 +180,7 @@ impl RecordHeader {
 }
 
 /// Copies the `N` bytes at offset `at`. Returns zeros if `bytes` is too short.
-pub(super) fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
+pub(super) fn read_field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     let end = at.saturating_add(N);
     bytes.get(at..end).and_then(|part| part.try_into().ok()).unwrap_or([0; N])
 }
@@ -230,11 +229,11 @@ impl<'a> RawRecord<'a> {
     }
 
     /// Bytes of the record with its header.
-    pub(super) fn bytes(&self) -> u64 {
+    pub(super) fn encoded_len(&self) -> u64 {
         (RECORD_HEADER_BYTES + self.payload.len()) as u64
     }
 
-    pub(super) fn change(&self) -> Result<GroupChange, RecordError> {
+    pub(super) fn decode_change(&self) -> Result<GroupChange, RecordError> {
         let RecordHeader { id, detail, payload_bytes, .. } = self.header;
         let kind = RecordKind::from_byte(self.header.kind).ok_or(RecordError::UnknownKind)?;
         if !self.payload.is_empty() && !matches!(kind, RecordKind::Entry | RecordKind::Vote) {

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! References to a [`SegmentFile`] are counted. The index, running reads, pinned entries and the
-//! file's memory map each have a reference. Callers can keep the map alive, because the `Bytes`
+//! file's memory map each hold a reference. Callers can keep the map alive, because the `Bytes`
 //! that they read may be parts of it. A retired file is written again only after all other
 //! references are dropped, which [`Arc::try_unwrap`] checks.
 
@@ -123,7 +123,7 @@ impl Segment {
         let start = usize::try_from(offset).map_err(|_| corrupt("offset exceeds the memory"))?;
         let end = start.checked_add(len).ok_or_else(|| corrupt("offset exceeds the memory"))?;
         if self.is_sealed.load(Ordering::Acquire) {
-            let read = self.map()?.slice(start..end);
+            let read = self.get_or_create_map()?.slice(start..end);
             let read = read.map_err(|e| FileError::new("read", &self.file.path, e))?;
             return read.ok_or_else(|| corrupt("file is truncated"));
         }
@@ -135,7 +135,7 @@ impl Segment {
         }
     }
 
-    fn map(&self) -> Result<&FileMap, ReadError> {
+    fn get_or_create_map(&self) -> Result<&FileMap, ReadError> {
         if let Some(map) = self.map.get() {
             return Ok(map);
         }

@@ -55,7 +55,7 @@ pub(super) enum SegmentHeaderError {
 
 /// Writes and syncs the header of a segment, and returns the CRC of its frame. Afterwards, `buffer`
 /// contains the frame. `durable_until` is the end of the previous segment, and `previous_crc` is
-/// the CRC of the last frame there.
+/// the CRC of that segment's last frame.
 pub(super) fn write<'a>(
     file: &SegmentFile,
     output: &SegmentOutput,

@@ -230,9 +230,9 @@ impl SegmentPool {
         Ok(SegmentFile::new(&self.dir, sequence, handle, self.segment_bytes))
     }
 
-    /// Writes a segment of zeros. Later writes then change neither the size of the file nor the
-    /// allocation of its blocks, which halves the cost of a sync. Direct writes keep the zeros out
-    /// of the page cache.
+    /// Writes a segment of zeros. Later writes then need no change to the file's size or block
+    /// allocation. This halves the cost of a sync. Direct writes keep the zeros out of the page
+    /// cache.
     fn create_filled(&self, path: &Path) -> io::Result<Arc<dyn FileHandle>> {
         match self.files.remove(path) {
             Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),

@@ -18,8 +18,8 @@ pub(super) struct LogShared {
     pub(super) dir: PathBuf,
     pub(super) options: LogOptions,
     pub(super) disk_id: [u8; 16],
-    /// An append locks the index first and then the queue, so that both have the records in the
-    /// same order.
+    /// An append locks the index first and then the queue, so that index and queue see the records
+    /// in the same order.
     pub(super) index: RwLock<LogIndex>,
     /// Never locked during I/O.
     pub(super) queue: Mutex<AppendQueue>,
@@ -83,8 +83,8 @@ impl LogShared {
 
     /// Copies the pool's status of the next segment into `AppendQueue::next_segment`.
     pub(super) fn update_segment_status(&self) {
-        // The queue is locked first: otherwise an older status could overwrite a newer one, and the
-        // writer would wait for a segment that is ready.
+        // Lock the queue before reading the status. If an older status overwrote a newer one, the
+        // writer would wait for a segment that is already prepared.
         let mut queue = self.queue.lock();
         queue.next_segment = self.segment_pool.next_status();
         drop(queue);

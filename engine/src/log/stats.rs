@@ -89,7 +89,7 @@ pub struct LogStats {
     pub cut_at_open: Option<u64>,
 }
 
-pub(super) fn space(shared: &LogShared) -> Space {
+pub(super) fn measure_space(shared: &LogShared) -> Space {
     let free_bytes = shared.files.space_free(&shared.dir).unwrap_or(0);
     let reserve_bytes = shared.options.reserve_bytes;
     let level = if shared.queue.lock().next_segment == NextSegmentStatus::DiskFull {
@@ -102,8 +102,8 @@ pub(super) fn space(shared: &LogShared) -> Space {
     Space { free_bytes, reserve_bytes, level }
 }
 
-pub(super) fn stats(shared: &LogShared) -> LogStats {
-    let space = space(shared);
+pub(super) fn collect_stats(shared: &LogShared) -> LogStats {
+    let space = measure_space(shared);
     let counters = &shared.counters;
     let index = shared.index.read();
     let queue = shared.queue.lock();
@@ -114,7 +114,7 @@ pub(super) fn stats(shared: &LogShared) -> LogStats {
         oldest: index.oldest_segment().map(|(segment, groups)| OldestSegment { segment, groups }),
         newest: index.segments.keys().next_back().copied().unwrap_or(0),
         queued_appends: queue.len(),
-        queued_bytes: queue.bytes(),
+        queued_bytes: queue.queued_bytes(),
         recent_bytes: index.cached_bytes(),
         frames: counters.frames.load(Ordering::Relaxed),
         frame_bytes: counters.frame_bytes.load(Ordering::Relaxed),

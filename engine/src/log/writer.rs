@@ -158,7 +158,7 @@ impl FrameWriter {
         let record_count = appends.iter().map(|append| append.records.len()).sum();
         let mut records = Vec::with_capacity(record_count);
         let mut buffer = std::mem::take(&mut self.buffer);
-        let records_bytes = appends.iter().map(QueuedAppend::bytes).sum();
+        let records_bytes = appends.iter().map(QueuedAppend::encoded_len).sum();
         let mut frame = FrameBuilder::new(&mut buffer, records_bytes);
         for record in appends.iter().flat_map(|append| &append.records) {
             let offset = self.end + frame.push(&record.header, &record.payload) as u64;
@@ -245,8 +245,8 @@ impl FrameWriter {
     /// Confirms the last frame by writing another frame, which also contains the lazy records.
     /// Writes nothing if the last frame is confirmed and there are no lazy records.
     pub(super) fn confirm_last_frame(&mut self, shared: &LogShared) -> Result<(), FileError> {
-        // The flag is cleared first, so that there is no second attempt if the segment is full and
-        // the next one is not ready.
+        // Clear the flag first, so that the confirmation is not retried when this segment is full
+        // and the next segment is not ready.
         let has_unconfirmed_frame = std::mem::take(&mut self.has_unconfirmed_frame);
         shared.queue.lock().has_unconfirmed_frame = false;
         if self.bytes_left() < BLOCK_BYTES {

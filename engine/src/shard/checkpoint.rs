@@ -88,8 +88,8 @@ impl Shard {
         is_imported: bool,
     ) -> Result<WrittenCheckpoint, CheckpointError> {
         // As soon as the file has its final name, a restart loads it and continues with the log. So
-        // the log must be durable first: a follower applies entries before it has synced them, and
-        // its disk may still have the entries that they replace.
+        // flush the log first. A follower applies entries before it has synced them, so its disk
+        // may still hold older, replaced entries at the same indexes.
         self.log.flush()?;
         let written = self.checkpoint_files.write(at.index, |sections| {
             write_header(sections, &snapshot.header)?;
@@ -114,18 +114,22 @@ impl Shard {
     pub(super) fn remove_failed_checkpoint(&self) {
         let newest = self.checkpoint_meta().map_or(0, |meta| meta.at.index);
         let is_adopted = |index: &u64| *index <= newest;
-        if self.checkpoint_files.indexes().is_ok_and(|indexes| indexes.iter().all(is_adopted)) {
+        if self
+            .checkpoint_files
+            .list_log_indexes()
+            .is_ok_and(|indexes| indexes.iter().all(is_adopted))
+        {
             self.checkpoint_files.remove_temporary();
             let _ = self.id_files.remove_unused();
             let _ = self.body_files.remove_unused(&self.body_file_usage.lock());
         }
     }
 
-    /// Returns the body files that are less than half in use. Small files are included if there are
-    /// too many of them. The usage was counted by the previous checkpoint. Since then it can only
-    /// have decreased.
+    /// Returns the body files that are less than half in use. Also returns the small files if there
+    /// are too many of them. The previous checkpoint counted the usage, and usage can only
+    /// decrease.
     fn find_body_files_to_rewrite(&self) -> Result<BTreeSet<u32>, CheckpointError> {
-        let sizes = self.body_files.sizes()?;
+        let sizes = self.body_files.read_file_sizes()?;
         let small_count = sizes.values().filter(|size| **size < BODY_FILE_SMALL_BYTES).count();
         let should_rewrite = |(file, used_bytes): (u32, u64)| {
             let size = sizes.get(&file).copied().unwrap_or(0);

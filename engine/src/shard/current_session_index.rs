@@ -7,9 +7,9 @@
 //! An import replaces the whole state, and cannot tell whether a look-up is still reading the old
 //! one: look-ups hold no lock and no reference count. So the index of a replaced state stays
 //! allocated until the shard is dropped, but its memory pages are returned to the system. A look-up
-//! that still reads the old index notices that the current number has changed, and starts again.
-//! There is room for [`IMPORTS_MAX`] imports. After further imports, look-ups take the lock of the
-//! state until the shard is opened again.
+//! that still reads the old index notices the switch to a new index, and starts again. There is
+//! room for [`IMPORTS_MAX`] imports. After further imports, look-ups take the lock of the state
+//! until the shard is opened again.
 
 use std::sync::{
     Arc, OnceLock,

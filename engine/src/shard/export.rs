@@ -1,5 +1,5 @@
-//! Exports a shard as a stream, with the message bodies. An export is part of a backup, or a
-//! snapshot for a replica that needs log entries which have been purged.
+//! Exports a shard as a stream, with the message bodies. An export is used in a backup, or as a
+//! snapshot for a replica whose missing entries are already purged.
 //!
 //! ```text
 //! sections, magic number "SBEXPT01"

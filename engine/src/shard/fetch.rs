@@ -83,7 +83,7 @@ impl Shard {
         let slice = loop {
             let state = self.state();
             let pin = |message: &QueuedMessage| self.pin_body(message);
-            match state.mailbox_page(device, after_seq, messages_max, bytes_max, pin) {
+            match state.read_mailbox_page(device, after_seq, messages_max, bytes_max, pin) {
                 Ok(slice) => break slice,
                 // An import has replaced the state meanwhile and may have removed the files of the
                 // old state. The loop repeats only after another import, and imports are rare.

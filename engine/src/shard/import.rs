@@ -43,8 +43,8 @@ impl ExportHeader {
 /// What changes in the state of a backup when it is restored into a new cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restoration {
-    /// The generation of all new positions. It must be above the generation of the backup, so that
-    /// all new positions are higher than those of the old cluster.
+    /// The generation of all new positions. It must exceed the backup's generation, so that new
+    /// positions are higher than any in the old cluster.
     pub generation: u8,
     /// The new voters and learners of the group, encoded like the payload of a membership entry.
     pub membership: Bytes,
@@ -134,7 +134,7 @@ impl Shard {
 
     /// Reads the state of an export and writes its message bodies to body files.
     fn read_state_and_bodies(&self, input: &mut dyn Read) -> Result<ReplicatedState, ImportError> {
-        let mut writer = self.body_files.writer();
+        let mut writer = self.body_files.new_writer();
         let check_header = |header: &GroupHeader| self.check_not_behind(header.applied);
         let state = reader::read_state(self.group, input, check_header, |message, record| {
             writer.append(message.expires_at_ms(), record, message.crc)

@@ -47,7 +47,7 @@ impl Shard {
         let id_files = IdFiles::open(files.clone(), data_dir, group).map_err(directory)?;
         let body_files = BodyFiles::open(files, data_dir, group)?;
 
-        let newest = checkpoint_files.indexes().map_err(directory)?.last().copied();
+        let newest = checkpoint_files.list_log_indexes().map_err(directory)?.last().copied();
         let logged_checkpoint = log.group_state(group).checkpoint;
         if let Some(at) =
             logged_checkpoint.filter(|at| newest.is_none_or(|newest| newest < at.index))

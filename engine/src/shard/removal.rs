@@ -28,9 +28,8 @@ impl Shard {
         if is_being_removed { Err(CheckpointError::Ended) } else { Ok(()) }
     }
 
-    /// Removes all checkpoints, body files and id files of a group. Before that, the group must be
-    /// dropped from the log durably, because a replica whose log remains cannot be opened without
-    /// these files.
+    /// Removes all checkpoints, body files and id files of a group. First drop the group from the
+    /// log, durably: while the log contains the group, opening it needs these files.
     ///
     /// If a crash interrupts the removal, call this function again before the group returns to this
     /// node.

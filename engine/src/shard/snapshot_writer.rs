@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-/// The new locations of the copied bodies of one bucket, ascending by seq.
+/// Where one bucket's message bodies were copied to, ascending by seq.
 pub(super) struct BucketRelocations {
     bucket: usize,
     bodies: Box<[RelocatedBody]>,
@@ -86,7 +86,7 @@ impl<'a> SnapshotWriter<'a> {
     ) -> Self {
         let written =
             WrittenUsers { body_file_usage: BodyFileUsage::default(), relocations: Vec::new() };
-        let body_writer = shard.body_files.writer();
+        let body_writer = shard.body_files.new_writer();
         Self { shard, snapshot, files_to_rewrite, body_writer, written }
     }
 
@@ -128,8 +128,9 @@ impl<'a> SnapshotWriter<'a> {
             let location_of_copy = locations_by_seq.get(&message.seq).copied();
             let location = match location_of_copy {
                 // Several devices may have a copy of this message. If the record has to move, it
-                // moves once, and all copies use the new location. Otherwise each copy keeps its
-                // own location, because an import writes a record for each copy.
+                // moves once, and all copies use the new location. If it stays, each copy keeps its
+                // own location. These locations can differ, because an import writes a record for
+                // each copy.
                 Some(location) if self.must_relocate(message) => location,
                 _ => self.locate_or_copy(message)?,
             };

@@ -43,7 +43,7 @@ pub enum ApplyError {
     },
 }
 
-/// The values that determine the effect of a command, besides its own fields.
+/// The inputs that a command needs in addition to its own fields.
 #[derive(Debug)]
 pub(super) struct ApplyContext {
     /// Log time of the entry.
@@ -115,8 +115,8 @@ impl ReplicatedState {
         let (previous_ms, now_ms, rules) = {
             let mut header = self.header.write();
             let previous_ms = header.log_time_ms;
-            // Timestamps can go backwards: a new leader may have created this entry before it
-            // applied an earlier entry with a higher timestamp.
+            // Timestamps can go backwards: a new leader may stamp an entry before it has applied
+            // its predecessor's last entries, whose timestamps may be higher.
             header.log_time_ms = previous_ms.max(stamp_ms);
             (previous_ms, header.log_time_ms, header.rules)
         };
@@ -127,8 +127,8 @@ impl ReplicatedState {
         let mut commands = commands.into_iter();
         while commands.len() > 0 {
             let hashes = self.prefetch(commands.as_slice());
-            // `hashes` must be on the left of `zip`, which advances that side first. Otherwise
-            // `zip` would consume and lose a command when the hashes run out.
+            // `hashes` must be on the left of `zip`, which advances that side first. With the
+            // commands on the left, `zip` would consume and lose a command when the hashes run out.
             for (hash, decoded) in hashes.into_iter().zip(commands.by_ref()) {
                 let place = u16::try_from(replies.len()).unwrap_or(u16::MAX);
                 replies.push(self.apply_command(at, place, now_ms, decoded, hash));
@@ -190,7 +190,7 @@ impl ReplicatedState {
         let DecodedCommand { command, record } = decoded;
         // `EntryBuilder` has checked the command, but another program may have written the log.
         if let Err(status) = command.check() {
-            return command.refusal(status);
+            return command.build_refusal(status);
         }
         if group == META_GROUP {
             return self.apply_meta(&context, &command);
@@ -198,7 +198,7 @@ impl ReplicatedState {
         let reply = match command {
             Command::Init(c) => Reply::Done(self.init(&c)),
             Command::Tick => Reply::Done(CommandStatus::Ok),
-            command if !is_initialized => command.refusal(CommandStatus::Unavailable),
+            command if !is_initialized => command.build_refusal(CommandStatus::Unavailable),
             Command::SetRules(c) => Reply::Done(self.set_rules(&c)),
             Command::RaiseFormat(c) => Reply::Done(self.raise_shard_format(&c)),
             Command::Claim(c) => Reply::Claimed(self.claim(&context, &c)),
@@ -224,7 +224,7 @@ impl ReplicatedState {
                 (Command::PublishKeys(c), Some(record)) => {
                     Reply::Done(self.publish_keys(&context, &c, record))
                 }
-                (other, _) => other.refusal(CommandStatus::Invalid),
+                (other, _) => other.build_refusal(CommandStatus::Invalid),
             },
         };
         self.expired_messages.fetch_add(context.expired_messages.get(), Ordering::Relaxed);

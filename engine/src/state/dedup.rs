@@ -15,8 +15,8 @@
 //!   oldest ids       ··· removed │ forgotten │ window: slice │ slice │ slice │
 //!                                └── still in the table; look-ups ignore them
 //! ```
-//! To forget a slice, only the beginning of the window is moved. Later entries remove the forgotten
-//! ids from the table, a few at a time. So no entry is delayed by the removal of a whole slice.
+//! Forgetting a slice only moves the start of the window. Later entries remove the forgotten ids
+//! from the table, a few at a time. So no entry is delayed by the removal of a whole slice.
 
 mod encode;
 mod id_queue;
@@ -75,8 +75,7 @@ pub(crate) struct DedupWindow {
     pub(crate) first_ordinal: u64,
     /// The ids in the window, possibly preceded by forgotten ids that have not been freed yet.
     pub(crate) ids: IdQueue,
-    /// Log time of the last id that was evicted early to stay within `dedup_ids_max`; 0 if no id
-    /// was evicted.
+    /// Log time of the newest id that `dedup_ids_max` has forced out early; 0 if there is none.
     pub(crate) last_evicted_ms: u64,
 }
 

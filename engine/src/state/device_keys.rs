@@ -20,7 +20,7 @@ use crate::{
 pub struct PublishedKeyStatus {
     /// Number of the device's one-time keys that are left.
     pub one_time_keys: u16,
-    /// Version of the signed list of the user's devices; 0 if there is none.
+    /// Version of the user's signed device list; 0 if there is none.
     pub device_list_version: u64,
 }
 

@@ -35,7 +35,7 @@ impl ReplicatedState {
         }
     }
 
-    /// A lower bound of the earliest expiry of all messages; `None` if there is no message.
+    /// No message expires before the returned time; `None` if there is no message.
     pub(crate) fn next_expiry_ms(&self) -> Option<u64> {
         self.users.next_expiries_ms().min().filter(|at_ms| *at_ms != u64::MAX)
     }

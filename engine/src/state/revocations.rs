@@ -27,8 +27,8 @@ pub(crate) struct Revocation {
 /// The revocations of one shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Revocations {
-    /// The latest revocation of each device. A revocation for [`ALL_DEVICES`] of a user replaces
-    /// the older revocations of the user's devices.
+    /// The latest revocation of each device. A revocation for [`ALL_DEVICES`] replaces all older
+    /// revocations for that user.
     by_device: BTreeMap<DeviceId, Revocation>,
     /// The same revocations, oldest first.
     by_age: BTreeMap<Revocation, DeviceId>,
@@ -151,7 +151,7 @@ mod tests {
         Revocation { position, at_ms: 1_000 * position }
     }
 
-    fn encoded(revocations: &Revocations) -> Bytes {
+    fn encode_to_bytes(revocations: &Revocations) -> Bytes {
         let mut out = BytesMut::new();
         encode_revocations(&mut out, revocations);
         out.freeze()
@@ -172,8 +172,11 @@ mod tests {
         assert!(!revocations.covers(&DeviceId::new("anna", 1), 0));
         assert!(revocations.insert(&second, revocation(3)));
         assert!(revocations.covers(&second, 3_000) && !revocations.covers(&first, 3_000));
-        assert_eq!(decode_revocations(encoded(&revocations), 3), Ok(revocations.clone()));
-        assert!(decode_revocations(encoded(&revocations), 2).is_err(), "after the last entry");
+        assert_eq!(decode_revocations(encode_to_bytes(&revocations), 3), Ok(revocations.clone()));
+        assert!(
+            decode_revocations(encode_to_bytes(&revocations), 2).is_err(),
+            "after the last entry"
+        );
         let position = |(revocation, _): (&Revocation, &DeviceId)| revocation.position;
         assert!(revocations.newer_than(0).map(position).eq([2, 3]));
         assert!(revocations.newer_than(2).map(position).eq([3]));

@@ -87,13 +87,13 @@ mod tests {
     use super::*;
     use crate::{limits::USER_BUCKETS, state::users::QueuedMessage};
 
-    fn name(number: u8) -> Bytes {
+    fn user_name(number: u8) -> Bytes {
         Bytes::from(vec![b'u', number])
     }
 
     /// Adds a message to a user, or removes the user.
-    fn change(state: &ReplicatedState, (number, removes): (u8, bool)) {
-        state.users.write(&name(number), |user| {
+    fn change_user(state: &ReplicatedState, (number, removes): (u8, bool)) {
+        state.users.write(&user_name(number), |user| {
             let mailbox = &mut user.device_or_insert(1).mailbox;
             if removes {
                 mailbox.clear();
@@ -104,9 +104,9 @@ mod tests {
         });
     }
 
-    fn tails(state: &ReplicatedState) -> BTreeMap<Bytes, u64> {
+    fn collect_mailbox_tails(state: &ReplicatedState) -> BTreeMap<Bytes, u64> {
         let tail = |number| {
-            let name = name(number);
+            let name = user_name(number);
             let tail = state.users.read(&name, |user| Some(user?.device(1)?.mailbox.tail()));
             tail.map(|tail| (name, tail))
         };
@@ -129,18 +129,18 @@ mod tests {
             meanwhile in proptest::collection::vec((any::<(u8, bool)>(), 0..USER_BUCKETS), 0..300),
         ) {
             let state = Arc::new(ReplicatedState::new(GroupHeader::new(1)));
-            first.iter().for_each(|step| change(&state, *step));
-            let expected = tails(&state);
+            first.iter().for_each(|step| change_user(&state, *step));
+            let expected = collect_mailbox_tails(&state);
             let (snapshot, mut seen) = (StateSnapshot::new(&state), BTreeMap::new());
             for (step, bucket) in meanwhile {
-                change(&state, step);
+                change_user(&state, step);
                 visit(&snapshot, bucket, &mut seen);
             }
             // A second snapshot has copies of its own.
             let (later, mut seen_later) = (StateSnapshot::new(&state), BTreeMap::new());
-            let expected_later = tails(&state);
+            let expected_later = collect_mailbox_tails(&state);
             for bucket in 0..USER_BUCKETS {
-                change(&state, (bucket as u8, bucket % 3 == 0));
+                change_user(&state, (bucket as u8, bucket % 3 == 0));
                 visit(&snapshot, bucket, &mut seen);
                 visit(&later, bucket, &mut seen_later);
             }

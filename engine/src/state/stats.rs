@@ -14,7 +14,7 @@ pub struct ShardStats {
     pub sessions: u64,
     /// Number of queued messages. Expired messages are included until they are dropped.
     pub messages: u64,
-    /// Total size of the bodies of these messages.
+    /// Total body bytes of the queued messages.
     pub message_bytes: u64,
     /// Number of message ids in the dedup window.
     pub dedup_ids: u64,

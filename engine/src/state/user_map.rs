@@ -132,7 +132,7 @@ impl UserMap {
         self.totals.load()
     }
 
-    /// A lower bound of the earliest expiry in each bucket, or `u64::MAX` if the bucket has no
+    /// For each bucket, a time before which no message expires; `u64::MAX` if the bucket has no
     /// message. Takes no lock, because leaders read all buckets every second.
     pub(crate) fn next_expiries_ms(&self) -> impl Iterator<Item = u64> {
         self.next_expiries_ms.iter().map(|at_ms| at_ms.load(Ordering::Relaxed))
@@ -184,7 +184,7 @@ impl UserMap {
             self.snapshots.copy_before_change(index, name, Some(user));
         };
         self.with_bucket(index, |bucket| {
-            bucket.change_affected(is_affected, before_change, change);
+            bucket.change_affected_users(is_affected, before_change, change);
         });
     }
 
@@ -217,8 +217,8 @@ impl UserMap {
 
 impl Drop for UserMap {
     fn drop(&mut self) {
-        // Readers may still hold the session index after the map has been dropped. This call frees
-        // the memory of the index, and these readers find no user.
+        // Free the index's memory now, even if readers still hold the index. Such readers then find
+        // no user.
         self.session_index.discard();
     }
 }

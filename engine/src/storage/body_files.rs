@@ -109,7 +109,7 @@ impl BodyFiles {
     }
 
     /// The numbers of all files, ascending.
-    fn numbers(&self) -> Result<Vec<u32>, BodyError> {
+    fn list_file_numbers(&self) -> Result<Vec<u32>, BodyError> {
         let listed = list_numbers(&*self.files, &self.dir, SUFFIX);
         listed.map_err(BodyError::io("list", &self.dir))
     }
@@ -160,14 +160,14 @@ impl BodyFiles {
     }
 
     /// A writer for the new files of one checkpoint or import.
-    pub(crate) fn writer(&self) -> BodyFileWriter<'_> {
+    pub(crate) fn new_writer(&self) -> BodyFileWriter<'_> {
         BodyFileWriter::new(self)
     }
 
     /// The size of every file, by file number.
-    pub(crate) fn sizes(&self) -> Result<BTreeMap<u32, u64>, BodyError> {
+    pub(crate) fn read_file_sizes(&self) -> Result<BTreeMap<u32, u64>, BodyError> {
         let mut sizes = BTreeMap::new();
-        for number in self.numbers()? {
+        for number in self.list_file_numbers()? {
             let path = self.path(number);
             let file = self.files.open(&path, OpenMode::Read);
             let size = file.and_then(|file| file.size()).map_err(BodyError::io("open", &path))?;
@@ -179,7 +179,7 @@ impl BodyFiles {
     /// Removes every file that no queued message refers to.
     pub(crate) fn remove_unused(&self, usage: &BodyFileUsage) -> Result<(), BodyError> {
         let mut has_removed = false;
-        for number in self.numbers()? {
+        for number in self.list_file_numbers()? {
             if usage.contains(number) {
                 continue;
             }
@@ -196,7 +196,7 @@ impl BodyFiles {
         let number = {
             let mut maps = self.maps.lock();
             let number = maps.next_number;
-            let file_count = self.numbers()?.len();
+            let file_count = self.list_file_numbers()?.len();
             // `QueuedMessage` reserves file number `u32::MAX` for expired messages.
             if number >= u32::MAX - 1 || file_count >= BODY_FILES_MAX {
                 return Err(BodyError::TooMany { dir: self.dir.clone() });

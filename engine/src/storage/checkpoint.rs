@@ -88,7 +88,7 @@ impl CheckpointFiles {
     }
 
     /// The log indexes of the group's checkpoints, ascending.
-    pub(crate) fn indexes(&self) -> io::Result<Vec<u64>> {
+    pub(crate) fn list_log_indexes(&self) -> io::Result<Vec<u64>> {
         let prefix = format!("{}-", self.group);
         let index = |name: &String| {
             let digits = name.strip_prefix(&prefix)?.strip_suffix(SUFFIX)?;
@@ -152,7 +152,7 @@ impl CheckpointFiles {
 
     /// Removes the group's checkpoints below a log index.
     pub(crate) fn remove_below(&self, index: u64) -> io::Result<()> {
-        for older in self.indexes()?.into_iter().filter(|found| *found < index) {
+        for older in self.list_log_indexes()?.into_iter().filter(|found| *found < index) {
             self.files.remove(&self.path(older))?;
         }
         Ok(())

@@ -2,7 +2,7 @@
 //!
 //! A group remembers up to a million ids, and only a few of them are new at the next checkpoint. So
 //! a checkpoint does not contain ids. It writes the new ids to an *id file* and refers to this
-//! file. It also refers to each older id file, as long as the group remembers any id in that file.
+//! file. The checkpoint also refers to every older id file that still holds a remembered id.
 //!
 //! ```text
 //! DIR/ids/GROUP/NUMBER.ids     sections, magic number "SBIDS001"
@@ -15,8 +15,7 @@
 //!
 //! Invariant: the files that the newest durable checkpoint refers to exist and are complete, and
 //! their ordinals are contiguous. Therefore a file and its directory are synced before a checkpoint
-//! refers to the file. A file is removed only after a newer checkpoint that does not refer to it is
-//! durable.
+//! refers to the file. A file is removed only when the newest durable checkpoint does not need it.
 
 use std::{
     io::{self, BufReader, BufWriter},

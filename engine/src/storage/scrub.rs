@@ -138,7 +138,8 @@ pub fn scrub(
     Ok(ScrubReport { files: checks.len(), bytes, faults })
 }
 
-/// Returns the fault that would prevent the log from being opened, unless it is in `known_faults`.
+/// Returns the fault that would make opening the log fail. Skips a fault that is already in
+/// `known_faults`.
 fn find_log_fault(
     files: &dyn Files,
     dir: &Path,
@@ -185,7 +186,8 @@ fn list_checks(files: &dyn Files, dir: &Path) -> Result<Vec<FileCheck>, FileErro
     }
     let mut checks = Vec::with_capacity(found.len());
     for (path, format) in found {
-        let bytes = open(files, &path)?.size().map_err(|e| FileError::new("stat", &path, e))?;
+        let bytes =
+            open_file(files, &path)?.size().map_err(|e| FileError::new("stat", &path, e))?;
         checks.push(FileCheck { path, bytes, format });
     }
     checks.sort_by_key(|check| std::cmp::Reverse(check.bytes));
@@ -201,7 +203,7 @@ fn list_names(files: &dyn Files, dir: &Path, suffix: &str) -> Result<Vec<String>
     }
 }
 
-fn open(files: &dyn Files, path: &Path) -> Result<Arc<dyn FileHandle>, FileError> {
+fn open_file(files: &dyn Files, path: &Path) -> Result<Arc<dyn FileHandle>, FileError> {
     files.open(path, OpenMode::Read).map_err(|e| FileError::new("open", path, e))
 }
 
@@ -212,7 +214,7 @@ fn verify_stream(
     check: &FileCheck,
     find_damage: impl FnOnce(&mut dyn Read) -> io::Result<Option<(u64, String)>>,
 ) -> Result<Vec<(u64, String)>, FileError> {
-    let handle = open(files, &check.path)?;
+    let handle = open_file(files, &check.path)?;
     let mut input = BufReader::with_capacity(FILE_WRITE_BYTES, FileCursor::new(handle));
     let fault = find_damage(&mut input).map_err(|e| FileError::new("read", &check.path, e))?;
     Ok(fault.into_iter().collect())

@@ -240,7 +240,7 @@ mod tests {
         assert_eq!(sections, [(1, Bytes::from_static(b"one")), (2, Bytes::new())]);
     }
 
-    /// All mailboxes of a user are in one section, because the data of one user cannot be split.
+    /// All of a user's mailboxes must fit into one section, because a user cannot be split.
     #[test]
     fn a_section_may_be_longer_than_the_sections_of_split_data() {
         let long = vec![7; SECTION_SPLIT_BYTES + 1];

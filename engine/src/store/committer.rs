@@ -2,8 +2,8 @@
 //!
 //! One lock and one condition variable guard the queue of commands. The first caller that finds no
 //! leader becomes the leader. It takes as many commands as fit into one log entry, appends and
-//! syncs the entry without holding the lock, applies it and distributes the replies. The next
-//! leader is any caller that still waits, so no caller leads for longer than its own call needs.
+//! syncs the entry without holding the lock, applies it and distributes the replies. A caller stops
+//! leading when its own commands are done, and any waiting caller takes over.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -173,9 +173,9 @@ impl Committer {
     /// Takes a checkpoint if the log is long enough and no other call is taking a checkpoint.
     ///
     /// A failure is not returned, because the commands of this call are durable and their replies
-    /// must reach the caller. The log keeps its entries until a later checkpoint succeeds. A retry
-    /// is due after `CHECKPOINT_RETRY_PAUSE` rather than after more log growth, because the log
-    /// might stop growing while space is low.
+    /// must reach the caller. The log keeps its entries until a later checkpoint succeeds. A failed
+    /// checkpoint is retried after `CHECKPOINT_RETRY_PAUSE`. Waiting for more log growth would not
+    /// work, because the log may stop growing while space is low.
     fn checkpoint_if_due(&self, shard: &Shard) {
         let log_bytes = self.log.retained_bytes(GROUP);
         // When disk space is low, a checkpoint is taken earlier, to shorten the log.
@@ -267,8 +267,8 @@ impl CommandQueue {
         }
     }
 
-    /// Hands the result of an entry to the calls whose commands it contains. Closes the queue and
-    /// returns the error if it is unknown whether the entry is durable.
+    /// Hands an entry's result to each call that has commands in the entry. If the entry may or may
+    /// not be durable, closes the queue and returns the error.
     fn distribute_replies(
         &mut self,
         batch: &CommandBatch,
@@ -281,7 +281,7 @@ impl CommandQueue {
                 }
                 Ok(())
             }
-            Err(StoreError::Append(error)) if left_log_unchanged(&error) => {
+            Err(StoreError::Append(error)) if has_left_log_unchanged(&error) => {
                 // Nothing was appended, so the next entry reuses this log id.
                 self.last_log_id = batch.previous;
                 for call in &batch.calls {
@@ -302,7 +302,7 @@ impl CommandQueue {
 }
 
 /// Whether it is certain that a failed append has written nothing.
-fn left_log_unchanged(error: &AppendError) -> bool {
+fn has_left_log_unchanged(error: &AppendError) -> bool {
     match error {
         AppendError::DiskFull { .. }
         | AppendError::QueueFull { .. }

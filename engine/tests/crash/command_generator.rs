@@ -38,9 +38,9 @@ impl CommandGenerator {
         let one = match random.below(24) {
             0..=10 => {
                 let count = 1 + random.below(3);
-                return (0..count).map(|_| self.enqueue(random)).collect();
+                return (0..count).map(|_| self.random_enqueue(random)).collect();
             }
-            11..=15 => ack(shard, device, random),
+            11..=15 => random_ack(shard, device, random),
             16..=18 => Command::Claim(Claim {
                 device,
                 gateway_id: 1 + random.below(2) as u32,
@@ -77,12 +77,12 @@ impl CommandGenerator {
                 cursor: 0,
                 sessions_max: 2,
             }),
-            _ => self.enqueue(random),
+            _ => self.random_enqueue(random),
         };
         vec![one]
     }
 
-    fn enqueue(&mut self, random: &mut Random) -> Command {
+    fn random_enqueue(&mut self, random: &mut Random) -> Command {
         let to = any_device(random);
         let is_repeat = self.next_message > 0 && random.one_in(8);
         let number = if is_repeat { random.below(self.next_message) } else { self.next_message };
@@ -106,7 +106,7 @@ impl CommandGenerator {
     }
 }
 
-fn ack(shard: &Shard, device: DeviceId, random: &mut Random) -> Command {
+fn random_ack(shard: &Shard, device: DeviceId, random: &mut Random) -> Command {
     let page = shard.fetch(&device, 0, 64, usize::MAX).expect("the reference shard is readable");
     let seqs: Vec<u64> = page.messages.iter().map(|message| message.seq).collect();
     let any = |random: &mut Random| seqs.get(random.below(seqs.len() as u64) as usize).copied();
@@ -137,7 +137,7 @@ pub(crate) fn all_devices() -> impl Iterator<Item = DeviceId> {
 }
 
 /// Picks the pause between two calls: usually short, sometimes half a day.
-pub(crate) fn pause_ms(random: &mut Random) -> u64 {
+pub(crate) fn random_pause_ms(random: &mut Random) -> u64 {
     match random.below(40) {
         0 => DAY_MS / 2,
         1..=3 => random.below(60_000),

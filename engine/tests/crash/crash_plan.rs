@@ -50,8 +50,8 @@ struct CrashPointSetup {
     new_disk: bool,
     /// A crash at one of these points makes the target reachable.
     crash_before_at: &'static [CrashPoint],
-    /// The process passes the point in `crash_before_at` a random number of times before it crashes
-    /// there. That number is below `passes_max`.
+    /// Exclusive upper bound for how often the process passes the point in `crash_before_at` before
+    /// it crashes there.
     passes_max: u64,
     crash_kind: CrashKind,
 }
@@ -87,7 +87,7 @@ fn setup_for(point: CrashPoint) -> Option<CrashPointSetup> {
             ..CrashPointSetup::NEW_DISK
         },
         // Opening recycles a segment only if no next segment is prepared. So the preceding crash
-        // must undo the rename that prepared one.
+        // must undo the rename of the prepared segment.
         (Open, "recycled segment", _) => CrashPointSetup {
             crash_before_at: &[
                 (Work, "recycled segment", "rename"),
@@ -126,12 +126,14 @@ fn setup_for(point: CrashPoint) -> Option<CrashPointSetup> {
 
 /// Chooses the crash point that a run must hit. Hard-to-reach points are chosen more often.
 fn choose_target(seed: u64, points: &[CrashPoint]) -> Option<CrashPoint> {
-    let weighted: Vec<CrashPoint> =
-        points.iter().flat_map(|point| std::iter::repeat_n(*point, weight(*point))).collect();
+    let weighted: Vec<CrashPoint> = points
+        .iter()
+        .flat_map(|point| std::iter::repeat_n(*point, target_weight(*point)))
+        .collect();
     weighted.get((seed % weighted.len().max(1) as u64) as usize).copied()
 }
 
-fn weight(point: CrashPoint) -> usize {
+fn target_weight(point: CrashPoint) -> usize {
     match point {
         (Work, "new segment", "remove") => 4,
         (Work, "frame with a drop" | "recycled segment" | "surplus segment", _) => 2,

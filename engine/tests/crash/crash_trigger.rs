@@ -42,12 +42,12 @@ impl CrashTrigger {
             let mut state = self.state.lock();
             state.crash_point = crash_point;
             state.passes_left = passes;
-            state.namer.enter(CrashPhase::Open);
+            state.namer.enter_phase(CrashPhase::Open);
         }
         let state = self.state.clone();
         disk.watch(move |operation| {
             let mut state = state.lock();
-            let point = state.namer.name(operation);
+            let point = state.namer.name_crash_point(operation);
             state.seen.insert(point);
             if state.crash_point != Some(point) {
                 return false;
@@ -63,7 +63,7 @@ impl CrashTrigger {
 
     /// Switches from the `Open` phase to the `Work` phase.
     pub(crate) fn begin_work(&self) {
-        self.state.lock().namer.enter(CrashPhase::Work);
+        self.state.lock().namer.enter_phase(CrashPhase::Work);
     }
 
     pub(crate) fn set_crash_point(&self, crash_point: Option<CrashPoint>) {

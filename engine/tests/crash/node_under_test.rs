@@ -5,9 +5,9 @@
 //! before they are committed. Committed entries are applied, saved by checkpoints, and purged
 //! later. Many appends are in flight at a time.
 //!
-//! After a crash, the log must have the state that it had after one of the appends. This state must
-//! include all acknowledged appends. Each shard, once it has applied the committed entries, must
-//! have the state hash of a shard that never crashed.
+//! After a crash, the log must contain a prefix of the appends, including all acknowledged ones.
+//! Each shard, once it has applied the committed entries, must have the state hash of a shard that
+//! never crashed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
@@ -22,10 +22,10 @@ use switchboard_engine::{
     CheckpointError, Command, EntryPayload, GroupId, Init, LogId, Rules, Shard, ShardOptions,
 };
 
-use crate::command_generator::{CommandGenerator, CommandSet, all_devices, pause_ms};
+use crate::command_generator::{CommandGenerator, CommandSet, all_devices, random_pause_ms};
 use crate::crash_trigger::CrashTrigger;
 use crate::model::{LogModel, random_records};
-use crate::reference_shard::{ReferenceShard, any_log_options, payload};
+use crate::reference_shard::{ReferenceShard, any_log_options, encode_payload};
 use crate::runner::{RunFailure, SystemUnderTest};
 
 /// The groups with a shard.
@@ -60,7 +60,7 @@ pub(crate) struct NodeUnderTest {
     appended: LogModel,
     /// Number of acknowledged appends that are still in `pending`.
     acknowledged: Arc<AtomicUsize>,
-    /// All commit records ever appended. Each of them may have been lost in a crash.
+    /// All `Committed` records ever appended. A crash may lose any of them.
     commit_records: Vec<Record>,
     /// Entries that a reader has pinned, and their payloads. A purge must not change them.
     pinned: Vec<(PinnedEntry, EntryPayload)>,
@@ -139,7 +139,7 @@ impl SystemUnderTest for NodeUnderTest {
     }
 
     fn act(&mut self) -> Result<(), RunFailure> {
-        self.now_ms += pause_ms(&mut self.random);
+        self.now_ms += random_pause_ms(&mut self.random);
         let id = SHARDS[self.random.below(SHARDS.len() as u64) as usize];
         match self.random.below(32) {
             0..7 => self.propose(id),
@@ -217,8 +217,8 @@ impl NodeUnderTest {
             applied
                 .map_err(|error| RunFailure::wrong_data(format!("group {id}, {index}: {error}")))?;
         }
-        if *committed > 0 && shard.state_hash() != reference.hash() {
-            let (found, expected) = (shard.state_hash(), reference.hash());
+        if *committed > 0 && shard.state_hash() != reference.state_hash() {
+            let (found, expected) = (shard.state_hash(), reference.state_hash());
             let what = format!("the state of group {id} is {found:?} instead of {expected:?}");
             return Err(RunFailure::wrong_data(what));
         }
@@ -280,7 +280,7 @@ impl NodeUnderTest {
                     let rules = Rules::default();
                     vec![Command::Init(Init { generation: 0, dedup_key: [7; 16], rules })]
                 };
-            let payload = payload(self.now_ms, &commands);
+            let payload = encode_payload(self.now_ms, &commands);
             let log_id = LogId::new(self.group(id).term, last + nth);
             records.push(Record::Entry { group: id, log_id, payload });
         }

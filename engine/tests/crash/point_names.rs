@@ -2,9 +2,8 @@
 //!
 //! The engine does not know these names. They are derived from what the simulated disk sees: the
 //! name of the file, the operation, and sometimes the written bytes. A write to the log is named
-//! after the rarest record in the frame. The name of a write to a body file tells whether its
-//! messages were in another body file before. A sync is named after the last write to the same
-//! file.
+//! after the rarest record in the frame. A write to a body file is named by whether its messages
+//! came from another body file. A sync is named after the last write to the same file.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::{Path, PathBuf};
@@ -37,7 +36,7 @@ pub(crate) struct CrashPointNamer {
 
 impl CrashPointNamer {
     /// Notes that a process starts to open the data directory, or has opened it.
-    pub(crate) fn enter(&mut self, phase: CrashPhase) {
+    pub(crate) fn enter_phase(&mut self, phase: CrashPhase) {
         self.phase = Some(phase);
         if phase == CrashPhase::Open {
             self.last_changed.clear();
@@ -45,16 +44,16 @@ impl CrashPointNamer {
     }
 
     /// Names the crash point of an operation.
-    pub(crate) fn name(&mut self, operation: &DiskOperation<'_>) -> CrashPoint {
+    pub(crate) fn name_crash_point(&mut self, operation: &DiskOperation<'_>) -> CrashPoint {
         let DiskOperation { kind, path, to, .. } = *operation;
         let what = match kind {
-            DiskOperationKind::Write => self.write_kind(operation),
+            DiskOperationKind::Write => self.classify_write(operation),
             DiskOperationKind::Sync => {
                 self.last_written.get(path).copied().unwrap_or("unchanged file")
             }
             // Opening syncs directories that a previous process has changed.
             DiskOperationKind::SyncDir => {
-                self.last_changed.get(path).copied().unwrap_or_else(|| dir_kind(path))
+                self.last_changed.get(path).copied().unwrap_or_else(|| classify_dir(path))
             }
             DiskOperationKind::Rename if is_segment(path) => "recycled segment",
             DiskOperationKind::Remove if is_segment(path) => "surplus segment",
@@ -62,7 +61,7 @@ impl CrashPointNamer {
             DiskOperationKind::Create
             | DiskOperationKind::Rename
             | DiskOperationKind::Remove
-            | DiskOperationKind::SetSize => file_kind(path),
+            | DiskOperationKind::SetSize => classify_file(path),
         };
         match kind {
             DiskOperationKind::Write => {
@@ -77,13 +76,13 @@ impl CrashPointNamer {
         (self.phase.unwrap_or(CrashPhase::Open), what, operation_name(kind))
     }
 
-    fn write_kind(&mut self, operation: &DiskOperation<'_>) -> &'static str {
+    fn classify_write(&mut self, operation: &DiskOperation<'_>) -> &'static str {
         let DiskOperation { path, bytes, offset, .. } = *operation;
         if is_segment(path) {
             let crc = bytes.get(60..64).and_then(|crc| crc.try_into().ok()).unwrap_or_default();
             let is_new = self.frames.insert((path.to_owned(), offset, crc));
             let is_again = !is_new && self.phase == Some(CrashPhase::Open);
-            return if is_again { "last frame, again" } else { frame_kind(bytes) };
+            return if is_again { "last frame, again" } else { classify_frame(bytes) };
         }
         if path.extension().is_some_and(|e| e == "old") {
             return if self.was_in_body_file(bytes) {
@@ -92,7 +91,7 @@ impl CrashPointNamer {
                 "body file, copying"
             };
         }
-        file_kind(path)
+        classify_file(path)
     }
 
     /// Whether any of the written messages has been in a body file before.
@@ -125,7 +124,7 @@ fn is_segment(path: &Path) -> bool {
     path.extension().is_some_and(|e| e == "log")
 }
 
-fn dir_kind(path: &Path) -> &'static str {
+fn classify_dir(path: &Path) -> &'static str {
     let has = |part: &str| path.components().any(|component| component.as_os_str() == part);
     if has("checkpoints") {
         "directory of checkpoints"
@@ -138,7 +137,7 @@ fn dir_kind(path: &Path) -> &'static str {
     }
 }
 
-fn file_kind(path: &Path) -> &'static str {
+fn classify_file(path: &Path) -> &'static str {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     match name {
         "lock" => "lock",
@@ -158,7 +157,7 @@ fn read_len(bytes: &[u8]) -> Option<usize> {
 }
 
 /// Names a frame after its rarest record (see `docs/file-format.md`).
-fn frame_kind(bytes: &[u8]) -> &'static str {
+fn classify_frame(bytes: &[u8]) -> &'static str {
     const FRAME_HEAD: usize = 64;
     const RECORD_HEAD: usize = 36;
     if bytes.get(5) == Some(&2) {

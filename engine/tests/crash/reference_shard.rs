@@ -33,7 +33,7 @@ impl ReferenceShard {
         self.shard.apply(at, payload).expect("a valid entry")
     }
 
-    pub(crate) fn hash(&self) -> (LogId, u128) {
+    pub(crate) fn state_hash(&self) -> (LogId, u128) {
         self.shard.state_hash()
     }
 }
@@ -56,7 +56,7 @@ pub(crate) fn log_options() -> LogOptions {
     }
 }
 
-pub(crate) fn payload(stamp_ms: u64, commands: &[Command]) -> EntryPayload {
+pub(crate) fn encode_payload(stamp_ms: u64, commands: &[Command]) -> EntryPayload {
     let mut entry = EntryBuilder::new(stamp_ms);
     for command in commands {
         entry.push(command).expect("the commands fit an entry");

@@ -15,8 +15,8 @@ use crate::point_names::{CrashPoint, CrashPointHits};
 pub(crate) const RUNS: u64 = 200;
 const RUNS_VARIABLE: &str = "SWITCHBOARD_CRASH_RUNS";
 const SEED_VARIABLE: &str = "SWITCHBOARD_CRASH_SEED";
-/// A test of at least `RUNS_FOR_HITS` runs must crash at every listed crash point at least this
-/// many times. Fewer runs may miss a rare point, so they do not check this.
+/// Minimum number of crashes at each listed crash point. It is checked only with `RUNS_FOR_HITS`
+/// runs or more, because fewer runs may miss a rare point.
 const HITS_MIN: u64 = 100;
 const RUNS_FOR_HITS: u64 = 10_000;
 
@@ -96,7 +96,7 @@ fn run_process<S: SystemUnderTest>(system: &mut S, plan: &ProcessPlan) -> Result
 }
 
 /// Returns the first seed that fails, and why it fails. Adds every crash to `hits`.
-pub(crate) fn first_failure<S: SystemUnderTest>(
+pub(crate) fn find_first_failure<S: SystemUnderTest>(
     seeds: impl Iterator<Item = u64>,
     points: &[CrashPoint],
     hits: &mut CrashPointHits,
@@ -123,7 +123,7 @@ pub(crate) fn run_all<S: SystemUnderTest>(test: &str, points: &[CrashPoint]) {
     let runs = run_count.unwrap_or(RUNS);
     let seeds = seed.map_or(0..runs, |seed: u64| seed..seed + 1);
     let mut hits = CrashPointHits::default();
-    if let Some((seed, what)) = first_failure::<S>(seeds, points, &mut hits) {
+    if let Some((seed, what)) = find_first_failure::<S>(seeds, points, &mut hits) {
         panic!(
             "seed {seed}: {what}\nagain: {SEED_VARIABLE}={seed} cargo test -p switchboard-engine \
              --test crash {test}"

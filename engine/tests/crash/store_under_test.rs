@@ -15,9 +15,9 @@ use switchboard_engine::{
     Rules, Store, StoreError, group_of_shard,
 };
 
-use crate::command_generator::{CommandGenerator, CommandSet, all_devices, pause_ms};
+use crate::command_generator::{CommandGenerator, CommandSet, all_devices, random_pause_ms};
 use crate::crash_trigger::CrashTrigger;
-use crate::reference_shard::{ReferenceShard, any_log_options, payload};
+use crate::reference_shard::{ReferenceShard, any_log_options, encode_payload};
 use crate::runner::{RunFailure, SystemUnderTest};
 
 const GROUP: GroupId = group_of_shard(0);
@@ -83,12 +83,12 @@ impl SystemUnderTest for StoreUnderTest {
         let store = opened
             .map_err(|error| RunFailure::wrong_data(format!("cannot open the store: {error}")))?;
         self.crash_trigger.begin_work();
-        if self.in_flight_call.is_some() && store.state_hash() != self.reference.hash() {
+        if self.in_flight_call.is_some() && store.state_hash() != self.reference.state_hash() {
             self.apply_unreturned_call();
         }
         self.in_flight_call = None;
-        if store.state_hash() != self.reference.hash() {
-            let (found, expected) = (store.state_hash(), self.reference.hash());
+        if store.state_hash() != self.reference.state_hash() {
+            let (found, expected) = (store.state_hash(), self.reference.state_hash());
             let what = format!("the state is {found:?}, expected {expected:?}");
             return Err(RunFailure::wrong_data(what));
         }
@@ -97,7 +97,7 @@ impl SystemUnderTest for StoreUnderTest {
     }
 
     fn act(&mut self) -> Result<(), RunFailure> {
-        self.clock.advance(Duration::from_millis(pause_ms(&mut self.random)));
+        self.clock.advance(Duration::from_millis(random_pause_ms(&mut self.random)));
         if self.random.one_in(24) {
             let taken = self.store().checkpoint();
             return taken.or_else(|error| self.fail_unless_down(&error));
@@ -105,7 +105,7 @@ impl SystemUnderTest for StoreUnderTest {
         let commands =
             self.commands.generate(&self.reference.shard, CommandSet::Store, &mut self.random);
         self.in_flight_call = Some((self.clock.unix_ms(), commands.clone()));
-        let replies = call(self.store(), &commands);
+        let replies = call_store(self.store(), &commands);
         match replies {
             Ok(replies) => {
                 let expected = self.apply_unreturned_call();
@@ -133,7 +133,7 @@ impl StoreUnderTest {
     fn apply_unreturned_call(&mut self) -> Vec<Reply> {
         let Some((stamp_ms, commands)) = self.in_flight_call.take() else { return Vec::new() };
         self.applied += 1;
-        self.reference.apply(LogId::new(1, self.applied), &payload(stamp_ms, &commands))
+        self.reference.apply(LogId::new(1, self.applied), &encode_payload(stamp_ms, &commands))
     }
 
     fn fail_unless_down(&self, error: &dyn std::error::Error) -> Result<(), RunFailure> {
@@ -176,7 +176,7 @@ impl StoreUnderTest {
     }
 }
 
-fn call(store: &Store, commands: &[Command]) -> Result<Vec<Reply>, StoreError> {
+fn call_store(store: &Store, commands: &[Command]) -> Result<Vec<Reply>, StoreError> {
     let Some(first) = commands.first() else { return Ok(Vec::new()) };
     Ok(vec![match first {
         Command::Claim(c) => {

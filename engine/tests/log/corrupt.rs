@@ -14,7 +14,7 @@ const BLOCK: u64 = 4096;
 /// Creates a log with one frame for each entry. Segment 1 starts with a header and a frame written
 /// by `Log::open`, so the first entry is at offset 8192. No frame confirms that the last one is
 /// durable.
-fn log_with_entries(count: u64) -> SimFiles {
+fn create_log_with_entries(count: u64) -> SimFiles {
     let disk = SimFiles::new(1);
     let log = open(&disk).unwrap();
     for index in 0..count {
@@ -30,7 +30,7 @@ fn frame_offset(index: u64) -> u64 {
 
 #[test]
 fn a_torn_last_frame_is_cut_and_the_log_goes_on_in_a_new_segment() {
-    let disk = log_with_entries(5);
+    let disk = create_log_with_entries(5);
     disk.flip(&segment_path(1), frame_offset(4) + 110, 1);
     let log = open(&disk).unwrap();
     assert_eq!(read_indexes(&log, 1), [0, 1, 2, 3]);
@@ -49,7 +49,7 @@ fn a_torn_last_frame_is_cut_and_the_log_goes_on_in_a_new_segment() {
 #[test]
 fn every_flipped_bit_of_an_acknowledged_frame_is_refused_with_file_and_offset() {
     // Opening the log again adds a frame that confirms all five entries.
-    let disk = log_with_entries(5);
+    let disk = create_log_with_entries(5);
     drop(open(&disk).unwrap());
     let frames: Vec<u64> = (0..7).map(|nth| nth * BLOCK).collect();
     for frame in frames {
@@ -91,7 +91,7 @@ fn set_newer_version(disk: &SimFiles, disk_id: [u8; 16], offset: u64) {
 fn a_frame_of_a_newer_version_is_refused_even_behind_a_possible_end() {
     // The frame with the newer version follows a valid, a torn or a missing frame.
     for before in ["valid", "torn", "missing"] {
-        let disk = log_with_entries(5);
+        let disk = create_log_with_entries(5);
         let disk_id = inspect::inspect(&disk, Path::new(DIR)).unwrap().disk_id.unwrap();
         set_newer_version(&disk, disk_id, frame_offset(4));
         match before {
@@ -114,7 +114,7 @@ fn a_frame_of_a_newer_version_is_refused_even_behind_a_possible_end() {
 
 #[test]
 fn a_refused_log_is_unchanged_and_the_error_names_the_inspect_command() {
-    let disk = log_with_entries(5);
+    let disk = create_log_with_entries(5);
     drop(open(&disk).unwrap());
     disk.flip(&segment_path(1), frame_offset(2) + 110, 4);
     let before = disk.content(&segment_path(1));
@@ -127,7 +127,7 @@ fn a_refused_log_is_unchanged_and_the_error_names_the_inspect_command() {
 
 #[test]
 fn inspection_reports_damage_and_shows_the_frames_behind_it() {
-    let disk = log_with_entries(5);
+    let disk = create_log_with_entries(5);
     drop(open(&disk).unwrap());
     disk.flip(&segment_path(1), frame_offset(2) + 110, 4);
     let report = inspect::inspect(&disk, Path::new(DIR)).unwrap();
@@ -148,7 +148,7 @@ fn inspection_reports_damage_and_shows_the_frames_behind_it() {
 
 #[test]
 fn inspection_of_a_valid_log_shows_its_groups() {
-    let disk = log_with_entries(3);
+    let disk = create_log_with_entries(3);
     let report = inspect::inspect(&disk, Path::new(DIR)).unwrap();
     assert_eq!(report.refused, None);
     assert_eq!(report.groups.len(), 1);
@@ -160,7 +160,7 @@ fn inspection_of_a_valid_log_shows_its_groups() {
 }
 
 /// Creates a log with three sealed segments and an active one.
-fn log_with_segments() -> SimFiles {
+fn create_log_with_segments() -> SimFiles {
     let disk = SimFiles::new(1);
     let log = open(&disk).unwrap();
     let mut index = 0;
@@ -176,7 +176,7 @@ fn log_with_segments() -> SimFiles {
 fn damage_in_a_sealed_segment_is_refused_by_its_name() {
     for sequence in 1..4 {
         for offset in [0, 8, 70, 5 * BLOCK + 200] {
-            let disk = log_with_segments();
+            let disk = create_log_with_segments();
             disk.flip(&segment_path(sequence), offset, 8);
             match open(&disk).unwrap_err() {
                 LogOpenError::Corrupt { file, .. } => assert_eq!(file, segment_path(sequence)),
@@ -188,7 +188,7 @@ fn damage_in_a_sealed_segment_is_refused_by_its_name() {
 
 #[test]
 fn damage_after_opening_is_found_by_the_read() {
-    let disk = log_with_segments();
+    let disk = create_log_with_segments();
     let log = open(&disk).unwrap();
     disk.flip(&segment_path(2), 5 * BLOCK + 200, 8);
     let mut errors = Vec::new();
@@ -202,7 +202,7 @@ fn damage_after_opening_is_found_by_the_read() {
 #[test]
 fn a_truncated_newest_segment_is_recovered_up_to_its_end_and_reported() {
     for size in [4 * BLOCK, 4 * BLOCK + 50, 12 * BLOCK] {
-        let disk = log_with_entries(5);
+        let disk = create_log_with_entries(5);
         let file = disk.open(&segment_path(1), OpenMode::Write).unwrap();
         let original_bytes = file.size().unwrap();
         file.set_size(size).unwrap();
@@ -219,7 +219,7 @@ fn a_truncated_newest_segment_is_recovered_up_to_its_end_and_reported() {
 
 #[test]
 fn a_truncated_sealed_segment_is_refused() {
-    let disk = log_with_segments();
+    let disk = create_log_with_segments();
     disk.open(&segment_path(1), OpenMode::Write).unwrap().set_size(4 * BLOCK).unwrap();
     match open(&disk).unwrap_err() {
         LogOpenError::Corrupt { offset, .. } => assert_eq!(offset, 4 * BLOCK),
@@ -230,7 +230,7 @@ fn a_truncated_sealed_segment_is_refused() {
 #[test]
 fn a_missing_segment_is_refused() {
     for sequence in 1..4 {
-        let disk = log_with_segments();
+        let disk = create_log_with_segments();
         disk.remove(&segment_path(sequence)).unwrap();
         let error = open(&disk).unwrap_err();
         assert!(matches!(error, LogOpenError::Missing { .. }), "{sequence}: {error}");
@@ -239,11 +239,11 @@ fn a_missing_segment_is_refused() {
 
 #[test]
 fn no_new_log_is_created_if_only_the_segments_or_the_disk_id_are_missing() {
-    let disk = log_with_segments();
+    let disk = create_log_with_segments();
     disk.remove(&Path::new(DIR).join("disk-id")).unwrap();
     let error = open(&disk).unwrap_err();
     assert!(matches!(error, LogOpenError::Missing { .. }), "{error}");
-    let disk = log_with_segments();
+    let disk = create_log_with_segments();
     for sequence in 1..=4 {
         disk.remove(&segment_path(sequence)).unwrap();
     }
@@ -254,7 +254,7 @@ fn no_new_log_is_created_if_only_the_segments_or_the_disk_id_are_missing() {
 #[test]
 fn a_log_that_has_lost_its_disk_id_and_a_block_is_refused_unchanged() {
     for has_next_segment in [true, false] {
-        let disk = log_with_entries(5);
+        let disk = create_log_with_entries(5);
         disk.remove(&Path::new(DIR).join("disk-id")).unwrap();
         if !has_next_segment {
             disk.remove(&segment_path(2)).unwrap();
@@ -272,7 +272,7 @@ fn a_log_that_has_lost_its_disk_id_and_a_block_is_refused_unchanged() {
 #[test]
 fn a_failed_write_or_sync_closes_the_log() {
     for sync in [false, true] {
-        let disk = log_with_entries(3);
+        let disk = create_log_with_entries(3);
         let log = open(&disk).unwrap();
         let next = disk.operations() + 1;
         if sync {

@@ -9,7 +9,7 @@ use switchboard_engine::log::{AppendError, Log, LogOptions, Record, SpaceLevel, 
 use crate::support::{SEGMENT_BYTES, entry, open_with, options, purge, read_indexes};
 
 /// Appends entries until one is refused. Returns its index and the error.
-fn fill(log: &Log, mut next: u64) -> (u64, AppendError) {
+fn append_until_refused(log: &Log, mut next: u64) -> (u64, AppendError) {
     loop {
         match log.append_wait(vec![entry(1, next, 3_000)]) {
             Ok(()) => next += 1,
@@ -23,7 +23,7 @@ fn a_full_disk_refuses_entries_but_accepts_votes_and_purges_until_there_is_space
     let disk = SimFiles::new(1);
     disk.set_capacity(Some(3 * SEGMENT_BYTES + 1_000));
     let log = open_with(&disk, options()).unwrap();
-    let (next, error) = fill(&log, 0);
+    let (next, error) = append_until_refused(&log, 0);
     let AppendError::DiskFull { needed_bytes, free_bytes } = error else { panic!("{error}") };
     assert!(needed_bytes == SEGMENT_BYTES && free_bytes < needed_bytes, "{error}");
     assert_eq!(log.space().level, SpaceLevel::Full);
@@ -52,10 +52,10 @@ fn a_full_log_can_be_opened_and_still_refuses_entries() {
     let disk = SimFiles::new(1);
     disk.set_capacity(Some(2 * SEGMENT_BYTES + 1_000));
     let log = open_with(&disk, options()).unwrap();
-    let (next, _) = fill(&log, 0);
+    let (next, _) = append_until_refused(&log, 0);
     drop(log);
     let log = open_with(&disk, options()).unwrap();
-    let (next_after_opening, error) = fill(&log, next);
+    let (next_after_opening, error) = append_until_refused(&log, next);
     assert!(matches!(error, AppendError::DiskFull { .. }), "{error}");
     assert_eq!(next_after_opening, next, "no entry fits, opening wrote another frame");
     log.flush().unwrap();

@@ -84,8 +84,8 @@ impl LogModel {
         }
     }
 
-    /// Describes the first difference between a log and this model. The committed id of a group may
-    /// come from any record in `committed`, because a crash may lose such records.
+    /// Describes the first difference between a log and this model. A crash may lose `Committed`
+    /// records, so a group's committed id may match any record in `committed`.
     pub(crate) fn find_difference(&self, log: &Log, committed: &[Record]) -> Option<String> {
         // The log and the model may know different groups, because a crash may lose the only record
         // of a group.

@@ -12,7 +12,7 @@ use crate::support::{
 };
 
 /// Appends entries of group 1 until the log has started `segments` more segments.
-fn fill(log: &Log, next: &mut u64, segments: u64) {
+fn fill_segments(log: &Log, next: &mut u64, segments: u64) {
     let last = log.stats().newest + segments;
     while log.stats().newest < last {
         log.append_wait(vec![entry(1, *next, 3_000)]).unwrap();
@@ -26,7 +26,7 @@ fn a_log_that_is_purged_stays_small() {
     let log = open(&disk).unwrap();
     let mut next = 0;
     for _ in 0..30 {
-        fill(&log, &mut next, 1);
+        fill_segments(&log, &mut next, 1);
         log.append_wait(vec![purge(1, next - 2)]).unwrap();
         assert!(disk.used() <= 5 * SEGMENT_BYTES + 100, "{:?}", disk.paths());
     }
@@ -42,9 +42,9 @@ fn stale_frames_of_a_recycled_segment_are_not_read() {
     let mut log = open(&disk).unwrap();
     let mut next = 0;
     for round in 0..12 {
-        // From the fourth round on, the active segment is a reused one. A valid frame of its old
-        // content starts exactly where the new frames end.
-        fill(&log, &mut next, 1);
+        // From the fourth round on, the active segment is a reused one. An old frame, which is
+        // still valid, starts exactly where the new frames end.
+        fill_segments(&log, &mut next, 1);
         log.append_wait(vec![purge(1, next - 1), entry(1, next, 10)]).unwrap();
         next += 1;
         drop(log);
@@ -60,12 +60,12 @@ fn a_pinned_entry_and_read_bytes_outlive_purge_and_recycling() {
     let disk = SimFiles::new(1);
     let log = open(&disk).unwrap();
     let mut next = 0;
-    fill(&log, &mut next, 2);
+    fill_segments(&log, &mut next, 2);
     let pinned = log.pin_entry(1, 3).unwrap();
     let read = log.read(1, 2..3, 0).unwrap();
     log.append_wait(vec![purge(1, next - 1)]).unwrap();
     for _ in 0..8 {
-        fill(&log, &mut next, 1);
+        fill_segments(&log, &mut next, 1);
         log.append_wait(vec![purge(1, next - 1)]).unwrap();
     }
     // The simulated disk panics if a mapped file is written.
@@ -84,7 +84,7 @@ fn a_pinned_entry_and_read_bytes_outlive_purge_and_recycling() {
     assert!(is_kept, "the payload that was read still refers to it");
     drop(read);
     for _ in 0..4 {
-        fill(&log, &mut next, 1);
+        fill_segments(&log, &mut next, 1);
         log.append_wait(vec![purge(1, next - 1)]).unwrap();
     }
     assert!(!disk.paths().contains(&segment_path(1)), "{:?}", disk.paths());
@@ -97,12 +97,12 @@ fn a_pin_on_a_real_file_reads_the_same_after_recycling() {
         LogOptions { segment_bytes: SEGMENT_BYTES, recent_bytes_max: 0, ..LogOptions::default() };
     let log = Log::open(Arc::new(RealFiles), dir.path(), options).unwrap();
     let mut next = 0;
-    fill(&log, &mut next, 2);
+    fill_segments(&log, &mut next, 2);
     let pinned = log.pin_entry(1, 3).unwrap();
     let read = log.read(1, 2..3, 0).unwrap();
     for _ in 0..8 {
         log.append_wait(vec![purge(1, next - 1)]).unwrap();
-        fill(&log, &mut next, 1);
+        fill_segments(&log, &mut next, 1);
     }
     assert_eq!(pinned.payload().unwrap(), payload(3, 3_000));
     assert_eq!(read, [(id(2), payload(2, 3_000))]);
@@ -154,7 +154,7 @@ fn a_segment_is_not_reused_before_the_purge_is_durable() {
     let disk = SimFiles::new(1);
     let log = open(&disk).unwrap();
     let mut next = 0;
-    fill(&log, &mut next, 3);
+    fill_segments(&log, &mut next, 3);
     // Readers see the purge, but it is only queued.
     log.append(vec![purge(1, next - 1)], Box::new(|_| {}));
     assert_eq!(log.stats().oldest, None);
@@ -171,7 +171,7 @@ fn stats_name_the_groups_with_entries_in_the_oldest_segment() {
     let log = open_with(&disk, options()).unwrap();
     log.append_wait(vec![entry(7, 0, 10)]).unwrap();
     let mut next = 0;
-    fill(&log, &mut next, 3);
+    fill_segments(&log, &mut next, 3);
     let oldest = |groups: &[u32], segment| Some(OldestSegment { segment, groups: groups.to_vec() });
     assert_eq!(log.stats().oldest, oldest(&[1, 7], 1));
     log.append_wait(vec![purge(1, next - 1)]).unwrap();

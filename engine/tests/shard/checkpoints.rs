@@ -12,12 +12,12 @@ use crate::support::{
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
-fn purge_after_checkpoint() -> ShardOptions {
+fn options_with_purge() -> ShardOptions {
     ShardOptions { purge_after_checkpoint: true }
 }
 
 /// The total size of all files with an extension.
-fn file_bytes(replica: &TestReplica, extension: &str) -> usize {
+fn total_file_bytes(replica: &TestReplica, extension: &str) -> usize {
     let paths = replica.files.paths();
     let files = paths.iter().filter(|path| path.extension().is_some_and(|e| e == extension));
     files.map(|path| replica.files.content(path).expect("an existing file").len()).sum()
@@ -58,7 +58,7 @@ fn a_missing_file_counts_as_damage_and_a_failed_sync_does_not() {
 
 #[test]
 fn bodies_outlive_the_log_that_wrote_them() {
-    let mut replica = TestReplica::new(2, purge_after_checkpoint());
+    let mut replica = TestReplica::new(2, options_with_purge());
     let mut driver = LogDriver::initialize(&[&replica], Rules::default());
     let bob = device("bob", 1);
     for round in 0..5_u64 {
@@ -81,7 +81,7 @@ fn bodies_outlive_the_log_that_wrote_them() {
 
 #[test]
 fn body_files_without_messages_are_removed() {
-    let replica = TestReplica::new(3, purge_after_checkpoint());
+    let replica = TestReplica::new(3, options_with_purge());
     let mut driver = LogDriver::initialize(&[&replica], Rules::default());
     let body_files = |replica: &TestReplica| {
         let paths = replica.files.paths();
@@ -102,7 +102,7 @@ fn body_files_without_messages_are_removed() {
 
 #[test]
 fn a_send_to_many_devices_keeps_one_record() {
-    let replica = TestReplica::new(4, purge_after_checkpoint());
+    let replica = TestReplica::new(4, options_with_purge());
     let mut driver = LogDriver::initialize(&[&replica], Rules::default());
     for number in 1..=4 {
         claim_reply(driver.propose_one(&[&replica], claim(&device("bob", number), 1)));
@@ -110,7 +110,7 @@ fn a_send_to_many_devices_keeps_one_record() {
     let sent = enqueue_reply(driver.propose_one(&[&replica], enqueue("bob", 0, 1, vec![9; 1000])));
     assert_eq!(sent.stored.len(), 4);
     replica.shard.checkpoint().expect("checkpoint");
-    let written = file_bytes(&replica, "old");
+    let written = total_file_bytes(&replica, "old");
     assert!(written < 2 * 1000, "{written} bytes for one body");
     for number in 1..=4 {
         assert_eq!(replica.fetch(&device("bob", number)).messages[0].body, vec![9; 1000]);
@@ -119,7 +119,7 @@ fn a_send_to_many_devices_keeps_one_record() {
 
 #[test]
 fn an_export_is_the_same_state_on_another_disk() {
-    let from = TestReplica::new(5, purge_after_checkpoint());
+    let from = TestReplica::new(5, options_with_purge());
     let mut driver = LogDriver::initialize(&[&from], Rules::default());
     let bob = device("bob", 1);
     claim_reply(driver.propose_one(&[&from], claim(&device("bob", 2), 3)));
@@ -134,7 +134,7 @@ fn an_export_is_the_same_state_on_another_disk() {
     let header = Shard::read_export_header(&mut &bytes[..]).expect("header");
     assert_eq!(header.at, from.shard.applied());
 
-    let to = TestReplica::new(6, purge_after_checkpoint());
+    let to = TestReplica::new(6, options_with_purge());
     to.shard.import(&mut &bytes[..]).expect("import");
     assert_eq!(to.shard.state_hash(), from.shard.state_hash());
     assert_eq!(to.fetch(&bob), from.fetch(&bob));
@@ -210,9 +210,9 @@ fn an_import_cut_off_by_a_power_cut_is_all_or_nothing() {
     assert!(outcomes[0] > 0 && outcomes[1] > 0, "{outcomes:?}");
 }
 
-/// A new leader truncates entries of an older one and then sends its state as a snapshot. The
-/// truncation must be durable before the imported state is durable. Otherwise a restart would apply
-/// the truncated entries to that state.
+/// A new leader truncates an old leader's entries, and then sends a snapshot. The truncation must
+/// be durable before the imported state is. If it were not, a restart would apply the truncated
+/// entries to the imported state.
 #[test]
 fn truncated_entries_do_not_return_after_an_import_and_a_power_cut() {
     let source = TestReplica::new(20, ShardOptions::default());
@@ -248,10 +248,8 @@ fn truncated_entries_do_not_return_after_an_import_and_a_power_cut() {
 
 #[test]
 fn an_import_from_before_the_last_entry_applied_is_refused() {
-    let (ahead, behind) = (
-        TestReplica::new(40, purge_after_checkpoint()),
-        TestReplica::new(41, purge_after_checkpoint()),
-    );
+    let (ahead, behind) =
+        (TestReplica::new(40, options_with_purge()), TestReplica::new(41, options_with_purge()));
     let mut driver = LogDriver::initialize(&[&ahead, &behind], Rules::default());
     driver.propose_one(&[&ahead, &behind], enqueue("bob", 1, 1, "one"));
     let mut export = Vec::new();
@@ -325,7 +323,7 @@ fn expire_a_day_later(export: &mut [u8], seq: u64, nth: usize) {
 /// An import writes a record for each copy of a message, so copies may be in different body files.
 #[test]
 fn copies_of_a_message_in_different_body_files_are_kept() {
-    let from = TestReplica::new(44, purge_after_checkpoint());
+    let from = TestReplica::new(44, options_with_purge());
     let mut driver = LogDriver::initialize(&[&from], Rules::default());
     driver.propose_one(&[&from], claim(&device("bob", 2), 1));
     let seq =
@@ -337,7 +335,7 @@ fn copies_of_a_message_in_different_body_files_are_kept() {
     expire_a_day_later(&mut export, seq, 1);
     expire_a_day_later(&mut export, neighbour, 0);
 
-    let mut to = TestReplica::new(45, purge_after_checkpoint());
+    let mut to = TestReplica::new(45, options_with_purge());
     to.shard.import(&mut &with_correct_crcs(export)[..]).expect("import");
     driver.continue_after(&to);
     for round in 0..4 {
@@ -364,7 +362,7 @@ fn copies_of_a_message_in_different_body_files_are_kept() {
 
 #[test]
 fn one_long_lived_message_does_not_keep_the_log_long() {
-    let replica = TestReplica::new(44, purge_after_checkpoint());
+    let replica = TestReplica::new(44, options_with_purge());
     let mut driver = LogDriver::initialize(&[&replica], Rules::default());
     driver.propose_one(&[&replica], enqueue("patient", 1, 0, "for thirty days"));
     for round in 0..40_u64 {
@@ -381,21 +379,27 @@ fn one_long_lived_message_does_not_keep_the_log_long() {
             driver.now_ms += 1_000;
         }
         replica.shard.checkpoint().expect("checkpoint");
-        assert!(file_bytes(&replica, "log") <= 4 * 256 * 1024, "the log is long in round {round}");
-        assert!(file_bytes(&replica, "old") <= 2 * 25 * 300, "body files grow in round {round}");
+        assert!(
+            total_file_bytes(&replica, "log") <= 4 * 256 * 1024,
+            "the log is long in round {round}"
+        );
+        assert!(
+            total_file_bytes(&replica, "old") <= 2 * 25 * 300,
+            "body files grow in round {round}"
+        );
     }
     assert_eq!(replica.fetch(&device("patient", 1)).messages[0].body, "for thirty days");
 }
 
 #[test]
 fn a_body_file_that_is_mostly_unused_is_rewritten() {
-    let replica = TestReplica::new(45, purge_after_checkpoint());
+    let replica = TestReplica::new(45, options_with_purge());
     let mut driver = LogDriver::initialize(&[&replica], Rules::default());
     for number in 0..10 {
         driver.propose_one(&[&replica], enqueue("bob", 1, number, vec![number as u8; 10_000]));
     }
     replica.shard.checkpoint().expect("checkpoint");
-    assert!(file_bytes(&replica, "old") > 100_000);
+    assert!(total_file_bytes(&replica, "old") > 100_000);
     let page = replica.fetch(&device("bob", 1));
     driver.propose_one(&[&replica], ack(&device("bob", 1), 0, page.messages[7].seq));
     // The first checkpoint counts how much of the file is in use, the second rewrites the file.
@@ -403,9 +407,9 @@ fn a_body_file_that_is_mostly_unused_is_rewritten() {
     driver.propose_one(&[&replica], enqueue("eve", 1, 100, "one more entry"));
     replica.shard.checkpoint().expect("checkpoint");
     assert!(
-        file_bytes(&replica, "old") < 25_000,
+        total_file_bytes(&replica, "old") < 25_000,
         "{} bytes for two messages",
-        file_bytes(&replica, "old")
+        total_file_bytes(&replica, "old")
     );
     assert_eq!(replica.fetch(&device("bob", 1)).messages[..], page.messages[8..]);
 }
@@ -413,7 +417,7 @@ fn a_body_file_that_is_mostly_unused_is_rewritten() {
 #[test]
 fn files_of_the_previous_checkpoint_stay_until_the_next_one_is_durable() {
     for seed in 0..20 {
-        let mut replica = TestReplica::new(seed, purge_after_checkpoint());
+        let mut replica = TestReplica::new(seed, options_with_purge());
         let mut driver = LogDriver::initialize(&[&replica], Rules::default());
         driver.propose_one(&[&replica], enqueue("bob", 1, 1, "first"));
         replica.shard.checkpoint().expect("checkpoint");

@@ -1,4 +1,4 @@
-//! Tests of each kind of commands: devices, sweeps, generations, expiry, the meta group.
+//! Tests of each kind of command: devices, sweeps, generations, expiry, the meta group.
 
 use bytes::Bytes;
 use switchboard_engine::{

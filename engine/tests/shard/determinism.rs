@@ -19,7 +19,7 @@ fn checkpoints_and_restarts_do_not_change_a_shard() {
     for seed in 1..=6 {
         let options = ShardOptions { purge_after_checkpoint: true };
         let pair = (TestReplica::new(seed, options), TestReplica::new(seed + 100, options));
-        run(seed, pair, any_command);
+        run_with_seed(seed, pair, any_command);
     }
 }
 
@@ -30,11 +30,11 @@ fn checkpoints_and_restarts_do_not_change_the_meta_group() {
             TestReplica::of_group(seed, META_GROUP),
             TestReplica::of_group(seed + 100, META_GROUP),
         );
-        run(seed, pair, any_meta_command);
+        run_with_seed(seed, pair, any_meta_command);
     }
 }
 
-fn run(seed: u64, pair: (TestReplica, TestReplica), command: fn(&mut Random) -> Command) {
+fn run_with_seed(seed: u64, pair: (TestReplica, TestReplica), command: fn(&mut Random) -> Command) {
     // The first replica takes checkpoints and restarts often, the second one seldom.
     let (mut often, mut seldom) = pair;
     let (mut random, mut driver) = (Random::new(seed), LogDriver::new());

@@ -9,12 +9,12 @@ use switchboard_engine::{
 
 use crate::support::{LogDriver, TestReplica, claim, device, enqueue, enqueue_reply, id};
 
-fn publish(number: u16, one_time_keys: u16, keys: &'static [u8]) -> Command {
+fn publish_keys(number: u16, one_time_keys: u16, keys: &'static [u8]) -> Command {
     let (device, keys) = (device("bob", number), Bytes::from_static(keys));
     Command::PublishKeys(PublishKeys { device, one_time_keys, keys })
 }
 
-fn set_list(previous_version: u64, version: u64, list: &'static [u8]) -> Command {
+fn set_device_list(previous_version: u64, version: u64, list: &'static [u8]) -> Command {
     let (user, list) = ("bob".into(), Bytes::from_static(list));
     Command::SetDeviceList(SetDeviceList { user, previous_version, version, list })
 }
@@ -24,14 +24,14 @@ fn claim_key(number: u16, claimer: &str, request: u64) -> Command {
     Command::ClaimKey(ClaimKey { device, claimer, request_id: id(request) })
 }
 
-fn claimed(reply: &Reply) -> Option<ClaimedKey> {
+fn claimed_key(reply: &Reply) -> Option<ClaimedKey> {
     let Reply::KeyClaimed(reply) = reply else { panic!("not a reply to a claim: {reply:?}") };
     assert_eq!(reply.status, CommandStatus::Ok);
     reply.key
 }
 
 /// The expected reply when the claim that received `key` is retried.
-fn repeated(key: ClaimedKey) -> ClaimedKey {
+fn as_repeated_claim(key: ClaimedKey) -> ClaimedKey {
     assert!(key.is_new);
     ClaimedKey { is_new: false, ..key }
 }
@@ -42,9 +42,9 @@ fn replica_with_keys() -> (TestReplica, LogDriver) {
     let mut driver = LogDriver::initialize(&[&replica], Rules::default());
     let done = [
         claim(&device("bob", 2), 1),
-        publish(1, 2, b"keys of the first"),
-        publish(2, 100, b"keys of the second"),
-        set_list(0, 7, b"signed"),
+        publish_keys(1, 2, b"keys of the first"),
+        publish_keys(2, 100, b"keys of the second"),
+        set_device_list(0, 7, b"signed"),
     ];
     let replies = driver.propose(&[&replica], &done);
     assert_eq!(replies[1..], [const { Reply::Done(CommandStatus::Ok) }; 3]);
@@ -55,11 +55,12 @@ fn replica_with_keys() -> (TestReplica, LogDriver) {
 fn a_one_time_key_is_assigned_once_and_a_repeated_claim_gets_the_same_one() {
     let (replica, mut driver) = replica_with_keys();
     let mut claim = |user: &str, request| {
-        claimed(&driver.propose_one(&[&replica], claim_key(1, user, request))).expect("has keys")
+        claimed_key(&driver.propose_one(&[&replica], claim_key(1, user, request)))
+            .expect("has keys")
     };
     let first = claim("ann", 1);
     assert_eq!((first.one_time_key, first.one_time_keys_left), (Some(0), 1));
-    assert_eq!(claim("ann", 1), repeated(first));
+    assert_eq!(claim("ann", 1), as_repeated_claim(first));
     assert_eq!(claim("eve", 1).one_time_key, Some(1));
     let last = claim("ann", 2);
     assert_eq!((last.one_time_key, last.one_time_keys_left), (None, 0));
@@ -72,18 +73,18 @@ fn a_one_time_key_is_assigned_once_and_a_repeated_claim_gets_the_same_one() {
 fn published_keys_replace_earlier_ones_and_need_a_device() {
     let (replica, mut driver) = replica_with_keys();
     let mut propose = |command| driver.propose_one(&[&replica], command);
-    let before = claimed(&propose(claim_key(1, "ann", 1))).expect("has keys");
+    let before = claimed_key(&propose(claim_key(1, "ann", 1))).expect("has keys");
     // The device publishes the same keys again, because it got no answer. The assigned key stays
     // assigned.
-    assert_eq!(propose(publish(1, 2, b"keys of the first")), Reply::Done(CommandStatus::Ok));
-    assert_eq!(claimed(&propose(claim_key(1, "ann", 1))), Some(repeated(before)));
-    assert_eq!(propose(publish(1, 5, b"new keys")), Reply::Done(CommandStatus::Ok));
-    let after = claimed(&propose(claim_key(1, "ann", 1))).expect("has keys");
+    assert_eq!(propose(publish_keys(1, 2, b"keys of the first")), Reply::Done(CommandStatus::Ok));
+    assert_eq!(claimed_key(&propose(claim_key(1, "ann", 1))), Some(as_repeated_claim(before)));
+    assert_eq!(propose(publish_keys(1, 5, b"new keys")), Reply::Done(CommandStatus::Ok));
+    let after = claimed_key(&propose(claim_key(1, "ann", 1))).expect("has keys");
     assert!(after.published_at > before.published_at);
     assert_eq!((after.one_time_key, after.one_time_keys_left), (Some(0), 4));
-    assert_eq!(propose(publish(3, 5, b"keys")), Reply::Done(CommandStatus::Invalid));
-    assert_eq!(claimed(&propose(claim_key(3, "ann", 1))), None);
-    assert_eq!(publish(1, 101, b"keys").check(), Err(CommandStatus::Invalid));
+    assert_eq!(propose(publish_keys(3, 5, b"keys")), Reply::Done(CommandStatus::Invalid));
+    assert_eq!(claimed_key(&propose(claim_key(3, "ann", 1))), None);
+    assert_eq!(publish_keys(1, 101, b"keys").check(), Err(CommandStatus::Invalid));
 }
 
 #[test]
@@ -93,11 +94,11 @@ fn a_list_of_devices_is_replaced_by_newer_ones_only() {
         Reply::Done(status) => status,
         other => panic!("{other:?}"),
     };
-    assert_eq!(status(set_list(0, 7, b"signed")), CommandStatus::Ok, "the same list again");
-    assert_eq!(status(set_list(7, 7, b"other")), CommandStatus::Fenced);
-    assert_eq!(status(set_list(6, 8, b"another device was faster")), CommandStatus::Fenced);
+    assert_eq!(status(set_device_list(0, 7, b"signed")), CommandStatus::Ok, "the same list again");
+    assert_eq!(status(set_device_list(7, 7, b"other")), CommandStatus::Fenced);
+    assert_eq!(status(set_device_list(6, 8, b"another device was faster")), CommandStatus::Fenced);
     assert_eq!(replica.shard.device_list(b"bob"), Some((7, Bytes::from_static(b"signed"))));
-    assert_eq!(status(set_list(7, 8, b"newer")), CommandStatus::Ok);
+    assert_eq!(status(set_device_list(7, 8, b"newer")), CommandStatus::Ok);
     assert_eq!(replica.shard.device_list(b"bob"), Some((8, Bytes::from_static(b"newer"))));
     let (user, list) = (Bytes::from_static(b"ann"), Bytes::new());
     let without_keys = SetDeviceList { user, previous_version: 0, version: 1, list };
@@ -125,7 +126,7 @@ fn a_message_for_other_devices_than_the_current_ones_is_refused_and_stored_nowhe
 #[test]
 fn keys_survive_checkpoints_and_exports_and_outlive_every_message() {
     let (replica, mut driver) = replica_with_keys();
-    let first = claimed(&driver.propose_one(&[&replica], claim_key(2, "ann", 1)));
+    let first = claimed_key(&driver.propose_one(&[&replica], claim_key(2, "ann", 1)));
     driver.propose_one(&[&replica], enqueue("bob", 0, 1, "a message beside the keys"));
     let hash = replica.shard.state_hash();
     replica.shard.checkpoint().expect("checkpoint");
@@ -140,8 +141,8 @@ fn keys_survive_checkpoints_and_exports_and_outlive_every_message() {
     other.shard.import(&mut &export[..]).expect("import");
     assert_eq!(other.shard.state_hash(), replica.shard.state_hash());
     driver.continue_after(&other);
-    let again = claimed(&driver.propose_one(&[&other], claim_key(2, "ann", 1)));
-    assert_eq!(again, first.map(repeated));
+    let again = claimed_key(&driver.propose_one(&[&other], claim_key(2, "ann", 1)));
+    assert_eq!(again, first.map(as_repeated_claim));
     let published = other.shard.published_keys(&device("bob", 2)).expect("readable");
     assert_eq!(published.map(|it| it.keys), Some(Bytes::from_static(b"keys of the second")));
     assert_eq!(other.fetch(&device("bob", 1)).messages, []);
@@ -166,8 +167,8 @@ fn an_encoded_command_has_the_announced_length() {
     let message = Enqueue { ttl_ms: 300, ..message };
     let checked = EnqueueForDevices { device_list_version: 1 << 40, enqueue: message };
     let commands = [
-        publish(300, 100, b"keys"),
-        set_list(300, 1 << 40, b"signed"),
+        publish_keys(300, 100, b"keys"),
+        set_device_list(300, 1 << 40, b"signed"),
         claim_key(300, "ann", 1),
         Command::EnqueueForDevices(checked),
     ];

@@ -19,12 +19,12 @@ const SEEDS: u64 = 12;
 #[test]
 fn two_replicas_and_a_model_agree_at_every_step() {
     for seed in 1..=SEEDS {
-        let run = std::panic::catch_unwind(|| run(seed));
-        assert!(run.is_ok(), "failed with seed {seed}: run({seed}) repeats it");
+        let run = std::panic::catch_unwind(|| run_with_seed(seed));
+        assert!(run.is_ok(), "failed with seed {seed}: run_with_seed({seed}) repeats it");
     }
 }
 
-fn run(seed: u64) {
+fn run_with_seed(seed: u64) {
     let mut random = Random::new(seed);
     let options = ShardOptions { purge_after_checkpoint: true };
     let mut one = TestReplica::new(seed, options);
@@ -60,7 +60,7 @@ fn run(seed: u64) {
 
 fn random_command(random: &mut Random, model: &ShardModel, next_message: &mut u64) -> Command {
     let user = USERS[random.below(USERS.len() as u64) as usize];
-    let numbers = model.numbers(&user.into());
+    let numbers = model.device_numbers(&user.into());
     let known = device(user, numbers[random.below(numbers.len() as u64) as usize]);
     let state = model.device(&known);
     match random.below(20) {

@@ -144,8 +144,8 @@ fn a_restore_or_import_on_a_full_disk_leaves_no_files() {
     }
 }
 
-/// A checkpoint record that is appended after the drop of the group would wrongly belong to the
-/// next replica of the group.
+/// If a checkpoint record were appended after the group is dropped, the group's next replica would
+/// take it for its own.
 #[test]
 fn a_replica_that_is_being_removed_refuses_checkpoints_and_imports() {
     let replica = TestReplica::new(7, ShardOptions::default());

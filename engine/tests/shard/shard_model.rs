@@ -120,7 +120,7 @@ impl ShardModel {
     }
 
     /// The numbers of a user's devices, ascending.
-    pub(crate) fn numbers(&self, user: &Bytes) -> Vec<u16> {
+    pub(crate) fn device_numbers(&self, user: &Bytes) -> Vec<u16> {
         let registered = self.devices.keys().filter(|id| id.user == *user).map(|id| id.device);
         let mut numbers: Vec<u16> = registered.chain([PRIMARY_DEVICE]).collect();
         numbers.sort_unstable();
@@ -132,11 +132,11 @@ impl ShardModel {
         self.devices.get(id).cloned().unwrap_or_default()
     }
 
-    pub(crate) fn sessions(&self) -> usize {
+    pub(crate) fn session_count(&self) -> usize {
         self.devices.values().filter(|device| device.session.is_some()).count()
     }
 
-    pub(crate) fn messages(&self) -> usize {
+    pub(crate) fn message_count(&self) -> usize {
         self.devices.values().map(|device| device.mailbox.len()).sum()
     }
 
@@ -157,12 +157,12 @@ impl ShardModel {
             }
         }
         let numbers = match c.to_device {
-            0 => self.numbers(&c.to_user),
-            number if self.numbers(&c.to_user).contains(&number) => vec![number],
+            0 => self.device_numbers(&c.to_user),
+            number if self.device_numbers(&c.to_user).contains(&number) => vec![number],
             _ => return ExpectedEnqueue::New(CommandStatus::Invalid, Vec::new()),
         };
         let stored: Vec<DeviceEnqueueReply> =
-            numbers.iter().map(|n| self.store(c, *n, seq)).collect();
+            numbers.iter().map(|n| self.store_message(c, *n, seq)).collect();
         if stored.iter().all(|stored| stored.status == CommandStatus::MailboxFull) {
             return ExpectedEnqueue::New(CommandStatus::MailboxFull, stored);
         }
@@ -171,7 +171,7 @@ impl ShardModel {
     }
 
     fn find_in_mailboxes(&self, c: &Enqueue, seq: u64) -> Vec<DeviceEnqueueReply> {
-        let numbers = self.numbers(&c.to_user);
+        let numbers = self.device_numbers(&c.to_user);
         let addressed = numbers.iter().filter(|n| c.to_device == 0 || c.to_device == **n);
         let waits = |number: &&u16| {
             let id = DeviceId { user: c.to_user.clone(), device: **number };
@@ -184,7 +184,7 @@ impl ShardModel {
             .collect()
     }
 
-    fn store(&mut self, c: &Enqueue, number: u16, seq: u64) -> DeviceEnqueueReply {
+    fn store_message(&mut self, c: &Enqueue, number: u16, seq: u64) -> DeviceEnqueueReply {
         let id = DeviceId { user: c.to_user.clone(), device: number };
         let ttl_ms = if c.ttl_ms == 0 { u64::MAX } else { c.ttl_ms }.min(self.rules.ttl_ms_max);
         let (rules, format, now_ms) = (self.rules, self.format, self.now_ms);
@@ -219,10 +219,10 @@ impl ShardModel {
         epoch: u64,
         connection_id: u64,
     ) -> Option<(Option<ModelSession>, u16)> {
-        let numbers = self.numbers(&id.user);
+        let numbers = self.device_numbers(&id.user);
         let mut evicted = 0;
         if !numbers.contains(&id.device) && numbers.len() >= usize::from(self.rules.devices_max) {
-            evicted = self.find_idle(&id.user)?;
+            evicted = self.find_idle_device(&id.user)?;
             self.devices.remove(&DeviceId { user: id.user.clone(), device: evicted });
         }
         let device = self.devices.entry(id.clone()).or_default();
@@ -231,7 +231,7 @@ impl ShardModel {
         Some((device.session.replace(ModelSession { epoch, connection_id }), evicted))
     }
 
-    fn find_idle(&self, user: &Bytes) -> Option<u16> {
+    fn find_idle_device(&self, user: &Bytes) -> Option<u16> {
         let before_ms = self.now_ms.checked_sub(self.rules.device_idle_ms)?;
         let is_idle = |(id, device): &(&DeviceId, &ModelDevice)| {
             id.user == *user
@@ -317,8 +317,7 @@ impl ShardModel {
         addressed.filter(|(_, device)| device.session.is_some()).count()
     }
 
-    /// Returns the number of removed messages, and the number of erased devices without the primary
-    /// one.
+    /// Returns how many messages and devices were removed, not counting the primary device.
     fn erase(&mut self, user: &Bytes, position: u64) -> (u64, u32) {
         let (mut messages, mut devices) = (0, 0);
         self.revoke(&DeviceId { user: user.clone(), device: ALL_DEVICES }, position);
@@ -331,7 +330,7 @@ impl ShardModel {
         (messages, devices)
     }
 
-    /// The epochs of sessions that were claimed before the login of their device was revoked.
+    /// The epochs of sessions whose login has since been revoked.
     fn revoked_epochs(&self) -> BTreeSet<u64> {
         let epoch = |(id, device): (&DeviceId, &ModelDevice)| {
             let epoch = device.session?.epoch;
@@ -440,7 +439,7 @@ fn with_clamped_prev_seq(message: ModelMessage) -> ModelMessage {
 pub(crate) fn check_users(shard: &Shard, model: &ShardModel, users: &[&'static str]) {
     for user in users {
         let located = shard.locate(user.as_bytes());
-        let numbers = model.numbers(&Bytes::from_static(user.as_bytes()));
+        let numbers = model.device_numbers(&Bytes::from_static(user.as_bytes()));
         assert_eq!(located.devices.to_vec(), numbers);
         for number in numbers {
             let id = DeviceId::new(*user, number);
@@ -471,9 +470,9 @@ pub(crate) fn check_users(shard: &Shard, model: &ShardModel, users: &[&'static s
 /// Compares the totals. This is a separate check, because it visits every bucket.
 pub(crate) fn check_totals(shard: &Shard, model: &ShardModel) {
     let stats = shard.stats();
-    assert_eq!(stats.sessions, model.sessions() as u64);
+    assert_eq!(stats.sessions, model.session_count() as u64);
     // Expired messages are counted until they are removed.
-    assert!(stats.messages >= model.messages() as u64);
+    assert!(stats.messages >= model.message_count() as u64);
     let revoked = shard.revoked_sessions(0);
     let epochs: BTreeSet<u64> = revoked.sessions.iter().map(|session| session.epoch).collect();
     assert_eq!(epochs, model.revoked_epochs());

@@ -11,7 +11,7 @@
 //!
 //! A group is checkpointed when it has written `group_bytes` since its last checkpoint. If the
 //! node's whole log reaches `log_bytes`, a group with entries in the oldest segment is checkpointed
-//! too. Otherwise a group that writes little would keep that segment, and all later ones, for a
+//! too. Without this rule, a quiet group would keep that segment and all later ones on disk for a
 //! long time. While disk space is short, both bounds are divided by eight, because purges of the
 //! log free space.
 
@@ -108,8 +108,8 @@ fn choose_candidate(
 pub(crate) struct Checkpointer<F> {
     policy: CheckpointPolicy,
     groups: F,
-    /// Bytes of log that each group's last checkpoint did not purge, because other replicas may
-    /// need them.
+    /// For each group, the log bytes that were kept after its last checkpoint because other
+    /// replicas may need them.
     unpurged_bytes: HashMap<GroupId, u64>,
 }
 
@@ -129,7 +129,7 @@ impl<F: Fn() -> Vec<Arc<Group>>> Checkpointer<F> {
             }
             if let Some((group, choice, written_bytes)) = self.choose_group() {
                 let purge_all = matches!(choice, CheckpointChoice::HasOldestSegment(_));
-                let unpurged_bytes = match checkpoint(&group, purge_all).await {
+                let unpurged_bytes = match take_checkpoint_and_purge(&group, purge_all).await {
                     Some(PurgeExtent::ThisCheckpoint) => 0,
                     Some(PurgeExtent::PreviousCheckpoint) => written_bytes,
                     // A failed checkpoint is retried at the next interval.
@@ -186,10 +186,13 @@ pub(crate) enum PurgeExtent {
 
 /// Takes a checkpoint and purges the log. Returns `None` if this failed.
 ///
-/// The log is purged up to the previous checkpoint, so that a replica that lags a little still gets
-/// its entries from the log and needs no snapshot. If `purge_all` is set, or no other node has a
-/// replica, the log is purged up to the new checkpoint.
-pub(crate) async fn checkpoint(group: &Arc<Group>, purge_all: bool) -> Option<PurgeExtent> {
+/// The log is purged up to the previous checkpoint, so that a slightly lagging replica can catch up
+/// from the log without a snapshot. If `purge_all` is set, or no other node has a replica, the log
+/// is purged up to the new checkpoint.
+pub(crate) async fn take_checkpoint_and_purge(
+    group: &Arc<Group>,
+    purge_all: bool,
+) -> Option<PurgeExtent> {
     let previous = last_checkpoint(group);
     let shard = group.shard().clone();
     let started = Instant::now();
@@ -222,7 +225,7 @@ impl Group {
     ///
     /// Returns false if this failed. The error is logged, and the group continues.
     pub async fn checkpoint(self: &Arc<Self>) -> bool {
-        checkpoint(self, false).await.is_some()
+        take_checkpoint_and_purge(self, false).await.is_some()
     }
 }
 
@@ -231,8 +234,8 @@ fn has_other_replicas(group: &Group) -> bool {
     metrics.borrow_watched().membership_config.membership().nodes().count() > 1
 }
 
-/// Reports the checkpoint at `at` to openraft as a snapshot, asks it to purge the log, and waits
-/// for both.
+/// Reports the checkpoint at `at` to openraft as a snapshot, and asks openraft to purge the log.
+/// Waits until both steps are done.
 async fn purge_log(group: &Group, at: LogId, upto: Option<LogId>) -> Option<()> {
     let raft = group.raft();
     raft.trigger().snapshot().boxed().await.ok()?;

@@ -44,12 +44,12 @@ pub(crate) async fn run(
     }
 }
 
-/// Tells `clocks` the current peers, and each group's `LogTime` the group's members. Returns the
+/// Passes the current peers to `clocks`, and each group's members to its `LogTime`. Returns the
 /// peers.
 ///
-/// Peers are the other nodes that have a replica of any of this node's groups. While no group has
-/// members, the peers are unknown. This is the case on a node with an empty disk, until the cluster
-/// is bootstrapped or a leader contacts the node.
+/// Peers are the other nodes that share a group with this node. While no group has members, the
+/// peers are unknown. This is the case on a node with an empty disk, until the cluster is
+/// bootstrapped or a leader contacts the node.
 pub(crate) async fn update_peers(
     clocks: &ClusterClocks,
     node_id: NodeId,

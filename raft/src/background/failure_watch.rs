@@ -39,14 +39,14 @@ pub(crate) async fn run(
 
 /// Returns the cluster's active format if this node cannot read it, that is, if it is outside
 /// `formats`.
-pub(crate) fn unreadable_format(meta: &Group, formats: Formats) -> Option<u32> {
+pub(crate) fn find_unreadable_format(meta: &Group, formats: Formats) -> Option<u32> {
     let active = meta.shard().meta(MetaState::format);
     (!formats.reads(active)).then_some(active)
 }
 
 async fn find_failure(log: &Log, groups: &[Arc<Group>], formats: Formats) -> Option<NodeFailure> {
     let meta = groups.iter().find(|group| group.id() == META_GROUP);
-    if let Some(active) = meta.and_then(|meta| unreadable_format(meta, formats)) {
+    if let Some(active) = meta.and_then(|meta| find_unreadable_format(meta, formats)) {
         return Some(NodeFailure::Format { active, formats });
     }
     for group in groups {

@@ -6,9 +6,9 @@
 //! than the timeout.
 //!
 //! A leader that has not heard from a majority for [`QUORUM_SILENCE_MAX`] pauses its heartbeats.
-//! Otherwise followers that still receive them would never elect another leader. After the pause,
-//! the leader sends heartbeats again for a while, because the followers may be reachable again. It
-//! repeats this until a majority responds.
+//! Without the pause, followers that still receive the heartbeats would never elect another leader.
+//! After the pause, the leader sends heartbeats again for a while, because the followers may be
+//! reachable again. It repeats this until a majority responds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,8 +23,8 @@ use tokio_util::sync::CancellationToken;
 use crate::group::Group;
 use crate::openraft::config::{HEARTBEAT_INTERVAL, QUORUM_LOSS_PAUSE, QUORUM_SILENCE_MAX};
 
-/// The term of each group that this node leads, with the time at which its leadership was first
-/// noticed.
+/// For each group that this node leads: the term, and when this task first saw the node lead in
+/// that term.
 type LedTerms = BTreeMap<GroupId, (u64, Instant)>;
 
 /// A group that this node leads and that has other members.

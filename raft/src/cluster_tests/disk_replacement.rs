@@ -41,14 +41,14 @@ impl LocalCluster {
         wait_until("the node has an empty replica", || self.node(node).group(id).is_some()).await;
         let voters = BTreeSet::from([1, 2, 3]);
         let restored = async {
-            while self.leader(id).await.add_learner(node).await.is_err() {}
+            while self.wait_for_leader(id).await.add_learner(node).await.is_err() {}
             let is_behind = |group: Arc<Group>| {
                 group.replication_progress(node).is_none_or(|progress| progress.behind() > 0)
             };
-            while is_behind(self.leader(id).await) {
+            while is_behind(self.wait_for_leader(id).await) {
                 sleep(Duration::from_millis(5)).await;
             }
-            while self.leader(id).await.change_voters(&voters).await.is_err() {}
+            while self.wait_for_leader(id).await.change_voters(&voters).await.is_err() {}
         };
         timeout(Duration::from_secs(60), restored).await.expect("a voter");
     }
@@ -80,7 +80,7 @@ impl LocalCluster {
             .await;
             let replica = self.replica(node, id);
             wait_until("the replica may vote", || !replica.is_new()).await;
-            let last = self.leader(id).await.shard().applied();
+            let last = self.wait_for_leader(id).await.shard().applied();
             wait_until("the replica has applied all", || replica.shard().applied() >= last).await;
             wait_until("the replicas are equal", || {
                 let hashes: BTreeSet<_> =
@@ -100,7 +100,7 @@ async fn a_node_with_a_new_disk_gets_all_its_replicas_back() {
     cluster.replace_disk(3).await;
     cluster.tick(SHARD_GROUPS[1]).await;
     for id in GROUPS {
-        let leader = cluster.leader(id).await;
+        let leader = cluster.wait_for_leader(id).await;
         wait_until("there is something to purge", || leader.shard().applied().is_some()).await;
         while checkpoint(&leader, true).await.is_none() {}
     }

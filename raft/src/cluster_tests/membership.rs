@@ -21,12 +21,12 @@ const GROUP: GroupId = group_of_shard(SHARD);
 
 /// Starts four nodes. The first three form a cluster with two shards. The fourth has joined but
 /// holds no shard replicas.
-async fn cluster_with_spare_node() -> LocalCluster {
+async fn start_cluster_with_spare_node() -> LocalCluster {
     let cluster = LocalCluster::start_nodes(4).await.bootstrap(3).await;
     let spare = cluster.node(4).node_info();
     let (node_id, address, disk_id) = (spare.node_id, spare.address, spare.disk_id);
     cluster.propose_to_meta(Command::SetNode(SetNode { node_id, address, disk_id })).await;
-    let added = cluster.leader(META_GROUP).await.add_learner(4).await;
+    let added = cluster.wait_for_leader(META_GROUP).await.add_learner(4).await;
     added.expect("a learner of the meta group");
     cluster
 }
@@ -39,7 +39,7 @@ async fn change_members(
     learner: NodeId,
 ) {
     loop {
-        let group = cluster.leader(GROUP).await;
+        let group = cluster.wait_for_leader(GROUP).await;
         let changed = match voters {
             None => group.add_learner(learner).await,
             Some(voters) => group.change_voters(voters).await,
@@ -78,7 +78,7 @@ async fn move_replica(cluster: &LocalCluster, from: NodeId, to: NodeId) {
     let id = move_id(cluster);
     let note = NoteMove { shard: SHARD, id, step: MoveStep::Changing, stalled: String::new() };
     cluster.propose_to_meta(Command::NoteMove(note)).await;
-    let leader = cluster.leader(GROUP).await;
+    let leader = cluster.wait_for_leader(GROUP).await;
     let mut voters: BTreeSet<NodeId> = leader.status().voters.into_iter().collect();
     voters.remove(&from);
     voters.insert(to);
@@ -106,7 +106,7 @@ fn move_id(cluster: &LocalCluster) -> u64 {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_moves_away_and_returns_in_a_new_life() {
-    let cluster = cluster_with_spare_node().await;
+    let cluster = start_cluster_with_spare_node().await;
     let first_life = cluster.nodes[0].log().group_state(GROUP).life;
     cluster.tick(GROUP).await;
     move_replica(&cluster, 1, 4).await;
@@ -118,11 +118,14 @@ async fn a_replica_moves_away_and_returns_in_a_new_life() {
     cluster.tick(GROUP).await;
     move_replica(&cluster, 4, 1).await;
     cluster.tick(GROUP).await;
-    let last = cluster.leader(GROUP).await.shard().applied();
+    let last = cluster.wait_for_leader(GROUP).await.shard().applied();
     for node in &cluster.nodes[..3] {
         let group = node.group(GROUP).expect("a replica");
         wait_until("applied", || group.shard().applied() >= last).await;
-        assert_eq!(group.shard().state_hash(), cluster.leader(GROUP).await.shard().state_hash());
+        assert_eq!(
+            group.shard().state_hash(),
+            cluster.wait_for_leader(GROUP).await.shard().state_hash()
+        );
     }
     cluster.shutdown().await;
 }
@@ -131,7 +134,7 @@ async fn a_replica_moves_away_and_returns_in_a_new_life() {
 /// the loss of a member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_replica_of_a_member_is_not_dropped() {
-    let cluster = cluster_with_spare_node().await;
+    let cluster = start_cluster_with_spare_node().await;
     cluster.tick(GROUP).await;
     for node in &cluster.nodes[..3] {
         assert!(!node.drop_replica_if_unneeded(GROUP).await, "a voter on node {}", node.node_id());
@@ -158,7 +161,7 @@ async fn the_replica_of_a_member_is_not_dropped() {
 /// Only a leader with a quorum can allow the drop.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_is_not_dropped_while_no_leader_can_confirm_it() {
-    let cluster = cluster_with_spare_node().await;
+    let cluster = start_cluster_with_spare_node().await;
     change_members(&cluster, Some(&[2, 3].into()), 1).await;
     wait_until("a remaining voter leads", || {
         cluster.nodes[1..3].iter().filter_map(|node| node.group(GROUP)).any(|g| g.is_leader())
@@ -199,9 +202,9 @@ async fn without_a_placement_every_replica_is_kept() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_that_moves_to_an_idle_shard_stamps_with_the_current_time() {
     const NIGHT: Duration = Duration::from_secs(8 * 3_600);
-    let cluster = cluster_with_spare_node().await;
+    let cluster = start_cluster_with_spare_node().await;
     cluster.tick(GROUP).await;
-    let evening_ms = cluster.leader(GROUP).await.shard().log_time_ms();
+    let evening_ms = cluster.wait_for_leader(GROUP).await.shard().log_time_ms();
     cluster.network.advance_clocks(NIGHT);
     move_replica(&cluster, 1, 4).await;
     let moved = cluster.nodes[3].group(GROUP).expect("it was moved here");
@@ -211,7 +214,7 @@ async fn a_replica_that_moves_to_an_idle_shard_stamps_with_the_current_time() {
                 let _ = moved.propose(vec![Command::Tick]).expect("room").await;
             } else {
                 // This fails if the leader has changed, or while another transfer is in progress.
-                let _ = cluster.leader(GROUP).await.transfer_leader(4).await;
+                let _ = cluster.wait_for_leader(GROUP).await.transfer_leader(4).await;
             }
             sleep(Duration::from_millis(10)).await;
         }
@@ -230,10 +233,10 @@ async fn a_replica_that_moves_to_an_idle_shard_stamps_with_the_current_time() {
 /// elected.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_that_has_not_caught_up_cannot_become_a_voter() {
-    let cluster = cluster_with_spare_node().await;
+    let cluster = start_cluster_with_spare_node().await;
     // Node 4 becomes a learner. It has no replica of this group yet, so it has not caught up.
     change_members(&cluster, None, 4).await;
-    let group = cluster.leader(GROUP).await;
+    let group = cluster.wait_for_leader(GROUP).await;
     let refused = group.change_voters(&[1, 2, 3, 4].into()).await;
     assert!(
         matches!(
@@ -242,16 +245,16 @@ async fn a_replica_that_has_not_caught_up_cannot_become_a_voter() {
         ),
         "{refused:?}"
     );
-    assert_eq!(cluster.leader(GROUP).await.status().voters, [1, 2, 3]);
+    assert_eq!(cluster.wait_for_leader(GROUP).await.status().voters, [1, 2, 3]);
     cluster.shutdown().await;
 }
 
 /// If no majority of the new voters responded, the group would have no leader.
 #[tokio::test(flavor = "multi_thread")]
 async fn voters_without_a_responding_majority_are_refused() {
-    let cluster = cluster_with_spare_node().await;
+    let cluster = start_cluster_with_spare_node().await;
     let (group, silent_node) = loop {
-        let group = cluster.leader(GROUP).await;
+        let group = cluster.wait_for_leader(GROUP).await;
         let other = [1, 2, 3].into_iter().find(|node| *node != group.node_id()).unwrap();
         cluster.network.cut_off(other);
         let refused = group.change_voters(&[group.node_id(), other].into()).await;
@@ -269,7 +272,7 @@ async fn voters_without_a_responding_majority_are_refused() {
     others.remove(&silent_node);
     assert_eq!(group.status().voters, [1, 2, 3]);
     change_members(&cluster, Some(&others), 4).await;
-    let voters = cluster.leader(GROUP).await.status().voters;
+    let voters = cluster.wait_for_leader(GROUP).await.status().voters;
     assert_eq!(voters, others.into_iter().collect::<Vec<_>>());
     cluster.network.reconnect_all();
     cluster.shutdown().await;
@@ -278,11 +281,11 @@ async fn voters_without_a_responding_majority_are_refused() {
 /// openraft could panic if a change was proposed before the previous change was committed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_changes_of_members_are_refused() {
-    let cluster = cluster_with_spare_node().await;
+    let cluster = start_cluster_with_spare_node().await;
     let changes = (0..40).map(|number| {
         let cluster = &cluster;
         async move {
-            let group = cluster.leader(GROUP).await;
+            let group = cluster.wait_for_leader(GROUP).await;
             let voters: BTreeSet<NodeId> =
                 if number % 4 == 0 { [1, 2, 3].into() } else { [1, 2].into() };
             match number % 3 {
@@ -313,8 +316,8 @@ async fn concurrent_changes_of_members_are_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_completes_an_unfinished_change_of_voters() {
-    let cluster = cluster_with_spare_node().await;
-    let leader = cluster.leader(META_GROUP).await;
+    let cluster = start_cluster_with_spare_node().await;
+    let leader = cluster.wait_for_leader(META_GROUP).await;
     wait_until("the spare node has caught up", || {
         leader.replication_progress(4).is_some_and(|progress| progress.behind() == 0)
     })

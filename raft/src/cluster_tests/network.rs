@@ -61,7 +61,7 @@ struct LocalNetworkState {
     snapshots_to_lose: usize,
 }
 
-/// Returns false if `node` knows that `other` no longer has the disk with which it joined.
+/// Returns false if `node` knows that `other` has lost its original disk.
 fn trusts_disk_of(node: &Node, other: &Node) -> bool {
     let nodes = node.known_nodes();
     let recorded = nodes.iter().find(|known| known.node_id == other.node_id());
@@ -169,7 +169,7 @@ impl LocalNetwork {
     }
 
     /// Whether requests to the node `to` are delayed and `request` may bypass the delayed requests.
-    fn overtakes(&self, to: NodeId, request: &PeerRequest) -> bool {
+    fn overtakes_delayed_requests(&self, to: NodeId, request: &PeerRequest) -> bool {
         let mut state = self.0.lock();
         let is_delayed = state.delayed == Some(to);
         if let PeerRequest::Append(append) = request
@@ -214,7 +214,7 @@ impl Transport for LocalTransport {
         time_max: Option<Duration>,
     ) -> BoxFuture<'static, Result<PeerResponse, TransportError>> {
         let (network, from) = (self.network.clone(), self.from);
-        if network.overtakes(to, &request) {
+        if network.overtakes_delayed_requests(to, &request) {
             return Box::pin(async move { network.deliver(from, to, group, request).await });
         }
         let (sender, response) = oneshot::channel();

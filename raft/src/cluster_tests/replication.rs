@@ -8,7 +8,7 @@ use switchboard_engine::log::SpaceLevel;
 use switchboard_engine::{META_GROUP, NodeInfo};
 use tokio::time::{sleep, timeout};
 
-use super::{LocalCluster, applied_index, set_node};
+use super::{LocalCluster, applied_index, set_node_command};
 use crate::background::checkpointer::{PurgeExtent, checkpoint};
 use crate::error::ProposeError;
 use crate::group::receive::ReceiveError;
@@ -21,16 +21,16 @@ use crate::read::barrier::Consistency;
 async fn three_replicas_agree_and_survive_their_leader() {
     let cluster = LocalCluster::with_meta_group().await;
     for number in 10..20 {
-        cluster.write_to_meta(vec![set_node(number)]).await;
+        cluster.write_to_meta(vec![set_node_command(number)]).await;
     }
-    let first = cluster.meta_leader().await;
+    let first = cluster.wait_for_meta_leader().await;
     cluster.wait_until_applied(applied_index(&first), &cluster.nodes).await;
     let hashes: Vec<_> =
         cluster.nodes.iter().map(|node| node.meta().shard().state_hash()).collect();
     assert!(hashes.iter().all(|hash| *hash == hashes[0]), "{hashes:?}");
 
     cluster.network.cut_off(first.node_id());
-    let second = cluster.write_to_meta(vec![set_node(20)]).await;
+    let second = cluster.write_to_meta(vec![set_node_command(20)]).await;
     assert_ne!(second.node_id(), first.node_id());
     // The old leader cannot prove that it leads, so it refuses a linearizable read.
     let read = first.meta().barrier(Consistency::Linearizable).await;
@@ -44,22 +44,23 @@ async fn three_replicas_agree_and_survive_their_leader() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_behind_the_purged_log_gets_a_snapshot() {
     let cluster = LocalCluster::with_meta_group().await;
-    cluster.write_to_meta(vec![set_node(10)]).await;
-    let leader = cluster.meta_leader().await;
+    cluster.write_to_meta(vec![set_node_command(10)]).await;
+    let leader = cluster.wait_for_meta_leader().await;
     let lagging = cluster.nodes.iter().find(|node| !node.meta().is_leader()).expect("a follower");
     cluster.network.cut_off(lagging.node_id());
     for number in 20..40 {
-        cluster.write_to_meta(vec![set_node(number)]).await;
+        cluster.write_to_meta(vec![set_node_command(number)]).await;
     }
-    let leader = if leader.meta().is_leader() { leader } else { cluster.meta_leader().await };
+    let leader =
+        if leader.meta().is_leader() { leader } else { cluster.wait_for_meta_leader().await };
     let (meta, at) = (leader.meta(), applied_index(&leader));
     assert_eq!(checkpoint(meta, true).await, Some(PurgeExtent::ThisCheckpoint));
     assert!(meta.status().purged.is_some_and(|purged| purged.index >= at));
 
     cluster.network.lose_snapshots(2);
     cluster.network.reconnect_all();
-    cluster.write_to_meta(vec![set_node(40)]).await;
-    let leader = cluster.meta_leader().await;
+    cluster.write_to_meta(vec![set_node_command(40)]).await;
+    let leader = cluster.wait_for_meta_leader().await;
     cluster.wait_until_applied(applied_index(&leader), &cluster.nodes).await;
     assert_eq!(lagging.meta().shard().state_hash(), leader.meta().shard().state_hash());
     assert!(lagging.meta().status().checkpoint.is_some_and(|checkpoint| checkpoint.index >= at));
@@ -73,11 +74,11 @@ async fn a_replica_behind_the_purged_log_gets_a_snapshot() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_with_a_full_disk_refuses_entries_until_there_is_room() {
     let cluster = LocalCluster::with_meta_group().await;
-    cluster.write_to_meta(vec![set_node(10)]).await;
+    cluster.write_to_meta(vec![set_node_command(10)]).await;
     let full = cluster.nodes.iter().find(|node| !node.meta().is_leader()).expect("a follower");
     let disk = cluster.network.disk(full.node_id());
     disk.set_capacity(Some(disk.used()));
-    let many_commands = vec![set_node(20); 2_000];
+    let many_commands = vec![set_node_command(20); 2_000];
     let leader = loop {
         let leader = cluster.write_to_meta(many_commands.clone()).await;
         if full.log().space().level == SpaceLevel::Full {
@@ -93,7 +94,7 @@ async fn a_follower_with_a_full_disk_refuses_entries_until_there_is_room() {
     assert!(is_behind && full.wait_for_failure().now_or_never().is_none());
 
     disk.set_capacity(None);
-    let leader = cluster.meta_leader().await;
+    let leader = cluster.wait_for_meta_leader().await;
     cluster.wait_until_applied(applied_index(&leader), &cluster.nodes).await;
     assert_eq!(full.meta().shard().state_hash(), leader.meta().shard().state_hash());
     cluster.shutdown().await;
@@ -102,7 +103,7 @@ async fn a_follower_with_a_full_disk_refuses_entries_until_there_is_room() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_is_refused_if_the_disk_has_no_room_for_it() {
     let cluster = LocalCluster::with_meta_group().await;
-    let leader = cluster.write_to_meta(vec![set_node(10)]).await;
+    let leader = cluster.write_to_meta(vec![set_node_command(10)]).await;
     let full = cluster.nodes.iter().find(|node| !node.meta().is_leader()).expect("a follower");
     let mut partial = full.begin_snapshot().expect("room for the file");
     let mut export = Vec::new();
@@ -121,11 +122,11 @@ async fn a_snapshot_is_refused_if_the_disk_has_no_room_for_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_refuses_a_proposal_and_names_the_leader() {
     let cluster = LocalCluster::with_meta_group().await;
-    cluster.write_to_meta(vec![set_node(10)]).await;
-    let leader = cluster.meta_leader().await;
+    cluster.write_to_meta(vec![set_node_command(10)]).await;
+    let leader = cluster.wait_for_meta_leader().await;
     let follower = cluster.nodes.iter().find(|node| !node.meta().is_leader()).expect("a follower");
     cluster.wait_until_applied(applied_index(&leader), std::slice::from_ref(follower)).await;
-    let refused = follower.meta().propose(vec![set_node(11)]).expect("room").await;
+    let refused = follower.meta().propose(vec![set_node_command(11)]).expect("room").await;
     assert_eq!(refused, Err(ProposeError::NotLeader { leader: Some(leader.node_id()) }));
     assert_eq!(
         follower.group(META_GROUP).expect("a replica on this node").leader(),
@@ -164,14 +165,20 @@ async fn a_node_creates_a_cluster_and_hands_leadership_over() {
 const ATTEMPTS_MAX: u64 = 200;
 
 impl LocalCluster {
-    /// Delays appends to a follower until the leader has sent it two: first one with entries, then
-    /// one without. Both are still in flight when this returns.
+    /// Delays a follower's appends until the leader has sent two: an append with entries, then an
+    /// empty one. Both are still in flight when this returns.
     ///
     /// Returns the leader and the follower, or `None` if this did not happen.
     async fn send_empty_append_after_entries(&self, number: u64) -> Option<(Node, Node)> {
-        let leader = self.meta_leader().await;
+        let leader = self.wait_for_meta_leader().await;
         let write = |number| async move {
-            self.meta_leader().await.meta().propose(vec![set_node(number)]).ok()?.await.ok()
+            self.wait_for_meta_leader()
+                .await
+                .meta()
+                .propose(vec![set_node_command(number)])
+                .ok()?
+                .await
+                .ok()
         };
         write(number).await?;
         let follower = self.nodes.iter().find(|node| !node.meta().is_leader())?.clone();
@@ -215,7 +222,7 @@ async fn an_append_without_entries_does_not_overtake_entries_of_its_group() {
     }
     let (leader, follower) = sent.expect("an append without entries after one with entries");
     cluster.wait_until_applied(applied_index(&leader), &[follower]).await;
-    let leader = cluster.write_to_meta(vec![set_node(9)]).await;
+    let leader = cluster.write_to_meta(vec![set_node_command(9)]).await;
     cluster.wait_until_applied(applied_index(&leader), &cluster.nodes).await;
     assert!(!cluster.is_any_stopped().await);
     cluster.shutdown().await;

@@ -1,18 +1,18 @@
 //! Prevents a new replica from voting before it has caught up.
 //!
-//! A node may get an empty replica of a group although it had a replica of this group before. The
-//! earlier replica was dropped, or lost with its disk. It may have voted, and it may have stored
-//! entries that a majority relied on.
+//! A node may get an empty replica of a group that it has belonged to before. The earlier replica
+//! was dropped, or lost with its disk. It may have voted, and it may have stored entries that a
+//! majority relied on.
 //!
 //! ```text
 //!  empty, marked on disk ─▶ holds all that a leader had committed ─▶ mark removed: it votes
 //! ```
-//! Another node may have been removed from the group while it was down. When it starts again, it
-//! does not know this and requests votes. An empty replica would grant its vote. So would a replica
-//! that has received only old entries, because the removed node is still a member in these entries.
+//! Another node may have been removed from the group while it was down. After a restart, the
+//! removed node still believes that it is a member, and requests votes. An empty replica would vote
+//! for it. So would a replica with only old entries, which still list the removed node as a member.
 //! A new replica therefore votes only when it holds all entries up to a leader's commit index. That
 //! leader must have committed an entry in its own term. The replica then knows of every earlier
-//! membership change, and its log is ahead of the log of the removed node.
+//! membership change, and its log is ahead of the removed node's log.
 //!
 //! A replica is marked as new by an empty file, `newcomers/GROUP`. The file is created before the
 //! replica. It is removed when the replica has caught up and its entries are durable.
@@ -146,7 +146,7 @@ mod tests {
         NewReplicaMark::open(files.clone(), Path::new(DATA_DIR), GROUP).expect("readable")
     }
 
-    fn append(committed_in_term: Option<u64>, last_index: u64) -> AppendProgress {
+    fn append_progress(committed_in_term: Option<u64>, last_index: u64) -> AppendProgress {
         AppendProgress { committed_in_term, last_index: Some(last_index) }
     }
 
@@ -157,10 +157,13 @@ mod tests {
         create_mark(&files);
         let mark = open_mark(&files);
         assert!(mark.is_set());
-        assert!(!mark.observe_append(append(None, 9)), "the leader may not know what is committed");
-        assert!(!mark.observe_append(append(Some(7), 2)));
-        assert!(!mark.observe_append(append(Some(9), 6)));
-        assert!(mark.observe_append(append(Some(20), 7)));
+        assert!(
+            !mark.observe_append(append_progress(None, 9)),
+            "the leader may not know what is committed"
+        );
+        assert!(!mark.observe_append(append_progress(Some(7), 2)));
+        assert!(!mark.observe_append(append_progress(Some(9), 6)));
+        assert!(mark.observe_append(append_progress(Some(20), 7)));
         mark.remove().await.expect("removed");
         assert!(!mark.is_set() && !open_mark(&files).is_set());
         mark.remove().await.expect("removing it again does nothing");
@@ -171,9 +174,12 @@ mod tests {
         let files: Arc<dyn Files> = Arc::new(SimFiles::new(2));
         create_mark(&files);
         create_mark(&files);
-        assert!(!open_mark(&files).observe_append(append(Some(7), 6)));
+        assert!(!open_mark(&files).observe_append(append_progress(Some(7), 6)));
         let mark = open_mark(&files);
         assert!(mark.is_set());
-        assert!(!mark.observe_append(append(Some(8), 7)), "a restart forgets the target of 7");
+        assert!(
+            !mark.observe_append(append_progress(Some(8), 7)),
+            "a restart forgets the target of 7"
+        );
     }
 }

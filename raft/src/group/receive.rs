@@ -78,7 +78,7 @@ impl Group {
     /// Installs a snapshot that a leader sent, unless this replica is ahead of it or the disk has
     /// no room.
     ///
-    /// Returns this replica's vote, from which the sender learns whether it still leads.
+    /// Returns this replica's vote, which tells the sender whether the sender is still the leader.
     pub async fn receive_snapshot(
         &self,
         vote: RaftVote,
@@ -87,8 +87,9 @@ impl Group {
         if self.is_leaving() {
             return Err(ReceiveError::Stopped);
         }
-        // The installation writes the content a second time: to body files and a checkpoint.
-        if !self.log().space().has_room_for(file.bytes().map_err(ReceiveError::Snapshot)?) {
+        // Installing needs as much space again, because it copies the snapshot into body files and
+        // a checkpoint.
+        if !self.log().space().has_room_for(file.size().map_err(ReceiveError::Snapshot)?) {
             return Err(ReceiveError::DiskFull);
         }
         let meta = file.meta().map_err(ReceiveError::Snapshot)?;

@@ -33,8 +33,8 @@ impl GroupOpener {
 
     /// Opens a group, and creates its replica if this node has none.
     ///
-    /// If the node crashed while it dropped an earlier replica, files of that replica may be left.
-    /// They are deleted before the new replica is created and marked as new.
+    /// A crash during the drop of an earlier replica may have left files behind. They are deleted
+    /// before the new replica is created and marked as new.
     pub(crate) async fn open_or_create(&self, id: GroupId) -> Result<Arc<Group>, NodeOpenError> {
         if !self.has_data(id) {
             let (files, dir) = (self.options.files.clone(), self.options.data_dir.clone());

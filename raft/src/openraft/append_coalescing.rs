@@ -2,7 +2,7 @@
 //!
 //! openraft sends an append without entries at each commit if it has nothing else to send. Under
 //! load the next entry follows at once and carries the same commit index. Half of all appends would
-//! then be redundant, and each costs both nodes as much as an append with entries.
+//! then be redundant, although an empty append costs both nodes as much as one with entries.
 //!
 //! An append without entries is therefore delayed by
 //! [`COMMIT_NOTICE_WAIT`](crate::limits::COMMIT_NOTICE_WAIT). If another append follows within this
@@ -29,7 +29,7 @@ pub(crate) trait AppendMessage {
     fn has_entries(&self) -> bool;
 }
 
-/// Removes from a stream each append that the next append makes redundant.
+/// A stream of appends without the redundant ones.
 pub(crate) struct CoalescedAppends<S: Stream> {
     input: S,
     /// Whether appends without entries are delayed.
@@ -58,8 +58,8 @@ where
         while !self.has_ended {
             match Pin::new(&mut self.input).poll_next(context) {
                 Poll::Ready(Some(append)) if self.is_enabled && !append.has_entries() => {
-                    // A newer append without entries does not extend the deadline. Otherwise a
-                    // steady stream of appends without entries would never be sent.
+                    // A newer append without entries does not extend the deadline. If it did, a
+                    // steady stream of such appends would never be sent.
                     if self.held.replace(append).is_none() {
                         self.deadline.as_mut().reset(Instant::now() + COMMIT_NOTICE_WAIT);
                     }

@@ -32,8 +32,8 @@ pub(crate) const QUORUM_SILENCE_MAX: Duration = Duration::from_millis(1_000);
 pub(crate) const QUORUM_LOSS_PAUSE: Duration = Duration::from_millis(800);
 /// How long a restarted voter grants no vote.
 ///
-/// Before the restart it may have promised a leader not to vote while the lease lasts. That promise
-/// was kept in memory only.
+/// Before the restart, the voter may have promised not to vote while a leader's lease lasts. That
+/// promise was kept in memory only.
 pub(crate) const VOTE_PAUSE_AFTER_RESTART: Duration = ELECTION_TIMEOUT_MAX;
 /// A snapshot contains every message of a shard, so sending and installing it may take minutes.
 const INSTALL_SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -42,7 +42,7 @@ const _: () = assert!(ELECTION_TIMEOUT_MIN.as_millis() > 2 * HEARTBEAT_INTERVAL.
 const _: () = assert!(ELECTION_TIMEOUT_MIN.as_millis() > HEARTBEAT_ANSWER_MAX.as_millis());
 const _: () = assert!(QUORUM_LOSS_PAUSE.as_millis() >= 2 * ELECTION_TIMEOUT_MAX.as_millis());
 
-const fn millis(duration: Duration) -> u64 {
+const fn to_millis(duration: Duration) -> u64 {
     // Every duration above is a small constant.
     duration.as_millis() as u64
 }
@@ -54,9 +54,9 @@ pub(crate) fn raft_config(cluster_name: String) -> Result<Arc<Config>, ConfigErr
         // Heartbeats are sent by `background/heartbeats.rs`. openraft uses this interval only as
         // the timeout of responses.
         enable_heartbeat: false,
-        heartbeat_interval: millis(HEARTBEAT_ANSWER_MAX),
-        election_timeout_min: millis(ELECTION_TIMEOUT_MIN),
-        election_timeout_max: millis(ELECTION_TIMEOUT_MAX),
+        heartbeat_interval: to_millis(HEARTBEAT_ANSWER_MAX),
+        election_timeout_min: to_millis(ELECTION_TIMEOUT_MIN),
+        election_timeout_max: to_millis(ELECTION_TIMEOUT_MAX),
         // Without a pre-vote, a node that returns from a partition would depose a healthy leader by
         // its higher term.
         enable_pre_vote: Some(true),
@@ -76,7 +76,7 @@ pub(crate) fn raft_config(cluster_name: String) -> Result<Arc<Config>, ConfigErr
         // are in the log. openraft only counts entries, and an entry may hold one command or
         // 65,535.
         max_in_snapshot_log_to_keep: u64::MAX,
-        install_snapshot_timeout: millis(INSTALL_SNAPSHOT_TIMEOUT),
+        install_snapshot_timeout: to_millis(INSTALL_SNAPSHOT_TIMEOUT),
         ..Config::default()
     };
     config.validate().map(Arc::new)

@@ -41,7 +41,7 @@ pub(crate) fn entry_to_raft(
 }
 
 /// Decodes the membership stored in a shard's state into openraft's type.
-pub(crate) fn stored_membership(
+pub(crate) fn decode_stored_membership(
     membership: Option<(LogId, Bytes)>,
 ) -> Result<StoredMembership, RaftCodecError> {
     match membership {

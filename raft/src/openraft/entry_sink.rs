@@ -21,7 +21,9 @@ impl EntrySink for RaftEntrySink {
                 match completed.await {
                     _ if is_stopped => EntryOutcome::Stopped,
                     Ok(Ok(response)) => EntryOutcome::Applied(response.data.into_vec()),
-                    Ok(Err(ClientWriteError::ForwardToLeader(forward))) => refusal(&forward),
+                    Ok(Err(ClientWriteError::ForwardToLeader(forward))) => {
+                        to_refusal_outcome(&forward)
+                    }
                     // The entry was discarded, or openraft stopped and dropped the responder.
                     Ok(Err(_)) | Err(_) => EntryOutcome::Unknown,
                 }
@@ -31,7 +33,7 @@ impl EntrySink for RaftEntrySink {
 }
 
 /// The outcome of an entry that openraft refused before it appended it.
-fn refusal(forward: &ForwardToLeader<TypeConfig>) -> EntryOutcome {
+fn to_refusal_outcome(forward: &ForwardToLeader<TypeConfig>) -> EntryOutcome {
     match forward.reason {
         ForwardReason::LeaseExpired => EntryOutcome::LeaseExpired,
         ForwardReason::NotLeader | ForwardReason::LeadershipTransfer => {

@@ -8,9 +8,9 @@
 //! `save_vote` returns. Appends complete later, by a callback from the log's writer, and never
 //! before the sync.
 //!
-//! Truncations and purges return before they are durable. An entry that replaces a truncated one
-//! comes after the truncation in the same log, so it cannot become durable before the truncation.
-//! Installing a snapshot flushes the log first, so that earlier truncations and purges are durable.
+//! Truncations and purges return before they are durable. That is safe: a replacement entry follows
+//! the truncation in the same log, so it cannot become durable first. Installing a snapshot flushes
+//! the log first, so that earlier truncations and purges are durable.
 
 use std::fmt::Debug;
 use std::io;
@@ -44,14 +44,14 @@ pub(crate) struct LogStore {
 impl LogStore {
     pub(crate) fn new(log: Log, group: GroupId) -> io::Result<Self> {
         let vote = match log.group_state(group).vote {
-            Some(bytes) => Some(decode_vote(&bytes).map_err(invalid_data)?),
+            Some(bytes) => Some(decode_vote(&bytes).map_err(invalid_data_error)?),
             None => None,
         };
         Ok(Self { log, group, vote: Arc::new(Mutex::new(vote)) })
     }
 
-    /// Whether this replica ever voted. If so, it may have promised, before it restarted, not to
-    /// vote during a leader's lease.
+    /// Whether this replica ever voted. If so, a promise from before the restart may still bind it:
+    /// not to vote during a leader's lease.
     pub(crate) fn has_voted(&self) -> bool {
         self.vote.lock().is_some()
     }
@@ -70,7 +70,7 @@ impl LogStore {
     }
 
     /// The part of `range` that is in the log.
-    fn clamp(&self, range: impl RangeBounds<u64>) -> Range<u64> {
+    fn clamp_to_log(&self, range: impl RangeBounds<u64>) -> Range<u64> {
         let start = match range.start_bound() {
             Bound::Included(index) => *index,
             Bound::Excluded(index) => index.saturating_add(1),
@@ -87,12 +87,13 @@ impl LogStore {
         start.max(first)..end.min(next)
     }
 
-    /// Reads entries of a [clamped](Self::clamp) range: at least one, and about `bytes_max` bytes.
+    /// Reads entries of a [clamped](Self::clamp_to_log) range: at least one, and about `bytes_max`
+    /// bytes.
     fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
         let entries = self.log.read(self.group, range, bytes_max).map_err(io::Error::other)?;
         entries
             .into_iter()
-            .map(|(log_id, payload)| entry_to_raft(log_id, payload).map_err(invalid_data))
+            .map(|(log_id, payload)| entry_to_raft(log_id, payload).map_err(invalid_data_error))
             .collect()
     }
 
@@ -124,7 +125,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let store = self.clone();
-        let range = store.clamp(range);
+        let range = store.clamp_to_log(range);
         let chunks = stream::unfold((store, range), |(store, mut range)| async move {
             if range.is_empty() {
                 return None;
@@ -147,7 +148,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let range = self.clamp(range);
+        let range = self.clamp_to_log(range);
         if range.is_empty() { Ok(Vec::new()) } else { self.read(range, usize::MAX) }
     }
 
@@ -156,7 +157,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         start: u64,
         end: u64,
     ) -> io::Result<Vec<RaftEntry>> {
-        let range = self.clamp(start..end);
+        let range = self.clamp_to_log(start..end);
         if range.is_empty() { Ok(Vec::new()) } else { self.read(range, APPEND_BYTES_MAX) }
     }
 
@@ -200,8 +201,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &RaftVote) -> io::Result<()> {
-        // The planted bug does not lose committed votes. Otherwise openraft would notice after a
-        // restart that the vote's term is lower than the term of the last entry.
+        // The planted bug does not lose committed votes. If it did, openraft would notice the bug
+        // after a restart: the vote would have a lower term than the last entry.
         if planted_bugs::LOST_VOTE.is_planted() && !vote.committed {
             *self.vote.lock() = Some(*vote);
             return Ok(());
@@ -272,6 +273,6 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 }
 
-fn invalid_data(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
+fn invalid_data_error(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }

@@ -78,7 +78,7 @@ impl PeerNetwork {
     /// A heartbeat has the timeout that openraft sets. An append has no timeout: how long it takes
     /// depends on the link and on the appends before it, and sending it again would only make the
     /// link slower.
-    fn append(
+    fn send_append(
         &self,
         append: AppendEntriesRequest<TypeConfig>,
         option: &RPCOption,
@@ -90,7 +90,7 @@ impl PeerNetwork {
         }
     }
 
-    fn rpc_error(&self, error: TransportError, action: RPCTypes, timeout: Duration) -> RpcError {
+    fn to_rpc_error(&self, error: TransportError, action: RPCTypes, timeout: Duration) -> RpcError {
         let (id, target) = (self.factory.node_id, self.target);
         match error {
             TransportError::Unreachable(_) => RPCError::Unreachable(Unreachable::new(&error)),
@@ -102,24 +102,24 @@ impl PeerNetwork {
     }
 
     /// The error of a call that failed, or got a response of the wrong kind.
-    fn call_error(
+    fn to_call_error(
         &self,
         result: Result<PeerResponse, TransportError>,
         action: RPCTypes,
         timeout: Duration,
     ) -> RpcError {
         let error = result.err().unwrap_or(TransportError::Broken(self.target));
-        self.rpc_error(error, action, timeout)
+        self.to_rpc_error(error, action, timeout)
     }
 
-    /// Takes the snapshot file of the last transfer, if that transfer failed and the file contains
-    /// all entries up to `meta`.
+    /// Takes the snapshot file that a failed transfer has left, if the file contains all entries up
+    /// to `meta`.
     ///
     /// With this file, the transfer resumes where it was cut off, and the shard is not exported
     /// again.
     fn take_unsent_snapshot(&self, meta: &SnapshotMeta) -> Option<SnapshotFile> {
         let unsent = self.factory.unsent_snapshots.lock().remove(&self.target)?;
-        let unsent_meta = unsent.meta().ok()?;
+        let unsent_meta = unsent.read_meta().ok()?;
         (unsent_meta.last_log_id >= meta.last_log_id).then_some(unsent)
     }
 
@@ -130,7 +130,7 @@ impl PeerNetwork {
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         match self.call(request, Some(option.hard_ttl())).await {
             Ok(PeerResponse::Vote(response)) => Ok(response),
-            other => Err(self.call_error(other, RPCTypes::Vote, option.hard_ttl())),
+            other => Err(self.to_call_error(other, RPCTypes::Vote, option.hard_ttl())),
         }
     }
 }
@@ -151,9 +151,9 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
-        match self.append(rpc, &option).await {
+        match self.send_append(rpc, &option).await {
             Ok(PeerResponse::Append(response)) => Ok(response),
-            other => Err(self.call_error(other, RPCTypes::AppendEntries, option.hard_ttl())),
+            other => Err(self.to_call_error(other, RPCTypes::AppendEntries, option.hard_ttl())),
         }
     }
 
@@ -175,14 +175,14 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                 let last = rpc.entries.last().map(|entry| entry.log_id).or(prev);
                 // Call `append` here, not inside the future below: requests arrive in the order of
                 // the calls, and the futures may be polled in any order.
-                let response = this.append(rpc, &option);
+                let response = this.send_append(rpc, &option);
                 let timeout = option.hard_ttl();
                 async move {
                     match response.await {
                         Ok(PeerResponse::Append(response)) => {
                             Ok(response.into_stream_result(prev, last))
                         }
-                        other => Err(this.call_error(other, RPCTypes::AppendEntries, timeout)),
+                        other => Err(this.to_call_error(other, RPCTypes::AppendEntries, timeout)),
                     }
                 }
             })
@@ -223,15 +223,15 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                 file.sto_res(|| (ErrorSubject::Snapshot(Some(signature)), ErrorVerb::Read))?;
             let NetworkFactory { transport, group, unsent_snapshots, .. } = &self.factory;
             let response = transport.send_snapshot(self.target, *group, vote, file.clone());
-            // openraft leaves this timeout to the network. Without it, a receiver that hangs while
-            // it installs the snapshot would get no further entries.
+            // openraft leaves this timeout to the network. Without a timeout, a receiver that hangs
+            // during the installation would get no further entries.
             let response = tokio::time::timeout(option.hard_ttl(), response).await;
             let response = response.unwrap_or(Err(TransportError::Timeout(self.target)));
             if response.is_err() {
                 unsent_snapshots.lock().insert(self.target, file);
             }
             response.map(SnapshotResponse::new).map_err(|error| {
-                self.rpc_error(error, RPCTypes::InstallSnapshot, option.hard_ttl()).into()
+                self.to_rpc_error(error, RPCTypes::InstallSnapshot, option.hard_ttl()).into()
             })
         };
         tokio::select! {
@@ -248,7 +248,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
         match self.call(PeerRequest::TransferLeader(req), Some(option.hard_ttl())).await {
             Ok(PeerResponse::TransferLeader(response)) => Ok(response),
-            other => Err(self.call_error(other, RPCTypes::TransferLeader, option.hard_ttl())),
+            other => Err(self.to_call_error(other, RPCTypes::TransferLeader, option.hard_ttl())),
         }
     }
 }

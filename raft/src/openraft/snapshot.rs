@@ -1,4 +1,4 @@
-//! Snapshot files: exports of a shard, for a replica that needs entries which the leader has
+//! Snapshot files: exports of a shard, for a replica whose missing entries the leader has already
 //! purged.
 //!
 //! openraft's snapshot is the engine's checkpoint, so no file is written when openraft takes a
@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use switchboard_engine::Shard;
 use switchboard_engine::fs::{FileHandle, Files, OpenMode};
 
-use super::convert::{stored_membership, to_raft};
+use super::convert::{decode_stored_membership, to_raft};
 use super::types::{SnapshotMeta, TypeConfig};
 use crate::blocking;
 use crate::limits::SNAPSHOT_BUFFER_BYTES;
@@ -49,14 +49,14 @@ impl SnapshotDir {
         Ok(Self { files, dir, next_number: Arc::default() })
     }
 
-    /// Creates a file and has `export` write it, on a thread that may block.
+    /// Creates a file and calls `export` to fill it, on a thread that may block.
     async fn create<F>(&self, export: F) -> io::Result<SnapshotFile>
     where
         F: FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
     {
         let dir = self.clone();
         let task = blocking::run(move || {
-            let mut partial = dir.begin()?;
+            let mut partial = dir.create_partial()?;
             let mut writer = BufWriter::with_capacity(SNAPSHOT_BUFFER_BYTES, &mut partial.writer);
             export(&mut writer)?;
             writer.flush()?;
@@ -67,7 +67,7 @@ impl SnapshotDir {
     }
 
     /// Creates an empty file. Writing to it blocks.
-    pub(crate) fn begin(&self) -> io::Result<PartialSnapshot> {
+    pub(crate) fn create_partial(&self) -> io::Result<PartialSnapshot> {
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
         let (files, path) = (self.files.clone(), self.dir.join(format!("{number:08}.snapshot")));
         let handle = files.open(&path, OpenMode::CreateNew)?;
@@ -130,16 +130,17 @@ impl SnapshotFile {
         self.0.number
     }
 
-    pub(crate) fn bytes(&self) -> io::Result<u64> {
+    pub(crate) fn size(&self) -> io::Result<u64> {
         self.0.files.open(&self.0.path, OpenMode::Read)?.size()
     }
 
     /// The last log id and membership in the file, from its header.
-    pub(crate) fn meta(&self) -> io::Result<SnapshotMeta> {
+    pub(crate) fn read_meta(&self) -> io::Result<SnapshotMeta> {
         let header = Shard::read_export_header(&mut self.reader()?).map_err(io::Error::other)?;
         Ok(SnapshotMeta {
             last_log_id: header.at.map(to_raft),
-            last_membership: stored_membership(header.membership).map_err(io::Error::other)?,
+            last_membership: decode_stored_membership(header.membership)
+                .map_err(io::Error::other)?,
         })
     }
 }

@@ -19,7 +19,7 @@ use openraft::{OptionalSend, Snapshot};
 use switchboard_engine::{EntryPayload, EntryReader, Shard};
 
 use super::apply_notifier::ApplyNotifier;
-use super::convert::{payload_to_engine, stored_membership, to_engine, to_raft};
+use super::convert::{decode_stored_membership, payload_to_engine, to_engine, to_raft};
 use super::snapshot::{RaftSnapshot, SnapshotData, SnapshotDir};
 use super::types::{RaftLogId, Replies, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::blocking;
@@ -41,7 +41,7 @@ impl StateMachine {
         Self { shard, notifier, snapshots }
     }
 
-    fn snapshot_builder(&self, take_checkpoint: bool) -> SnapshotBuilder {
+    fn new_snapshot_builder(&self, take_checkpoint: bool) -> SnapshotBuilder {
         SnapshotBuilder {
             shard: self.shard.clone(),
             snapshots: self.snapshots.clone(),
@@ -55,7 +55,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<RaftLogId>, StoredMembership)> {
-        let membership = stored_membership(self.shard.membership()).map_err(io::Error::other)?;
+        let membership =
+            decode_stored_membership(self.shard.membership()).map_err(io::Error::other)?;
         Ok((self.shard.applied().map(to_raft), membership))
     }
 
@@ -85,11 +86,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     /// Without `force`, the builder reports the existing checkpoint and takes no new one.
     async fn try_create_snapshot_builder(&mut self, force: bool) -> Option<SnapshotBuilder> {
-        (force || self.shard.checkpoint_meta().is_some()).then(|| self.snapshot_builder(force))
+        (force || self.shard.checkpoint_meta().is_some()).then(|| self.new_snapshot_builder(force))
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
-        self.snapshot_builder(true)
+        self.new_snapshot_builder(true)
     }
 
     async fn install_snapshot(
@@ -100,7 +101,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let file = snapshot.into_file().await?;
         let (shard, expected) = (self.shard.clone(), meta.clone());
         let install = blocking::run(move || {
-            let found = file.meta()?;
+            let found = file.read_meta()?;
             if found != expected {
                 let message = format!("snapshot file holds {found}, expected {expected}");
                 return Err(io::Error::new(io::ErrorKind::InvalidData, message));
@@ -113,7 +114,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
-        self.snapshot_builder(false).current_checkpoint()
+        self.new_snapshot_builder(false).current_checkpoint()
     }
 }
 
@@ -142,12 +143,13 @@ impl SnapshotBuilder {
         let Some(checkpoint) = self.shard.checkpoint_meta() else { return Ok(None) };
         let meta = SnapshotMeta {
             last_log_id: Some(to_raft(checkpoint.at)),
-            last_membership: stored_membership(checkpoint.membership).map_err(io::Error::other)?,
+            last_membership: decode_stored_membership(checkpoint.membership)
+                .map_err(io::Error::other)?,
         };
-        Ok(Some(Snapshot { meta, snapshot: self.data() }))
+        Ok(Some(Snapshot { meta, snapshot: self.snapshot_data() }))
     }
 
-    fn data(&self) -> SnapshotData {
+    fn snapshot_data(&self) -> SnapshotData {
         SnapshotData::Live { shard: self.shard.clone(), dir: self.snapshots.clone() }
     }
 }
@@ -163,7 +165,9 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
             taken.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
         }
         let current = self.current_checkpoint()?;
-        Ok(current
-            .unwrap_or_else(|| Snapshot { meta: SnapshotMeta::default(), snapshot: self.data() }))
+        Ok(current.unwrap_or_else(|| Snapshot {
+            meta: SnapshotMeta::default(),
+            snapshot: self.snapshot_data(),
+        }))
     }
 }

@@ -22,13 +22,13 @@ struct SimStoreBuilder;
 
 impl StoreBuilder<TypeConfig, LogStore, StateMachine> for SimStoreBuilder {
     async fn build(&self) -> Result<((), LogStore, StateMachine), StorageError<TypeConfig>> {
-        let built = build().map_err(std::io::Error::other);
+        let built = build_stores().map_err(std::io::Error::other);
         let (store, machine) = built.sto_res(|| (ErrorSubject::Store, ErrorVerb::Read))?;
         Ok(((), store, machine))
     }
 }
 
-fn build() -> Result<(LogStore, StateMachine), Box<dyn std::error::Error + Send + Sync>> {
+fn build_stores() -> Result<(LogStore, StateMachine), Box<dyn std::error::Error + Send + Sync>> {
     let files = Arc::new(SimFiles::new(1));
     let dir = Path::new("/data");
     let options = LogOptions { segment_bytes: 64 << 10, ..LogOptions::default() };

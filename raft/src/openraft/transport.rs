@@ -84,8 +84,8 @@ pub enum PeerResponse {
     },
     /// To [`PeerRequest::MayDropReplica`].
     MayDropReplica {
-        /// True only if the responding replica leads the group and knows for certain that no voter
-        /// depends on the replica to be dropped.
+        /// True only if the responder leads the group and is certain that no voter needs the
+        /// replica in question.
         is_certain: bool,
     },
     /// To [`PeerRequest::IsNewReplica`].
@@ -119,10 +119,10 @@ pub enum TransportError {
 ///   same time.
 /// - Heartbeats, votes, leadership transfers and clock readings may overtake appends, and should:
 ///   see [`PeerRequest::may_overtake`].
-/// - A [`PeerRequest::Append`] without entries must not overtake another append of its group. It
-///   may follow entries that are still in flight. If it arrived before these entries, the follower
-///   would respond with a conflict, and openraft would conclude that the follower lost its log. It
-///   may overtake appends of other groups.
+/// - A [`PeerRequest::Append`] without entries must not overtake another append of its group. Its
+///   `prev_log_id` may name an entry that is still in flight. If the empty append arrived first,
+///   the follower would respond with a conflict, and openraft would conclude that the follower lost
+///   its log. It may overtake appends of other groups.
 /// - A call without a timeout ends when the connection to the peer is lost, or the peer restarts. A
 ///   slow link may need seconds for an append, so only a lost connection shows that no response
 ///   will come.

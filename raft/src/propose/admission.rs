@@ -6,8 +6,8 @@
 //! checkpoint.
 //!
 //! Once the disk has no room for another segment, a leader refuses every command, and a follower
-//! refuses entries, which its leader then sends again. A full node therefore delays its callers and
-//! does not fail.
+//! refuses entries. The follower's leader sends them again later. A full node therefore delays its
+//! callers and does not fail.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 

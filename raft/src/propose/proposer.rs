@@ -184,7 +184,7 @@ impl Proposer {
         if taken.is_empty() {
             self.wait_for_proposals().await;
         }
-        // Callers that just received replies get the chance to propose again before this entry is
+        // Yield, so that callers who just received replies can propose again before this entry is
         // filled. With a fast disk, entries become large because of this yield, not because
         // commands queue up during the commit. Measured without a disk, with 4 shards and 1,000
         // callers: 108 commands per entry with the yield, 1.5 without it.

@@ -13,7 +13,8 @@ use crate::error::ProposeError;
 /// The commands of a proposal that are not in an entry yet.
 pub(super) struct QueuedProposal {
     commands: std::vec::IntoIter<Command>,
-    /// The next command, if it was taken from `commands` and did not fit into the last entry.
+    /// A command from `commands` that did not fit into the previous entry. It goes first into the
+    /// next entry.
     next: Option<Command>,
     /// The number of earlier entries that hold a part of this proposal.
     parts_filled: usize,
@@ -138,8 +139,8 @@ impl QueuedProposal {
         }
     }
 
-    /// Fails a proposal whose next command cannot be added to any entry. `commands` counts its
-    /// earlier commands that are already in the entry. They will be applied, but their replies are
+    /// Fails a proposal whose next command cannot be added to any entry. `commands` is the number
+    /// of the proposal's commands already in the entry. They will be applied, but their replies are
     /// discarded.
     fn abandon(&mut self, commands: usize, removed: &mut QueueUsage) -> FillResult {
         self.drop_commands(removed);

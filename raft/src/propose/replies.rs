@@ -51,7 +51,7 @@ impl Future for PendingReplies {
 pub(super) enum ReplySlot {
     /// All commands are in one entry.
     Whole(oneshot::Sender<ProposalResult>),
-    /// The commands are spread over several entries, each of which holds a clone of this slot.
+    /// The commands are spread over several entries. Each entry holds a clone of this slot.
     Split(Arc<Mutex<SplitReplies>>),
 }
 

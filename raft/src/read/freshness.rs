@@ -46,14 +46,14 @@ impl FollowerFreshness {
         if applied >= committed {
             state.fresh_at = state.fresh_at.max(Some(arrived_at));
         } else {
-            // A later index does not replace a pending one. Otherwise, under load, the pending
-            // index would be replaced again and again, and never be reached.
+            // A later index does not replace a pending one. If it did, under load the pending index
+            // would keep moving and never be reached.
             state.pending.get_or_insert((arrived_at, committed));
         }
     }
 
-    /// How old the applied state may be, or `None` until the follower has applied up to a commit
-    /// index that it received since startup.
+    /// How old the applied state may be. `None` after startup, until the follower has received a
+    /// commit index and applied up to it.
     pub(crate) fn age(&self, applied: u64) -> Option<Duration> {
         let mut state = self.state.lock();
         state.note_applied(applied);

@@ -6,11 +6,12 @@
 //! ```
 //! The node's votes and entries are lost, so no group may rely on them. Therefore the node first
 //! leaves every group. While the meta group still records the old disk, the transport delivers
-//! nothing to the node. Otherwise a leader that remembers the progress of the old replica would
-//! treat the empty replica as a broken log.
+//! nothing to the node. This is needed because a leader remembers the old replica's progress, and
+//! would treat the empty replica as a broken log.
 //!
-//! All of this is recorded in replicated state, so that a new leader continues where the last one
-//! stopped. Leaders also complete changes of voters that an earlier leader left unfinished.
+//! All of this is recorded in replicated state, so that a new leader continues where its
+//! predecessor stopped. Leaders also complete changes of voters that an earlier leader left
+//! unfinished.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

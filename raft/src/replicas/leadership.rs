@@ -1,8 +1,8 @@
 //! Transfers leadership: on request, before a shutdown, and to spread leaders evenly.
 //!
 //! When a leader dies, its groups wait for an election timeout. A transfer takes one round trip. A
-//! node therefore transfers the leadership of its groups before it stops. After it returns, it
-//! leads its share of the groups again.
+//! node therefore transfers the leadership of its groups before it stops. After a restart, the node
+//! gets its share of the groups back.
 //!
 //! Which node should lead which group is a pure function of the placement. Every node has the
 //! placement, so the nodes need not agree on anything else.
@@ -98,9 +98,9 @@ fn default_leader(group: GroupId, voters: &[NodeId]) -> Option<NodeId> {
 
 /// Chooses a leader for each group, so that every node leads about the same number of groups.
 ///
-/// A group's leader leads at most one more group than any other node with a replica of that group.
-/// The result starts from [`default_leader`] and differs from it as little as possible, because
-/// each difference costs a transfer of leadership.
+/// Among the nodes that hold a group, the chosen leader leads at most one group more than any
+/// other. The result starts from [`default_leader`] and differs from it as little as possible,
+/// because each difference costs a transfer of leadership.
 fn distribute_leaders(replicas: &BTreeMap<GroupId, Vec<NodeId>>) -> BTreeMap<GroupId, NodeId> {
     let first = |(group, voters): (&GroupId, &Vec<NodeId>)| {
         default_leader(*group, voters).map(|leader| (*group, leader))
@@ -129,7 +129,7 @@ fn distribute_leaders(replicas: &BTreeMap<GroupId, Vec<NodeId>>) -> BTreeMap<Gro
 }
 
 /// The desired leader of each shard, by the placement in the meta group.
-fn desired_leaders(meta: &Group) -> BTreeMap<GroupId, NodeId> {
+fn compute_desired_leaders(meta: &Group) -> BTreeMap<GroupId, NodeId> {
     let replicas = meta.shard().meta(|state| {
         let shards = (0..state.shards()).filter_map(|shard| {
             let replicas = state.placement().replicas(shard)?.to_vec();
@@ -163,7 +163,7 @@ fn plan_transfers(
 }
 
 /// Transfers groups to their desired leaders, one at a time, until the node shuts down.
-pub(crate) async fn balance(
+pub(crate) async fn balance_leaders(
     node_id: NodeId,
     groups: impl Fn() -> Vec<Arc<Group>> + Send,
     stop: CancellationToken,
@@ -186,7 +186,7 @@ pub(crate) async fn balance(
             groups.iter().filter(has_quorum).map(|group| group.status()).collect();
         pause = BALANCE_INTERVAL;
         let meta = groups.iter().find(|group| group.id() == META_GROUP);
-        let desired_leaders = meta.map(|meta| desired_leaders(meta)).unwrap_or_default();
+        let desired_leaders = meta.map(|meta| compute_desired_leaders(meta)).unwrap_or_default();
         for (id, to) in plan_transfers(node_id, &statuses, &desired_leaders) {
             let Some(group) = groups.iter().find(|group| group.id() == id) else { continue };
             match group.transfer_leader(to).await {

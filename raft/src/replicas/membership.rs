@@ -91,7 +91,7 @@ impl Group {
     /// complete. Earlier voters that are not in `voters` leave the group.
     ///
     /// The change is refused if a learner is too new to vote, or if no majority of the new voters
-    /// responds. Otherwise the group would stop during a change that cannot be undone.
+    /// responds. In these cases the group would get stuck in a change that cannot be undone.
     pub async fn change_voters(&self, voters: &BTreeSet<NodeId>) -> Result<(), MembershipError> {
         if voters.is_empty() {
             return Err(MembershipError::Refused { reason: "no voters given".to_owned() });
@@ -158,8 +158,8 @@ impl Group {
 
     /// The voters that are not known to hold the latest membership.
     ///
-    /// While there is such a voter, a replica that just left the group has to be kept: the voter
-    /// may still need the vote of this replica.
+    /// Such a voter may still need a vote from a replica that has just left the group, so that
+    /// replica has to be kept.
     #[must_use]
     pub fn voters_without_latest_membership(&self) -> Vec<NodeId> {
         let metrics = self.raft().metrics();
@@ -205,8 +205,8 @@ impl Group {
     ) -> Result<(), MembershipError> {
         let _lock = self.membership_lock.lock().await;
         let members = self.read_members().await?;
-        // A leader that was removed by its own last change still believes that it leads, and
-        // openraft accepts no further change from it.
+        // A leader that has just removed itself still believes that it leads, but openraft accepts
+        // no further change from it.
         let has_left = self.is_leader() && !members.voters.contains(&self.node_id());
         if has_left {
             return Err(MembershipError::NotLeader { leader: None });
@@ -222,7 +222,7 @@ impl Group {
         let changed = self.raft().change_membership(change, false).boxed();
         match timeout(MEMBERSHIP_WAIT_MAX, changed).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(error)) => Err(membership_error(error)),
+            Ok(Err(error)) => Err(to_membership_error(error)),
             Err(_) => Err(MembershipError::NoQuorum),
         }
     }
@@ -262,7 +262,9 @@ impl LatestMembership {
     }
 }
 
-fn membership_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> MembershipError {
+fn to_membership_error(
+    error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>,
+) -> MembershipError {
     match error {
         RaftError::Fatal(_) => MembershipError::Stopped,
         RaftError::APIError(

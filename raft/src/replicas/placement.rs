@@ -7,9 +7,9 @@
 //! ```
 //! A replica that is [new](crate::group::new_replica) does not vote until it has caught up.
 //!
-//! The placement that this node has applied may be outdated, so it is not a sufficient reason to
-//! drop a replica. The group's leader must also confirm that this node is not a member and that
-//! every voter knows this.
+//! This node's copy of the placement may be outdated, so the placement alone never causes a drop.
+//! The group's leader must also confirm that this node is not a member and that every voter knows
+//! this.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ struct PlacementDiff {
 }
 
 /// Keeps this node's replicas in line with the placement until the node shuts down.
-pub(crate) async fn follow(node: WeakNode, stop: CancellationToken) {
+pub(crate) async fn follow_placement(node: WeakNode, stop: CancellationToken) {
     let mut applied = match node.upgrade() {
         Some(node) => node.meta().watch_applied(),
         None => return,
@@ -44,8 +44,8 @@ pub(crate) async fn follow(node: WeakNode, stop: CancellationToken) {
         let Some(node) = node.upgrade() else { return };
         let is_complete = apply_placement(&node).await;
         drop(node);
-        // A leader that has not confirmed a drop has to be asked again. All other changes arrive as
-        // entries of the meta group.
+        // Retry soon if a replica could not be created or dropped. Every other change arrives as an
+        // entry of the meta group, which wakes this loop.
         let pause = if is_complete { Duration::from_secs(3_600) } else { PLACEMENT_RETRY_INTERVAL };
         tokio::select! {
             biased;
@@ -58,7 +58,7 @@ pub(crate) async fn follow(node: WeakNode, stop: CancellationToken) {
 
 /// Creates and drops replicas. Returns false if some could not be created or dropped yet.
 async fn apply_placement(node: &Node) -> bool {
-    let PlacementDiff { to_create, to_drop } = placement_diff(node);
+    let PlacementDiff { to_create, to_drop } = diff_placement(node);
     let mut is_complete = true;
     for shard in to_create {
         if let Err(error) = node.ensure_group(group_of_shard(shard)).await {
@@ -73,7 +73,7 @@ async fn apply_placement(node: &Node) -> bool {
     is_complete
 }
 
-fn placement_diff(node: &Node) -> PlacementDiff {
+fn diff_placement(node: &Node) -> PlacementDiff {
     let has_replica = |shard: u32| node.group(group_of_shard(shard)).is_some();
     node.meta().shard().meta(|meta| {
         let node_id = node.node_id();
@@ -103,7 +103,7 @@ impl Node {
         debug_assert_ne!(id, META_GROUP, "every node replicates the meta group");
         let _lock = self.lock_opening().await;
         let (node_id, Some(group)) = (self.node_id(), self.group(id)) else { return false };
-        let others = self.possible_leaders(Some(&group)).await;
+        let others = self.list_possible_leaders(Some(&group)).await;
         if !self.is_drop_confirmed(id, node_id, &others).await {
             return false;
         }
@@ -127,14 +127,14 @@ impl Node {
         {
             return true;
         }
-        let mut others = self.possible_leaders(group.as_ref()).await;
+        let mut others = self.list_possible_leaders(group.as_ref()).await;
         others.remove(&node);
         self.is_drop_confirmed(id, node, &others).await
     }
 
     /// Returns the other nodes that might lead the group: all known cluster nodes, plus the members
     /// listed by the local replica.
-    async fn possible_leaders(&self, group: Option<&Arc<Group>>) -> BTreeSet<NodeId> {
+    async fn list_possible_leaders(&self, group: Option<&Arc<Group>>) -> BTreeSet<NodeId> {
         let mut others: BTreeSet<_> = self.known_nodes().iter().map(|node| node.node_id).collect();
         if let Some(group) = group {
             others.extend(group.members().await.unwrap_or_default());

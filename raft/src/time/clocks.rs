@@ -85,17 +85,17 @@ impl ClusterClocks {
 
     /// The median of all clocks, or `None` while fewer than a majority are known.
     pub(crate) fn median_ms(&self) -> Option<u64> {
-        self.median(None)
+        self.compute_median(None)
     }
 
     /// The median of the clocks of `nodes`, which include this node.
     ///
     /// `None` if `nodes` is empty, or while fewer than a majority of their clocks are known.
     pub(crate) fn median_among(&self, nodes: &BTreeSet<NodeId>) -> Option<u64> {
-        if nodes.is_empty() { None } else { self.median(Some(nodes)) }
+        if nodes.is_empty() { None } else { self.compute_median(Some(nodes)) }
     }
 
-    fn median(&self, among: Option<&BTreeSet<NodeId>>) -> Option<u64> {
+    fn compute_median(&self, among: Option<&BTreeSet<NodeId>>) -> Option<u64> {
         let (own_ms, now) = (self.own.unix_ms(), self.own.monotonic());
         let peers = self.peers.lock();
         let peers = peers.as_ref()?;
@@ -114,7 +114,7 @@ impl ClusterClocks {
     }
 
     /// How often this node's clock was found to be wrong.
-    pub(crate) fn alarms(&self) -> u64 {
+    pub(crate) fn alarm_count(&self) -> u64 {
         self.alarms.load(Ordering::Relaxed)
     }
 
@@ -188,7 +188,10 @@ mod tests {
     const NOON: u64 = 1_700_000_000_000;
     const HOUR: u64 = 3_600_000;
 
-    fn clocks(own_ms: u64, peers: &[(NodeId, Option<u64>)]) -> (Arc<ManualClock>, ClusterClocks) {
+    fn create_clocks(
+        own_ms: u64,
+        peers: &[(NodeId, Option<u64>)],
+    ) -> (Arc<ManualClock>, ClusterClocks) {
         let own = Arc::new(ManualClock::at_unix_ms(own_ms));
         let clocks = ClusterClocks::new(own.clone());
         clocks.set_peers(Some(&peers.iter().map(|(id, _)| *id).collect()));
@@ -202,12 +205,12 @@ mod tests {
 
     #[test]
     fn a_node_without_peers_uses_its_own_clock() {
-        assert_eq!(clocks(NOON, &[]).1.median_ms(), Some(NOON));
+        assert_eq!(create_clocks(NOON, &[]).1.median_ms(), Some(NOON));
     }
 
     #[test]
     fn there_is_no_median_before_the_members_are_known() {
-        let (_, clocks) = clocks(NOON + HOUR, &[]);
+        let (_, clocks) = create_clocks(NOON + HOUR, &[]);
         clocks.set_peers(None);
         assert_eq!(clocks.median_ms(), None);
     }
@@ -215,28 +218,31 @@ mod tests {
     #[test]
     fn one_clock_that_is_an_hour_off_does_not_move_the_median() {
         for wrong in [NOON + HOUR, NOON - HOUR] {
-            let with_wrong_peer = clocks(NOON, &[(2, Some(wrong)), (3, Some(NOON + 20))]).1;
+            let with_wrong_peer = create_clocks(NOON, &[(2, Some(wrong)), (3, Some(NOON + 20))]).1;
             assert!(with_wrong_peer.median_ms().is_some_and(|ms| ms.abs_diff(NOON) <= 20));
-            let with_wrong_own = clocks(wrong, &[(2, Some(NOON)), (3, Some(NOON + 20))]).1;
+            let with_wrong_own = create_clocks(wrong, &[(2, Some(NOON)), (3, Some(NOON + 20))]).1;
             assert!(with_wrong_own.median_ms().is_some_and(|ms| ms.abs_diff(NOON) <= 20));
         }
     }
 
     #[test]
     fn of_two_clocks_the_earlier_one_counts() {
-        let ahead = clocks(NOON + HOUR, &[(2, Some(NOON)), (3, None)]).1;
+        let ahead = create_clocks(NOON + HOUR, &[(2, Some(NOON)), (3, None)]).1;
         assert_eq!(ahead.median_ms(), Some(NOON));
     }
 
     #[test]
     fn a_minority_of_known_clocks_gives_no_median() {
-        assert_eq!(clocks(NOON, &[(2, None), (3, None)]).1.median_ms(), None);
-        assert_eq!(clocks(NOON, &[(2, Some(NOON)), (3, None), (4, None)]).1.median_ms(), None);
+        assert_eq!(create_clocks(NOON, &[(2, None), (3, None)]).1.median_ms(), None);
+        assert_eq!(
+            create_clocks(NOON, &[(2, Some(NOON)), (3, None), (4, None)]).1.median_ms(),
+            None
+        );
     }
 
     #[test]
     fn a_majority_of_a_groups_members_is_enough_while_half_of_all_nodes_are_down() {
-        let (_, clocks) = clocks(NOON, &[(2, Some(NOON + 20)), (3, None), (4, None)]);
+        let (_, clocks) = create_clocks(NOON, &[(2, Some(NOON + 20)), (3, None), (4, None)]);
         assert_eq!(clocks.median_ms(), None);
         assert_eq!(clocks.median_among(&[1, 2, 3].into()), Some(NOON));
         assert_eq!(clocks.median_among(&[1, 3, 4].into()), None);
@@ -245,7 +251,7 @@ mod tests {
 
     #[test]
     fn readings_advance_with_monotonic_time_and_expire() {
-        let (own, clocks) = clocks(NOON, &[(2, Some(NOON)), (3, Some(NOON))]);
+        let (own, clocks) = create_clocks(NOON, &[(2, Some(NOON)), (3, Some(NOON))]);
         own.advance(Duration::from_secs(5));
         own.set_unix_ms(NOON + HOUR);
         assert_eq!(clocks.median_ms(), Some(NOON + 5_000));
@@ -255,13 +261,13 @@ mod tests {
 
     #[test]
     fn the_alarm_is_counted_once_until_the_clock_is_right_again() {
-        let (own, clocks) = clocks(NOON, &[(2, Some(NOON)), (3, Some(NOON))]);
+        let (own, clocks) = create_clocks(NOON, &[(2, Some(NOON)), (3, Some(NOON))]);
         own.set_unix_ms(NOON + HOUR);
         clocks.check_own_clock();
         clocks.check_own_clock();
-        assert_eq!((clocks.alarms(), clocks.is_own_clock_wrong()), (1, true));
+        assert_eq!((clocks.alarm_count(), clocks.is_own_clock_wrong()), (1, true));
         own.set_unix_ms(NOON);
         clocks.check_own_clock();
-        assert_eq!((clocks.alarms(), clocks.is_own_clock_wrong()), (1, false));
+        assert_eq!((clocks.alarm_count(), clocks.is_own_clock_wrong()), (1, false));
     }
 }

@@ -9,8 +9,8 @@
 //!
 //! - A stamp is the larger of the last stamp and the clock. If the clock steps back, log time
 //!   stands still and never goes back.
-//! - A stamp runs ahead of monotonic time by at most a fixed bound. Otherwise a clock that leaps
-//!   ahead by an hour would expire messages an hour too early.
+//! - A stamp runs ahead of monotonic time by at most a fixed bound. Without this bound, a clock
+//!   that leaps ahead by an hour would expire messages an hour too early.
 //! - A leap raises an alarm. At first, log time advances 1/8 faster than monotonic time. If the
 //!   clock is wrong, little harm is done until it is corrected.
 //! - When the clock has kept pace with monotonic time for [`CLOCK_STEADY_MIN`] after the leap, log
@@ -84,8 +84,7 @@ struct LogTimeState {
     confirmed: Option<ObservedLogTime>,
     /// While `confirmed` is `None`: a received stamp that may be old.
     unconfirmed: Option<ObservedLogTime>,
-    /// The log time at which the clock was found to have leapt ahead. `None` while the clock is not
-    /// ahead.
+    /// The log time at which a leap of the clock was noticed. `None` while the clock is not ahead.
     leap_began: Option<ObservedLogTime>,
 }
 
@@ -172,7 +171,7 @@ impl LogTime {
     /// Returns the stamp for the next entry, and advances log time to it.
     pub(crate) fn stamp(&self) -> u64 {
         let mut state = self.state.lock();
-        let next = self.next_stamp(*state);
+        let next = self.compute_next_stamp(*state);
         if next.state.leap_began.is_some() && state.leap_began.is_none() {
             self.alarms.fetch_add(1, Ordering::Relaxed);
             tracing::warn!(
@@ -190,10 +189,10 @@ impl LogTime {
     /// The stamp that an entry would get now.
     pub(crate) fn now_ms(&self) -> u64 {
         let state = *self.state.lock();
-        self.next_stamp(state).stamp_ms
+        self.compute_next_stamp(state).stamp_ms
     }
 
-    fn next_stamp(&self, state: LogTimeState) -> NextStamp {
+    fn compute_next_stamp(&self, state: LogTimeState) -> NextStamp {
         let own = self.clocks.own_clock();
         if planted_bugs::OWN_CLOCK.is_planted() {
             let unconfirmed = LogTimeState { confirmed: None, ..state };
@@ -268,12 +267,12 @@ impl LogTime {
     }
 
     /// How often the clock leapt ahead of log time, or this node's clock was wrong.
-    pub(crate) fn alarms(&self) -> u64 {
-        self.alarms.load(Ordering::Relaxed) + self.clocks.alarms()
+    pub(crate) fn alarm_count(&self) -> u64 {
+        self.alarms.load(Ordering::Relaxed) + self.clocks.alarm_count()
     }
 
     /// Whether the clock is ahead of log time, or this node's clock is wrong, at this moment.
-    pub(crate) fn is_leaping(&self) -> bool {
+    pub(crate) fn is_alarm_active(&self) -> bool {
         self.state.lock().leap_began.is_some() || self.clocks.is_own_clock_wrong()
     }
 }

@@ -88,12 +88,12 @@ impl FaultSchedule {
         self.next_ms = now_ms + 40 + self.random.below(500);
         Some(match self.mix {
             FaultMix::ManyBlackouts if self.random.one_in(4) => SimFault::Blackout,
-            FaultMix::ManyMoves if !self.random.one_in(4) => self.draw_during_moves(),
-            _ => self.draw(),
+            FaultMix::ManyMoves if !self.random.one_in(4) => self.draw_fault_during_moves(),
+            _ => self.draw_fault(),
         })
     }
 
-    fn draw_during_moves(&mut self) -> SimFault {
+    fn draw_fault_during_moves(&mut self) -> SimFault {
         let node = self.random.below(self.nodes) as usize;
         let prefer_leader = true;
         match self.random.below(6) {
@@ -115,7 +115,7 @@ impl FaultSchedule {
         self.random.below(3) as GroupId
     }
 
-    fn draw(&mut self) -> SimFault {
+    fn draw_fault(&mut self) -> SimFault {
         let node = self.random.below(self.nodes) as usize;
         let prefer_leader = self.random.one_in(2);
         match self.random.below(112) {

@@ -53,7 +53,7 @@ fn fault_mix_from_env() -> FaultMix {
 }
 
 /// The command that repeats a run.
-fn reproduce_command(config: SimConfig) -> String {
+fn format_repeat_command(config: SimConfig) -> String {
     let SimConfig { seed, fault_ms, fault_mix, .. } = config;
     let stress = fault_mix.name();
     format!(
@@ -75,7 +75,7 @@ fn every_invariant_holds_under_faults() {
         let config = SimConfig { seed, fault_ms, fault_mix, trust_replaced_disks: false };
         let result = run(config);
         if let Some(violation) = result.violation {
-            panic!("{violation}\n{:?}\n{}", result.counters, reproduce_command(config));
+            panic!("{violation}\n{:?}\n{}", result.counters, format_repeat_command(config));
         }
         summary.add(&result.counters);
     }

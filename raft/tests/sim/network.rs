@@ -80,7 +80,7 @@ impl SimMessage {
     }
 
     /// The call between nodes that fails if the message is lost.
-    fn call(&self) -> Option<CallId> {
+    fn call_id(&self) -> Option<CallId> {
         match self {
             Self::PeerRequest { call, .. }
             | Self::PeerResponse { call, .. }
@@ -309,8 +309,8 @@ impl ResponseSender {
 }
 
 impl SimNetworkState {
-    /// Whether a request is to or from a node that is `excluded` from the request's group.
-    /// Responses always pass, because their requests did.
+    /// Whether a request's sender or receiver is `excluded` from the request's group. A response is
+    /// never excluded, because its request was already checked.
     fn is_excluded(&self, message: &SimMessage) -> bool {
         let (SimMessage::PeerRequest { from, to, group, .. }
         | SimMessage::Snapshot { from, to, group, .. }) = message
@@ -350,7 +350,7 @@ impl SimNetworkState {
     }
 
     fn lose(&mut self, now_ms: u64, message: &SimMessage) {
-        if let Some(call) = message.call() {
+        if let Some(call) = message.call_id() {
             self.broken_calls.push_back((now_ms + BROKEN_AFTER_MS, call));
         }
     }

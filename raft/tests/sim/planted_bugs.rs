@@ -1,5 +1,5 @@
-//! Tests of the invariants themselves. Each test plants a bug, and the invariants that are meant to
-//! find this bug have to find it within a few seeds.
+//! Tests of the invariants themselves. Each test plants a bug and names the invariants that must
+//! detect it within a few seeds.
 
 use switchboard_raft::planted_bugs::{self, PlantedBug};
 

@@ -29,13 +29,13 @@ pub async fn serve(node: Node, request: ClientRequest) -> RequestResult {
             if group.barrier(Consistency::Linearizable).await.is_err() {
                 return RequestResult::NotLeader(group.leader());
             }
-            read(&group, &request)
+            serve_read(&group, &request)
         }
-        _ => write(&group, &request).await,
+        _ => serve_write(&group, &request).await,
     }
 }
 
-fn read(group: &Group, request: &ClientRequest) -> RequestResult {
+fn serve_read(group: &Group, request: &ClientRequest) -> RequestResult {
     let device = device(request.user);
     if request.action == ClientAction::Locate {
         let located = group.shard().locate(&device.user);
@@ -54,8 +54,8 @@ fn read(group: &Group, request: &ClientRequest) -> RequestResult {
     }
 }
 
-async fn write(group: &Group, request: &ClientRequest) -> RequestResult {
-    let Ok(replies) = group.propose(vec![command(request)]) else {
+async fn serve_write(group: &Group, request: &ClientRequest) -> RequestResult {
+    let Ok(replies) = group.propose(vec![to_command(request)]) else {
         return RequestResult::NotLeader(None);
     };
     let replies = match replies.await {
@@ -88,7 +88,7 @@ async fn write(group: &Group, request: &ClientRequest) -> RequestResult {
     RequestResult::Done(outcome)
 }
 
-fn command(request: &ClientRequest) -> Command {
+fn to_command(request: &ClientRequest) -> Command {
     let device = device(request.user);
     match request.action {
         ClientAction::Enqueue { message } => Command::Enqueue(Enqueue {

@@ -65,11 +65,11 @@ pub fn run(config: SimConfig) -> RunResult {
     let mut simulation = Simulation::new(config);
     let violation = simulation.run_phases().err();
     let mut counters = simulation.counters;
-    counters.elections = simulation.observer.invariants.election_safety.elections();
+    counters.elections = simulation.observer.invariants.election_safety.election_count();
     counters.truncations = simulation.observer.truncations;
     counters.recreated_replicas = simulation.recreated_replicas.load(Ordering::Relaxed);
     counters.operations = simulation.history.operations.len() as u64;
-    counters.unknown_outcomes = simulation.history.unknown_outcomes() as u64;
+    counters.unknown_outcomes = simulation.history.count_unknown_outcomes() as u64;
     counters.simulated_ms = simulation.time.now_ms();
     for process in &mut simulation.processes {
         process.crash(NodeCrash::Kill, u64::MAX);
@@ -106,8 +106,8 @@ struct Simulation {
     /// Whether events are printed: `SWITCHBOARD_SIM_TRACE`.
     prints_events: bool,
     membership_change: Option<MembershipChange>,
-    /// The node whose clock was most recently skewed, and the time until which peers may use a
-    /// reading of that clock.
+    /// The node whose clock was skewed last, and when its peers' readings of the skewed clock
+    /// expire.
     last_wrong_clock: Option<(usize, u64)>,
     lost_disk: Option<DiskReplacement>,
     recreated_replicas: Arc<AtomicU64>,
@@ -193,7 +193,7 @@ impl Simulation {
         for process in &self.processes {
             process.step();
         }
-        self.crash_processes_without_disk(now_ms);
+        self.end_processes_with_crashed_disks(now_ms);
         let nodes = self.node_count();
         for client in &mut self.clients {
             client.step(now_ms, &mut self.history, &self.network, nodes, may_start);
@@ -217,8 +217,8 @@ impl Simulation {
         }
     }
 
-    /// Crashes the processes whose disks have hit their injected crash.
-    fn crash_processes_without_disk(&mut self, now_ms: u64) {
+    /// Ends each process whose disk has reached a scheduled crash.
+    fn end_processes_with_crashed_disks(&mut self, now_ms: u64) {
         for index in 0..self.processes.len() {
             if self.processes[index].is_up() && self.processes[index].disk.is_down() {
                 self.counters.crashes += 1;

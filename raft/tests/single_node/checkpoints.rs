@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::{ack, bodies, enqueue, options, seqs, sim_disk, state_hash};
+use crate::support::{ack, enqueue, fetch_bodies, fetch_seqs, options, sim_disk, state_hash};
 use switchboard_engine::fs::sim::SimFiles;
 use switchboard_raft::{Group, GroupStatus, Node, NodeOptions};
 
@@ -41,7 +41,7 @@ async fn send_messages(group: &Group, user: &str, from: u64, messages: u64) {
         let body = format!("{number}:{}", "x".repeat(8 << 10));
         group.propose(vec![enqueue(user, number, &body)]).expect("room").await.expect("applied");
         if number % 10 == 9 {
-            let seqs = seqs(group, user);
+            let seqs = fetch_seqs(group, user);
             let last_but_one = seqs[seqs.len() - 2];
             group.propose(vec![ack(user, last_but_one)]).expect("room").await.expect("applied");
         }
@@ -60,13 +60,13 @@ async fn a_group_that_writes_much_is_checkpointed_and_survives_a_restart() {
     wait_until(&group, |status| status.purged > first.purged).await;
     wait_until(&group, |status| status.log_bytes < 1 << 20).await;
 
-    let (hash, mailbox) = (state_hash(&group), bodies(&group, "alice"));
+    let (hash, mailbox) = (state_hash(&group), fetch_bodies(&group, "alice"));
     node.shutdown().await;
     drop((node, group));
     let node = open_and_bootstrap(small_options(&disk, 512 << 10, 1 << 30), 1).await;
     let group = node.shards()[0].clone();
     assert_eq!(state_hash(&group), hash);
-    assert_eq!(bodies(&group, "alice"), mailbox);
+    assert_eq!(fetch_bodies(&group, "alice"), mailbox);
     assert!(group.status().checkpoint >= first.checkpoint);
     send_messages(&group, "alice", 200, 100).await;
     node.shutdown().await;

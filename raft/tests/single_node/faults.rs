@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::support::{bodies, claim, enqueue, open_node, options, sim_disk};
+use crate::support::{claim, enqueue, fetch_bodies, open_node, options, sim_disk};
 use switchboard_engine::Command;
 use switchboard_engine::fs::sim::SimFiles;
 use switchboard_raft::{Group, Node, NodeFailure, OverloadReason, Overloaded, ProposeError};
@@ -55,8 +55,10 @@ impl RecordingClient {
     /// without an acknowledgement may be there too.
     fn check_mailboxes(&self, node: &Node) {
         for user in USERS {
-            let found =
-                bodies(&node.shard_for(user.as_bytes()).expect("a replica on this node"), user);
+            let found = fetch_bodies(
+                &node.shard_for(user.as_bytes()).expect("a replica on this node"),
+                user,
+            );
             let numbers: Vec<u64> = found
                 .iter()
                 .map(|body| body["message ".len()..].parse().expect("a number"))
@@ -264,10 +266,10 @@ async fn an_almost_full_disk_refuses_messages_and_accepts_commands_that_free_spa
     let seqs = crate::support::seqs(&group, "alice");
     let ack = crate::support::ack("alice", *seqs.last().expect("at least one"));
     group.propose(vec![ack]).expect("accepted into the reserve").await.expect("applied");
-    assert!(bodies(&group, "alice").is_empty());
+    assert!(fetch_bodies(&group, "alice").is_empty());
 
     disk.set_capacity(None);
     send_until(&group, false, 1_000_000).await;
-    assert_eq!(bodies(&group, "alice").len(), 1);
+    assert_eq!(fetch_bodies(&group, "alice").len(), 1);
     node.shutdown().await;
 }

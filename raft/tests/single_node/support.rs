@@ -96,11 +96,11 @@ fn fetch(group: &Group, user: &str) -> Vec<(u64, String)> {
 }
 
 /// The seqs of the messages in a user's mailbox.
-pub(crate) fn seqs(group: &Group, user: &str) -> Vec<u64> {
+pub(crate) fn fetch_seqs(group: &Group, user: &str) -> Vec<u64> {
     fetch(group, user).into_iter().map(|(seq, _)| seq).collect()
 }
 
 /// The bodies of the messages in a user's mailbox.
-pub(crate) fn bodies(group: &Group, user: &str) -> Vec<String> {
+pub(crate) fn fetch_bodies(group: &Group, user: &str) -> Vec<String> {
     fetch(group, user).into_iter().map(|(_, body)| body).collect()
 }

@@ -111,8 +111,8 @@ impl SimInode {
         self.unsynced.retain(|sector, _| !(start..end).contains(&(sector * SECTOR_BYTES)));
     }
 
-    /// Simulates a failed sync: some sectors become durable, and no later sync writes the other
-    /// sectors.
+    /// Simulates a failed sync: only some sectors become durable. Later syncs do not retry the
+    /// rest.
     pub(super) fn fail_sync(&mut self, random: &mut Random) {
         self.make_some_durable(random);
     }
@@ -124,7 +124,7 @@ impl SimInode {
         self.reset_map_count();
     }
 
-    /// Resets the number of maps when the process that owned them has ended.
+    /// Forgets all memory maps, because their process has ended.
     pub(super) fn reset_map_count(&mut self) {
         self.maps = Arc::default();
     }

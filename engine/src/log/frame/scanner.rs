@@ -105,7 +105,7 @@ impl<'a> FrameScanner<'a> {
     /// Checks the next frame, and moves past it only if it is valid.
     pub(crate) fn next_frame(&mut self) -> io::Result<NextFrame> {
         let (offset, segment, crc_seed) = (self.offset, self.segment, self.crc_seed);
-        let header_bytes = self.bytes(offset, FRAME_HEADER_BYTES)?;
+        let header_bytes = self.read_bytes(offset, FRAME_HEADER_BYTES)?;
         let (header, crc) = match FrameHeader::probe(header_bytes, segment, crc_seed) {
             HeaderProbe::Valid(header, crc) => (header, crc),
             HeaderProbe::Absent => return Ok(NextFrame::Missing),
@@ -118,7 +118,7 @@ impl<'a> FrameScanner<'a> {
             return Ok(NextFrame::Invalid(error));
         }
         let len = FRAME_HEADER_BYTES.saturating_add(header.records_bytes as usize);
-        let frame = self.bytes(offset, len)?;
+        let frame = self.read_bytes(offset, len)?;
         let records = frame.get(FRAME_HEADER_BYTES..).unwrap_or_default();
         if let Err(error) = check_records(&header, records) {
             return Ok(NextFrame::Invalid(error));
@@ -171,7 +171,7 @@ impl<'a> FrameScanner<'a> {
         let (segment, crc_seed) = (self.segment, self.crc_seed);
         let mut offset = self.offset.saturating_add(BLOCK_BYTES);
         while offset < self.file_bytes {
-            let bytes = self.bytes(offset, FRAME_HEADER_BYTES)?;
+            let bytes = self.read_bytes(offset, FRAME_HEADER_BYTES)?;
             if let Some(selected) = select(offset, FrameHeader::probe(bytes, segment, crc_seed)) {
                 return Ok(Some(selected));
             }
@@ -187,7 +187,7 @@ impl<'a> FrameScanner<'a> {
     }
 
     /// Reads `len` bytes at `offset`, or fewer if the file ends first.
-    fn bytes(&mut self, offset: u64, len: usize) -> io::Result<&[u8]> {
+    fn read_bytes(&mut self, offset: u64, len: usize) -> io::Result<&[u8]> {
         let end = offset.saturating_add(len as u64).min(self.file_bytes);
         let buffer_end = self.buffer_offset.saturating_add(self.buffer.len() as u64);
         if offset < self.buffer_offset || end > buffer_end {

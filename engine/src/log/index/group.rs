@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use super::super::group_state::GroupState;
 use super::super::limits::RECORD_HEADER_BYTES;
-use super::super::record::{GroupChange, payload_parts};
+use super::super::record::{GroupChange, split_payload};
 use crate::{EntryPayload, LogId};
 
 /// Value of [`IndexedEntry::segment`] for an entry that is not written yet.
@@ -53,7 +53,7 @@ impl GroupIndex {
     }
 
     /// Bytes that the entries take in the log.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub(crate) fn retained_bytes(&self) -> u64 {
         self.bytes
     }
 
@@ -75,17 +75,17 @@ impl GroupIndex {
     }
 
     pub(super) fn entry(&self, index: u64) -> Option<&IndexedEntry> {
-        self.entries.get(self.position(index)?)
+        self.entries.get(self.position_of(index)?)
     }
 
-    fn position(&self, index: u64) -> Option<usize> {
+    fn position_of(&self, index: u64) -> Option<usize> {
         let position = usize::try_from(index.checked_sub(self.first_index)?).ok()?;
         (position < self.entries.len()).then_some(position)
     }
 
     pub(super) fn cached_payload(&self, index: u64) -> Option<&CachedPayload> {
         let uncached = self.entries.len().checked_sub(self.cached.len())?;
-        self.cached.get(self.position(index)?.checked_sub(uncached)?)
+        self.cached.get(self.position_of(index)?.checked_sub(uncached)?)
     }
 
     /// The segment of the first entry, if the entry is written.
@@ -137,7 +137,7 @@ impl GroupIndex {
         offset: u32,
     ) {
         if self.cached_payload(index).is_some_and(|cached| cached.entry_number == number)
-            && let Some(position) = self.position(index)
+            && let Some(position) = self.position_of(index)
             && let Some(entry) = self.entries.get_mut(position)
         {
             entry.segment = segment;
@@ -196,5 +196,5 @@ fn record_bytes(payload_bytes: u32) -> u64 {
 
 /// Memory that a cached payload takes.
 pub(super) fn cache_bytes(payload: &EntryPayload) -> usize {
-    CACHE_OVERHEAD_BYTES + payload_parts(payload).1.len()
+    CACHE_OVERHEAD_BYTES + split_payload(payload).1.len()
 }

@@ -4,7 +4,7 @@ use super::super::record::PayloadKind;
 use super::group::CACHE_OVERHEAD_BYTES;
 use super::*;
 
-fn entry(index: u64, payload_bytes: u32) -> (GroupChange, Option<EntryPayload>) {
+fn entry_change(index: u64, payload_bytes: u32) -> (GroupChange, Option<EntryPayload>) {
     let id = LogId::new(1, index);
     let change = GroupChange::Entry { id, kind: PayloadKind::Commands, payload_bytes };
     let payload = Bytes::from(vec![index.to_le_bytes()[0]; payload_bytes as usize]);
@@ -12,7 +12,7 @@ fn entry(index: u64, payload_bytes: u32) -> (GroupChange, Option<EntryPayload>) 
 }
 
 fn append(log_index: &mut LogIndex, index: u64) -> u64 {
-    let (change, payload) = entry(index, 10);
+    let (change, payload) = entry_change(index, 10);
     log_index.append(1, &change, payload)
 }
 
@@ -58,7 +58,7 @@ fn removed_entries_leave_the_cache_and_the_eviction_order_does_not_grow() {
         log_index.evict(usize::MAX);
     }
     assert_eq!((log_index.cached_bytes(), log_index.eviction_order.len()), (0, 0));
-    assert_eq!(log_index.groups[&1].bytes(), 0);
+    assert_eq!(log_index.groups[&1].retained_bytes(), 0);
     assert_eq!(log_index.groups[&1].log_id_at(999), Some(LogId::new(1, 999)));
     assert_eq!(log_index.groups[&1].log_id_at(998), None);
 }
@@ -70,7 +70,7 @@ fn entries_are_missing_until_a_purge_record_covers_them() {
     log_index.insert_group(1, GroupState { first: Some(3), last, ..GroupState::empty() });
     assert_eq!(log_index.find_missing_entry(), Some((1, 3)), "nothing of 3..=9 was found");
     for index in 10..20 {
-        log_index.replay(1, &entry(index, 10).0, 5, 4096);
+        log_index.replay(1, &entry_change(index, 10).0, 5, 4096);
     }
     assert_eq!(log_index.find_missing_entry(), Some((1, 3)));
     log_index.replay(1, &GroupChange::Purge(LogId::new(1, 8)), 5, 8192);

@@ -8,7 +8,7 @@ use super::super::frame::{
     FRAME_HEADER_BYTES, FrameHeader, FrameKind, HeaderProbe, LogPlace, crc_seed,
 };
 use super::super::limits::RECORD_HEADER_BYTES;
-use super::super::record::{RawRecord, RecordKind, field};
+use super::super::record::{RawRecord, RecordKind, read_field};
 use super::super::recovery::read_disk_id;
 use super::super::segment::{file_name, list_sequences};
 use super::{FrameReport, Problem, RecordReport, SegmentReport};
@@ -29,7 +29,7 @@ fn disk_id_in_segment(files: &dyn Files, dir: &Path, sequence: u64) -> Option<[u
     let file = files.open(&dir.join(file_name(sequence)), OpenMode::Read).ok()?;
     let mut bytes = [0; FRAME_HEADER_BYTES + RECORD_HEADER_BYTES + 16];
     file.read_at(&mut bytes, 0).ok()?;
-    let disk_id = field(&bytes, FRAME_HEADER_BYTES + RECORD_HEADER_BYTES);
+    let disk_id = read_field(&bytes, FRAME_HEADER_BYTES + RECORD_HEADER_BYTES);
     let probe = FrameHeader::probe(&bytes, sequence, crc_seed(&disk_id));
     matches!(probe, HeaderProbe::Valid(..)).then_some(disk_id)
 }
@@ -64,7 +64,7 @@ pub(super) fn scan_segment(
         if let NextFrame::Valid(header) = found {
             report.add_frame(&header, scanner.offset());
             if let Some(visit) = &mut visit {
-                visit(frame_report(&header, scanner.records()));
+                visit(build_frame_report(&header, scanner.records()));
             }
             continue;
         }
@@ -98,14 +98,14 @@ impl SegmentReport {
     }
 }
 
-fn frame_report(header: &FrameHeader, mut records: &[u8]) -> FrameReport {
+fn build_frame_report(header: &FrameHeader, mut records: &[u8]) -> FrameReport {
     let mut reports = Vec::new();
     let mut offset = header.place.offset.saturating_add(FRAME_HEADER_BYTES as u64);
     // The scanner has checked the records, so the loop ends only after the last one.
     while let Ok((record, rest)) = RawRecord::split_first_unchecked(records) {
         records = rest;
-        reports.push(record_report(offset, &record));
-        offset = offset.saturating_add(record.bytes());
+        reports.push(build_record_report(offset, &record));
+        offset = offset.saturating_add(record.encoded_len());
     }
     FrameReport {
         place: header.place,
@@ -116,7 +116,7 @@ fn frame_report(header: &FrameHeader, mut records: &[u8]) -> FrameReport {
     }
 }
 
-fn record_report(offset: u64, record: &RawRecord<'_>) -> RecordReport {
+fn build_record_report(offset: u64, record: &RawRecord<'_>) -> RecordReport {
     let header = record.header;
     let kind = RecordKind::from_byte(header.kind);
     let has_log_id = match kind {

@@ -31,7 +31,7 @@ pub(crate) fn list_groups(files: &dyn Files, dir: &Path) -> Result<Vec<GroupId>,
     Ok(groups.into_iter().collect())
 }
 
-/// Reads the end offset of each sealed segment from the header of its successor.
+/// Reads where each sealed segment ends. The next segment's header stores this offset.
 pub(crate) fn read_segment_ends(
     files: &dyn Files,
     dir: &Path,

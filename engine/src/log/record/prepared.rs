@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::super::error::AppendError;
 use super::super::limits::{RECORD_HEADER_BYTES, VOTE_BYTES_MAX};
-use super::{GroupChange, RecordHeader, RecordKind, payload_parts};
+use super::{GroupChange, RecordHeader, RecordKind, split_payload};
 use crate::{EntryPayload, GroupId, LogId};
 
 /// A change of one group that can be appended to the log.
@@ -46,7 +46,7 @@ impl PreparedRecord {
     pub(crate) fn new(record: Record, payload_bytes_max: usize) -> Result<Self, AppendError> {
         let (group, change, payload) = match record {
             Record::Entry { group, log_id: id, payload } => {
-                let (kind, bytes) = payload_parts(&payload);
+                let (kind, bytes) = split_payload(&payload);
                 let payload_bytes = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
                 (group, GroupChange::Entry { id, kind, payload_bytes }, bytes)
             }
@@ -79,7 +79,7 @@ impl PreparedRecord {
     }
 
     /// Bytes of the record with its header.
-    pub(crate) fn bytes(&self) -> u64 {
+    pub(crate) fn encoded_len(&self) -> u64 {
         (RECORD_HEADER_BYTES + self.payload.len()) as u64
     }
 

@@ -1,8 +1,8 @@
 //! Step 3: checks the frames of a segment and collects their records.
 //!
-//! Each segment can be checked independently, because the header of the next segment states where
-//! the segment ends. The meaning of records depends on earlier segments, so
-//! [`replay`](super::replay) applies them later, in order.
+//! Segments can be checked independently, because each one's end is stored in the next segment's
+//! header. The meaning of records depends on earlier segments, so [`replay`](super::replay) applies
+//! them later, in order.
 
 use std::path::Path;
 
@@ -151,9 +151,9 @@ impl SegmentRecords {
             records = rest;
             // `SEGMENT_BYTES_MAX` keeps every offset within 32 bits.
             let record_offset = u32::try_from(offset).unwrap_or(u32::MAX);
-            offset += record.bytes();
+            offset += record.encoded_len();
             let (group, life) = (record.header.group, record.header.life);
-            match record.change()? {
+            match record.decode_change()? {
                 GroupChange::Entry { id, payload_bytes, .. } => {
                     self.entries.push((record_offset, payload_bytes));
                     self.add_entry_to_run(group, life, id);

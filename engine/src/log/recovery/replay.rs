@@ -1,7 +1,7 @@
 //! Step 5: applies the checked records, oldest segment first, and so rebuilds the index.
 //!
-//! Replay starts with the group states in the oldest segment header. Every later header must state
-//! exactly the group states that result from the records before it.
+//! Replay starts with the group states in the oldest segment header. Every later header must match
+//! the group states that the replay has reached at that point.
 
 use super::super::durable_groups::{DurableGroups, RecordOrderError};
 use super::super::error::LogOpenError;

@@ -33,7 +33,7 @@ pub(super) struct LogSegments {
 /// A segment file with a valid header.
 pub(super) struct FoundSegment {
     pub(super) file: SegmentFile,
-    /// Header of its first frame, which contains the segment header.
+    /// Frame header of the first frame. That frame holds the segment header.
     pub(super) first_frame: FrameHeader,
     pub(super) first_frame_crc: u32,
     pub(super) header: SegmentHeader,

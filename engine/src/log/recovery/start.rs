@@ -44,8 +44,8 @@ pub(super) fn start(
     // An earlier process may have renamed files without a sync of the directory.
     files.sync_dir(dir).map_err(|e| FileError::new("sync", dir, e))?;
     rewrite_last_frame(&newest, &end)?;
-    // Measuring the write methods writes zeros into the segment, at or after `unused_from`. It must
-    // not overwrite a torn frame: until the cut, that frame is the evidence that the log is torn.
+    // To measure the write methods, the log writes zeros at or after `unused_from`. They must not
+    // overwrite a torn frame: until the next segment begins, only that frame shows the tear.
     let unused_from = if end.is_torn { newest.bytes } else { end.offset };
     let writes_direct = should_write_directly(&*files, &options, &newest, unused_from)?;
     let output = SegmentOutput::open(&*files, &newest, writes_direct)?;
@@ -76,7 +76,7 @@ pub(super) fn start(
 }
 
 /// Restores the original size of a truncated file. A crash cannot have truncated the file, because
-/// the log writes to a segment only after the size of the file is durable.
+/// a segment is written only after its size is durable.
 fn restore_size(file: &mut SegmentFile, bytes: u64) -> Result<(), FileError> {
     let restored = file.handle.set_size(bytes).and_then(|()| file.handle.sync_data());
     restored.map_err(|e| FileError::new("restore the size of", &file.path, e))?;
@@ -113,7 +113,7 @@ fn continue_log(
     let prepared = prepared.filter(|file| file.bytes == shared.options.segment_bytes);
     writer.retire_segments(shared);
     if is_torn {
-        torn_tail::cut(shared, writer, prepared)?;
+        torn_tail::cut_torn_frame(shared, writer, prepared)?;
     } else {
         writer.write_confirmation(shared)?;
         if let Some(file) = prepared {

@@ -1,11 +1,13 @@
-//! Step 4: finds the end of the log. Step 6 calls [`cut`] if a crash has left a torn frame there.
+//! Step 4: finds the end of the log. Step 6 calls [`cut_torn_frame`] if a crash has left a torn
+//! frame there.
 //!
 //! The log ends in the newest segment, at the first place without a valid frame. There are three
 //! cases:
 //!
 //! - *Nothing*, or a frame from an earlier use of the file: the log is complete.
 //! - *A torn frame*: a crash interrupted the last write. No callback has reported the records of
-//!   this frame as durable, so [`cut`] removes them.
+//!   this frame as durable, so recovery ignores them. The frame stays in the file, and
+//!   [`cut_torn_frame`] continues the log in the next segment.
 //! - *Corruption*: a later frame states that data at this place was durable. Opening the log then
 //!   fails, because a cut would lose acknowledged records.
 
@@ -98,11 +100,11 @@ fn find_cut_obstacle(scanner: &mut FrameScanner<'_>) -> std::io::Result<Option<C
     })
 }
 
-/// Cuts off the torn frame at the end of the writer's segment.
+/// Ends the writer's segment just before its torn frame.
 ///
-/// The frame stays in the file, as evidence of the crash. The log continues in the next segment.
-/// The header of the next segment states that this segment ends before the torn frame.
-pub(super) fn cut(
+/// The frame stays in the file, as evidence of the crash. The log continues in the next segment,
+/// whose header states that this segment ends before the torn frame.
+pub(super) fn cut_torn_frame(
     shared: &LogShared,
     writer: &mut FrameWriter,
     prepared: Option<SegmentFile>,

@@ -69,7 +69,7 @@ fn read_message_record(reader: &mut ByteReader) -> Result<Bytes, DecodeError> {
     reader.bytes(len)
 }
 
-/// The users of the section that was read last. The records of their messages follow in the same
+/// The users in the most recent section. Their message records come next in the export, in the same
 /// order.
 #[derive(Default)]
 struct UsersOfSection {

@@ -37,7 +37,7 @@ impl IdTable {
     }
 
     /// Yields `(slot index, ordinal)` for each slot whose tag matches `hash`.
-    fn candidates(&self, hash: u64) -> impl Iterator<Item = (usize, u64)> {
+    fn find_candidates(&self, hash: u64) -> impl Iterator<Item = (usize, u64)> {
         let tag = tag_of(hash);
         let mut index = self.home_of(tag);
         std::iter::from_fn(move || {
@@ -57,7 +57,7 @@ impl IdTable {
 
     /// Returns the first ordinal with the tag of `hash` for which `is_match` returns true.
     pub(crate) fn find(&self, hash: u64, is_match: impl Fn(u32) -> bool) -> Option<u32> {
-        let mut ordinals = self.candidates(hash).map(|(_, ordinal)| ordinal as u32);
+        let mut ordinals = self.find_candidates(hash).map(|(_, ordinal)| ordinal as u32);
         ordinals.find(|ordinal| is_match(*ordinal))
     }
 
@@ -92,11 +92,11 @@ impl IdTable {
     /// Removes the entry that was inserted with this `hash` and `ordinal`.
     pub(crate) fn remove(&mut self, hash: u64, ordinal: u32) {
         let is_match = |(_, candidate): &(usize, u64)| *candidate == u64::from(ordinal);
-        let Some((mut hole, _)) = self.candidates(hash).find(is_match) else { return };
+        let Some((mut hole, _)) = self.find_candidates(hash).find(is_match) else { return };
         let mut index = self.next_index(hole);
         while self.slots[index] != 0 {
-            // An entry must not move to a slot before its home, because searches for it begin
-            // there.
+            // An entry must not move in front of its home slot, where every search for the entry
+            // begins.
             let home = self.home_of(self.slots[index] >> 32);
             let mask = self.slots.len() - 1;
             if (index.wrapping_sub(home) & mask) >= (index.wrapping_sub(hole) & mask) {

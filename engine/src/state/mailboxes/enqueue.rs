@@ -29,7 +29,7 @@ impl ReplicatedState {
         });
         let original_seq = self.dedup.lock().seq_of(&id);
         if let Some(seq) = original_seq {
-            return self.duplicate_reply(context, command, seq);
+            return self.build_duplicate_reply(context, command, seq);
         }
         let reply = self.users.write(&command.to_user, |user| {
             if device_list_version.is_some_and(|version| version != user.device_list_version()) {
@@ -46,10 +46,15 @@ impl ReplicatedState {
         reply
     }
 
-    /// Builds the reply to a duplicate. It lists the mailboxes that still contain the original
-    /// message and the sessions of the connected devices, so that the retrying caller can still
-    /// push the message.
-    fn duplicate_reply(&self, context: &ApplyContext, command: &Enqueue, seq: u64) -> EnqueueReply {
+    /// Builds the reply to a duplicate. The reply lists the mailboxes that still contain the
+    /// original message. It also lists the sessions, so that the retrying caller can still push the
+    /// message.
+    fn build_duplicate_reply(
+        &self,
+        context: &ApplyContext,
+        command: &Enqueue,
+        seq: u64,
+    ) -> EnqueueReply {
         self.users.read(&command.to_user, |user| {
             let mut reply = EnqueueReply::refused(CommandStatus::Duplicate);
             for device in user.into_iter().flat_map(UserRecord::devices) {
@@ -127,8 +132,8 @@ fn enqueue_to_device(
 ) -> (DeviceEnqueueReply, u32) {
     let (number, body_len) = (device.number, command.body.len());
     context.count_expired(device.mailbox.drop_expired(context.now_ms));
-    // The tail is read first, because the last message may be among the dropped ones. Gateways
-    // compare `prev_seq` with the last message that they delivered, which may be a dropped one.
+    // Read the tail before dropping messages. Gateways compare `prev_seq` with the seq that they
+    // delivered last, even if that message is dropped now.
     let prev_seq = device.mailbox.tail();
     let dropped = if context.rules.drop_oldest && command.kind == MessageKind::Content {
         device.mailbox.drop_oldest(body_len, &context.rules)

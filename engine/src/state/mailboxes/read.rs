@@ -1,8 +1,8 @@
 //! Mailbox reads: totals, and pages of messages. Any thread may call them while entries are
 //! applied.
 //!
-//! Like commands, reads use log time to decide which messages have expired. So both agree on which
-//! messages exist.
+//! Like commands, reads use log time to decide which messages have expired. So reads and commands
+//! agree on which messages exist.
 
 use crate::{
     DeviceId, MessageKind,
@@ -14,7 +14,7 @@ use crate::{
 pub struct MailboxStat {
     /// Number of messages.
     pub messages: u64,
-    /// Total size of the bodies of these messages.
+    /// Total body bytes of the messages.
     pub bytes: u64,
     /// Time at which the oldest message was enqueued, Unix milliseconds; 0 if the mailbox is empty.
     pub oldest_at_ms: u64,
@@ -76,7 +76,7 @@ impl ReplicatedState {
     ///
     /// Calls `pin` for each message while the mailbox is locked. `pin` returns a guard that keeps
     /// the body readable after the lock is released.
-    pub(crate) fn mailbox_page<P, E>(
+    pub(crate) fn read_mailbox_page<P, E>(
         &self,
         device: &DeviceId,
         after_seq: u64,

@@ -72,7 +72,7 @@ mod tests {
     use super::*;
     use crate::state::{decode_meta, encode_meta};
 
-    fn encoded(meta: &MetaState) -> Bytes {
+    fn encode_to_bytes(meta: &MetaState) -> Bytes {
         let mut out = BytesMut::new();
         encode_meta(&mut out, meta);
         out.freeze()
@@ -81,7 +81,7 @@ mod tests {
     #[test]
     fn keys_are_bounded_removable_and_survive_a_checkpoint() {
         let mut meta = MetaState::default();
-        let without_keys = encoded(&meta);
+        let without_keys = encode_to_bytes(&meta);
         let key = |n: u64| {
             let mut sha256 = [7; 32];
             sha256[..8].copy_from_slice(&n.to_be_bytes());
@@ -95,12 +95,16 @@ mod tests {
         assert_eq!(meta.add_api_key(&key(3), 200), CommandStatus::Duplicate);
         let same_id = AddApiKey { sha256: [0; 32], ..key(0) };
         assert_eq!(meta.add_api_key(&same_id, 200), CommandStatus::Invalid, "the hash differs");
-        assert_eq!(decode_meta(encoded(&meta)).as_ref(), Ok(&meta));
+        assert_eq!(decode_meta(encode_to_bytes(&meta)).as_ref(), Ok(&meta));
         let third = meta.api_key(&3_u64.to_be_bytes()).unwrap();
         assert_eq!((third.name.as_str(), third.scopes, third.created_at_ms), ("key 3", 5, 100));
         for n in 0..max {
             assert_eq!(meta.remove_api_key(n.to_be_bytes()), CommandStatus::Ok);
         }
-        assert_eq!(encoded(&meta), without_keys, "older releases read a state without keys");
+        assert_eq!(
+            encode_to_bytes(&meta),
+            without_keys,
+            "older releases read a state without keys"
+        );
     }
 }

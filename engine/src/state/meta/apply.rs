@@ -35,7 +35,7 @@ impl ReplicatedState {
         match command {
             Command::Tick => Reply::Done(CommandStatus::Ok),
             Command::InitCluster(c) => Reply::Done(self.init_cluster(meta, c)),
-            command if meta.cluster.is_none() => command.refusal(CommandStatus::Unavailable),
+            command if meta.cluster.is_none() => command.build_refusal(CommandStatus::Unavailable),
             Command::SetNode(c) => Reply::Done(meta.set_node(c)),
             Command::RegisterGateway(c) => {
                 Reply::Registered(meta.register_gateway(c, position, now_ms))
@@ -50,7 +50,7 @@ impl ReplicatedState {
             Command::AddApiKey(c) => Reply::Done(meta.add_api_key(c, now_ms)),
             Command::RemoveApiKey(c) => Reply::Done(meta.remove_api_key(c.id)),
             Command::EndMove(c) => Reply::Done(meta.placement.end_move(c.shard, c.id, c.end)),
-            other => other.refusal(CommandStatus::Invalid),
+            other => other.build_refusal(CommandStatus::Invalid),
         }
     }
 

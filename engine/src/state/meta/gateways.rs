@@ -17,8 +17,8 @@ use crate::{
 pub struct GatewayInfo {
     /// The id of the process. All incarnations with the same kind and name have the same id.
     pub gateway_id: u32,
-    /// The latest incarnation. It is the position of the registration, so it rises even after a
-    /// restore.
+    /// The latest incarnation: the position of its `RegisterGateway` command. So incarnations keep
+    /// rising even after a restore.
     pub incarnation: u64,
     /// Unique among the processes of the same kind.
     pub name: String,
@@ -78,10 +78,10 @@ impl MetaState {
         RegisterReply { status: CommandStatus::Ok, gateway_id, incarnation: position }
     }
 
-    /// Returns the id of the process with this kind and name, or a new id. At `GATEWAYS_MAX`, a new
-    /// id requires evicting an ended process, the one with the oldest registration. In format 1
-    /// only chat processes are evicted, because a build that knows only format 1 would show the
-    /// sessions of a removed gateway as live.
+    /// Returns the id of the process with this kind and name, or a new id. With `GATEWAYS_MAX`
+    /// processes registered, a new process evicts the ended process that registered longest ago. In
+    /// format 1 only chat processes are evicted, because a build that knows only format 1 would
+    /// show the sessions of a removed gateway as live.
     fn find_or_assign_id(&mut self, command: &RegisterGateway) -> Option<u32> {
         let is_same = |g: &&GatewayInfo| g.kind == command.kind && g.name == command.name;
         if let Some(known) = self.gateways.values().find(is_same) {

@@ -101,8 +101,8 @@ impl Placement {
     /// Marks a node as returning with another disk, and aborts the moves to that node that have not
     /// reached `Changing`.
     ///
-    /// Moves without a source are not aborted. Such a move restores a replica that the node had
-    /// before, and is the only record of that replica.
+    /// Moves without a source are not aborted. Such a move gives the node a lost replica back, and
+    /// nothing else records that the node should have this replica.
     pub(super) fn mark_returning(&mut self, node_id: u64, disk_id: [u8; 16]) {
         self.returning.insert(node_id, disk_id);
         let moves = self.moves.values_mut();

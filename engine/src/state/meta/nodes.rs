@@ -62,8 +62,9 @@ impl MetaState {
     ///    recorded, and moves begin that give the node its replicas back.
     ///
     /// The node may come back with its old disk between the two steps. Some groups may already have
-    /// removed it by then, and the meta state does not record which. The same moves therefore begin
-    /// for all its shards. In a group that still has the node, the move finds nothing to do.
+    /// removed it by then, and the meta state does not record which. So a restoring move begins for
+    /// each of the node's shards, as in step 2. In a group that still has the node, the move finds
+    /// nothing to do.
     pub(super) fn readmit_node(
         &mut self,
         command: &ReadmitNode,

@@ -1,7 +1,7 @@
 //! Which nodes have a replica of which shard, and the roles of the nodes.
 //!
-//! Until a shard's replicas are recorded, each node that was present when the cluster was created
-//! has a replica. The replicas are recorded before another node is added.
+//! Until a shard's replicas are recorded, each of the cluster's original nodes has a replica. The
+//! replicas are recorded before another node is added.
 //!
 //! Invariants:
 //! - A shard has at least one replica and at most one active move.
@@ -105,8 +105,8 @@ impl Placement {
         has || self.moves.get(&shard).is_some_and(|active| active.replica.to == node_id)
     }
 
-    /// The shards of which a node has a replica or is about to receive one. Shards without recorded
-    /// replicas are left out.
+    /// The shards that a node holds or is about to receive. Shards without recorded replicas are
+    /// left out.
     #[must_use]
     pub fn shards_on(&self, node_id: u64) -> Vec<u32> {
         let recorded = self.replicas.keys().copied();
@@ -129,8 +129,8 @@ impl Placement {
         }
     }
 
-    /// Whether the placement has changed since `before` in a way that invalidates moves planned
-    /// then. Mere progress of active moves does not count.
+    /// Whether moves that were planned for the placement `before` are now out of date. Mere
+    /// progress of active moves does not count.
     pub(super) fn invalidates_plans_for(&self, before: &Self) -> bool {
         let moves = |placement: &Self| {
             placement.moves().map(|m| (m.id, m.replica, m.aborting)).collect::<Vec<_>>()

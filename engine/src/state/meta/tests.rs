@@ -26,12 +26,12 @@ fn three_replicas_of_four_shards() -> Placement {
     placement
 }
 
-fn begin(placement: &mut Placement, version: u64, from: u64, to: u64) -> CommandStatus {
+fn begin_move(placement: &mut Placement, version: u64, from: u64, to: u64) -> CommandStatus {
     let moves = [ReplicaMove { shard: 1, from, to }];
     placement.begin_moves(version, &moves, 9, 100, |node| node <= 4)
 }
 
-fn note(placement: &mut Placement, step: MoveStep) -> CommandStatus {
+fn note_step(placement: &mut Placement, step: MoveStep) -> CommandStatus {
     let note = NoteMove { shard: 1, id: 9, step, stalled: "because".into() };
     placement.note_move(&note, 200)
 }
@@ -39,19 +39,19 @@ fn note(placement: &mut Placement, step: MoveStep) -> CommandStatus {
 #[test]
 fn completed_move_changes_the_replicas() {
     let mut placement = three_replicas_of_four_shards();
-    assert_eq!(begin(&mut placement, 6, 1, 4), CommandStatus::Fenced);
+    assert_eq!(begin_move(&mut placement, 6, 1, 4), CommandStatus::Fenced);
     for (from, to) in [(4, 1), (1, 2), (1, 5), (0, 0)] {
-        assert_eq!(begin(&mut placement, 7, from, to), CommandStatus::Invalid, "{from} {to}");
+        assert_eq!(begin_move(&mut placement, 7, from, to), CommandStatus::Invalid, "{from} {to}");
     }
-    assert_eq!(begin(&mut placement, 7, 1, 4), CommandStatus::Ok);
-    assert_eq!(begin(&mut placement, 7, 2, 4), CommandStatus::Duplicate);
+    assert_eq!(begin_move(&mut placement, 7, 1, 4), CommandStatus::Ok);
+    assert_eq!(begin_move(&mut placement, 7, 2, 4), CommandStatus::Duplicate);
     assert!(
         placement.may_have_replica(1, 4)
             && placement.may_have_replica(1, 1)
             && !placement.may_have_replica(0, 4)
     );
-    assert_eq!(note(&mut placement, MoveStep::Changing), CommandStatus::Ok);
-    assert_eq!(note(&mut placement, MoveStep::CatchingUp), CommandStatus::Fenced);
+    assert_eq!(note_step(&mut placement, MoveStep::Changing), CommandStatus::Ok);
+    assert_eq!(note_step(&mut placement, MoveStep::CatchingUp), CommandStatus::Fenced);
     assert_eq!(placement.end_move(1, 9, MoveEnd::Abort), CommandStatus::Invalid);
     assert_eq!(placement.end_move(1, 8, MoveEnd::Done), CommandStatus::Fenced);
     assert_eq!(placement.end_move(1, 9, MoveEnd::Done), CommandStatus::Ok);
@@ -64,11 +64,11 @@ fn completed_move_changes_the_replicas() {
 fn aborted_move_leaves_the_replicas_unchanged() {
     let mut placement = three_replicas_of_four_shards();
     let before = placement.clone();
-    assert_eq!(begin(&mut placement, 0, 1, 4), CommandStatus::Ok);
+    assert_eq!(begin_move(&mut placement, 0, 1, 4), CommandStatus::Ok);
     assert_eq!(placement.end_move(1, 9, MoveEnd::Aborted), CommandStatus::Invalid);
     assert_eq!(placement.end_move(1, 9, MoveEnd::Abort), CommandStatus::Ok);
-    assert_eq!(note(&mut placement, MoveStep::CatchingUp), CommandStatus::Ok);
-    assert_eq!(note(&mut placement, MoveStep::Changing), CommandStatus::Fenced);
+    assert_eq!(note_step(&mut placement, MoveStep::CatchingUp), CommandStatus::Ok);
+    assert_eq!(note_step(&mut placement, MoveStep::Changing), CommandStatus::Fenced);
     assert_eq!(placement.end_move(1, 9, MoveEnd::Aborted), CommandStatus::Ok);
     assert_eq!(placement, before);
 }
@@ -77,7 +77,7 @@ fn aborted_move_leaves_the_replicas_unchanged() {
 fn readmitted_node_gets_its_replicas_back_by_moves() {
     let mut placement = three_replicas_of_four_shards();
     placement.set_placement(4, &[1]);
-    assert_eq!(begin(&mut placement, 7, 2, 4), CommandStatus::Ok);
+    assert_eq!(begin_move(&mut placement, 7, 2, 4), CommandStatus::Ok);
     let before = placement.clone();
     assert!(!placement.begin_readmission(1, 20, 300), "shard 1 has another move");
     assert_eq!(placement, before);
@@ -123,8 +123,8 @@ fn ended_gateways_make_room_for_others_and_stay_ended() {
 #[test]
 fn placement_round_trips_and_truncated_bytes_are_refused() {
     let mut placement = three_replicas_of_four_shards();
-    assert_eq!(begin(&mut placement, 7, 1, 4), CommandStatus::Ok);
-    assert_eq!(note(&mut placement, MoveStep::CatchingUp), CommandStatus::Ok);
+    assert_eq!(begin_move(&mut placement, 7, 1, 4), CommandStatus::Ok);
+    assert_eq!(note_step(&mut placement, MoveStep::CatchingUp), CommandStatus::Ok);
     let mut out = BytesMut::new();
     encode_placement(&mut out, &placement);
     let bytes = out.freeze();

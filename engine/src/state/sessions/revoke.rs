@@ -1,8 +1,8 @@
 //! Applies `Revoke`, which invalidates login tokens, `Erase`, which removes a user, and
 //! `ClaimWithToken`, which is refused if its token was revoked.
 //!
-//! Sessions that were claimed before a revocation stay until they are released. So even a new
-//! leader of the shard finds the gateways that must close these connections.
+//! Sessions that were claimed before a revocation stay until they are released. So even a new shard
+//! leader can tell which gateways must close these connections.
 
 use std::sync::Arc;
 
@@ -41,7 +41,7 @@ impl ReplicatedState {
         if !self.add_revocation(context, &command.device) {
             return RevokeReply::refused(CommandStatus::Overloaded);
         }
-        let sessions = self.sessions_before(&command.device, context.position.get());
+        let sessions = self.sessions_claimed_before(&command.device, context.position.get());
         RevokeReply { status: CommandStatus::Ok, revoked_at_ms: context.now_ms, sessions }
     }
 
@@ -50,7 +50,7 @@ impl ReplicatedState {
         if !self.add_revocation(context, &user) {
             return EraseReply::refused(CommandStatus::Overloaded);
         }
-        let sessions = self.sessions_before(&user, context.position.get());
+        let sessions = self.sessions_claimed_before(&user, context.position.get());
         self.users.write(&command.user, |user| {
             let mut reply = EraseReply { sessions, ..EraseReply::refused(CommandStatus::Ok) };
             for device in user.devices_mut() {
@@ -75,8 +75,9 @@ impl ReplicatedState {
         }
     }
 
-    /// The sessions of a device, or of all devices, that were claimed before a position.
-    fn sessions_before(&self, device: &DeviceId, position: u64) -> SmallVec<[Session; 1]> {
+    /// Returns the sessions claimed before a position, for one device or for all of a user's
+    /// devices.
+    fn sessions_claimed_before(&self, device: &DeviceId, position: u64) -> SmallVec<[Session; 1]> {
         let mut sessions = self.locate(&device.user).sessions;
         sessions.retain(|session| {
             let is_addressed = [ALL_DEVICES, session.device.device].contains(&device.device);
@@ -86,8 +87,8 @@ impl ReplicatedState {
     }
 
     pub(crate) fn revoked_sessions(&self, after: u64) -> RevokedSessions {
-        // Copy the revocations, so that their lock is not held during the look-ups, where it would
-        // block `Revoke` and `Erase`.
+        // Copy the revocations, because holding their lock during the look-ups would block `Revoke`
+        // and `Erase`.
         let revocations: Vec<(u64, DeviceId)> = {
             let revocations = self.revocations.read();
             revocations
@@ -97,7 +98,7 @@ impl ReplicatedState {
         };
         let mut found = RevokedSessions { sessions: Vec::new(), settled: after };
         for (position, device) in revocations {
-            found.sessions.extend(self.sessions_before(&device, position));
+            found.sessions.extend(self.sessions_claimed_before(&device, position));
             if found.sessions.is_empty() {
                 found.settled = position;
             }

@@ -3,15 +3,15 @@
 //! ```text
 //!   chunk, 24 MiB ──▶ 1,024 large blocks of 512 slots ──▶ each can split into 8 small blocks of 64
 //! ```
-//! A block is identified by the number of its first small block. A freed block may be reused by any
-//! table.
+//! Blocks are small or large. Small blocks are numbered, and a large block has the number of the
+//! first small block in it. A freed block may be reused by any table.
 //!
 //! The memory stays mapped while the arena exists. So a reader may still use a block after another
 //! table has reused it. The reader then notices that the version of its own table has changed (see
 //! `seqlock`).
 //!
-//! When all small blocks of a large block are free, they are merged again. Otherwise their memory
-//! would be wasted once all tables have outgrown small blocks.
+//! When all small blocks of a large block are free, they are merged again. Without merging, their
+//! memory would be wasted once all tables have outgrown small blocks.
 
 use std::{
     collections::BTreeMap,

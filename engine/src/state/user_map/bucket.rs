@@ -152,7 +152,7 @@ impl LockedBucket<'_> {
 
     /// Changes the users for which `is_affected` returns true. `before_change` receives the record
     /// of each of these users before the change.
-    pub(super) fn change_affected(
+    pub(super) fn change_affected_users(
         &mut self,
         is_affected: impl Fn(&UserRecord) -> bool,
         mut before_change: impl FnMut(&[u8], &UserRecord),

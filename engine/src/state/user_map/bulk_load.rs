@@ -62,7 +62,7 @@ impl BulkLoader<'_> {
         let gateway_number = if key.has_long_name() || last_seen_ms > LAST_SEEN_MS_MAX {
             None
         } else {
-            self.gateway_number((record.gateway_id, record.incarnation))
+            self.acquire_gateway_number((record.gateway_id, record.incarnation))
         };
         let Some(gateway_number) = gateway_number else {
             let user = UserRecord::from_session(record);
@@ -87,7 +87,7 @@ impl BulkLoader<'_> {
     }
 
     /// Returns the gateway number for `incarnation`, and increments its session count.
-    fn gateway_number(&mut self, incarnation: GatewayIncarnation) -> Option<u32> {
+    fn acquire_gateway_number(&mut self, incarnation: GatewayIncarnation) -> Option<u32> {
         if let Some((number, uncounted)) = self.gateways.get_mut(&incarnation) {
             *uncounted += 1;
             return Some(*number);
@@ -105,9 +105,9 @@ impl BulkLoader<'_> {
     }
 
     fn flush(&mut self) {
-        // Update the session counts in the gateway table before storing the slots. Otherwise
-        // another thread could end some of these sessions, and free a gateway number that is still
-        // in use.
+        // Update the session counts in the gateway table before storing the slots. With the counts
+        // too low, another thread could end some of these sessions and so free a gateway number
+        // that is still in use.
         for (number, uncounted) in
             self.gateways.values_mut().filter(|(_, uncounted)| *uncounted > 0)
         {
@@ -179,23 +179,23 @@ mod tests {
     use super::*;
     use crate::limits::USER_BUCKETS;
 
-    fn record(n: u64) -> SessionRecord {
+    fn session_record(n: u64) -> SessionRecord {
         let (gateway_id, connected_at_ms) = ((n % 5) as u32, 1_000 + n);
         SessionRecord { gateway_id, incarnation: 1, connection_id: n, epoch: n, connected_at_ms }
     }
 
     fn user_with_two_devices(n: u64) -> UserRecord {
-        let mut user = UserRecord::from_session(record(n));
+        let mut user = UserRecord::from_session(session_record(n));
         user.device_or_insert(2).last_seen_ms = n;
         user
     }
 
     /// Generates short and long names from a small set, in which some buckets hold several users.
-    fn name(n: u64) -> Vec<u8> {
+    fn user_name(n: u64) -> Vec<u8> {
         vec![b'a' + (n % 26) as u8; 1 + (n % 30) as usize]
     }
 
-    fn all(map: &UserMap) -> BTreeMap<Vec<u8>, String> {
+    fn collect_users(map: &UserMap) -> BTreeMap<Vec<u8>, String> {
         let mut users = BTreeMap::new();
         for bucket in 0..USER_BUCKETS {
             map.read_bucket(bucket, |bucket| {
@@ -218,22 +218,25 @@ mod tests {
             is_ordered in any::<bool>(),
         ) {
             let (written, filled) = (UserMap::new(&[7; 16]), UserMap::new(&[7; 16]));
-            let mut users: Vec<_> = numbers.into_iter().map(|(n, is_only_session)| (name(n), n, is_only_session)).collect();
+            let mut users: Vec<_> = numbers
+                .into_iter()
+                .map(|(n, is_only_session)| (user_name(n), n, is_only_session))
+                .collect();
             if is_ordered {
                 users.sort_by_key(|(name, ..)| written.session_index.key(name).bucket);
             }
             let mut loader = filled.bulk_load();
             for (name, n, is_only_session) in &users {
                 if *is_only_session {
-                    loader.add_session(name, record(*n));
-                    written.insert(name, UserRecord::from_session(record(*n)));
+                    loader.add_session(name, session_record(*n));
+                    written.insert(name, UserRecord::from_session(session_record(*n)));
                 } else {
                     loader.add_user(name, user_with_two_devices(*n));
                     written.insert(name, user_with_two_devices(*n));
                 }
             }
             prop_assert!(loader.finish());
-            prop_assert_eq!(all(&filled), all(&written));
+            prop_assert_eq!(collect_users(&filled), collect_users(&written));
             for bucket in 0..USER_BUCKETS {
                 let totals = |map: &UserMap| {
                     map.read_bucket(bucket, |bucket| bucket.map(|bucket| bucket.totals()))
@@ -246,12 +249,16 @@ mod tests {
             for (name, ..) in &users {
                 filled.write(name, |user| *user = UserRecord::default());
             }
-            prop_assert!(all(&filled).is_empty());
+            prop_assert!(collect_users(&filled).is_empty());
             let Some((name, n, _)) = users.first() else { return Ok(()) };
             for case in 0..3 {
                 let mut loader = filled.bulk_load();
                 for is_session in [case % 2 == 0, case == 0] {
-                    if is_session { loader.add_session(name, record(*n)) } else { loader.add_user(name, user_with_two_devices(*n)) }
+                    if is_session {
+                        loader.add_session(name, session_record(*n))
+                    } else {
+                        loader.add_user(name, user_with_two_devices(*n))
+                    }
                 }
                 prop_assert!(!loader.finish(), "the same user twice");
                 filled.write(name, |user| *user = UserRecord::default());

@@ -4,8 +4,9 @@
 //!   writer   version + 1 (odd) │ release fence │ write words │ version + 1 (even), release
 //!   reader   version, acquire │ read words │ acquire fence │ version again
 //! ```
-//! The words that a reader has read are consistent if the version was even and is unchanged.
-//! Otherwise the reader discards them. Readers write nothing, so they do not slow each other down.
+//! The words that a reader has read are consistent if the version was even and is unchanged. If the
+//! version was odd or has changed, the reader discards them. Readers write nothing, so they do not
+//! slow each other down.
 //!
 //! Why the fences are needed: if a reader reads a word of an unfinished write, its acquire fence
 //! synchronises with the writer's release fence. The second load of the version then returns the
@@ -19,9 +20,9 @@
 //!
 //! A write may detach memory from the structure that the version guards, for example when a table
 //! moves to larger blocks. A reader that began before this write may still read the detached words.
-//! These words may be reused for any purpose, provided that a release fence is executed after the
-//! end of the write and before the first new value is stored. If that reader reads a new value, it
-//! also reads the changed version, for the same reason as above. `Arena::take` and
+//! These words may be reused for any purpose, but only after a release fence. The fence must come
+//! after the write has ended and before the first new value is stored. If that reader reads a new
+//! value, it also reads the changed version, for the same reason as above. `Arena::take` and
 //! `GatewayTable::acquire` have this fence.
 
 use std::sync::atomic::{self, AtomicU64, Ordering};

@@ -4,8 +4,8 @@
 //!   slot ──side index──▶ single messages, side by side      no allocation for each
 //!                   └──▶ pointers to queues of two or more
 //! ```
-//! A mailbox moves between these two tables as it grows and shrinks. The lowest bit of its side
-//! index says in which table it is. The lock of the bucket guards both tables.
+//! A mailbox moves between these two tables as it grows and shrinks. The lowest bit of the
+//! mailbox's side index selects the table. The lock of the bucket guards both tables.
 
 use super::{slab::Slab, slot::SIDE_INDEX_MAX};
 use crate::state::users::{Mailbox, MessageQueue, QueuedMessage};

@@ -14,8 +14,8 @@
 //! - *Side index*: refers to the user's mailbox or long name in the `side_table`. The slot stores
 //!   the index plus 1, or 0 if the user has neither.
 //!
-//! A slot is free if its first word is 0. The first word of an occupied slot contains the length of
-//! the name, which is never 0.
+//! A slot is free if its first word is 0. In an occupied slot, the first word contains the name's
+//! length, which is never 0.
 //!
 //! Users with further devices, a push token or published keys do not fit a slot.
 
@@ -78,9 +78,9 @@ impl SlotKey {
         let rest = xxh3_64(name).rotate_left(SHARDS_MAX.ilog2());
         let bucket = (rest >> (u64::BITS - USER_BUCKETS.ilog2())) as usize;
         let sort_hash = (rest << USER_BUCKETS.ilog2()) & SORT_HASH_MASK;
-        let (length, name) = match short_name_words(name) {
+        let (length, name) = match pack_short_name(name) {
             Some(words) => (name.len() as u64, words),
-            None => (LONG_NAME_LENGTH, long_name_hash(name, secret())),
+            None => (LONG_NAME_LENGTH, hash_long_name(name, secret())),
         };
         Self { bucket, hash_and_length: sort_hash | length, name }
     }
@@ -96,7 +96,7 @@ impl SlotKey {
 
 /// The name in two words, padded with zeros. `None` if it is empty or longer than 16 bytes.
 #[inline]
-fn short_name_words(name: &[u8]) -> Option<[u64; 2]> {
+fn pack_short_name(name: &[u8]) -> Option<[u64; 2]> {
     // Most names have exactly 16 bytes. This branch avoids a copy of variable length.
     if let Ok(name) = <&[u8; SHORT_NAME_BYTES]>::try_from(name) {
         let (words, _) = name.as_chunks::<8>();
@@ -109,7 +109,7 @@ fn short_name_words(name: &[u8]) -> Option<[u64; 2]> {
 }
 
 #[cold]
-fn long_name_hash(name: &[u8], [key0, key1]: [u64; 2]) -> [u64; 2] {
+fn hash_long_name(name: &[u8], [key0, key1]: [u64; 2]) -> [u64; 2] {
     let hash = SipHasher13::new_with_keys(key0, key1).hash(name);
     [hash.h1, hash.h2]
 }

@@ -10,9 +10,9 @@
 //! the user (linear probing). Because the slots are sorted, the search for a missing user ends at
 //! the first higher hash, and growing the table is one sequential copy.
 //!
-//! The table grows by a twelfth at a time, so it is between four fifths and seven eighths full. It
-//! is rebuilt in new blocks, and then the head is changed. Until the head changes, readers use the
-//! old blocks.
+//! The table grows by a twelfth at a time, so it is between four fifths and seven eighths full. To
+//! grow, it is rebuilt in new blocks. Then its *head*, which lists the blocks, is changed. Until
+//! the head changes, readers use the old blocks.
 //!
 //! Only the holder of the bucket's lock changes the table. Readers without the lock check the
 //! version (see `seqlock`).
@@ -129,8 +129,8 @@ impl<'a> SlotTable<'a> {
     /// changed.
     ///
     /// Nearly every user is within a few slots after its home. So these slots are compared first,
-    /// without a branch. The processor then has no branch to mispredict, and can begin the next
-    /// look-up of a batch while it waits for the memory of the current look-up.
+    /// without a branch. With no branch to mispredict, the processor can begin a batch's next
+    /// look-up while the current one still waits for memory.
     #[inline]
     pub(super) fn find_for_reader(self, key: &SlotKey) -> Option<&'a SlotWords> {
         let layout = self.layout();

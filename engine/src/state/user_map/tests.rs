@@ -25,7 +25,7 @@ fn session(gateway_id: u32, number: u64) -> SessionRecord {
     }
 }
 
-fn encoded(user: &UserRecord) -> Vec<u8> {
+fn encode_to_bytes(user: &UserRecord) -> Vec<u8> {
     let mut bytes = BytesMut::new();
     encode_user(&mut bytes, b"", user, None);
     bytes.to_vec()
@@ -33,7 +33,7 @@ fn encoded(user: &UserRecord) -> Vec<u8> {
 
 /// Generates short names, names of the maximum short length, and long names. The set is small, so
 /// that test steps often hit the same user.
-fn name(number: u16) -> Vec<u8> {
+fn user_name(number: u16) -> Vec<u8> {
     let length = [3, 16, 17, 36, 64][usize::from(number % 5)];
     let mut name = vec![b'-'; length];
     name[..2].copy_from_slice(&number.to_be_bytes());
@@ -51,7 +51,7 @@ enum UserStep {
     Remove(u16),
 }
 
-fn step() -> impl Strategy<Value = UserStep> {
+fn any_step() -> impl Strategy<Value = UserStep> {
     let user = 0_u16..400;
     prop_oneof![
         9 => (user.clone(), 1_u16..3, 1_u32..5).prop_map(|(u, d, g)| UserStep::Claim(u, 1 + d / 2, g)),
@@ -64,7 +64,7 @@ fn step() -> impl Strategy<Value = UserStep> {
     ]
 }
 
-fn change(user: &mut UserRecord, step: &UserStep, number: u64) {
+fn apply_step(user: &mut UserRecord, step: &UserStep, number: u64) {
     match *step {
         UserStep::Claim(_, device, gateway) => {
             let device = user.device_or_insert(device);
@@ -115,13 +115,13 @@ fn assert_equals_model(map: &UserMap, model: &BTreeMap<Vec<u8>, UserRecord>) {
     for index in 0..USER_BUCKETS {
         map.read_bucket(index, |bucket| {
             let Some(bucket) = bucket else { return };
-            bucket.for_each(|name, user| drop(seen.insert(name.to_vec(), encoded(user))));
+            bucket.for_each(|name, user| drop(seen.insert(name.to_vec(), encode_to_bytes(user))));
             totals = UserTotals::plus(totals, bucket.totals());
         });
         assert!(map.session_index().table(index).is_consistent());
     }
     let expected_users: BTreeMap<_, _> =
-        model.iter().map(|(name, user)| (name.clone(), encoded(user))).collect();
+        model.iter().map(|(name, user)| (name.clone(), encode_to_bytes(user))).collect();
     assert_eq!(seen, expected_users);
     model.values().for_each(|user| {
         expected = UserTotals::plus(expected, user.totals());
@@ -134,24 +134,27 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
     #[test]
     fn user_map_behaves_as_an_ordinary_map(
-        steps in proptest::collection::vec(step(), 0..1_200),
+        steps in proptest::collection::vec(any_step(), 0..1_200),
     ) {
         let (map, mut model) = (UserMap::new(&[3; 16]), BTreeMap::<Vec<u8>, UserRecord>::new());
         for (number, step) in steps.iter().enumerate() {
-            let (name, number) = (name(step.user()), number as u64 + 1);
+            let (name, number) = (user_name(step.user()), number as u64 + 1);
             let mut user = model.remove(&name).unwrap_or_default();
-            change(&mut user, step, number);
+            apply_step(&mut user, step, number);
             if !user.prune() {
                 model.insert(name.clone(), user);
             }
-            map.write(&name, |user| change(user, step, number));
+            map.write(&name, |user| apply_step(user, step, number));
             let kept = model.get(&name);
-            prop_assert_eq!(map.read(&name, |user| user.map(encoded)), kept.map(encoded));
+            prop_assert_eq!(
+                map.read(&name, |user| user.map(encode_to_bytes)),
+                kept.map(encode_to_bytes)
+            );
             let connected = kept.and_then(|user| user.device(1)?.session);
             prop_assert_eq!(primary_session(&map, &name), connected);
         }
         assert_equals_model(&map, &model);
-        let names: Vec<Vec<u8>> = (0..400).map(name).collect();
+        let names: Vec<Vec<u8>> = (0..400).map(user_name).collect();
         let names: Vec<&[u8]> = names.iter().map(Vec::as_slice).collect();
         let mut batch = Vec::new();
         map.session_index().look_up_batch(&names, |name, answer| batch.push((name.to_vec(), answer)));
@@ -161,7 +164,7 @@ proptest! {
     }
 }
 
-fn claim(map: &UserMap, name: &[u8], number: u64) {
+fn claim_session(map: &UserMap, name: &[u8], number: u64) {
     map.write(name, |user| {
         let device = user.device_or_insert(1);
         device.session = Some(session(1, number));
@@ -175,7 +178,7 @@ fn bucket_grows_from_small_to_large_blocks_and_frees_them() {
     let in_first = |n: &u64| map.session_index().key(&n.to_be_bytes()).bucket == 0;
     let names: Vec<u64> = (0..6_000_000).filter(in_first).collect();
     assert!(names.len() > 5_000);
-    names.iter().for_each(|n| claim(&map, &n.to_be_bytes(), *n));
+    names.iter().for_each(|n| claim_session(&map, &n.to_be_bytes(), *n));
     assert!(map.session_index().table(0).is_consistent());
     assert!(names.iter().all(|n| primary_session(&map, &n.to_be_bytes()) == Some(session(1, *n))));
     for n in &names {
@@ -219,7 +222,7 @@ fn readers_never_see_a_mix_of_two_sessions() {
                 let mut n = thread;
                 while !is_done.load(Relaxed) {
                     n = (n + 7) % USERS;
-                    let name = name(n);
+                    let name = user_name(n);
                     if let Some(found) = primary_session(map, name.as_flattened()) {
                         assert_eq!(found.connection_id % USERS, n, "session of another user");
                         let round = found.connection_id / USERS;
@@ -233,8 +236,8 @@ fn readers_never_see_a_mix_of_two_sessions() {
         for round in 1..=ROUNDS {
             for n in 0..USERS {
                 let removed = (n + USERS / 2) % USERS;
-                map.write(name(removed).as_flattened(), |user| *user = UserRecord::default());
-                map.write(name(n).as_flattened(), |user| {
+                map.write(user_name(removed).as_flattened(), |user| *user = UserRecord::default());
+                map.write(user_name(n).as_flattened(), |user| {
                     let device = user.device_or_insert(1);
                     device.last_seen_ms = round;
                     device.session = Some(SessionRecord {

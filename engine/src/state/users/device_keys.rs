@@ -26,7 +26,7 @@ pub(crate) struct DeviceKeys {
     claims: Vec<KeyClaim>,
 }
 
-/// Keyed hashes of the user that claims a key, and of the whole claim.
+/// Identifies a claim by two keyed hashes: one of the claiming user, and one of the whole claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct KeyClaim {
     user: u32,

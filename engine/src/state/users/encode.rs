@@ -22,8 +22,8 @@ use crate::{
 const HAS_SESSION: u8 = 1;
 const HAS_PUSH_TOKEN: u8 = 2;
 const HAS_MESSAGES: u8 = 4;
-/// The encoding contains the time at which the device was last seen. Without this flag, that time
-/// is the beginning of the device's session.
+/// Set if the device's last-seen time is encoded. Without this flag, the device was last seen when
+/// its session began.
 const HAS_LAST_SEEN: u8 = 8;
 /// The user was erased while the device had a session.
 const IS_ERASED: u8 = 16;
@@ -151,8 +151,8 @@ pub(crate) fn put_location(bytes: &mut BytesMut, offset: usize, location: Messag
 /// Parameters for decoding users.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct UserDecodeContext {
-    /// Whether messages have a location. If false, each message gets the location `Expired`, until
-    /// the caller sets the real one.
+    /// Whether the encoding contains message locations. If false, each message gets the location
+    /// `Expired`, until the caller sets the real one.
     pub(crate) has_locations: bool,
     /// The highest valid epoch and seq.
     pub(crate) last_position: u64,

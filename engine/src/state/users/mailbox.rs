@@ -5,8 +5,8 @@
 //!   One   the message itself                      40 bytes, in the mailbox
 //!   Many  ──▶ array │ usage │ earliest expiry     64 bytes, and 40 for each message
 //! ```
-//! Most mailboxes have at most one message, and such a mailbox needs no allocation. Its usage and
-//! expiry are computed from the message.
+//! Most mailboxes have at most one message, and such a mailbox needs no allocation. It stores no
+//! usage or expiry either, because both follow from the message.
 
 mod message_queue;
 mod usage;
@@ -150,9 +150,9 @@ impl Mailbox {
                 <= rules.mailbox_bytes_max / u64::from(divisor)
     }
 
-    /// Drops the oldest content messages until a new message with a body of this length is within
-    /// the limits. Returns the number of dropped messages. Drops nothing if the body is too large
-    /// even for an empty mailbox.
+    /// Drops the oldest content messages until a new body of this length fits the limits. Returns
+    /// the number of dropped messages. Drops nothing if the body is too large even for an empty
+    /// mailbox.
     ///
     /// Receipts have limits of their own, so dropping them would make no room.
     pub(crate) fn drop_oldest(&mut self, body_len: usize, rules: &Rules) -> u32 {
@@ -169,8 +169,8 @@ impl Mailbox {
         dropped
     }
 
-    /// Drops the message at `index`. Moves the messages before it instead of the messages after it,
-    /// because `index` is near the front.
+    /// Drops the message at `index`. Closes the gap by shifting the earlier messages, because
+    /// `index` is near the front.
     fn drop_at(&mut self, index: usize) {
         if let Some(up_to_index) = self.as_mut_slice().get_mut(..=index) {
             up_to_index.rotate_right(1);

@@ -118,7 +118,7 @@ impl UserRecord {
         self.device_list.as_deref()
     }
 
-    /// Version of the list of devices; 0 if there is none.
+    /// Version of the device list; 0 if there is none.
     pub(crate) fn device_list_version(&self) -> u64 {
         self.device_list.as_ref().map_or(0, |list| list.version)
     }
@@ -146,7 +146,7 @@ impl UserRecord {
         totals
     }
 
-    /// A lower bound of the earliest expiry of the user's messages.
+    /// None of the user's messages expires before this time.
     pub(crate) fn next_expiry_ms(&self) -> u64 {
         let expiries = self.devices.iter().map(|device| device.mailbox.next_expiry_ms());
         expiries.min().unwrap_or(u64::MAX)

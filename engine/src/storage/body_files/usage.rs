@@ -7,7 +7,8 @@ use foldhash::fast::FixedState;
 use super::format::stored_bytes;
 use crate::state::{MessageLocation, QueuedMessage, UserRecord};
 
-/// The bytes in use of each body file, by file number. Files without queued messages are absent.
+/// How many bytes are in use in each body file, by file number. Files without queued messages are
+/// absent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BodyFileUsage {
     bytes: BTreeMap<u32, u64>,

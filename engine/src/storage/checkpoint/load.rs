@@ -76,7 +76,7 @@ fn load_users(
     // Each thread takes neighbouring sections, because two threads contend when they add users to
     // the same bucket.
     let mut shares = sections.chunks(sections.len().div_ceil(threads).max(1));
-    let load = |share: &[SectionHead]| load_share(index, share, state);
+    let load = |share: &[SectionHead]| load_sections(index, share, state);
     thread::scope(|scope| {
         let own_share = shares.next().unwrap_or(&[]);
         let workers: Vec<_> = shares.map(|share| scope.spawn(move || load(share))).collect();
@@ -88,7 +88,7 @@ fn load_users(
     })
 }
 
-fn load_share(
+fn load_sections(
     index: &SectionIndex,
     sections: &[SectionHead],
     state: &ReplicatedState,

@@ -27,7 +27,7 @@ pub(crate) struct SectionIndex {
 impl SectionIndex {
     /// Locates every section. The file must end with the end section.
     pub(crate) fn new(bytes: Bytes, kind: FileKind) -> Result<Self, SectionError> {
-        let header = bytes.first_chunk::<9>().ok_or(damaged(0, CUT_OFF))?;
+        let header = bytes.first_chunk::<9>().ok_or(damage_error(0, CUT_OFF))?;
         read_part(header, 0)?;
         kind.check(*header)?;
         let (mut offset, mut heads) = (header.len(), Vec::new());
@@ -41,10 +41,10 @@ impl SectionIndex {
             let index = Self { bytes, heads };
             let count = u32::try_from(index.heads.len()).unwrap_or(u32::MAX);
             if index.payload(&head)? != count.to_le_bytes()[..] {
-                return Err(damaged(offset, WRONG_COUNT));
+                return Err(damage_error(offset, WRONG_COUNT));
             }
             if index.bytes.len() != offset + HEAD_BYTES + head.len as usize {
-                return Err(damaged(offset, "data follows the end section"));
+                return Err(damage_error(offset, "data follows the end section"));
             }
             return Ok(index);
         }
@@ -57,7 +57,7 @@ impl SectionIndex {
         let payload = self.bytes.slice(start..start + len as usize);
         read_part(&payload, start)?;
         if section_crc(kind, len, &payload) != crc {
-            return Err(damaged(offset, CRC_MISMATCH));
+            return Err(damage_error(offset, CRC_MISMATCH));
         }
         Ok(payload)
     }
@@ -66,15 +66,15 @@ impl SectionIndex {
 impl SectionHead {
     fn read(bytes: &Bytes, offset: usize) -> Result<Self, SectionError> {
         let rest = bytes.get(offset..).unwrap_or(&[]);
-        let head = rest.first_chunk::<HEAD_BYTES>().ok_or(damaged(offset, CUT_OFF))?;
+        let head = rest.first_chunk::<HEAD_BYTES>().ok_or(damage_error(offset, CUT_OFF))?;
         read_part(head, offset)?;
         let [kind, l0, l1, l2, l3, c0, c1, c2, c3] = *head;
         let len = u32::from_le_bytes([l0, l1, l2, l3]);
         if len as usize > SECTION_BYTES_MAX {
-            return Err(damaged(offset, TOO_LONG));
+            return Err(damage_error(offset, TOO_LONG));
         }
         if rest.len() < HEAD_BYTES + len as usize {
-            return Err(damaged(offset, CUT_OFF));
+            return Err(damage_error(offset, CUT_OFF));
         }
         Ok(Self { offset, kind, len, crc: u32::from_le_bytes([c0, c1, c2, c3]) })
     }
@@ -86,6 +86,6 @@ fn read_part(part: &[u8], offset: usize) -> Result<(), SectionError> {
     read_pages(part).map_err(|source| SectionError::Io { at: offset as u64, source })
 }
 
-fn damaged(offset: usize, reason: &'static str) -> SectionError {
+fn damage_error(offset: usize, reason: &'static str) -> SectionError {
     SectionError::Damaged { at: offset as u64, reason }
 }

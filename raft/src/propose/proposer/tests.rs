@@ -62,8 +62,8 @@ impl EntrySink for TestSink {
         let reader = EntryReader::new(entry).expect("an entry");
         self.stamps.lock().push(reader.stamp_ms());
         let numbers: Vec<u64> =
-            reader.map(|decoded| number(&decoded.expect("a command").command)).collect();
-        let replies = numbers.iter().map(|number| reply(*number)).collect();
+            reader.map(|decoded| number_of(&decoded.expect("a command").command)).collect();
+        let replies = numbers.iter().map(|number| numbered_reply(*number)).collect();
         self.entries.lock().push(numbers);
         let commits = self.commits.clone();
         EntryInFlight {
@@ -76,7 +76,7 @@ impl EntrySink for TestSink {
     }
 }
 
-fn command(number: u64) -> Command {
+fn numbered_command(number: u64) -> Command {
     Command::Ack(Ack {
         device: DeviceId::new("alice", 1),
         epoch: 0,
@@ -97,14 +97,14 @@ fn large_command(bytes: usize) -> Command {
     })
 }
 
-fn number(command: &Command) -> u64 {
+fn number_of(command: &Command) -> u64 {
     match command {
         Command::Ack(ack) => ack.up_to_seq,
         _ => 0,
     }
 }
 
-fn reply(number: u64) -> Reply {
+fn numbered_reply(number: u64) -> Reply {
     Reply::Acked(AckReply { status: CommandStatus::Ok, ack_floor: number, removed: 0 })
 }
 
@@ -128,7 +128,7 @@ fn proposer_without_peer_clocks(
     (Arc::new(Proposer::new(log_time, BOUNDS)), clocks)
 }
 
-fn proposer(bounds: QueueBounds) -> Arc<Proposer> {
+fn new_proposer(bounds: QueueBounds) -> Arc<Proposer> {
     let clock = Arc::new(ManualClock::at_unix_ms(1_000));
     let clocks = Arc::new(ClusterClocks::without_peers(clock));
     Arc::new(Proposer::new(Arc::new(LogTime::new(clocks, 0)), bounds))
@@ -136,14 +136,14 @@ fn proposer(bounds: QueueBounds) -> Arc<Proposer> {
 
 #[tokio::test]
 async fn proposals_made_while_an_entry_is_in_flight_share_the_next_one() {
-    let (proposer, sink) = (proposer(BOUNDS), TestSink::new(0));
-    let first = proposer.propose(vec![command(0)]).expect("room");
+    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(0));
+    let first = proposer.propose(vec![numbered_command(0)]).expect("room");
     let run = tokio::spawn(proposer.clone().run(sink.clone()));
     while sink.entries.lock().is_empty() {
         tokio::task::yield_now().await;
     }
     let rest: Vec<_> =
-        (1..=100).map(|n| proposer.propose(vec![command(n)]).expect("room")).collect();
+        (1..=100).map(|n| proposer.propose(vec![numbered_command(n)]).expect("room")).collect();
     sink.commits.add_permits(2);
     assert_eq!(ack_floors(&first.await.expect("applied")), [0]);
     for (proposed, n) in rest.into_iter().zip(1..) {
@@ -157,11 +157,15 @@ async fn proposals_made_while_an_entry_is_in_flight_share_the_next_one() {
 
 #[tokio::test]
 async fn the_order_of_calls_is_the_order_in_the_log() {
-    let (proposer, sink) = (proposer(BOUNDS), TestSink::new(10_000));
+    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(10_000));
     tokio::spawn(proposer.clone().run(sink.clone()));
     let mut answers = Vec::new();
     for n in 0..500u64 {
-        answers.push(proposer.propose(vec![command(2 * n), command(2 * n + 1)]).expect("room"));
+        answers.push(
+            proposer
+                .propose(vec![numbered_command(2 * n), numbered_command(2 * n + 1)])
+                .expect("room"),
+        );
         if n % 7 == 0 {
             tokio::task::yield_now().await;
         }
@@ -176,13 +180,13 @@ async fn the_order_of_calls_is_the_order_in_the_log() {
 #[tokio::test]
 async fn a_full_queue_refuses_a_proposal_as_a_whole_and_says_when_to_retry() {
     let bounds = QueueBounds { commands_max: 10, bytes_max: 1 << 20 };
-    let proposer = proposer(bounds);
-    let _first = proposer.propose((0..8).map(command).collect()).expect("room");
-    let refused = proposer.propose((8..11).map(command).collect()).expect_err("11 > 10");
+    let proposer = new_proposer(bounds);
+    let _first = proposer.propose((0..8).map(numbered_command).collect()).expect("room");
+    let refused = proposer.propose((8..11).map(numbered_command).collect()).expect_err("11 > 10");
     assert!(matches!(refused.reason, OverloadReason::QueueFull { commands: 8, .. }), "{refused}");
     assert!(refused.retry_after >= limits::OVERLOADED_RETRY_MIN);
     assert!(refused.retry_after <= limits::OVERLOADED_RETRY_MAX);
-    let _fits = proposer.propose((8..10).map(command).collect()).expect("10 fit");
+    let _fits = proposer.propose((8..10).map(numbered_command).collect()).expect("10 fit");
     assert_eq!((proposer.stats().waiting_items, proposer.stats().overloaded), (10, 1));
 
     let proposer = self::proposer(QueueBounds { commands_max: 10, bytes_max: 100_000 });
@@ -193,21 +197,21 @@ async fn a_full_queue_refuses_a_proposal_as_a_whole_and_says_when_to_retry() {
 #[tokio::test]
 async fn committed_entries_make_room_in_the_queue() {
     let bounds = QueueBounds { commands_max: 2, bytes_max: 1 << 20 };
-    let (proposer, sink) = (proposer(bounds), TestSink::new(10));
-    let first = proposer.propose(vec![command(0), command(1)]).expect("room");
-    proposer.propose(vec![command(2)]).expect_err("full");
+    let (proposer, sink) = (new_proposer(bounds), TestSink::new(10));
+    let first = proposer.propose(vec![numbered_command(0), numbered_command(1)]).expect("room");
+    proposer.propose(vec![numbered_command(2)]).expect_err("full");
     tokio::spawn(proposer.clone().run(sink));
     first.await.expect("applied");
     assert_eq!(proposer.stats().waiting_items, 0);
-    proposer.propose(vec![command(2)]).expect("room again").await.expect("applied");
+    proposer.propose(vec![numbered_command(2)]).expect("room again").await.expect("applied");
 }
 
 #[tokio::test]
 async fn an_entry_is_retried_until_the_lease_is_confirmed() {
-    let (proposer, sink) = (proposer(BOUNDS), TestSink::new(10));
+    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(10));
     sink.lease_refusals.store(3, Ordering::SeqCst);
     tokio::spawn(proposer.clone().run(sink.clone()));
-    let proposed = proposer.propose(vec![command(5)]).expect("room");
+    let proposed = proposer.propose(vec![numbered_command(5)]).expect("room");
     assert_eq!(ack_floors(&proposed.await.expect("applied")), [5]);
     assert_eq!(proposer.stats().lease_retries, 3);
     assert_eq!(sink.entry_sizes(), [1]);
@@ -215,20 +219,20 @@ async fn an_entry_is_retried_until_the_lease_is_confirmed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_gets_no_lease_does_not_count_as_a_leader() {
-    let (proposer, sink) = (proposer(BOUNDS), TestSink::new(10));
+    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(10));
     sink.lease_refusals.store(usize::MAX, Ordering::SeqCst);
     tokio::spawn(proposer.clone().run(sink));
-    let proposed = proposer.propose(vec![command(5)]).expect("room");
+    let proposed = proposer.propose(vec![numbered_command(5)]).expect("room");
     assert_eq!(proposed.await, Err(ProposeError::NotLeader { leader: None }));
 }
 
 #[tokio::test]
 async fn a_proposal_that_spans_entries_gets_all_replies_at_once() {
-    let (proposer, sink) = (proposer(BOUNDS), TestSink::new(10));
+    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(10));
     let mut commands: Vec<Command> = (0..40).map(|_| large_command(60_000)).collect();
-    commands.extend((1..=3).map(command));
+    commands.extend((1..=3).map(numbered_command));
     let proposed = proposer.propose(commands).expect("room");
-    let small = proposer.propose(vec![command(9)]).expect("room");
+    let small = proposer.propose(vec![numbered_command(9)]).expect("room");
     tokio::spawn(proposer.clone().run(sink.clone()));
     let replies = proposed.await.expect("applied");
     assert_eq!(ack_floors(&replies[40..]), [1, 2, 3]);
@@ -242,13 +246,16 @@ async fn a_proposal_that_spans_entries_gets_all_replies_at_once() {
 #[test]
 fn replies_are_in_order_although_entries_complete_out_of_order() {
     let (slot, mut replies) = PendingReplies::new();
-    let commands = [vec![command(1)], vec![large_command(60_000); 20], vec![command(2)]].concat();
+    let commands =
+        [vec![numbered_command(1)], vec![large_command(60_000); 20], vec![numbered_command(2)]]
+            .concat();
     let mut queued = VecDeque::from([QueuedProposal::new(commands, slot)]);
     let entry = || fill_entry(&mut queued, EntryBuilder::new(1), limits::ENTRY_BYTES_MAX).0;
     let entries: Vec<FilledEntry> = std::iter::from_fn(entry).collect();
     assert_eq!(entries.iter().map(|entry| entry.commands).collect::<Vec<_>>(), [18, 4]);
     let mut numbers = 0..22;
-    let outcome = |entry: &FilledEntry| numbers.by_ref().take(entry.commands).map(reply).collect();
+    let outcome =
+        |entry: &FilledEntry| numbers.by_ref().take(entry.commands).map(numbered_reply).collect();
     let outcomes: Vec<Vec<Reply>> = entries.iter().map(outcome).collect();
     for (entry, outcome) in entries.into_iter().zip(outcomes).rev() {
         assert!((&mut replies).now_or_never().is_none());
@@ -260,11 +267,11 @@ fn replies_are_in_order_although_entries_complete_out_of_order() {
 
 #[tokio::test]
 async fn no_part_of_a_proposal_is_submitted_after_a_failed_one() {
-    let (proposer, sink) = (proposer(BOUNDS), TestSink::new(10));
+    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(10));
     sink.not_leader_after.store(1, Ordering::SeqCst);
     let proposed =
         proposer.propose((0..60).map(|_| large_command(60_000)).collect()).expect("room");
-    let behind = proposer.propose(vec![command(9)]).expect("room");
+    let behind = proposer.propose(vec![numbered_command(9)]).expect("room");
     tokio::spawn(proposer.clone().run(sink.clone()));
     // The first entry of the proposal was applied, so the error must not say that nothing was
     // applied.
@@ -276,9 +283,10 @@ async fn no_part_of_a_proposal_is_submitted_after_a_failed_one() {
 
 #[tokio::test]
 async fn a_command_beyond_its_limits_fails_only_its_own_proposal() {
-    let (proposer, sink) = (proposer(BOUNDS), TestSink::new(10));
-    let proposed = proposer.propose(vec![command(1), large_command(2 << 20)]).expect("answered");
-    let behind = proposer.propose(vec![command(9)]).expect("room");
+    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(10));
+    let proposed =
+        proposer.propose(vec![numbered_command(1), large_command(2 << 20)]).expect("answered");
+    let behind = proposer.propose(vec![numbered_command(9)]).expect("room");
     tokio::spawn(proposer.clone().run(sink.clone()));
     let refused = proposed.await;
     assert!(matches!(refused, Err(ProposeError::Refused { index: 1, .. })), "{refused:?}");
@@ -289,12 +297,12 @@ async fn a_command_beyond_its_limits_fails_only_its_own_proposal() {
 
 #[tokio::test]
 async fn closing_fails_queued_proposals() {
-    let (proposer, sink) = (proposer(BOUNDS), TestSink::new(10));
-    let waiting = proposer.propose(vec![command(1)]).expect("room");
+    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(10));
+    let waiting = proposer.propose(vec![numbered_command(1)]).expect("room");
     proposer.close();
     proposer.clone().run(sink).await;
     assert_eq!(waiting.await, Err(ProposeError::Stopped));
-    let late = proposer.propose(vec![command(2)]).expect("taken");
+    let late = proposer.propose(vec![numbered_command(2)]).expect("taken");
     assert_eq!(late.await, Err(ProposeError::Stopped));
     assert_eq!(proposer.propose(Vec::new()).expect("empty").await, Ok(Vec::new()));
 }
@@ -306,14 +314,14 @@ async fn a_single_wrong_clock_stamps_no_entry_of_a_new_group() {
     let (proposer, clocks) = proposer_without_peer_clocks(&clock, 0);
     let sink = TestSink::new(1);
     tokio::spawn(proposer.clone().run(sink.clone()));
-    let refused = proposer.propose(vec![command(0)]).expect("room").await;
+    let refused = proposer.propose(vec![numbered_command(0)]).expect("room").await;
     assert_eq!(refused, Err(ProposeError::NotLeader { leader: None }));
     assert!(sink.stamps.lock().is_empty());
 
     // The refused proposal did not advance log time.
     clock.set_unix_ms(NOON);
     clocks.set_peers(Some(&BTreeSet::new()));
-    proposer.propose(vec![command(1)]).expect("room").await.expect("applied");
+    proposer.propose(vec![numbered_command(1)]).expect("room").await.expect("applied");
     assert_eq!(*sink.stamps.lock(), [NOON]);
 }
 
@@ -326,7 +334,7 @@ async fn after_a_night_of_downtime_no_entry_is_stamped_before_the_time_is_known(
     let (proposer, clocks) = proposer_without_peer_clocks(&clock, MORNING - 8 * 3_600_000);
     let sink = TestSink::new(1);
     tokio::spawn(proposer.clone().run(sink.clone()));
-    let waiting = proposer.propose(vec![command(0)]).expect("room");
+    let waiting = proposer.propose(vec![numbered_command(0)]).expect("room");
     tokio::time::sleep(limits::LEASE_RETRY_PAUSE).await;
     clocks.set_peers(Some(&BTreeSet::new()));
     waiting.await.expect("applied");
@@ -335,24 +343,24 @@ async fn after_a_night_of_downtime_no_entry_is_stamped_before_the_time_is_known(
 
 #[tokio::test(start_paused = true)]
 async fn proposals_fail_in_bounded_time_while_there_is_no_quorum() {
-    let (proposer, sink) = (proposer(BOUNDS), TestSink::new(0));
+    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(0));
     tokio::spawn(proposer.clone().run(sink.clone()));
-    let submitted = proposer.propose(vec![command(1)]).unwrap();
+    let submitted = proposer.propose(vec![numbered_command(1)]).unwrap();
     // Wait until the proposal is submitted, so that the next proposal goes into another entry.
     while sink.entry_sizes().is_empty() {
         tokio::task::yield_now().await;
     }
-    let behind = proposer.propose(vec![command(2)]).unwrap();
+    let behind = proposer.propose(vec![numbered_command(2)]).unwrap();
     assert_eq!(submitted.await, Err(ProposeError::OutcomeUnknown));
     assert_eq!(behind.await, Err(ProposeError::NotLeader { leader: None }));
-    let later = proposer.propose(vec![command(3)]).unwrap();
+    let later = proposer.propose(vec![numbered_command(3)]).unwrap();
     assert_eq!(later.await, Err(ProposeError::NotLeader { leader: None }));
     assert_eq!((proposer.stats().waiting_items, proposer.stats().waiting_bytes), (0, 0));
     // The quorum returns: the entry commits, and proposals succeed again.
     sink.commits.add_permits(10);
     let applied = async {
         loop {
-            match proposer.propose(vec![command(4)]).unwrap().await {
+            match proposer.propose(vec![numbered_command(4)]).unwrap().await {
                 Ok(replies) => return replies,
                 Err(error) => assert_eq!(error, ProposeError::NotLeader { leader: None }),
             }

@@ -27,7 +27,7 @@ impl ElectionSafety {
     }
 
     /// The number of terms with a leader.
-    pub fn elections(&self) -> u64 {
+    pub fn election_count(&self) -> u64 {
         self.leaders.len() as u64
     }
 }

@@ -1,5 +1,5 @@
-//! Log time: no replica applies a stamp that is ahead of the median of all clocks. The inaccuracy
-//! of the clock exchange is tolerated.
+//! Log time: no replica applies a stamp that is ahead of the median of all clocks. The check allows
+//! for the error of reading a peer's clock.
 
 use switchboard_raft::limits::{CLOCK_ANSWER_WAIT_MAX, CLOCK_JUMP_MAX_MS};
 

@@ -1,4 +1,4 @@
-//! No missed message: an enqueue returns the session of the newest claim before the enqueue.
+//! No missed message: an enqueue returns the most recently claimed session.
 //!
 //! If an enqueue returns no session, every later claim comes after the message in the log. The
 //! device that claims therefore finds the message with its first fetch.

@@ -29,15 +29,15 @@ impl Simulation {
         self.trace_event(format_args!("{fault:?}"));
         match fault {
             SimFault::Isolate { node, prefer_leader, neighbour } => {
-                self.cut_off(self.target(node, prefer_leader), neighbour, true);
+                self.cut_off(self.choose_target_node(node, prefer_leader), neighbour, true);
             }
             SimFault::CutIncoming { node, prefer_leader } => {
-                self.cut_off(self.target(node, prefer_leader), None, false);
+                self.cut_off(self.choose_target_node(node, prefer_leader), None, false);
             }
             SimFault::DegradeNetwork => self.network.set_quality(POOR_NETWORK),
             SimFault::HealNetwork => self.network.heal(),
             SimFault::Crash { node, prefer_leader, power_cut, restart_after_ms } => {
-                let node = self.target(node, prefer_leader);
+                let node = self.choose_target_node(node, prefer_leader);
                 let kind = if power_cut { NodeCrash::PowerCut } else { NodeCrash::Kill };
                 self.crash(node, kind, restart_after_ms);
             }
@@ -64,7 +64,7 @@ impl Simulation {
     }
 
     /// The given node, or the leader of some group if `prefer_leader` is set.
-    fn target(&self, node: usize, prefer_leader: bool) -> usize {
+    fn choose_target_node(&self, node: usize, prefer_leader: bool) -> usize {
         let leader = if prefer_leader { self.leader_index(node as GroupId % 3) } else { None };
         leader.unwrap_or(node)
     }

@@ -69,8 +69,8 @@ impl Simulation {
         }
     }
 
-    fn elections(&self) -> u64 {
-        self.observer.invariants.election_safety.elections()
+    fn election_count(&self) -> u64 {
+        self.observer.invariants.election_safety.election_count()
     }
 }
 
@@ -89,8 +89,8 @@ fn message(number: u64) -> Command {
 }
 
 /// Runs a cluster in which these nodes are behind slow links. At first no messages are written, and
-/// then more than the links can carry. Returns the commits per second of group 1, which node 2
-/// leads, and of group 2, which node 3 leads.
+/// then more than the links can carry. Returns the commits per second for group 1 (led by node 2)
+/// and group 2 (led by node 3).
 fn measure_commit_rates(slow_nodes: &[NodeId]) -> BTreeMap<GroupId, u64> {
     let (seed, fault_mix) = (1, FaultMix::Even);
     let config = SimConfig { seed, fault_ms: 0, fault_mix, trust_replaced_disks: false };
@@ -102,16 +102,16 @@ fn measure_commit_rates(slow_nodes: &[NodeId]) -> BTreeMap<GroupId, u64> {
         simulation.network.slow_down(*node, SLOW_LINK);
     }
     assert_eq!([1, 2].map(|id| simulation.leader_index(id)), [Some(1), Some(2)]);
-    let elections = simulation.elections();
+    let elections = simulation.election_count();
     simulation.run_for(IDLE_MS, |_| ());
-    assert_eq!(simulation.elections(), elections, "elections without load");
+    assert_eq!(simulation.election_count(), elections, "elections without load");
 
     let groups: BTreeMap<GroupId, WriteCounters> =
         [1, 2].map(|id| (id, WriteCounters::default())).into();
     simulation.run_for(WRITE_MS, |simulation| {
         groups.iter().for_each(|(id, counters)| simulation.write_to(*id, counters));
     });
-    assert_eq!(simulation.elections(), elections, "elections under load");
+    assert_eq!(simulation.election_count(), elections, "elections under load");
     let rate = |counters: WriteCounters| {
         assert_eq!(counters.failed.load(Ordering::Relaxed), 0, "failed messages");
         counters.committed.load(Ordering::Relaxed) * 1_000 / WRITE_MS

@@ -98,9 +98,9 @@ impl LockedBucket<'_> {
         }
     }
 
-    /// Converts a user into a slot. Reuses or frees the references of the user's `old` slot. If the
-    /// user does not fit a slot, returns the record as the error and leaves the references of `old`
-    /// as they are.
+    /// Converts a user into a slot. Reuses or frees the gateway number and the side table entry of
+    /// the user's `old` slot. If the user does not fit a slot, returns the record as the error and
+    /// frees nothing.
     #[allow(clippy::result_large_err)] // The caller has the record on its stack already.
     pub(super) fn pack_user(
         &mut self,
@@ -116,7 +116,7 @@ impl LockedBucket<'_> {
         let last_seen_ms = device.last_seen_ms;
         let old_number = old.and_then(|slot| slot.session).map(|session| session.gateway_number);
         let session = match device.session {
-            Some(record) => match self.gateway_number(old_number, &record) {
+            Some(record) => match self.acquire_gateway_number(old_number, &record) {
                 Some(gateway_number) => Some(SlotSession {
                     gateway_number,
                     epoch: record.epoch,
@@ -151,7 +151,11 @@ impl LockedBucket<'_> {
 
     /// Returns the gateway number for a session: `old_number` if it already refers to the session's
     /// incarnation, or else a newly acquired number.
-    fn gateway_number(&self, old_number: Option<u32>, record: &SessionRecord) -> Option<u32> {
+    fn acquire_gateway_number(
+        &self,
+        old_number: Option<u32>,
+        record: &SessionRecord,
+    ) -> Option<u32> {
         let incarnation = (record.gateway_id, record.incarnation);
         let is_current = |number: &u32| self.index.gateways.get(*number) == Some(incarnation);
         old_number.filter(is_current).or_else(|| self.index.gateways.acquire(incarnation))

@@ -163,9 +163,9 @@ impl SlotTable<'_> {
         Ok(())
     }
 
-    /// Writes each slot to its home in the new blocks, or to the next free place after it. The
-    /// remaining places are filled with zeros. Returns false if the slots run past the end of the
-    /// table, because too many hashes are close together.
+    /// Writes each slot into the new blocks: at its home, or at the first free place after the
+    /// home. The remaining places are filled with zeros. Returns false if the slots run past the
+    /// end of the table, because too many hashes are close together.
     fn write_blocks(
         self,
         layout: TableLayout,

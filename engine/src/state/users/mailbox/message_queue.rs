@@ -5,7 +5,7 @@
 //!                                          └── start
 //! ```
 //! Messages removed from the front leave a gap. The gap is closed when it takes half of the array,
-//! so the average cost of a removal does not depend on the length of the queue.
+//! so a removal takes amortized constant time.
 
 use super::usage::UsageByKind;
 use crate::state::users::QueuedMessage;

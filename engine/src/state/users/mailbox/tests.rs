@@ -29,7 +29,7 @@ enum MailboxStep {
     Expire(u64),
 }
 
-fn step() -> impl Strategy<Value = MailboxStep> {
+fn any_step() -> impl Strategy<Value = MailboxStep> {
     prop_oneof![
         8 => (0_u32..100, 0_u64..1_000).prop_map(|(len, expires)| MailboxStep::Push(len, expires)),
         2 => (0_u64..40).prop_map(MailboxStep::Ack),
@@ -69,7 +69,9 @@ fn apply_step(
 
 proptest! {
     #[test]
-    fn mailbox_behaves_as_a_queue_with_exact_usage(steps in proptest::collection::vec(step(), 0..200)) {
+    fn mailbox_behaves_as_a_queue_with_exact_usage(
+        steps in proptest::collection::vec(any_step(), 0..200),
+    ) {
         let (mut mailbox, mut model) = (Mailbox::default(), VecDeque::new());
         for (at, step) in steps.into_iter().enumerate() {
             apply_step(&mut mailbox, &mut model, at as u64 + 1, step);
