@@ -107,8 +107,8 @@ pub fn run_comparison(args: &CompareArgs) -> Result<()> {
     Ok(())
 }
 
-/// Returns two table cells: the median of `runs` with their range, and the ratio of that median to
-/// the median of `baseline`.
+/// Returns two table cells. The first has the median and range of `runs`. The second has that
+/// median divided by the baseline's median.
 fn format_figure(
     runs: &[Throughput],
     baseline: &[Throughput],

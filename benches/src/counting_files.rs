@@ -26,7 +26,7 @@ pub struct WriteCounters {
 }
 
 impl WriteCounters {
-    fn count(&self, bytes: &[u8]) {
+    fn count_write(&self, bytes: &[u8]) {
         let is_zero = bytes.iter().all(|byte| *byte == 0);
         let counter = if is_zero { &self.zeros } else { &self.bytes };
         counter.fetch_add(bytes.len() as u64, Ordering::Relaxed);
@@ -100,7 +100,7 @@ impl FileHandle for CountingFile {
     }
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.counters.count(bytes);
+        self.counters.count_write(bytes);
         self.file.write_at(bytes, offset)
     }
 
@@ -109,7 +109,7 @@ impl FileHandle for CountingFile {
     }
 
     fn write_durable(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        self.counters.count(bytes);
+        self.counters.count_write(bytes);
         self.file.write_durable(bytes, offset)
     }
 

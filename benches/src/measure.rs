@@ -26,7 +26,7 @@ pub fn own_cpu_seconds() -> Result<f64> {
 /// Anonymous memory of a process. Mapped files do not count, because the system can drop their
 /// pages.
 pub fn anonymous_bytes(pid: u32) -> Result<u64> {
-    Ok(field(pid, "status", "RssAnon:")? * 1024)
+    Ok(read_proc_number(pid, "status", "RssAnon:")? * 1024)
 }
 
 /// Anonymous memory of this process.
@@ -41,7 +41,7 @@ pub fn own_resident_bytes() -> Result<u64> {
 
 /// The total size of all files in a directory and its subdirectories. Files may be created and
 /// removed during the scan.
-pub fn files_bytes(dir: &Path) -> Result<u64> {
+pub fn total_file_bytes(dir: &Path) -> Result<u64> {
     let mut bytes = 0;
     for entry in std::fs::read_dir(dir)? {
         let entry = entry?;
@@ -49,14 +49,14 @@ pub fn files_bytes(dir: &Path) -> Result<u64> {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
             metadata => metadata?,
         };
-        bytes += if metadata.is_dir() { files_bytes(&entry.path())? } else { metadata.len() };
+        bytes += if metadata.is_dir() { total_file_bytes(&entry.path())? } else { metadata.len() };
     }
     Ok(bytes)
 }
 
 /// Bytes that a process has caused to be written to disks.
 pub fn written_bytes(pid: u32) -> Result<u64> {
-    field(pid, "io", "write_bytes:")
+    read_proc_number(pid, "io", "write_bytes:")
 }
 
 /// Bytes that all processes have written to the block device that holds `dir`; `None` if the device
@@ -73,7 +73,7 @@ pub fn device_written_bytes(dir: &Path) -> Result<Option<u64>> {
 }
 
 /// Returns the number that follows `label` in `/proc/<pid>/<file>`.
-fn field(pid: u32, file: &str, label: &str) -> Result<u64> {
+fn read_proc_number(pid: u32, file: &str, label: &str) -> Result<u64> {
     let path = format!("/proc/{pid}/{file}");
     let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
     let value = text.lines().find_map(|line| line.strip_prefix(label));

@@ -4,10 +4,9 @@
 //!   8 callers ──▶ Store ──▶ log, checkpoints, body files
 //!        │ latencies            │
 //!        └────▶ once per second: resident memory, bytes on disk, p99 ──▶ verdict, JSON, plot
-//! ```
-//! The verdict compares the maxima of two periods. The maximum of the last three minutes may be at
-//! most 1.1 times the maximum of minutes 3 to 6. After three minutes, the table of remembered
-//! message ids has its final size.
+//! ``` The verdict compares the maxima of two periods. The maximum in the last three minutes may be
+//! at most 1.1 times the maximum in minutes 3 to 6. The first three minutes are ignored, because
+//! the table of remembered message ids is still growing.
 
 mod samples;
 mod traffic;
@@ -23,7 +22,7 @@ use switchboard_engine::{Options, Store};
 
 pub use samples::{GrowthComparison, SoakSample, SoakVerdict};
 
-use crate::measure::{files_bytes, own_resident_bytes, percentile};
+use crate::measure::{own_resident_bytes, percentile, total_file_bytes};
 use crate::plot::{HorizontalLine, Panel, plot_panels};
 use crate::run::{BenchRun, write_file};
 use traffic::{CALLERS, SoakCaller};
@@ -122,7 +121,7 @@ fn take_samples(
         }
         let mut latencies = Vec::from_iter(recent.iter().flatten().copied());
         let p99_us = percentile(&mut latencies, 0.99).as_micros() as u64;
-        let (memory_bytes, disk_bytes) = (own_resident_bytes()?, files_bytes(dir)?);
+        let (memory_bytes, disk_bytes) = (own_resident_bytes()?, total_file_bytes(dir)?);
         samples.push(SoakSample { second, memory_bytes, disk_bytes, p99_us, calls });
         if has_failed() {
             bail!("a caller failed after {second} s");

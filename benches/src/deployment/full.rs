@@ -11,9 +11,9 @@ const SHARDS: u32 = 16;
 /// A long interval between keepalives of devices. With the default of 30 s, a million devices on
 /// this machine would send 33,000 frames per second, and connections would not be idle.
 const KEEPALIVE: (&str, &str) = ("SWITCHBOARD_KEEPALIVE_MS", "600000");
-/// Maximum number of gateways that run with the default lease duration. With more gateways, about a
-/// hundred processes share two cores while devices connect. A gateway may then wait longer for the
-/// CPU than its default lease lasts.
+/// Deployments with up to this many gateways use the default lease duration. With more gateways,
+/// about a hundred processes share two cores while devices connect. A gateway may then wait longer
+/// for the CPU than its default lease lasts.
 const GATEWAYS_WITH_DEFAULT_LEASE_MAX: usize = 12;
 const LONG_LEASE: (&str, &str) = ("SWITCHBOARD_LEASE_MS", "60000");
 /// Lifts the login rate limit, because the benchmark measures the maximum login rate. In

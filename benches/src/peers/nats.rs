@@ -59,7 +59,7 @@ pub fn measure_publishing(
     if sync == SyncMode::Always && !can_sync_always() {
         return Ok(None);
     }
-    let Some(servers) = start(dir, nodes, sync)? else { return Ok(None) };
+    let Some(servers) = start_servers(dir, nodes, sync)? else { return Ok(None) };
     let addresses: Vec<SocketAddr> = servers.iter().map(|(_, address)| *address).collect();
     create_stream(addresses[0], nodes)?;
     // Warm-up, which creates files and fills caches.
@@ -68,13 +68,13 @@ pub fn measure_publishing(
     Throughput::measure(&pids, || publish_from_all(&addresses, body_bytes, duration)).map(Some)
 }
 
-fn program() -> String {
+fn server_binary() -> String {
     std::env::var(BINARY_VARIABLE).unwrap_or_else(|_| "nats-server".to_owned())
 }
 
 /// Whether an installed server supports `sync_interval: always`.
 fn can_sync_always() -> bool {
-    let Ok(output) = Command::new(program()).arg("--version").output() else { return false };
+    let Ok(output) = Command::new(server_binary()).arg("--version").output() else { return false };
     let text = String::from_utf8_lossy(&output.stdout);
     let version = text.trim().rsplit(['v', ' ']).next().unwrap_or_default();
     let numbers = version.split('.').map(|part| part.parse::<u32>().unwrap_or(0));
@@ -82,7 +82,7 @@ fn can_sync_always() -> bool {
 }
 
 /// Starts the servers, and returns them with the addresses that clients connect to.
-fn start(
+fn start_servers(
     dir: &Path,
     nodes: usize,
     sync: SyncMode,
@@ -107,7 +107,7 @@ fn start(
         config.push_str("}\n");
         let config_path = dir.join("config");
         std::fs::write(&config_path, config)?;
-        let mut command = Command::new(program());
+        let mut command = Command::new(server_binary());
         let server = PeerProcess::start(command.arg("-c").arg(&config_path), &dir)?;
         let Some(mut server) = server else { return Ok(None) };
         server.wait_listening(address)?;

@@ -34,7 +34,7 @@ pub(crate) struct Ejabberd;
 
 impl PeerMessenger for Ejabberd {
     fn start(dir: &Path) -> Result<Option<(PeerProcess, SocketAddr)>> {
-        let Some(libraries) = installed_libraries() else { return Ok(None) };
+        let Some(libraries) = find_library_dir() else { return Ok(None) };
         let [address] = free_addresses()?;
         let (config, spool) = (dir.join("ejabberd.yml"), dir.join("spool"));
         std::fs::create_dir_all(&spool)?;
@@ -99,7 +99,7 @@ impl PeerMessenger for Ejabberd {
         if find(&stanza, b"<body>").is_none() {
             return Some(false);
         }
-        let (from, id) = (attribute(&stanza, b" from='")?, attribute(&stanza, b" id='")?);
+        let (from, id) = (find_attribute(&stanza, b" from='")?, find_attribute(&stanza, b" id='")?);
         output.put_slice(b"<message to='");
         output.put_slice(from);
         output.put_slice(b"' type='chat'><received xmlns='urn:xmpp:receipts' id='");
@@ -110,7 +110,7 @@ impl PeerMessenger for Ejabberd {
 }
 
 /// The value of `ERL_LIBS`; `None` if ejabberd is not installed.
-fn installed_libraries() -> Option<PathBuf> {
+fn find_library_dir() -> Option<PathBuf> {
     let mut entries = std::fs::read_dir(LIBRARIES).ok()?.flatten();
     let is_installed =
         entries.any(|entry| entry.file_name().to_string_lossy().starts_with("ejabberd-"));
@@ -140,7 +140,7 @@ async fn call(stream: &mut TcpStream, request: &str, expected: &str) -> Result<(
 }
 
 /// The value of the attribute that begins with `prefix`.
-fn attribute<'a>(stanza: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> {
+fn find_attribute<'a>(stanza: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> {
     let rest = &stanza[find(stanza, prefix)? + prefix.len()..];
     rest.split(|byte| *byte == b'\'').next()
 }

@@ -49,7 +49,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
         bytes("C12.tls", "the same with TLS", &tls).target(5_000.0),
         bytes("C12.many.each", "resident memory of all gateways per connection", &many),
     ];
-    entries.extend(many_entries(&many, run.scaled(MANY_CONNECTIONS)));
+    entries.extend(build_many_connection_entries(&many, run.scaled(MANY_CONNECTIONS)));
     Ok(entries)
 }
 
@@ -62,7 +62,7 @@ fn open_many_connections(run: &BenchRun) -> Result<BenchReport> {
     open_connections(run, gateways, count, DeploymentSecurity::Open, &checks)
 }
 
-fn many_entries(report: &BenchReport, expected: u64) -> [ReportEntry; 5] {
+fn build_many_connection_entries(report: &BenchReport, expected: u64) -> [ReportEntry; 5] {
     let count_entry = |id: &str, description: &str, path: &str, expected: f64| {
         count(id, description, report.number(path)).target(expected)
     };

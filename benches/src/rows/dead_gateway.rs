@@ -1,11 +1,12 @@
-//! C15: the end of a gateway with a million sessions, and its effect on other users.
+//! C15: how fast a dead gateway's million sessions disappear, and whether their removal slows down
+//! other users.
 //!
 //! On three store nodes, one gateway claims a million sessions and another ten thousand. The first
 //! gateway deregisters, which writes the same log entry as the expiry of its lease. The row
-//! measures how long look-ups still find its sessions, and how many sessions they find after the
-//! answer to the deregistration. It also measures how long look-ups of users of the other gateway
-//! take: before the first gateway ends, and then until its sessions are removed from memory. These
-//! look-ups are an open loop with one look-up every 2 ms.
+//! measures how long look-ups still find the dead gateway's sessions, and how many they find after
+//! the store has confirmed the deregistration. Meanwhile, an open loop looks up one user of the
+//! surviving gateway every 2 ms. Its latency is measured in two periods: before the deregistration,
+//! and from then until the dead sessions are removed from memory.
 
 use std::time::{Duration, Instant};
 
@@ -33,7 +34,7 @@ const SESSIONS: u64 = 1_000_000;
 const OTHER_SESSIONS: u64 = 10_000;
 /// Number of claim batches in flight.
 const CLAIM_BATCHES: usize = 8;
-/// Number of the ended gateway's users that each look-up asks for.
+/// How many users of the dead gateway each look-up asks for.
 const SAMPLE_USERS: u64 = 512;
 const LOOKUP_INTERVAL: Duration = Duration::from_millis(2);
 /// How long look-ups run before the gateway ends.

@@ -134,7 +134,7 @@ fn check_drained(name: &str, drained: u64, recipients: u64) -> Result<()> {
 
 /// Runs `drain`, which returns the number of messages that it drained. Returns the messages per
 /// second.
-fn messages_per_second(
+fn measure_drain_rate(
     name: &str,
     recipients: u64,
     drain: impl FnOnce() -> Result<u64>,

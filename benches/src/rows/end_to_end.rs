@@ -58,7 +58,8 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let mosquitto = measure_messages::<Mosquitto>(run, clients, in_flight, duration)?;
     run.print_progress("C11: ejabberd");
     let ejabberd = measure_messages::<Ejabberd>(run, clients, in_flight, duration)?;
-    let mut entries = entries(&closed_loops, &open_loop, &security, mosquitto, ejabberd);
+    let mut entries =
+        build_report_entries(&closed_loops, &open_loop, &security, mosquitto, ejabberd);
     run.print_progress("C11: misbehaving clients");
     entries.extend(misbehaving_clients::measure(run)?);
     Ok(entries)
@@ -89,7 +90,7 @@ fn bench_messages(
     deployment.bench_messages(&[&load[..], arguments].concat())
 }
 
-fn entries(
+fn build_report_entries(
     closed_loops: &[BenchReport; 3],
     open_loop: &BenchReport,
     security: &SecurityComparison,

@@ -1,8 +1,8 @@
 //! C6: enqueues on a single node. Each message is durable before it is answered.
 //!
 //! A store node with 16 shards and `switchboard bench enqueue` run on the same machine. First there
-//! are two connections, each with 16 batches of 64 messages of 256 bytes in flight. Then one
-//! message is sent at a time, and its latency is compared with a bare write of 4 KiB and its
+//! are two connections, each with 16 batches in flight. A batch has 64 messages of 256 bytes. Then
+//! one message is sent at a time, and its latency is compared with a bare write of 4 KiB and its
 //! `fdatasync`. The peers are Redis (`XADD`, `appendfsync always`, 16 connections with 16 commands
 //! in flight each) and NATS with one replica and `sync_interval: always`.
 

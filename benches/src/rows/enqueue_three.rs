@@ -2,11 +2,11 @@
 //! answered.
 //!
 //! Three store nodes and the load generator share a disk and the cores. There are two connections
-//! to each node, each with 16 batches of 64 messages of 256 bytes in flight; the SDK sends messages
-//! to the leaders of 16 shards. Latency is measured at that load, and in an open loop with 100,000
-//! messages per second. Growth is measured with 4 and 64 shards. The peer is NATS with three
-//! replicas on three servers and 256 messages in flight, with and without a sync before each
-//! acknowledgement.
+//! to each node, each with 16 batches in flight. A batch has 64 messages of 256 bytes. The SDK
+//! sends messages to the leaders of 16 shards. Latency is measured at that load, and in an open
+//! loop with 100,000 messages per second. Growth is measured with 4 and 64 shards. The peer is NATS
+//! with three replicas on three servers and 256 messages in flight, with and without a sync before
+//! each acknowledgement.
 
 use std::time::Duration;
 
@@ -51,12 +51,12 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let (always, periodic) = (measure_nats(SyncMode::Always)?, measure_nats(SyncMode::Periodic)?);
     let costs =
         [&few_shards, &closed_loop, &many_shards].map(|report| 1e6 / report.number("items_per_s"));
-    let mut entries = entries(&closed_loop, &open_loop, always, periodic);
+    let mut entries = build_report_entries(&closed_loop, &open_loop, always, periodic);
     entries.push(ReportEntry::growth("C7.growth", "cost with 4 or 64 shards instead of 16", costs));
     Ok(entries)
 }
 
-fn entries(
+fn build_report_entries(
     closed_loop: &BenchReport,
     open_loop: &BenchReport,
     nats_always: Option<Throughput>,

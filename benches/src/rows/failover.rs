@@ -1,10 +1,9 @@
-//! C14: how long shards accept no writes after the node that leads most of them was killed with
-//! SIGKILL.
+//! C14: how long writes fail after a node is killed with SIGKILL. The killed node is the one that
+//! leads the most shards.
 //!
-//! On three store nodes with default settings and 16 shards, one user of each shard receives one
-//! message after the other. An outage lasts until every shard has acknowledged a message that was
-//! sent after the kill. The peer is etcd on three nodes, whose leader is killed while one client
-//! writes.
+//! On three store nodes with default settings and 16 shards, messages are sent to one user in each
+//! shard, one at a time. An outage lasts until every shard has acknowledged a message that was sent
+//! after the kill. The peer is etcd on three nodes, whose leader is killed while one client writes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -63,14 +62,19 @@ async fn kill_leaders(mut cluster: StoreCluster, kills: u64) -> Result<Vec<Durat
     let start = Instant::now();
     let last_writes_us: Vec<Arc<AtomicU64>> = (0..SHARDS).map(|_| Arc::default()).collect();
     let writers = (0..SHARDS).zip(&last_writes_us).map(|(shard, last_write_us)| {
-        let write = write_forever(client.clone(), user_of(shard), start, Arc::clone(last_write_us));
+        let write = write_forever(
+            client.clone(),
+            find_user_in_shard(shard),
+            start,
+            Arc::clone(last_write_us),
+        );
         tokio::spawn(write)
     });
     let writers: Vec<_> = writers.collect();
     let mut outages = Vec::new();
     for _ in 0..kills {
         tokio::time::sleep(SETTLE_TIME).await;
-        let node = node_with_most_leaders(&client).await?;
+        let node = find_node_with_most_leaders(&client).await?;
         let killed = start.elapsed();
         cluster.kill(node)?;
         let killed_us = killed.as_micros() as u64;
@@ -89,7 +93,7 @@ async fn kill_leaders(mut cluster: StoreCluster, kills: u64) -> Result<Vec<Durat
 }
 
 /// A user who belongs to this shard.
-fn user_of(shard: u32) -> String {
+fn find_user_in_shard(shard: u32) -> String {
     let users = (0..u64::MAX).map(|n| format!("user-{n}"));
     let mut users = users.filter(|user| shard_of(user.as_bytes(), SHARDS) == shard);
     users.next().unwrap_or_default()
@@ -125,7 +129,7 @@ async fn write_forever(
     }
 }
 
-async fn node_with_most_leaders(client: &Client) -> Result<u64> {
+async fn find_node_with_most_leaders(client: &Client) -> Result<u64> {
     let nodes = client.list_nodes().await?;
     let leader_counts = nodes.iter().map(|node| {
         let id = node.node.as_ref().map_or(0, |node| node.node_id);

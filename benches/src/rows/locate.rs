@@ -3,8 +3,8 @@
 //! A store node with 16 shards and `switchboard bench locate` run on the same machine. The node
 //! checks its leader leases for each batch. There are two connections, each with 16 batches in
 //! flight; the SDK combines queued batches into one gRPC message. Growth is measured with 0.25 and
-//! 4 times as many sessions. The peer is Redis with `MGET` of 64 keys of 48 bytes on 50
-//! connections.
+//! 4 times as many sessions. The peer is Redis with 50 connections, where each `MGET` reads 64
+//! values of 48 bytes.
 
 use std::time::Duration;
 

@@ -58,7 +58,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
             .target_times_peer(SECURED_RATE_MIN),
         rate("C13.tls", "the same with TLS", tls.number("logins_per_second")).target(3_000.0),
     ];
-    entries.extend(storm_entries(&run_storm(run)?));
+    entries.extend(build_storm_entries(&run_storm(run)?));
     Ok(entries)
 }
 
@@ -72,7 +72,7 @@ fn run_storm(run: &BenchRun) -> Result<BenchReport> {
     deployment.bench(&[&storm[..], &["--calm", STORM_CALM_SECONDS, "--store", &store]].concat())
 }
 
-fn storm_entries(storm: &BenchReport) -> [ReportEntry; 7] {
+fn build_storm_entries(storm: &BenchReport) -> [ReportEntry; 7] {
     let seconds = |id: &str, description: &str, path: &str| {
         cost(id, description, storm.number(path) / 1e3, "s")
     };

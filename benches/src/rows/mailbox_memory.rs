@@ -11,8 +11,8 @@
 //!
 //! Shards remember up to a million message ids for ten minutes. The memory for these ids does not
 //! depend on the number of queued messages. It is reported separately, as *dedup*, and the other
-//! entries exclude it. *idle* is the number of records that remain for users without a session and
-//! without messages. The peer is Redis with a stream per user, in memory.
+//! entries exclude it. *idle* counts the records left for users who have neither a session nor
+//! messages. The peer is Redis with a stream per user, in memory.
 //!
 //! *keys* is measured in the same way, for users who have published public keys and a device list
 //! with one device.

@@ -1,9 +1,9 @@
 //! C16: moving a shard between nodes under load, as clients see it.
 //!
-//! Of four store nodes, three have the replicas of 16 shards. An open loop sends 50,000 messages of
-//! 256 bytes per second, half of the target of C7. The first run has no moves. During the second
-//! run, `switchboard shard move` moves a replica from one node to another and back, again and
-//! again.
+//! The cluster has four store nodes and 16 shards. At first, three of the nodes hold all replicas.
+//! An open loop sends 50,000 messages of 256 bytes per second, which is half the target rate in row
+//! C7. The first run has no moves. During the second run, `switchboard shard move` moves a replica
+//! from one node to another and back, again and again.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -42,7 +42,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
         (report, moves.join())
     });
     let moves = moves.map_err(|_| anyhow!("the thread that moves the shard panicked"))??;
-    Ok(entries(&calm, &with_moves?, moves))
+    Ok(build_report_entries(&calm, &with_moves?, moves))
 }
 
 /// Moves a replica back and forth until the load is over, and returns the number of moves.
@@ -58,7 +58,11 @@ fn move_until(cluster: &StoreCluster, is_over: &AtomicBool) -> Result<u32> {
     Ok(moves)
 }
 
-fn entries(calm: &BenchReport, with_moves: &BenchReport, moves: u32) -> Vec<ReportEntry> {
+fn build_report_entries(
+    calm: &BenchReport,
+    with_moves: &BenchReport,
+    moves: u32,
+) -> Vec<ReportEntry> {
     let refused = with_moves.0["refused"].as_object().into_iter().flat_map(|by| by.values());
     let refused: f64 = refused.filter_map(Value::as_f64).sum();
     let failed =

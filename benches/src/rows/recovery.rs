@@ -1,10 +1,9 @@
 //! C3: recovery after a restart, with all files in the page cache.
 //!
-//! - *log*: `Log::open` of 1 GiB of entries of 256 bytes.
-//! - *replay*: `Shard::open` of a log of messages without a checkpoint, which reads, checks and
-//!   applies every entry. The log is already open. The embedded store never replays more than 64
-//!   MiB.
-//! - *checkpoint*: `Shard::open` of a checkpoint of 10 million sessions, in a new process.
+//! - *log*: `Log::open` on a 1 GiB log with 256-byte entries.
+//! - *replay*: `Shard::open` without a checkpoint, so it reads, checks and applies every message in
+//!   the log. The log is already open. The embedded store never replays more than 64 MiB.
+//! - *checkpoint*: `Shard::open` on a checkpoint with 10 million sessions, in a new process.
 //! - *start*: the time from the start of a process until it has opened a store with a million
 //!   sessions and a million messages. The store was killed and had written a checkpoint after every
 //!   64 MiB of log. The peer is Redis with the same sessions as keys and the same messages in
@@ -38,7 +37,7 @@ const LOG_BYTES: u64 = 1 << 30;
 /// Entries per append while the log is written.
 const LOG_BATCH: u64 = 512;
 const CHECKPOINT_SESSIONS: u64 = 10_000_000;
-/// Number of sessions in the store. It has the same number of messages.
+/// The store holds this many sessions and this many messages.
 const STORE_SESSIONS: u64 = 1_000_000;
 const MESSAGES_PER_MAILBOX: u64 = 10;
 /// Number of measurements. The median is reported, because a CPU in a power-saving state slows down
@@ -83,7 +82,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
 }
 
 /// Calls `measure` `REPETITIONS` times, and returns the median.
-fn median_of(mut measure: impl FnMut() -> Result<f64>) -> Result<f64> {
+fn measure_median(mut measure: impl FnMut() -> Result<f64>) -> Result<f64> {
     let mut samples = (0..REPETITIONS).map(|_| measure()).collect::<Result<Vec<_>>>()?;
     Ok(median(&mut samples))
 }
@@ -104,7 +103,7 @@ fn measure_log(run: &BenchRun, bytes: u64) -> Result<f64> {
     }
     let state = log.group_state(GROUP);
     drop(log);
-    median_of(|| {
+    measure_median(|| {
         let (log, seconds) = timed(|| Ok(open()?))?;
         ensure!(log.group_state(GROUP) == state, "the log changed while it was closed");
         Ok(seconds)
@@ -122,7 +121,7 @@ fn measure_replay(run: &BenchRun, bytes: u64) -> Result<f64> {
         driver.apply(batch.map(|n| enqueue_command(n, &body)))?;
     }
     drop(driver);
-    median_of(|| {
+    measure_median(|| {
         let log = open_shard_log(scratch.path())?;
         let (shard, seconds) = timed(|| open_shard(log, scratch.path()))?;
         let replayed = shard.stats().messages;
@@ -143,7 +142,7 @@ fn measure_checkpoint(run: &BenchRun, sessions: u64) -> Result<f64> {
     let scratch = run.scratch_dir()?;
     let data = PreparedData { dir: scratch.path().to_owned(), sessions };
     probe::run::<_, Value>("checkpoint-write", &data)?;
-    median_of(|| probe::run("checkpoint-load", &data))
+    measure_median(|| probe::run("checkpoint-load", &data))
 }
 
 pub(super) fn write_checkpoint(data: &PreparedData) -> Result<()> {
@@ -163,7 +162,7 @@ fn measure_start(run: &BenchRun, sessions: u64) -> Result<f64> {
     let scratch = run.scratch_dir()?;
     let data = PreparedData { dir: scratch.path().to_owned(), sessions };
     probe::run::<_, Value>("store-prepare", &data)?;
-    median_of(|| {
+    measure_median(|| {
         let started = Instant::now();
         let mut process = probe::command("store-start", &data)?.stdout(Stdio::piped()).spawn()?;
         let output = process.stdout.take().context("the probe has no output")?;
@@ -211,7 +210,7 @@ fn measure_redis(run: &BenchRun, sessions: u64) -> Result<Option<f64>> {
     let Some(server) = RedisServer::start(scratch.path(), REDIS_OPTIONS)? else { return Ok(None) };
     fill_redis(&server, sessions)?;
     drop(server);
-    median_of(|| {
+    measure_median(|| {
         let (server, seconds) = timed(|| RedisServer::start(scratch.path(), REDIS_OPTIONS))?;
         ensure!(server.is_some(), "Redis is not installed any more");
         Ok(seconds)

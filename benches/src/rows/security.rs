@@ -1,5 +1,6 @@
-//! The overhead of security: the same load runs without security, and with checked login tokens and
-//! certificates between all processes.
+//! Measures the overhead of security by running the same load with security off and on. With
+//! security on, gateways verify login tokens, and all processes authenticate each other with
+//! certificates.
 
 use anyhow::Result;
 
@@ -8,7 +9,7 @@ use crate::{deployment::DeploymentSecurity, measure::median, run::BenchRun};
 /// The label in the report's peer column for the run without security.
 pub(super) const WITHOUT_SECURITY: &str = "the same without security";
 /// Number of rounds. Each round runs the load once without and once with security. Many rounds are
-/// needed, because two runs of the same kind differ by more than the cost of security.
+/// needed, because the noise between identical runs is larger than the cost of security.
 const ROUNDS: usize = 7;
 
 /// The median of a figure without and with security.

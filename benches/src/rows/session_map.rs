@@ -67,17 +67,22 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
         measure(SWITCHBOARD, sessions * 4)?,
     ];
     let figures = sizes[1];
-    let mut entries = target_entries(sessions, figures, measure(LOCKED_MAPS, sessions)?).to_vec();
-    entries.extend(growth_entries(sessions, sizes));
+    let mut entries =
+        build_target_entries(sessions, figures, measure(LOCKED_MAPS, sessions)?).to_vec();
+    entries.extend(build_growth_entries(sessions, sizes));
     for peer in CONCURRENT_MAPS {
         let is_built = cfg!(feature = "peers");
         let peer_figures = is_built.then(|| measure(peer, sessions)).transpose()?;
-        entries.extend(peer_entries(peer, figures, peer_figures));
+        entries.extend(build_peer_entries(peer, figures, peer_figures));
     }
     Ok(entries)
 }
 
-fn target_entries(sessions: u64, figures: MapFigures, locked: MapFigures) -> [ReportEntry; 5] {
+fn build_target_entries(
+    sessions: u64,
+    figures: MapFigures,
+    locked: MapFigures,
+) -> [ReportEntry; 5] {
     let cost_with_sessions = |id: &str, description: &str, value: f64, unit: &str| {
         let description = format!("{description}, {sessions} sessions");
         cost(id, description, value, unit)
@@ -105,7 +110,7 @@ fn target_entries(sessions: u64, figures: MapFigures, locked: MapFigures) -> [Re
     ]
 }
 
-fn growth_entries(sessions: u64, sizes: [MapFigures; 3]) -> [ReportEntry; 2] {
+fn build_growth_entries(sessions: u64, sizes: [MapFigures; 3]) -> [ReportEntry; 2] {
     let entry = |id: &str, name: &str, costs: [f64; 3]| {
         let [small, base, large] = costs;
         let costs_text = format!("{small:.0}, {base:.0}, {large:.0}");
@@ -119,7 +124,11 @@ fn growth_entries(sessions: u64, sizes: [MapFigures; 3]) -> [ReportEntry; 2] {
 }
 
 /// Entries that compare Switchboard with another map. They have no targets.
-fn peer_entries(peer: &str, own: MapFigures, figures: Option<MapFigures>) -> [ReportEntry; 3] {
+fn build_peer_entries(
+    peer: &str,
+    own: MapFigures,
+    figures: Option<MapFigures>,
+) -> [ReportEntry; 3] {
     let id = |name: &str| format!("C1.{name}.{peer}");
     let compared_cost = |name: &str, unit: &str, value: fn(&MapFigures) -> f64| {
         cost(&id(name), name, value(&own), unit).peer(peer, figures.as_ref().map(value))

@@ -31,7 +31,7 @@ use crate::probe;
 use crate::run::{BenchRun, create_scratch_dir};
 use crate::workload::{BODY_BYTES, GROUP, ShardDriver, device, message};
 
-/// Messages per entry. Together they have more than 64 KiB.
+/// Messages per log entry: enough to make the entry larger than 64 KiB.
 const BATCH_MESSAGES: u64 = 256;
 const USERS: u64 = 1_000_000;
 /// A message is normally acknowledged after this many newer messages have been enqueued.

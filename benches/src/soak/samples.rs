@@ -21,7 +21,7 @@ pub struct SoakSample {
 
 /// The first period that is compared: minutes 3 to 6.
 const EARLY: (u64, u64) = (180, 360);
-/// Length of the second period, which ends with the test.
+/// Length of the second period, which is the last part of the test.
 const LATE_SECONDS: u64 = 180;
 /// Shortest test in which the two periods do not overlap.
 pub(super) const SECONDS_MIN: u64 = EARLY.1 + LATE_SECONDS;
@@ -110,7 +110,7 @@ impl fmt::Display for SoakVerdict {
 mod tests {
     use super::*;
 
-    fn samples(seconds: u64, memory: impl Fn(u64) -> u64) -> Vec<SoakSample> {
+    fn new_samples(seconds: u64, memory: impl Fn(u64) -> u64) -> Vec<SoakSample> {
         let sample = |second| SoakSample {
             second,
             memory_bytes: memory(second),
@@ -123,9 +123,9 @@ mod tests {
 
     #[test]
     fn growth_by_more_than_a_tenth_after_the_warm_up_is_found() {
-        let steady = samples(600, |second| second.min(180));
+        let steady = new_samples(600, |second| second.min(180));
         assert!(SoakVerdict::new(&steady).is_some_and(|verdict| verdict.is_passed()));
-        let growing = samples(600, |second| 1_000 + second);
+        let growing = new_samples(600, |second| 1_000 + second);
         let verdict = SoakVerdict::new(&growing).expect("a verdict");
         assert_eq!(verdict.memory_bytes, GrowthComparison { early: 1_360.0, late: 1_600.0 });
         assert!(!verdict.is_passed());
@@ -133,6 +133,6 @@ mod tests {
 
     #[test]
     fn a_short_test_has_no_verdict() {
-        assert_eq!(SoakVerdict::new(&samples(SECONDS_MIN - 1, |_| 1)), None);
+        assert_eq!(SoakVerdict::new(&new_samples(SECONDS_MIN - 1, |_| 1)), None);
     }
 }

@@ -71,15 +71,15 @@ impl SoakCaller {
         Ok(())
     }
 
-    fn user(&self, round: u64) -> u64 {
+    fn user_of_round(&self, round: u64) -> u64 {
         self.number * USERS + round % USERS
     }
 
     fn run_round(&self, store: &Store, round: u64) -> Result<()> {
-        let user = device(self.user(round));
+        let user = device(self.user_of_round(round));
         self.measure_call(|| Ok(store.claim(&user, 1, round)?))?;
         if let Some(before) = round.checked_sub(CONNECTED_ROUNDS) {
-            let user = device(self.user(before));
+            let user = device(self.user_of_round(before));
             let was_connected = self.measure_call(|| Ok(store.release(&user, 0)?))?;
             ensure!(was_connected, "a session was lost");
         }
@@ -91,7 +91,7 @@ impl SoakCaller {
     }
 
     fn send(&self, store: &Store, round: u64) -> Result<()> {
-        let to = self.user(round);
+        let to = self.user_of_round(round);
         let first = (self.number << 40) + round * MESSAGES;
         let mut batch: Vec<_> =
             (first..first + MESSAGES).map(|n| message(n, to, &self.body)).collect();
@@ -105,7 +105,7 @@ impl SoakCaller {
     }
 
     fn receive(&self, store: &Store, sent: u64) -> Result<()> {
-        let user = device(self.user(sent));
+        let user = device(self.user_of_round(sent));
         let page = store.fetch(&user, 0, MESSAGES as usize)?;
         ensure!(page.messages.len() as u64 >= MESSAGES - 1, "messages were lost");
         ensure!(

@@ -8,7 +8,7 @@ pub const USER_BYTES_MAX: usize = 64;
 /// The highest device number. 1 is the primary device. 0 means all devices of a user, and is valid
 /// only as a recipient and for `Revoke`.
 pub const DEVICE_MAX: u32 = 65_535;
-/// Bytes of a message id, exactly.
+/// The exact length of a message id, in bytes.
 pub const MESSAGE_ID_BYTES: usize = 16;
 /// Bytes of a message body.
 pub const BODY_BYTES_MAX: usize = 64 * 1024;
@@ -20,18 +20,18 @@ pub const TOKEN_BYTES_MAX: usize = 8 * 1024;
 /// Maximum lifetime of a login token, from issue to expiry, in ms. The store may delete a
 /// revocation after this time, because all tokens that it revokes have expired.
 pub const TOKEN_LIFE_MAX_MS: u64 = 30 * 24 * 60 * 60 * 1000;
-/// Bytes of the name of a gateway or chat process, in UTF-8; at least 1.
+/// Maximum length of a gateway or chat name, in UTF-8 bytes. The minimum is 1.
 pub const NAME_BYTES_MAX: usize = 64;
 /// Bytes of an advertised `host:port`; at least 1.
 pub const ADDRESS_BYTES_MAX: usize = 255;
 /// Bytes of the reason for a purge; at least 1.
 pub const PURGE_REASON_BYTES_MAX: usize = 256;
 
-/// The longest time to live of a message, and the default, ms.
+/// A message's maximum time to live, in ms. It is also the default.
 pub const TTL_MS_MAX: u64 = 30 * 24 * 60 * 60 * 1000;
 /// Messages in one mailbox (default).
 pub const MAILBOX_MESSAGES_MAX: u64 = 10_000;
-/// Bytes of bodies in one mailbox (default).
+/// Default limit for the messages in one mailbox, in total body bytes.
 pub const MAILBOX_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Receipts in a mailbox have separate limits. In storage format 1, the receipt limits are the
 /// message limits divided by this number. Since format 2, they equal the message limits.
@@ -46,7 +46,7 @@ pub const ONE_TIME_KEYS_MAX: usize = 100;
 pub const KEY_BYTES_MAX: usize = 1024;
 /// A device is notified when it has this number of one-time keys left.
 pub const KEYS_LOW: u16 = 10;
-/// Bytes of the signed list of a user's devices.
+/// Maximum size of a user's signed device list, in bytes.
 pub const DEVICE_LIST_BYTES_MAX: usize = 4 * 1024;
 
 /// Items in one batch.
@@ -56,14 +56,14 @@ pub const REQUEST_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Bytes of an encoded response, including all its fields. This is the default limit of gRPC
 /// clients.
 pub const RESPONSE_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Bytes of the largest gRPC message between processes of Switchboard. Responses to other clients
-/// are smaller: see [`RESPONSE_BYTES_MAX`].
+/// Maximum size of a gRPC message between Switchboard processes, in bytes. Responses to other
+/// clients are smaller: see [`RESPONSE_BYTES_MAX`].
 pub const GRPC_MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Entries of `seqs` in an `Ack` item.
 pub const ACK_SEQS_MAX: usize = 1_024;
 /// Messages in a page if the request sets no limit.
 pub const FETCH_MESSAGES_DEFAULT: u32 = 64;
-/// Messages in a page.
+/// Maximum number of messages in a page.
 pub const FETCH_MESSAGES_MAX: u32 = 1_024;
 /// Body bytes in a page if the request sets no limit.
 pub const FETCH_BYTES_DEFAULT: u32 = 1024 * 1024;
@@ -77,15 +77,15 @@ pub const RECEIPT_IDS_MAX: usize = 1_024;
 /// Maximum number of sends, and separately of receipts, in one `RouteRequest`.
 pub const ROUTE_ITEMS_MAX: usize = 1_024;
 
-/// Bytes of a frame of the device protocol, without its length prefix.
+/// Maximum size of a device frame in bytes, without its length prefix.
 pub const DEVICE_FRAME_BYTES_MAX: usize = 128 * 1024;
 /// Message ids in a `Read` frame.
 pub const READ_IDS_MAX: usize = 256;
-/// Bytes of the body of a signal.
+/// Maximum size of a signal's body, in bytes.
 pub const SIGNAL_BYTES_MAX: usize = 512;
-/// Signals of one connection per second, sustained. They do not count as sends.
+/// Sustained rate at which one connection may send signals, per second. They do not count as sends.
 pub const SIGNALS_PER_SECOND: u32 = 5;
-/// Signals of one connection in a burst.
+/// Signals that one connection may send in a burst.
 pub const SIGNALS_BURST: u32 = 40;
 /// The window (the limit on unacknowledged deliveries per connection) if the device does not
 /// request a size.
@@ -94,15 +94,15 @@ pub const WINDOW_DEFAULT: u32 = 64;
 pub const WINDOW_MAX: u32 = 1_024;
 /// Time from accepting a connection to its `Hello`, ms (default).
 pub const HELLO_TIMEOUT_MS: u64 = 10_000;
-/// Sends of one device per second, sustained (default).
+/// Sustained rate at which one device may send messages, per second (default).
 pub const SENDS_PER_SECOND: u32 = 100;
-/// Sends of one device in a burst (default).
+/// Messages that one device may send in a burst (default).
 pub const SENDS_BURST: u32 = 500;
 /// Connections from one address (default). Loopback addresses have no limit.
 pub const CONNECTIONS_PER_ADDRESS_MAX: u32 = 1_000;
 
-/// The lease of a gateway or chat process, ms (default). The process fences itself after two thirds
-/// of this time.
+/// The lease of a gateway or chat process, ms (default). Without a renewal, the process stops
+/// serving after two thirds of this time.
 pub const LEASE_MS: u64 = 10_000;
 /// The shortest lease, ms. A shorter lease could not be renewed in time over a slow network.
 pub const LEASE_MS_MIN: u64 = 1_000;
@@ -113,7 +113,7 @@ pub const DEDUP_HORIZON_MS: u64 = 10 * 60 * 1000;
 pub const DEDUP_IDS_PER_SHARD_MAX: u64 = 1_000_000;
 /// Shards of a cluster (default); a power of two.
 pub const SHARDS_DEFAULT: u32 = 16;
-/// Shards of a cluster; a power of two.
+/// Maximum number of shards in a cluster; a power of two.
 pub const SHARDS_MAX: u32 = 4_096;
 
 /// Bytes that a frame or an item needs besides its body, for device references, ids, tags and

@@ -2,10 +2,10 @@
 //!
 //! A copy is a message that a device sends to its own user. It is delivered to all devices of the
 //! user except the sending one. The store recognises a repeated message by its sender and message
-//! id. A copy has the same sender as the message, so it needs another id. The id of the copy is the
-//! id of the message, with UUID version 15 instead of 7. The version distinguishes copies from
-//! messages that users send to themselves. The id of the message can be restored from the id of the
-//! copy. The sending device does not receive its copy, and a copy causes no receipt.
+//! id. A copy has the same sender as the message, so it needs another id. That id is the message's
+//! id with UUID version 15 instead of 7. The version distinguishes copies from messages that users
+//! send to themselves. The original id can be restored from the copy's id. The sending device does
+//! not receive its copy, and a copy causes no receipt.
 //!
 //! ```
 //! use switchboard_api::own_copy;

@@ -3,7 +3,8 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The shard of a user: the top `log2(shards)` bits of XXH3-64 (seed 0) of the user's bytes.
+/// The shard of a user: hash the user id with XXH3-64 (seed 0), and take the top `log2(shards)`
+/// bits.
 ///
 /// `shards` must be a power of two, as in the shard map. Any other number is rounded down to a
 /// power of two, and 0 gives shard 0, so that invalid input cannot cause a panic.

@@ -15,7 +15,7 @@ use prost_types::{
 
 const RELEASED: &str = include_str!("released/protocol.txt");
 
-fn field_line(message: &str, field: &FieldDescriptorProto) -> String {
+fn format_field_line(message: &str, field: &FieldDescriptorProto) -> String {
     let kind = match field.type_name() {
         "" => format!("{:?}", field.r#type()),
         name => name.trim_start_matches('.').to_owned(),
@@ -39,7 +39,7 @@ fn add_enum_lines(scope: &str, values: &EnumDescriptorProto, lines: &mut BTreeSe
 fn add_message_lines(scope: &str, descriptor: &DescriptorProto, lines: &mut BTreeSet<String>) {
     let name = format!("{scope}.{}", descriptor.name());
     lines.insert(format!("message {name}"));
-    lines.extend(descriptor.field.iter().map(|described| field_line(&name, described)));
+    lines.extend(descriptor.field.iter().map(|described| format_field_line(&name, described)));
     descriptor.enum_type.iter().for_each(|values| add_enum_lines(&name, values, lines));
     descriptor.nested_type.iter().for_each(|nested| add_message_lines(&name, nested, lines));
 }
@@ -63,7 +63,7 @@ fn add_service_lines(
     }
 }
 
-fn protocol() -> BTreeSet<String> {
+fn list_protocol_items() -> BTreeSet<String> {
     let set = FileDescriptorSet::decode(switchboard_api::FILE_DESCRIPTOR_SET).unwrap();
     let mut lines = BTreeSet::new();
     for file in &set.file {
@@ -81,7 +81,7 @@ fn protocol() -> BTreeSet<String> {
 
 #[test]
 fn the_protocol_has_all_released_items() {
-    let protocol = protocol();
+    let protocol = list_protocol_items();
     if std::env::var_os("UPDATE_RELEASED").is_some() {
         let all: BTreeSet<_> = RELEASED.lines().map(str::to_owned).chain(protocol).collect();
         let text = all.into_iter().collect::<Vec<_>>().join("\n") + "\n";

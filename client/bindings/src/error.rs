@@ -42,7 +42,7 @@ pub enum MessengerError {
 }
 
 impl MessengerError {
-    pub(crate) fn invalid(reason: impl Display) -> Self {
+    pub(crate) fn invalid_argument(reason: impl Display) -> Self {
         Self::InvalidArgument(reason.to_string())
     }
 }
@@ -68,7 +68,8 @@ impl From<native::MessengerError> for MessengerError {
     }
 }
 
-/// Why the application has no login token. Any other error of its callback has the same effect.
+/// Why the application has no login token. Any other error from `TokenProvider` is treated like
+/// this error.
 #[derive(Debug, Error, uniffi::Error)]
 pub enum TokenError {
     /// The messenger asks again after a pause.

@@ -31,8 +31,8 @@ pub enum Event {
     Offline { reason: String, stopped: bool, token_refused: bool },
     /// The server has not stored the push token. The previous one stays in use.
     PushTokenRefused { reason: String },
-    /// All messages that were waiting when the device connected are stored. All messages of this
-    /// device are sent, except those that wait for keys.
+    /// The device has caught up after connecting: it has stored all messages from its mailbox. It
+    /// has also sent all its own messages, except those that wait for a recipient's keys.
     Drained,
     /// No device of `user` encrypts yet. Messages wait until one does.
     WaitingForKeys { user: String },

@@ -18,7 +18,7 @@ pub(crate) fn format_user(user: &[u8]) -> String {
 
 pub(crate) fn parse_user(text: &str) -> Result<Vec<u8>, MessengerError> {
     let user = text.strip_prefix(BYTES_MARK).and_then(parse_hex).unwrap_or_else(|| text.into());
-    validate::user(&user).map_err(MessengerError::invalid)?;
+    validate::user(&user).map_err(MessengerError::invalid_argument)?;
     Ok(user)
 }
 
@@ -28,7 +28,7 @@ pub(crate) fn format_message_id(id: [u8; 16]) -> String {
 
 pub(crate) fn parse_message_id(text: &str) -> Result<[u8; 16], MessengerError> {
     let id = Uuid::parse_str(text).map(Uuid::into_bytes);
-    id.map_err(|_| MessengerError::invalid(format!("not a message id: `{text}`")))
+    id.map_err(|_| MessengerError::invalid_argument(format!("not a message id: `{text}`")))
 }
 
 pub(crate) fn format_hex(bytes: &[u8]) -> String {

@@ -13,7 +13,8 @@ use crate::{
 /// contents as a JSON array, with `null` for each envelope that cannot be read.
 #[uniffi::export]
 pub fn decrypt_known_answers(json: String) -> Result<String, MessengerError> {
-    let answers: Vec<Value> = serde_json::from_str(&json).map_err(MessengerError::invalid)?;
+    let answers: Vec<Value> =
+        serde_json::from_str(&json).map_err(MessengerError::invalid_argument)?;
     Ok(answers.iter().map(decrypt).collect::<Value>().to_string())
 }
 

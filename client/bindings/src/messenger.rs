@@ -43,7 +43,7 @@ impl Messenger {
         options: MessengerOptions,
         tokens: Option<Arc<dyn TokenProvider>>,
     ) -> Result<Self, MessengerError> {
-        let (key, device_options) = (options.key()?, options.device_options()?);
+        let (key, device_options) = (options.parse_database_key()?, options.to_device_options()?);
         let (user, path) = (device_options.user.to_vec(), options.database.as_ref());
         let (native, updates) = with_runtime(async {
             let connection = match tokens {
@@ -66,7 +66,8 @@ impl Messenger {
         })
     }
 
-    /// Waits until there is an event. Returns false after the last one. Applications use `events`.
+    /// Waits until `take_event` has an event to return. Returns false if the messenger has stopped
+    /// and no event is left. Applications use the wrapper `events` instead.
     // Waiting and taking are separate, because UniFFI drops the result of a cancelled call.
     pub async fn wait_for_event(&self) -> bool {
         let mut updates = self.updates.lock().await;
@@ -77,7 +78,8 @@ impl Messenger {
         true
     }
 
-    /// Takes the event that `wait_for_event` has received. Applications use `events`.
+    /// Takes the event that `wait_for_event` has received. Applications use the wrapper `events`
+    /// instead.
     pub fn take_event(&self) -> Option<Event> {
         self.next_event.lock().take()
     }
@@ -201,7 +203,7 @@ impl Messenger {
     /// the change.
     pub async fn set_push_token(&self, token: Option<String>) -> Result<(), MessengerError> {
         let token = token.unwrap_or_default();
-        validate::push_token(&token).map_err(MessengerError::invalid)?;
+        validate::push_token(&token).map_err(MessengerError::invalid_argument)?;
         self.native()?.connection().set_push_token(token).await;
         Ok(())
     }

@@ -25,7 +25,7 @@ pub struct MessengerOptions {
     #[uniffi(default = 1)]
     pub device: u16,
     /// The certificates of the trusted CAs, as PEM text. Without it, the CAs of the system are
-    /// trusted. The library cannot read those of iOS and Android.
+    /// trusted. On iOS and Android, the library cannot read the CAs of the system.
     #[uniffi(default = None)]
     pub ca_pem: Option<String>,
     /// The token that wakes this device up while it is offline. Without it, the previous token
@@ -50,29 +50,36 @@ pub fn create_database_key() -> Vec<u8> {
 }
 
 impl MessengerOptions {
-    pub(crate) fn key(&self) -> Result<DatabaseKey, MessengerError> {
+    pub(crate) fn parse_database_key(&self) -> Result<DatabaseKey, MessengerError> {
         let length = self.database_key.len();
         let key = self.database_key[..].try_into().map(DatabaseKey::from_bytes);
         key.map_err(|_| {
-            MessengerError::invalid(format!("database key has {length} bytes: must have 32"))
+            MessengerError::invalid_argument(format!(
+                "database key has {length} bytes: must have 32"
+            ))
         })
     }
 
-    /// Checks the options, and returns those of a device that is not connected yet.
-    pub(crate) fn device_options(&self) -> Result<DeviceOptions, MessengerError> {
+    /// Checks these options and converts them to `DeviceOptions`. The device starts offline.
+    pub(crate) fn to_device_options(&self) -> Result<DeviceOptions, MessengerError> {
         if self.device == 0 {
-            return Err(MessengerError::invalid("invalid device 0: use a number from 1 to 65535"));
+            return Err(MessengerError::invalid_argument(
+                "invalid device 0: use a number from 1 to 65535",
+            ));
         }
         if self.gateways.is_empty() {
-            return Err(MessengerError::invalid("no gateway configured: add one to `gateways`"));
+            return Err(MessengerError::invalid_argument(
+                "no gateway configured: add one to `gateways`",
+            ));
         }
         let gateways = self.gateways.iter().map(|address| address.parse::<GatewayAddress>());
-        let gateways = gateways.collect::<Result<_, _>>().map_err(MessengerError::invalid)?;
+        let gateways =
+            gateways.collect::<Result<_, _>>().map_err(MessengerError::invalid_argument)?;
         let trust = self.ca_pem.as_deref().map(Trust::from_pem).transpose();
         let push_token = self.push_token.clone().unwrap_or_default();
-        validate::push_token(&push_token).map_err(MessengerError::invalid)?;
+        validate::push_token(&push_token).map_err(MessengerError::invalid_argument)?;
         Ok(DeviceOptions {
-            trust: trust.map_err(MessengerError::invalid)?,
+            trust: trust.map_err(MessengerError::invalid_argument)?,
             push_token,
             manual_ack: true,
             start_online: false,

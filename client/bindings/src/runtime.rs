@@ -10,7 +10,7 @@ use crate::{error::MessengerError, limits::STOP_TIMEOUT};
 /// `None` until the first messenger is opened.
 static RUNTIME: Mutex<Option<Runtime>> = Mutex::new(None);
 
-fn handle() -> Result<Handle, MessengerError> {
+fn get_or_start_runtime() -> Result<Handle, MessengerError> {
     let mut runtime = RUNTIME.lock();
     if let Some(runtime) = &*runtime {
         return Ok(runtime.handle().clone());
@@ -29,7 +29,7 @@ fn handle() -> Result<Handle, MessengerError> {
 pub(crate) async fn with_runtime<T, E: Into<MessengerError>>(
     future: impl Future<Output = Result<T, E>>,
 ) -> Result<T, MessengerError> {
-    let (handle, mut future) = (handle()?, pin!(future));
+    let (handle, mut future) = (get_or_start_runtime()?, pin!(future));
     poll_fn(|context| {
         let _entered = handle.enter();
         future.as_mut().poll(context).map_err(Into::into)

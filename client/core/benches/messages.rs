@@ -4,7 +4,7 @@
 use criterion::{Criterion, criterion_group, criterion_main};
 use switchboard_core::{Content, ContentKind, Keyring, MessageHeader};
 
-fn messages(criterion: &mut Criterion) {
+fn bench_messages(criterion: &mut Criterion) {
     let (mut alice, mut bob) = (Keyring::new(1), Keyring::new(1));
     let key = bob.create_one_time_keys(1)[0];
     alice.start_session(b"bob", &bob.identity(), &key).expect("a valid key");
@@ -37,5 +37,5 @@ fn encrypt_and_decrypt(
     to.open(&header, &body, &from.identity(), to_user).expect("authentic");
 }
 
-criterion_group!(benches, messages);
+criterion_group!(benches, bench_messages);
 criterion_main!(benches);

@@ -20,13 +20,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ("data", ContentKind::Data((0..=255).collect())),
         ("a request to send again", ContentKind::Resend { message_ids: vec![ID] }),
     ];
-    let answers = kinds.map(|(name, kind)| known_answer(name, kind));
+    let answers = kinds.map(|(name, kind)| create_known_answer(name, kind));
     let answers = answers.into_iter().collect::<Result<Vec<_>, _>>()?;
     println!("{}", serde_json::to_string_pretty(&answers)?);
     Ok(())
 }
 
-fn known_answer(name: &str, kind: ContentKind) -> Result<Value, Box<dyn std::error::Error>> {
+fn create_known_answer(name: &str, kind: ContentKind) -> Result<Value, Box<dyn std::error::Error>> {
     let (mut alice, mut bob) = (Keyring::new(2), Keyring::new(3));
     let key = bob.create_one_time_keys(1)[0];
     alice.start_session(b"bob", &bob.identity(), &key)?;
@@ -40,27 +40,27 @@ fn known_answer(name: &str, kind: ContentKind) -> Result<Value, Box<dyn std::err
     let keyring = bob.take_changes().into_iter().map(record).collect::<Result<Vec<_>, _>>()?;
     let content = match content.kind {
         ContentKind::Text(text) => json!({ "text": text }),
-        ContentKind::Data(data) => json!({ "data": hex(&data) }),
+        ContentKind::Data(data) => json!({ "data": format_hex(&data) }),
         ContentKind::Resend { message_ids } => {
-            json!({ "resend": message_ids.iter().map(|id| hex(id)).collect::<Vec<_>>() })
+            json!({ "resend": message_ids.iter().map(|id| format_hex(id)).collect::<Vec<_>>() })
         }
         _ => unreachable!("no other kind is written"),
     };
     Ok(json!({
         "name": name,
-        "message_id": hex(&ID),
+        "message_id": format_hex(&ID),
         "from_user": "alice",
         "from_device": 2,
-        "from_agreement_key": hex(agreement_key.as_bytes()),
-        "from_signing_key": hex(signing_key.as_bytes()),
+        "from_agreement_key": format_hex(agreement_key.as_bytes()),
+        "from_signing_key": format_hex(signing_key.as_bytes()),
         "to_user": "bob",
         "written_at_ms": 1_700_000_000_123_u64,
         "keyring": keyring,
-        "body": hex(&body),
+        "body": format_hex(&body),
         "content": content,
     }))
 }
 
-fn hex(bytes: &[u8]) -> String {
+fn format_hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

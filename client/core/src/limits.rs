@@ -16,8 +16,8 @@ pub const ONE_TIME_KEYS_MIN: u32 = 25;
 /// A device replaces its fallback key after this time: a week.
 pub const FALLBACK_KEY_LIFE_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 
-/// Maximum number of removed devices per user whose keys are kept, because their earlier messages
-/// may still arrive.
+/// The keys of up to this many removed devices are kept per user, because earlier messages from
+/// these devices may still arrive.
 pub const FORMER_DEVICES_MAX: usize = 16;
 
 /// Maximum number of messages that are sent again for one request from another device.
@@ -75,7 +75,7 @@ pub const UNSENT_SIGNALS_MAX: usize = 64;
 /// A signal is ignored if its time differs more than this from the clock of this device.
 pub const SIGNAL_CLOCK_SKEW_MAX_MS: u64 = 5 * 60 * 1000;
 
-/// While its user types, a device sends one signal in this time.
+/// Interval between the typing signals that a device sends while its user types.
 pub const TYPING_INTERVAL_MS: u64 = 3_000;
 
 /// A user counts as typing for this time after a signal.
@@ -87,7 +87,7 @@ pub const PRESENCE_INTERVAL_MS: u64 = 20_000;
 /// A user counts as present for this time after a signal.
 pub const PRESENCE_LIFE_MS: u64 = 50_000;
 
-/// Users whose presence a device watches.
+/// Maximum number of users whose presence a device watches.
 pub const WATCHED_USERS_MAX: usize = 16;
 
 const _: () = {
@@ -104,11 +104,12 @@ const _: () = {
     assert!(IN_FLIGHT_MAX <= 500);
 };
 
-/// A received signal is dropped while this many events wait for the application. The window limits
-/// only messages, so signals could otherwise fill the memory.
+/// A received signal is dropped while this many events wait for the application. The delivery
+/// window does not cover signals, so without this bound they could fill the memory.
 pub const EVENTS_BEFORE_SIGNAL_MAX: usize = 128;
 
-/// If the user has several devices: the maximum number of messages that are encrypted, counted from
-/// the oldest one that no gateway has accepted. vodozemac keeps the keys of 40 overtaken messages.
-/// The other half is for the messages that were in flight before a restart.
+/// How many messages may be encrypted, counted from the oldest message that no gateway has
+/// accepted. Applies only if the user has several devices. A receiving device keeps the keys of at
+/// most 40 overtaken messages (a limit of vodozemac). This bound uses 20 of them, and leaves 20 for
+/// messages that were in flight before a restart.
 pub const ENCRYPTED_AHEAD_MAX: u64 = 20;

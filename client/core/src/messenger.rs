@@ -92,9 +92,9 @@ pub struct MessengerState {
     missing: BTreeMap<MessageKey, MissingMessage>,
     /// The messages in the state [`MessageState::Unsupported`].
     unsupported: BTreeSet<MessageKey>,
-    /// By the id of the message that answers the request.
+    /// Requests to resend a message, keyed by the id that the resent message gets.
     resend_requests: BTreeMap<[u8; 16], ResendRequest>,
-    /// By the id of the message that carries the notice.
+    /// Keyed by the id of the message that carries the notice.
     read_notices: BTreeMap<[u8; 16], ReadNotice>,
     presence_consent: PresenceConsent,
     signals: SignalState,
@@ -243,7 +243,7 @@ impl MessengerState {
     pub fn connected(&mut self, status: KeyStatus, now_ms: u64) -> MessengerOutput {
         (self.is_online, self.key_status) = (true, status);
         self.is_mailbox_drained = false;
-        self.call(now_ms, Self::retry)
+        self.call(now_ms, Self::retry_pending_work)
     }
 
     /// Records that the mailbox backlog has arrived, so that history transfers to new devices can
@@ -262,10 +262,10 @@ impl MessengerState {
     /// Retries the work that is waiting for the keys of other users. Call it once or twice a
     /// minute.
     pub fn tick(&mut self, now_ms: u64) -> MessengerOutput {
-        self.call(now_ms, Self::retry)
+        self.call(now_ms, Self::retry_pending_work)
     }
 
-    fn retry(&mut self) {
+    fn retry_pending_work(&mut self) {
         if !self.is_online {
             return;
         }
@@ -321,8 +321,8 @@ impl MessengerState {
         }
     }
 
-    /// Asks the store for the devices of a user whose device list has just changed. A request in
-    /// flight is repeated, because its answer may be older than the change.
+    /// Asks the store for a user's device list, which has just changed. A request in flight is
+    /// repeated, because its answer may be older than the change.
     fn request_changed_devices(&mut self, user: &[u8]) {
         let contact = self.contacts.entry(user.to_vec()).or_default();
         contact.is_request_outdated = contact.is_requested;

@@ -58,8 +58,8 @@ pub struct DeviceProtocol {
     signals: Option<VecDeque<SendSignal>>,
     acks: AckTracker,
     duplicates: DuplicateFilter,
-    /// Events for the application. An event can have a seq, which may be acknowledged as soon as
-    /// the application has the event.
+    /// Events for the application. If an event is paired with a seq, that seq may be acknowledged
+    /// as soon as the application takes the event.
     events: VecDeque<(Event, Option<u64>)>,
     key_status: KeyStatus,
     stats: DeviceStats,
@@ -250,8 +250,8 @@ impl DeviceProtocol {
         !self.events.is_empty()
     }
 
-    /// Takes the next event, which the caller must pass to the application. Unless the application
-    /// acknowledges the message or the receipt itself, it can be acknowledged from then on.
+    /// Takes the next event, which the caller must pass to the application. With automatic
+    /// acknowledgement, the event's message or receipt is acknowledged from then on.
     pub fn take_event(&mut self) -> Option<Event> {
         let (event, seq) = self.events.pop_front()?;
         let is_held = self.holds_receipts && matches!(event, Event::Receipt { .. });

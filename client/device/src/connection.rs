@@ -195,7 +195,8 @@ impl Connection {
     }
 
     /// Like [`Connection::next`], but also returns an empty frame if only a part of a frame has
-    /// arrived. If `read` is false, it only writes, and returns only if writing fails.
+    /// arrived. If `read` is false, nothing is read: the call writes the buffer, and stays pending
+    /// unless writing fails.
     pub(crate) async fn drive(
         &mut self,
         read: bool,

@@ -62,8 +62,8 @@ use crate::options::DeviceOptions;
 pub struct Device {
     shared: Arc<SharedDeviceState>,
     mode_change: watch::Sender<ModeChange>,
-    /// The number of the last `ModeChange` that the task has applied; `u64::MAX` after the task has
-    /// ended.
+    /// The sequence number of the last `ModeChange` that the task has applied; `u64::MAX` after the
+    /// task has ended.
     applied_change: watch::Receiver<u64>,
 }
 
@@ -145,8 +145,9 @@ impl Device {
 
     /// Like [`Device::send`], but the other devices of this user get a copy.
     ///
-    /// The copy has the same id and body, and this device as its sender. So the body must contain
-    /// the recipient. The id must be a UUIDv7, as returned by [`crate::new_message_id`].
+    /// The copy has the same id and body, and this device as its sender. A copy does not name the
+    /// recipient, so put the recipient into the body. The id must be a UUIDv7, as returned by
+    /// [`crate::new_message_id`].
     pub fn send_and_copy(
         &self,
         outgoing: Outgoing,
@@ -281,7 +282,8 @@ impl Device {
         self.shared.protocol.lock().stats()
     }
 
-    /// Changes the mode, unless the device shuts down. Returns the number of the last change.
+    /// Requests a connection mode. The request is ignored once shutdown has begun. Returns the
+    /// sequence number of the newest `ModeChange`, which callers can wait for.
     fn set_mode(&self, mode: ConnectionMode) -> u64 {
         self.mode_change.send_modify(|change| {
             if change.mode != ConnectionMode::Closed {

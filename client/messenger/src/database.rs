@@ -25,7 +25,7 @@ use cipher::{Cipher, KeyedHash};
 
 use crate::limits::DATABASE_BUSY_TIMEOUT;
 
-/// Ids up to this one are for the history that another device has sent. So that history sorts
+/// Row ids up to this value are reserved for history from another device, so that the history sorts
 /// before all other messages.
 const HISTORY_ID_MAX: i64 = 1 << 40;
 /// The version of the tables, in `PRAGMA user_version`.
@@ -159,15 +159,15 @@ impl Database {
         connection.pragma_update(None, "synchronous", "FULL")?;
         let cipher = Cipher::new(key);
         let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate)?;
-        match version(&transaction)? {
+        match read_schema_version(&transaction)? {
             0 => {
                 transaction.execute_batch(TABLES)?;
-                put_record(&transaction, &cipher, &key_check())?;
+                put_record(&transaction, &cipher, &key_check_record())?;
             }
             VERSION => {}
             found => return Err(DatabaseError::TooNew { found }),
         }
-        let name = cipher.hash(&[key_check().name.as_bytes()]);
+        let name = cipher.hash(&[key_check_record().name.as_bytes()]);
         let sql = "SELECT value FROM records WHERE name = ?";
         let check: Option<Vec<u8>> =
             transaction.query_row(sql, [name], |row| row.get(0)).optional()?;
@@ -193,7 +193,7 @@ impl Database {
             let (name, value): (KeyedHash, Vec<u8>) = row?;
             records.push(self.decrypt_record(&name, &value)?);
         }
-        records.retain(|record| record.name != key_check().name);
+        records.retain(|record| record.name != key_check_record().name);
         Ok(records)
     }
 
@@ -230,8 +230,8 @@ impl Database {
         let _ = self.connection.execute_batch("ROLLBACK");
     }
 
-    /// Makes a change within the transaction. Returns false for a message that is stored already,
-    /// and for a state that the message has reached before.
+    /// Makes a change within the transaction. Returns false if the change has no effect: the
+    /// message is already stored, or has already reached the new state.
     pub(crate) fn apply(&self, change: &Change) -> Result<bool, DatabaseError> {
         match change {
             Change::PutRecord(record) => put_record(&self.connection, &self.cipher, record)?,
@@ -302,7 +302,7 @@ impl Database {
         Ok(statement.execute(params![id, key, conversation, state, content])? > 0)
     }
 
-    fn messages(
+    fn query_messages(
         &self,
         sql: &str,
         parameters: impl rusqlite::Params,
@@ -311,13 +311,13 @@ impl Database {
         let mut rows = statement.query(parameters)?;
         let mut messages = Vec::new();
         while let Some(row) = rows.next()? {
-            messages.push((row.get("id")?, self.message(row)?));
+            messages.push((row.get("id")?, self.decrypt_message(row)?));
         }
         Ok(messages)
     }
 
     /// Decrypts a message. Returns `None` if it is damaged, so that all others can still be read.
-    fn message(&self, row: &Row<'_>) -> Result<Option<LocalMessage>, DatabaseError> {
+    fn decrypt_message(&self, row: &Row<'_>) -> Result<Option<LocalMessage>, DatabaseError> {
         let (key, content): (KeyedHash, Vec<u8>) = (row.get("key")?, row.get("content")?);
         let state = MessageState::from_number(row.get("state")?);
         let plain = self.cipher.decrypt(&key, &content);
@@ -331,17 +331,17 @@ impl Database {
 
     /// The messages in one state, in the order of storing. The index `unfinished_messages` must
     /// contain the state.
-    fn in_state(&self, state: MessageState) -> Result<Vec<LocalMessage>, DatabaseError> {
+    fn messages_in_state(&self, state: MessageState) -> Result<Vec<LocalMessage>, DatabaseError> {
         let sql =
             "SELECT * FROM messages WHERE state IN (0, 1, 15, 16, 17) AND state = ? ORDER BY id";
-        let found = self.messages(sql, [state as u8])?;
+        let found = self.query_messages(sql, [state as u8])?;
         Ok(found.into_iter().filter_map(|(_, message)| message).collect())
     }
 
     /// Messages that no gateway has accepted, and those that could not be read.
     pub(crate) fn unfinished(&self) -> Result<Vec<LocalMessage>, DatabaseError> {
         let states = [MessageState::Missing, MessageState::Unsupported, MessageState::Waiting];
-        let found = states.map(|state| self.in_state(state)).into_iter();
+        let found = states.map(|state| self.messages_in_state(state)).into_iter();
         Ok(found.collect::<Result<Vec<_>, _>>()?.concat())
     }
 
@@ -350,12 +350,12 @@ impl Database {
     /// # Errors
     /// See [`DatabaseError`].
     pub fn unread(&self) -> Result<Vec<LocalMessage>, DatabaseError> {
-        self.in_state(MessageState::Unread)
+        self.messages_in_state(MessageState::Unread)
     }
 
     /// Messages that were shown, but not yet reported as read.
     pub(crate) fn unreported(&self) -> Result<Vec<LocalMessage>, DatabaseError> {
-        self.in_state(MessageState::Shown)
+        self.messages_in_state(MessageState::Shown)
     }
 
     /// The message with this key.
@@ -363,7 +363,8 @@ impl Database {
     /// # Errors
     /// See [`DatabaseError`].
     pub fn find(&self, key: &MessageKey) -> Result<Option<LocalMessage>, DatabaseError> {
-        let found = self.messages("SELECT * FROM messages WHERE key = ?", [self.message_hash(key)]);
+        let found =
+            self.query_messages("SELECT * FROM messages WHERE key = ?", [self.message_hash(key)]);
         Ok(found?.pop().and_then(|(_, message)| message))
     }
 
@@ -383,7 +384,7 @@ impl Database {
             ORDER BY id DESC LIMIT ?";
         let conversation = self.cipher.hash(&[user]);
         let before = before.unwrap_or(i64::MAX);
-        let mut found = self.messages(sql, params![conversation, before, count as i64])?;
+        let mut found = self.query_messages(sql, params![conversation, before, count as i64])?;
         found.reverse();
         let before = found.first().map(|(id, _)| *id).filter(|_| found.len() == count);
         let length = found.len();
@@ -433,7 +434,7 @@ impl Database {
         let mut statement = self.connection.prepare_cached(sql)?;
         let mut rows = statement.query([conversation])?;
         while let Some(row) = rows.next()? {
-            if let Some(message) = self.message(row)? {
+            if let Some(message) = self.decrypt_message(row)? {
                 return Ok(Some((row.get("id")?, message)));
             }
         }
@@ -454,7 +455,7 @@ impl Database {
         while let Some(row) = rows.next()?
             && found.len() < count
         {
-            if let Some(message) = self.message(row)?
+            if let Some(message) = self.decrypt_message(row)?
                 && let MessageBody::Text(text) = &message.body
                 && text.to_lowercase().contains(&wanted)
             {
@@ -464,8 +465,8 @@ impl Database {
         Ok(found)
     }
 
-    /// Up to `count` messages after the first `skipped` ones, in the order of storing, and the
-    /// number of all messages. A damaged message is `None`.
+    /// Skips `skipped` messages in the order of storing, and returns up to `count` of the next
+    /// ones. Also returns the total number of messages. A damaged message is `None`.
     pub(crate) fn history(
         &self,
         skipped: u64,
@@ -473,7 +474,7 @@ impl Database {
     ) -> Result<(Vec<Option<LocalMessage>>, u64), DatabaseError> {
         let sql = "SELECT * FROM messages ORDER BY id LIMIT ? OFFSET ?";
         let skipped = i64::try_from(skipped).unwrap_or(i64::MAX);
-        let found = self.messages(sql, params![count as i64, skipped])?;
+        let found = self.query_messages(sql, params![count as i64, skipped])?;
         let count = "SELECT count(*) FROM messages";
         let total: i64 = self.connection.query_row(count, [], |row| row.get(0))?;
         let messages = found.into_iter().map(|(_, message)| message).collect();
@@ -482,11 +483,11 @@ impl Database {
 }
 
 /// A record that shows whether the database is opened with the right key.
-fn key_check() -> StoredRecord {
+fn key_check_record() -> StoredRecord {
     StoredRecord { name: "key-check".to_owned(), value: Vec::new() }
 }
 
-fn version(transaction: &Transaction<'_>) -> Result<i64, DatabaseError> {
+fn read_schema_version(transaction: &Transaction<'_>) -> Result<i64, DatabaseError> {
     Ok(transaction.pragma_query_value(None, "user_version", |row| row.get(0))?)
 }
 

@@ -104,7 +104,8 @@ impl Messenger {
         &self.user
     }
 
-    /// Runs a function on the state of the device. Its result is stored when this returns.
+    /// Runs a function on the state of the device, and returns once the resulting changes are
+    /// stored.
     async fn call(
         &self,
         run: impl FnOnce(&mut MessengerState, u64) -> Result<MessengerOutput, MessengerError>
@@ -118,7 +119,7 @@ impl Messenger {
     }
 
     /// Reads from the state of the device.
-    async fn ask<T: Send + 'static>(
+    async fn read_state<T: Send + 'static>(
         &self,
         read: impl FnOnce(&MessengerState) -> T + Send + 'static,
     ) -> Result<T, MessengerError> {
@@ -131,7 +132,7 @@ impl Messenger {
         answer.await.map_err(|_| MessengerError::Closed)
     }
 
-    async fn read<T: Send + 'static>(
+    async fn read_database<T: Send + 'static>(
         &self,
         read: impl FnOnce(&Database) -> Result<T, DatabaseError> + Send + 'static,
     ) -> Result<T, MessengerError> {
@@ -231,7 +232,7 @@ impl Messenger {
 
     /// The setting of [`Self::allow_presence`]. It is off by default.
     pub async fn is_presence_allowed(&self) -> Result<bool, MessengerError> {
-        self.ask(MessengerState::is_presence_allowed).await
+        self.read_state(MessengerState::is_presence_allowed).await
     }
 
     /// Replaces the users for whom [`MessengerEvent::Presence`](crate::MessengerEvent) is reported.
@@ -248,12 +249,12 @@ impl Messenger {
         count: usize,
     ) -> Result<HistoryPage, MessengerError> {
         let user = user.into();
-        self.read(move |database| database.page(&user, before, count)).await
+        self.read_database(move |database| database.page(&user, before, count)).await
     }
 
     /// Received messages that were not shown. See [`Database::unread`].
     pub async fn unread(&self) -> Result<Vec<LocalMessage>, MessengerError> {
-        self.read(Database::unread).await
+        self.read_database(Database::unread).await
     }
 
     /// A message that this user has sent.
@@ -262,12 +263,12 @@ impl Messenger {
         message_id: [u8; 16],
     ) -> Result<Option<LocalMessage>, MessengerError> {
         let key = MessageKey { from_user: self.user.to_vec(), message_id };
-        self.read(move |database| database.find(&key)).await
+        self.read_database(move |database| database.find(&key)).await
     }
 
     /// All conversations. See [`Database::conversations`].
     pub async fn conversations(&self) -> Result<Vec<ConversationSummary>, MessengerError> {
-        self.read(Database::conversations).await
+        self.read_database(Database::conversations).await
     }
 
     /// The newest messages that contain a text. See [`Database::search`].
@@ -277,7 +278,7 @@ impl Messenger {
         count: usize,
     ) -> Result<Vec<LocalMessage>, MessengerError> {
         let text = text.into();
-        self.read(move |database| database.search(&text, count)).await
+        self.read_database(move |database| database.search(&text, count)).await
     }
 
     /// Returns the safety number of this device's user and `user`. They compare it to make sure
@@ -288,14 +289,14 @@ impl Messenger {
         user: impl Into<Vec<u8>>,
     ) -> Result<Option<SafetyNumber>, MessengerError> {
         let user = user.into();
-        self.ask(move |state| state.safety_number(&user)).await
+        self.read_state(move |state| state.safety_number(&user)).await
     }
 
     /// Whether the key of a user has changed, and [`Self::confirm_key`] was not called since. The
     /// user may have lost all devices, or an attacker may be reading the messages.
     pub async fn has_changed_key(&self, user: impl Into<Vec<u8>>) -> Result<bool, MessengerError> {
         let user = user.into();
-        self.ask(move |state| state.has_changed_key(&user)).await
+        self.read_state(move |state| state.has_changed_key(&user)).await
     }
 
     /// Accepts the new key of `user`. Call it when the person who uses this device has seen that
@@ -308,17 +309,17 @@ impl Messenger {
     /// The devices of a user, as far as they are known.
     pub async fn devices(&self, user: impl Into<Vec<u8>>) -> Result<Vec<u16>, MessengerError> {
         let user = user.into();
-        self.ask(move |state| state.devices(&user).collect()).await
+        self.read_state(move |state| state.devices(&user).collect()).await
     }
 
     /// Whether this device belongs to the account of its user.
     pub async fn is_linked(&self) -> Result<bool, MessengerError> {
-        self.ask(MessengerState::is_linked).await
+        self.read_state(MessengerState::is_linked).await
     }
 
     /// Whether this is the only device of its user. False until it is linked.
     pub async fn is_only_device(&self) -> Result<bool, MessengerError> {
-        self.ask(MessengerState::is_only_device).await
+        self.read_state(MessengerState::is_only_device).await
     }
 
     /// Adds a new device of this user to the account, and passes the history to it. `code` is the
@@ -338,20 +339,19 @@ impl Messenger {
 
     /// Whether devices of this user have yet to be removed.
     pub async fn is_removing_devices(&self) -> Result<bool, MessengerError> {
-        self.ask(MessengerState::is_removing_devices).await
+        self.read_state(MessengerState::is_removing_devices).await
     }
 
-    /// Whether the store has yet to answer: messages of this device are being sent, or its other
-    /// devices are being told about a change. Messages to users without keys do not count.
+    /// Whether this device still waits for the store. That is the case while it sends messages, or
+    /// tells the user's other devices about a change. Messages to users without keys do not count.
     pub async fn is_sending(&self) -> Result<bool, MessengerError> {
-        self.ask(MessengerState::is_sending).await
+        self.read_state(MessengerState::is_sending).await
     }
 
-    /// Gives the user a new key and a list with this device only, and logs out the devices with other
-    /// numbers. For users who have lost all other devices. The user's contacts are told that the key
-    /// has changed.
-    /// [`MessengerEvent::Linked`](crate::MessengerEvent) reports that the store has accepted the
-    /// new key.
+    /// Gives the user a new key and a device list that contains only this device, and logs out the
+    /// devices with other numbers. For users who have lost all other devices. The user's contacts
+    /// are told that the key has changed. [`MessengerEvent::Linked`](crate::MessengerEvent) reports
+    /// that the store has accepted the new key.
     pub async fn reset_account(&self) -> Result<(), MessengerError> {
         self.call(move |state, now_ms| Ok(state.reset_account(now_ms))).await
     }

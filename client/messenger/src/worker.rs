@@ -51,9 +51,9 @@ pub enum Update {
         /// The reason as text.
         reason: String,
     },
-    /// All messages that were waiting when the device connected are stored, and those that could
-    /// not be read were requested again. All messages of this device were sent, except those to
-    /// users without keys.
+    /// The device has caught up after connecting. It has stored all messages from its mailbox, and
+    /// has requested the unreadable ones again. It has also sent all its own messages, except those
+    /// to users without keys.
     Drained,
     /// Another process has changed the database. It may have stored messages that were not reported
     /// here.
@@ -75,7 +75,7 @@ pub(crate) struct Call {
     pub(crate) done: oneshot::Sender<Result<(), MessengerError>>,
 }
 
-/// An input of the messenger. It is handled again if its changes could not be stored.
+/// An input for the messenger. If storing the resulting changes fails, the input is handled again.
 #[derive(Debug)]
 enum WorkerInput {
     Connected(KeyStatus),
@@ -100,7 +100,7 @@ pub(crate) struct Worker {
     /// Updates that wait for room in the channel to the application. While any wait, no event is
     /// taken from the device.
     queued: VecDeque<Update>,
-    /// The last field, so that it is dropped after the database is closed.
+    /// Declared last, so that this field is dropped after the database is closed.
     stop: watch::Receiver<()>,
 }
 

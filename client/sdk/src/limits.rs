@@ -45,10 +45,11 @@ pub(crate) const DEREGISTER_MAX: Duration = Duration::from_secs(3);
 pub(crate) const KEEP_ALIVES_IN_FLIGHT_MAX: usize = 32;
 /// A process raises an alarm if it has tried to register for this long without success.
 pub(crate) const REGISTER_QUIET_MAX: Duration = Duration::from_secs(3);
-/// How far the clock of a process may differ from the store's without an alarm. Answers to renewals
-/// take less time than this, so a slow answer is not mistaken for a wrong clock.
+/// How far the clock of a process may differ from the store's without an alarm. Lease renewals are
+/// answered in less time than this, so a slow answer is not mistaken for a wrong clock.
 pub(crate) const CLOCK_DIFFERENCE_MS_MAX: u64 = 5_000;
-/// The time from the start to the first check of the store addresses, and between two checks.
+/// Interval between checks of the configured store addresses. The first check comes one interval
+/// after the start.
 pub(crate) const SEED_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 // Several calls of the largest size fit into a pipeline.

@@ -46,7 +46,7 @@ export interface ConnectionEnd {
 }
 "#;
 
-pub(crate) fn object(fields: &[(&str, JsValue)]) -> JsValue {
+pub(crate) fn new_object(fields: &[(&str, JsValue)]) -> JsValue {
     let object = Object::new();
     for (name, value) in fields {
         // Setting a field of a new object cannot fail.
@@ -89,8 +89,8 @@ fn key_to_text(key: &MessageKey) -> String {
     format!("{}/{}", id_to_text(key.message_id), user_to_text(&key.from_user))
 }
 
-fn row(message: &LocalMessage) -> JsValue {
-    object(&[
+fn message_to_row(message: &LocalMessage) -> JsValue {
+    new_object(&[
         ("key", key_to_text(&message.key).into()),
         ("conversation", user_to_text(&message.conversation).into()),
         ("state", (message.state as u8).into()),
@@ -98,30 +98,30 @@ fn row(message: &LocalMessage) -> JsValue {
     ])
 }
 
-pub(crate) fn change(change: &Change) -> JsValue {
+pub(crate) fn change_to_js(change: &Change) -> JsValue {
     match change {
-        Change::PutRecord(record) => object(&[
+        Change::PutRecord(record) => new_object(&[
             ("kind", "putRecord".into()),
             ("name", record.name.as_str().into()),
             ("value", Uint8Array::from(&record.value[..]).into()),
         ]),
         Change::DeleteRecord { name } => {
-            object(&[("kind", "deleteRecord".into()), ("name", name.as_str().into())])
+            new_object(&[("kind", "deleteRecord".into()), ("name", name.as_str().into())])
         }
         Change::AddMessage(message) => {
-            object(&[("kind", "addMessage".into()), ("message", row(message))])
+            new_object(&[("kind", "addMessage".into()), ("message", message_to_row(message))])
         }
-        Change::AddHistory { position, message } => object(&[
+        Change::AddHistory { position, message } => new_object(&[
             ("kind", "addHistory".into()),
             ("position", (*position as f64).into()),
-            ("message", row(message)),
+            ("message", message_to_row(message)),
         ]),
-        Change::Refuse { message, reason } => object(&[
+        Change::Refuse { message, reason } => new_object(&[
             ("kind", "refuse".into()),
             ("key", key_to_text(message).into()),
             ("reason", reason.as_str().into()),
         ]),
-        Change::RaiseState { message, state } => object(&[
+        Change::RaiseState { message, state } => new_object(&[
             ("kind", "raiseState".into()),
             ("key", key_to_text(message).into()),
             ("state", (*state as u8).into()),
@@ -130,17 +130,17 @@ pub(crate) fn change(change: &Change) -> JsValue {
 }
 
 /// Converts `LoadSent` or `LoadHistory` to a database request. Returns `None` for other actions.
-pub(crate) fn load_request(action: &Action, own_user: &[u8]) -> Option<JsValue> {
+pub(crate) fn to_load_request(action: &Action, own_user: &[u8]) -> Option<JsValue> {
     match action {
         Action::LoadSent { request_id, message_id } => {
             let key = MessageKey { from_user: own_user.to_vec(), message_id: *message_id };
-            Some(object(&[
+            Some(new_object(&[
                 ("kind", "loadSent".into()),
                 ("requestId", Uint8Array::from(&request_id[..]).into()),
                 ("key", key_to_text(&key).into()),
             ]))
         }
-        Action::LoadHistory { for_device, messages_sent } => Some(object(&[
+        Action::LoadHistory { for_device, messages_sent } => Some(new_object(&[
             ("kind", "loadHistory".into()),
             ("device", (*for_device).into()),
             ("skip", (*messages_sent as f64).into()),
@@ -163,7 +163,7 @@ fn state_name(state: MessageState) -> &'static str {
     }
 }
 
-fn message(message: &LocalMessage) -> JsValue {
+fn message_to_js(message: &LocalMessage) -> JsValue {
     let (name, body): (_, JsValue) = match &message.body {
         MessageBody::Text(text) => ("text", text.as_str().into()),
         MessageBody::Data(data) | MessageBody::Unreadable(data) => {
@@ -171,7 +171,7 @@ fn message(message: &LocalMessage) -> JsValue {
         }
     };
     let refusal = message.refusal.as_deref().map_or(JsValue::UNDEFINED, JsValue::from_str);
-    object(&[
+    new_object(&[
         ("id", id_to_text(message.key.message_id).into()),
         ("from", user_to_text(&message.key.from_user).into()),
         ("fromDevice", message.from_device.into()),
@@ -190,7 +190,7 @@ fn message(message: &LocalMessage) -> JsValue {
 pub fn decode_message(content: &[u8], state: u8) -> JsValue {
     let state = MessageState::from_number(state);
     let decoded = state.and_then(|state| LocalMessage::decode(content, state));
-    decoded.map_or(JsValue::UNDEFINED, |decoded| message(&decoded))
+    decoded.map_or(JsValue::UNDEFINED, |decoded| message_to_js(&decoded))
 }
 
 /// Adds the reason for a refusal to an encoded message. Returns `undefined` if the message is
@@ -202,7 +202,7 @@ pub fn with_refusal(content: &[u8], reason: String) -> Option<Vec<u8>> {
     Some(LocalMessage { refusal: Some(reason), ..message }.encode())
 }
 
-pub(crate) fn event(event: &MessengerEvent) -> Option<JsValue> {
+pub(crate) fn event_to_js(event: &MessengerEvent) -> Option<JsValue> {
     let user_field = |user: &[u8]| ("user", JsValue::from(user_to_text(user)));
     let device_array = |devices: &[u16]| {
         let devices: Array = devices.iter().map(|device| JsValue::from(*device)).collect();
@@ -257,13 +257,13 @@ pub(crate) fn event(event: &MessengerEvent) -> Option<JsValue> {
         // database.
         _ => return None,
     };
-    Some(object(&[&[("type", kind.into())], &fields[..]].concat()))
+    Some(new_object(&[&[("type", kind.into())], &fields[..]].concat()))
 }
 
-pub(crate) fn connection_end(end: &Disconnect) -> JsValue {
+pub(crate) fn disconnect_to_js(end: &Disconnect) -> JsValue {
     use switchboard_api::device::v1::error::Code;
     let is_token_refused = matches!(end.code, Some(Code::Unauthenticated | Code::ExpiredToken));
-    object(&[
+    new_object(&[
         ("reason", end.reason.as_str().into()),
         ("isReplaced", end.is_replaced.into()),
         ("isFatal", end.is_fatal.into()),

@@ -104,7 +104,7 @@ impl DeviceCore {
         self.is_stale
     }
 
-    /// Replaces the state by that of the database, after a transaction has failed.
+    /// Reloads the state from the database after a failed transaction.
     pub fn reload(&mut self, stored: StoredDevice) -> Result<(), JsError> {
         self.messenger.reload(stored.records, stored.unfinished, self.held_at_start.clone())?;
         self.is_stale = false;
@@ -140,9 +140,9 @@ impl DeviceCore {
     }
 
     pub(crate) fn collect(&mut self, output: MessengerOutput) {
-        self.changes.extend(output.changes.iter().map(convert::change));
+        self.changes.extend(output.changes.iter().map(convert::change_to_js));
         for action in output.actions {
-            match convert::load_request(&action, self.messenger.user()) {
+            match convert::to_load_request(&action, self.messenger.user()) {
                 Some(load) => self.changes.push(load),
                 None => self.actions.push(action),
             }
@@ -167,8 +167,8 @@ impl DeviceCore {
         self.collect(output);
     }
 
-    /// Handles the result of `loadHistory`: the next messages, with the state of each as its last
-    /// byte, and the number of all messages.
+    /// Handles the result of `loadHistory`: the next messages, and the total number of messages.
+    /// The last byte of each message is its state.
     #[wasm_bindgen(js_name = historyLoaded)]
     pub fn history_loaded(&mut self, device: u16, messages: Vec<js_sys::Uint8Array>, total: f64) {
         let decode = |bytes: js_sys::Uint8Array| {
@@ -193,7 +193,7 @@ impl DeviceCore {
         for action in std::mem::take(&mut self.actions) {
             self.execute(action);
         }
-        self.events.drain(..).filter_map(|event| convert::event(&event)).collect()
+        self.events.drain(..).filter_map(|event| convert::event_to_js(&event)).collect()
     }
 
     /// Abandons a transaction that could not be stored. The next transaction handles the inputs

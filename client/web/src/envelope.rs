@@ -6,7 +6,7 @@ use switchboard_core::{ContentKind, DeviceIdentity, Keyring, MessageHeader};
 use vodozemac::Ed25519PublicKey;
 use wasm_bindgen::prelude::{JsError, JsValue, wasm_bindgen};
 
-use crate::{StoredDevice, convert::object};
+use crate::{StoredDevice, convert::new_object};
 
 /// Returns the content of an envelope. `from_keys` is the agreement key of the sending device,
 /// followed by its signing key.
@@ -41,5 +41,5 @@ pub fn open_envelope(
         }
         _ => return Err(JsError::new("the envelope is for another device of its sender")),
     };
-    Ok(object(&[("writtenAt", (content.written_at_ms as f64).into()), field]))
+    Ok(new_object(&[("writtenAt", (content.written_at_ms as f64).into()), field]))
 }

@@ -11,7 +11,7 @@ use wasm_bindgen::prelude::{JsValue, wasm_bindgen};
 
 use crate::{
     DeviceCore,
-    convert::{self, object},
+    convert::{self, new_object},
 };
 
 #[wasm_bindgen(typescript_custom_section)]
@@ -45,7 +45,7 @@ impl DeviceCore {
     /// `Renewed`. Throws a `ConnectionEnd` if the gateway ends the connection.
     #[wasm_bindgen(js_name = receiveFrame, unchecked_return_type = "LoginAnswer | undefined")]
     pub fn receive_frame(&mut self, frame: &[u8], now_ms: f64) -> Result<JsValue, JsValue> {
-        let end = |end: &Disconnect| convert::connection_end(end);
+        let end = |end: &Disconnect| convert::disconnect_to_js(end);
         let frame = ServerFrame::decode(frame)
             .map_err(|error| end(&Disconnect::temporary(format!("not a frame: {error}"))))?;
         match frame.frame {
@@ -59,7 +59,7 @@ impl DeviceCore {
                 if welcome.accepts_signals {
                     self.protocol.enable_signals();
                 }
-                Ok(object(&[
+                Ok(new_object(&[
                     ("kind", "welcome".into()),
                     ("serverTime", (welcome.server_time_ms as f64).into()),
                     ("pushTokenError", welcome.push_token_error.into()),
@@ -67,13 +67,13 @@ impl DeviceCore {
                     ("tokenExpiresAt", (welcome.token_expires_at_ms as f64).into()),
                 ]))
             }
-            Some(server_frame::Frame::Renewed(renewed)) => Ok(object(&[
+            Some(server_frame::Frame::Renewed(renewed)) => Ok(new_object(&[
                 ("kind", "renewed".into()),
                 ("error", renewed.error.map(|error| error.message).unwrap_or_default().into()),
                 ("tokenExpiresAt", (renewed.token_expires_at_ms as f64).into()),
             ])),
             _ => {
-                let received = self.protocol.receive_frame(frame, since_start(now_ms));
+                let received = self.protocol.receive_frame(frame, ms_to_duration(now_ms));
                 received.map_err(|disconnect| end(&disconnect))?;
                 Ok(JsValue::UNDEFINED)
             }
@@ -88,7 +88,7 @@ impl DeviceCore {
     /// The next frame to send, if there is one.
     #[wasm_bindgen(js_name = nextFrame)]
     pub fn next_frame(&mut self, now_ms: f64) -> Option<Vec<u8>> {
-        self.protocol.next_frame(since_start(now_ms)).map(|frame| frame.encode_to_vec())
+        self.protocol.next_frame(ms_to_duration(now_ms)).map(|frame| frame.encode_to_vec())
     }
 
     /// When to call [`Self::next_frame`] again if nothing else happens.
@@ -121,6 +121,6 @@ fn encode(frame: Frame) -> Vec<u8> {
     ClientFrame { frame: Some(frame) }.encode_to_vec()
 }
 
-fn since_start(now_ms: f64) -> Duration {
+fn ms_to_duration(now_ms: f64) -> Duration {
     Duration::try_from_secs_f64(now_ms / 1000.0).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! Inputs of the messenger. They are handled again if their changes could not be stored.
+//! Inputs for the messenger. If storing the resulting changes fails, the inputs are handled again.
 
 use switchboard_api::device::v1::{key_response::Response, receipt};
 use switchboard_core::{

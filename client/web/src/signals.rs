@@ -6,7 +6,7 @@ use crate::{DeviceCore, convert::user_from_text, device_core::unix_ms, input::In
 
 #[wasm_bindgen]
 impl DeviceCore {
-    /// Tells a user whether this one is typing. Call it within a transaction.
+    /// Tells a user whether this device's user is typing. Call it within a transaction.
     #[wasm_bindgen(js_name = setTyping)]
     pub fn set_typing(&mut self, to: &str, is_typing: bool) {
         let output = self.messenger.set_typing(&user_from_text(to), is_typing, unix_ms());

@@ -1,4 +1,4 @@
-//! What the database contains of a device when it is opened.
+//! The stored data from which a device is opened.
 
 use switchboard_core::{
     StoredRecord,

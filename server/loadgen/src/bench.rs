@@ -43,7 +43,7 @@ pub struct BatchOptions {
 }
 
 impl BatchOptions {
-    fn settings(
+    fn to_settings(
         self,
         command: &'static str,
         item: &'static str,

@@ -78,14 +78,14 @@ impl std::fmt::Display for CheckSpeed {
 }
 
 impl CheckSpeed {
-    fn batch(self) -> usize {
+    fn items_per_call(self) -> usize {
         match self {
             CheckSpeed::Rate { .. } => 1,
             CheckSpeed::Full => BATCH_AT_FULL_SPEED,
         }
     }
 
-    fn plan(self, measured: Duration) -> LoadPlan {
+    fn to_load_plan(self, measured: Duration) -> LoadPlan {
         let (in_flight, items_per_second) = match self {
             CheckSpeed::Rate { items_per_second } => {
                 (IN_FLIGHT_AT_RATE, Some(f64::from(items_per_second)))
@@ -111,7 +111,7 @@ pub async fn check_load(
     measured: Duration,
     interrupted: impl Future<Output = ()>,
 ) -> Result<Vec<CheckedLoad>, LoadError> {
-    let users = temporary_users(rand::random());
+    let users = create_temporary_users(rand::random());
     let (registration, lease) = register(client, GATEWAY_NAME).await?;
     let results = tokio::select! {
         results = measure(client, &users, lease, speed, measured) => Ok(results),
@@ -129,7 +129,7 @@ async fn measure(
     speed: CheckSpeed,
     measured: Duration,
 ) -> Vec<CheckedLoad> {
-    let (plan, batch) = (speed.plan(measured), speed.batch());
+    let (plan, batch) = (speed.to_load_plan(measured), speed.items_per_call());
     let connection = || StoreConnection::Stream(client.clone());
     let claims = ClaimConnection { client: client.clone(), lease, users: users.clone(), batch };
     let lookups = LocateConnection {
@@ -158,7 +158,7 @@ async fn measure(
 }
 
 /// Creates a pool of users whose names contain `run`.
-fn temporary_users(run: u64) -> UserPool {
+fn create_temporary_users(run: u64) -> UserPool {
     UserPool::with_prefix(format!("check-perf-{run:016x}-"), USERS)
 }
 
@@ -209,13 +209,13 @@ mod tests {
 
     #[test]
     fn users_are_unique_to_a_run_and_have_valid_names() {
-        let names = |run| temporary_users(run).batches(USERS as usize).flatten();
+        let names = |run| create_temporary_users(run).batches(USERS as usize).flatten();
         let users: HashSet<Bytes> = names(1).collect();
         assert_eq!(users.len() as u64, USERS);
         assert!(names(2).all(|user| !users.contains(&user)));
         let is_valid = |user: Bytes| user.len() <= switchboard_api::limits::USER_BYTES_MAX;
         assert!(names(u64::MAX).all(is_valid));
-        let chosen: Vec<Bytes> = temporary_users(1).choose(99, 8).collect();
+        let chosen: Vec<Bytes> = create_temporary_users(1).choose(99, 8).collect();
         assert!(chosen.len() == 8 && chosen.iter().all(|user| users.contains(user)));
     }
 }

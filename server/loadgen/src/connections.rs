@@ -123,7 +123,7 @@ pub async fn measure_connections(
     let slabs_before = kernel::slab_caches();
     let available_before_bytes = kernel::available_bytes();
     let start = |share| ConnectionWorker::start(&worker_arguments(share), tokens.shared_token());
-    let shares = worker_shares(options, measurement.worker_processes);
+    let shares = divide_among_workers(options, measurement.worker_processes);
     let mut workers = shares.into_iter().map(start).collect::<Result<Vec<_>, _>>()?;
     for worker in &mut workers {
         worker.next().await?;
@@ -178,7 +178,7 @@ pub async fn measure_connections(
     })
 }
 
-fn worker_shares(options: &ConnectionOptions, processes: usize) -> Vec<WorkerShare> {
+fn divide_among_workers(options: &ConnectionOptions, processes: usize) -> Vec<WorkerShare> {
     let required = options.devices.div_ceil(IDLE_CONNECTIONS_PER_WORKER_MAX).max(1);
     let processes = if processes == 0 { required } else { processes };
     let devices_each = options.devices.div_ceil(processes).max(1);
@@ -204,7 +204,7 @@ async fn exchange_messages(
     devices: usize,
     messages: usize,
 ) -> Result<RingReport, LoadError> {
-    let recipients = serde_json::to_string(&random_ring(devices, messages))
+    let recipients = serde_json::to_string(&build_random_ring(devices, messages))
         .map_err(|error| LoadError::Report(error.into()))?;
     for worker in workers.iter_mut() {
         worker.send(&recipients)?;
@@ -227,7 +227,7 @@ async fn exchange_messages(
 
 /// Arranges `len` random devices in a ring. Returns a map from each device to its recipient, the
 /// next device in the ring.
-fn random_ring(devices: usize, len: usize) -> HashMap<usize, usize> {
+fn build_random_ring(devices: usize, len: usize) -> HashMap<usize, usize> {
     let mut random = rand::rng();
     let mut chosen = BTreeSet::new();
     while chosen.len() < len {
@@ -303,19 +303,19 @@ mod tests {
             user_prefix: String::new(),
             concurrent_logins: 1_000,
         };
-        let shares = worker_shares(&options, 0);
+        let shares = divide_among_workers(&options, 0);
         assert_eq!(shares.len(), 3);
         assert_eq!(shares.iter().map(|share| share.devices).sum::<usize>(), 40_000);
         for share in shares {
             assert!(share.devices <= IDLE_CONNECTIONS_PER_WORKER_MAX);
             assert_eq!(share.concurrent_logins, CONCURRENT_LOGINS_MAX / 3);
         }
-        assert_eq!(worker_shares(&options, 5).len(), 5);
+        assert_eq!(divide_among_workers(&options, 5).len(), 5);
     }
 
     #[test]
     fn in_a_ring_each_device_sends_and_receives_once() {
-        let ring = random_ring(50, 20);
+        let ring = build_random_ring(50, 20);
         let recipients: BTreeSet<_> = ring.values().collect();
         assert_eq!((ring.len(), recipients.len()), (20, 20));
         assert!(ring.iter().all(|(sender, recipient)| sender != recipient));

@@ -35,7 +35,7 @@ pub enum LoadError {
     )]
     TokenUnchecked,
     /// Too few devices were connected when the time was up.
-    #[error("only {connected} of {devices} devices connected{}", reason(.last_error))]
+    #[error("only {connected} of {devices} devices connected{}", format_last_error(.last_error))]
     DevicesMissing {
         /// Devices with a connection.
         connected: usize,
@@ -97,6 +97,6 @@ pub enum LoadError {
     Report(io::Error),
 }
 
-fn reason(last_error: &str) -> String {
+fn format_last_error(last_error: &str) -> String {
     if last_error.is_empty() { String::new() } else { format!(": {last_error}") }
 }

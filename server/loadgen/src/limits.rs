@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// Maximum size of a file of conversations, so that a wrong file fails early.
+/// Maximum size of a conversation file, so that a wrong file fails early.
 pub const CORPUS_BYTES_MAX: u64 = 1 << 30;
 /// Maximum number of examples that are kept and printed for each kind of fault.
 pub const FAULT_EXAMPLES_MAX: usize = 5;
@@ -16,13 +16,13 @@ pub const CONVERSATION_IN_FLIGHT_MAX: usize = 16;
 pub const RECONNECT_BACKOFF: (Duration, Duration) =
     (Duration::from_millis(50), Duration::from_secs(1));
 
-/// Maximum number of connections of a benchmark to each server.
+/// Maximum number of connections that a benchmark opens to each server.
 pub const LOAD_CONNECTIONS_MAX: usize = 1_024;
 /// Maximum number of calls in flight on each connection of a benchmark.
 pub const LOAD_IN_FLIGHT_MAX: usize = 4_096;
-/// Maximum number of devices of a benchmark in one process: each needs a file descriptor.
+/// Maximum number of devices that one benchmark process runs: each needs a file descriptor.
 pub const LOAD_DEVICES_MAX: usize = 19_000;
-/// Maximum number of users of a benchmark: the number in a user name has ten digits.
+/// Maximum number of benchmark users: the number in a user name has ten digits.
 pub const LOAD_USERS_MAX: u64 = 1_000_000_000;
 
 /// Maximum number of idle connections per worker. Stays below 20,000, a common open-file limit.

@@ -7,10 +7,9 @@
 //!   bench storm        └─ gateway of bystanders    ╝
 //!     │  └─ workers report reconnects, and at the end which messages arrived
 //!     └──── bystanders: look-ups, messages to each other and to the crowd, at fixed rates
-//! ```
-//! In each device's list of gateways, gateways to kill alternate with spare gateways, as if a name
-//! server still listed dead gateways. The spare gateways start only after the whole crowd has
-//! connected, so that all its devices are on gateways to kill.
+//! ``` Each device's address list alternates between gateways that will be killed and spare
+//! gateways, as if a name server still listed dead gateways. The spare gateways start only after
+//! the whole crowd has connected, so that the kill disconnects every device in the crowd.
 
 mod bystanders;
 mod crowd;
@@ -101,7 +100,7 @@ pub async fn run_storm(
             .bystanders
             .start_calls(BystanderCall::MessageToCrowd, options.messages_per_second),
     };
-    storm.print(&format!("measuring unaffected devices for {:?}", options.calm));
+    storm.print_progress(&format!("measuring unaffected devices for {:?}", options.calm));
     sleep(options.calm).await;
     let reconnection = storm.kill_gateways().await?;
     storm.finish(calls, reconnection).await
@@ -210,7 +209,7 @@ impl<'a> Storm<'a> {
         self.crowd.announce_kill(unix_time().as_millis() as u64).await?;
         let (killed, killed_unix_ms) = (Instant::now(), unix_time().as_millis() as u64);
         self.gateways_to_kill.iter_mut().for_each(StormGateway::kill);
-        self.print("gateways killed");
+        self.print_progress("gateways killed");
         let StormOptions { devices, reconnect_timeout, quiet, .. } = *self.options;
         let mut progress = Progress::lines(quiet, PROGRESS_INTERVAL);
         let on_poll = |status: CrowdStatus| {
@@ -284,7 +283,7 @@ impl<'a> Storm<'a> {
         let worker_processes = self.crowd.workers();
         let crowd = self.crowd.finish().await?;
         let (back_by_step, back_ms) =
-            report::reconnects(&crowd.reconnected_unix_ms, killed_unix_ms);
+            report::summarize_reconnects(&crowd.reconnected_unix_ms, killed_unix_ms);
         let (lost, shown_twice) = report::count_lost_and_repeated(&accepted, &crowd.received);
         let last_stale = session_samples.iter().rposition(|sample| sample.ghosts > 0);
         let first_clean = last_stale.map_or(0, |last| last + 1);
@@ -315,7 +314,7 @@ impl<'a> Storm<'a> {
         })
     }
 
-    fn print(&self, message: &str) {
+    fn print_progress(&self, message: &str) {
         if !self.options.quiet {
             eprintln!("{message}");
         }

@@ -1,5 +1,5 @@
-//! Worker processes: more instances of this program. They are needed because the number of open
-//! files of one process is limited.
+//! Worker processes: more instances of this program. They are needed because one process can open
+//! only a limited number of files.
 //!
 //! ```text
 //!   parent ──lines on stdin──▶ worker      an end of the input asks the worker to finish

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-/// Maximum size of a file with a plan of moves: enough for tens of thousands of moves.
+/// Maximum size of a plan file for `shard apply`: enough for tens of thousands of moves.
 pub(crate) const PLAN_BYTES_MAX: u64 = 1 << 20;
 /// How long a command waits until gateways have closed the connections of a revoked login. The
 /// store waits for less time, so its answer arrives before this timeout.

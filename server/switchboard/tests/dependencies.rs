@@ -47,7 +47,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
 const FORBIDDEN_IN_ENGINE: &[&str] =
     &["tokio", "tonic", "prost", "openraft", "chrono", "rand", "metrics"];
 
-fn metadata() -> Metadata {
+fn read_cargo_metadata() -> Metadata {
     MetadataCommand::new()
         .manifest_path(concat!(env!("CARGO_MANIFEST_DIR"), "/../../Cargo.toml"))
         // Dependencies are not resolved, because that could need the network.
@@ -59,7 +59,7 @@ fn metadata() -> Metadata {
 /// Returns each crate's dependencies, excluding dev-dependencies, and the names of the workspace
 /// members.
 fn dependency_graph() -> (BTreeMap<String, BTreeSet<String>>, BTreeSet<String>) {
-    let metadata = metadata();
+    let metadata = read_cargo_metadata();
     let members: BTreeSet<String> =
         metadata.workspace_packages().iter().map(|package| package.name.to_string()).collect();
     let graph = metadata
@@ -123,7 +123,7 @@ fn the_engine_uses_no_network_clock_or_random_numbers() {
 
 #[test]
 fn embedded_peers_of_benchmarks_are_not_in_the_default_build() {
-    let metadata = metadata();
+    let metadata = read_cargo_metadata();
     let default_packages = metadata.workspace_default_packages();
     let defaults: Vec<_> =
         default_packages.iter().map(|package| package.name.to_string()).collect();

@@ -18,13 +18,13 @@ const FOLDERS: &[&str] = &[
     "server/",
 ];
 
-fn root() -> PathBuf {
+fn repository_root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").canonicalize().unwrap()
 }
 
 /// Lists the repository's files whose names end in one of `endings`.
-fn files(endings: &[&str]) -> Vec<PathBuf> {
-    let root = root();
+fn list_files(endings: &[&str]) -> Vec<PathBuf> {
+    let root = repository_root();
     let listed = Command::new("git")
         .args(["ls-files", "--cached", "--others", "--exclude-standard"])
         .current_dir(&root)
@@ -45,7 +45,7 @@ fn read(file: &Path) -> String {
 }
 
 /// Removes the fenced code blocks from `text`.
-fn prose(text: &str) -> String {
+fn strip_code_blocks(text: &str) -> String {
     text.split("\n```").step_by(2).collect()
 }
 
@@ -55,40 +55,43 @@ fn code_words(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// The anchor that a heading gets: lower case, spaces as hyphens, without punctuation.
-fn anchor(heading: &str) -> String {
+fn heading_to_anchor(heading: &str) -> String {
     let kept = heading.to_lowercase();
     let kept = kept.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
     kept.collect::<String>().trim().replace(' ', "-")
 }
 
-fn anchors(file: &Path) -> BTreeSet<String> {
-    let text = prose(&read(file));
+fn read_anchors(file: &Path) -> BTreeSet<String> {
+    let text = strip_code_blocks(&read(file));
     let headings = text.lines().filter(|line| line.starts_with('#'));
-    headings.map(|line| anchor(line.trim_start_matches('#'))).collect()
+    headings.map(|line| heading_to_anchor(line.trim_start_matches('#'))).collect()
 }
 
 #[test]
 fn paths_and_names_in_the_documentation_exist() {
-    let code: String = files(&[".rs", ".toml", ".proto", ".sh"])
+    let code: String = list_files(&[".rs", ".toml", ".proto", ".sh"])
         .iter()
-        .chain(&files(&["scripts/python-client"]))
+        .chain(&list_files(&["scripts/python-client"]))
         .map(|file| read(file))
         .collect();
     let words: BTreeSet<_> = code.split(|c: char| !c.is_alphanumeric() && c != '_').collect();
     let mut missing = Vec::new();
-    for page in files(&[".md"]) {
-        for word in code_words(&prose(&read(&page))) {
+    for page in list_files(&[".md"]) {
+        for word in code_words(&strip_code_blocks(&read(&page))) {
             let is_path = FOLDERS.iter().any(|folder| word.starts_with(folder));
             let is_plain = !word.contains([' ', '*', '{', '<', '…']);
             let is_name = word.matches('_').count() >= 3
                 && word.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_');
             let exists = if is_path && is_plain {
-                root().join(word.split(':').next().unwrap()).exists()
+                repository_root().join(word.split(':').next().unwrap()).exists()
             } else {
                 !is_name || words.contains(word)
             };
             if !exists {
-                missing.push(format!("{}: {word}", page.strip_prefix(root()).unwrap().display()));
+                missing.push(format!(
+                    "{}: {word}",
+                    page.strip_prefix(repository_root()).unwrap().display()
+                ));
             }
         }
     }
@@ -98,8 +101,8 @@ fn paths_and_names_in_the_documentation_exist() {
 #[test]
 fn links_between_pages_lead_somewhere() {
     let mut broken = Vec::new();
-    for page in files(&[".md"]) {
-        let text = prose(&read(&page));
+    for page in list_files(&[".md"]) {
+        let text = strip_code_blocks(&read(&page));
         for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()) {
             if link.contains("://") || link.starts_with("mailto:") {
                 continue;
@@ -108,9 +111,12 @@ fn links_between_pages_lead_somewhere() {
             let target =
                 if file.is_empty() { page.clone() } else { page.parent().unwrap().join(file) };
             let is_found =
-                target.exists() && (heading.is_empty() || anchors(&target).contains(heading));
+                target.exists() && (heading.is_empty() || read_anchors(&target).contains(heading));
             if !is_found {
-                broken.push(format!("{}: {link}", page.strip_prefix(root()).unwrap().display()));
+                broken.push(format!(
+                    "{}: {link}",
+                    page.strip_prefix(repository_root()).unwrap().display()
+                ));
             }
         }
     }

@@ -25,7 +25,7 @@ use switchboard_sdk::{Client, ClientOptions};
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A user for each shard.
-fn users_of_shards(shards: u32) -> Vec<String> {
+fn find_user_per_shard(shards: u32) -> Vec<String> {
     let user_of = |shard| {
         (0..).map(|n| format!("user-{n}")).find(|u| shard_of(u.as_bytes(), shards) == shard)
     };
@@ -77,7 +77,7 @@ async fn store_message(client: &Client, item: Item) -> bool {
 }
 
 /// The node that leads the most shards.
-async fn node_with_most_leaders(client: &Client) -> u64 {
+async fn find_node_with_most_leaders(client: &Client) -> u64 {
     let nodes = client.list_nodes().await.expect("a node answers");
     let leads = |node: &switchboard_api::v1::list_nodes_response::Node| {
         let id = node.node.as_ref().map_or(0, |node| node.node_id);
@@ -88,7 +88,7 @@ async fn node_with_most_leaders(client: &Client) -> u64 {
 }
 
 /// Prints the times of all failovers, in seconds.
-fn report(failover_seconds: &[f64]) {
+fn print_failover_times(failover_seconds: &[f64]) {
     let mut sorted = failover_seconds.to_vec();
     sorted.sort_by(f64::total_cmp);
     let (median, worst) = (sorted[sorted.len() / 2], sorted[sorted.len() - 1]);
@@ -114,7 +114,7 @@ async fn every_shard_accepts_writes_again_after_its_leader_was_killed() {
         Client::connect(&addresses, ClientOptions::default()).expect("the addresses are valid");
     client.ready(support::TIMEOUT).await.expect("the cluster is ready");
     let start = Instant::now();
-    let writers: Vec<_> = users_of_shards(shards)
+    let writers: Vec<_> = find_user_per_shard(shards)
         .into_iter()
         .map(|user| {
             let counters = (AtomicU64::new(0), AtomicU64::new(0));
@@ -127,7 +127,7 @@ async fn every_shard_accepts_writes_again_after_its_leader_was_killed() {
     let mut failover_seconds = Vec::new();
     for kill in 1..=kills {
         tokio::time::sleep(Duration::from_secs(2)).await;
-        let victim = node_with_most_leaders(&client).await;
+        let victim = find_node_with_most_leaders(&client).await;
         let killed = start.elapsed();
         stores[victim as usize - 1].kill();
         let killed_us = killed.as_micros() as u64;
@@ -165,5 +165,5 @@ async fn every_shard_accepts_writes_again_after_its_leader_was_killed() {
         let acknowledged = writer.acknowledged.load(Ordering::Acquire);
         assert!((acknowledged..=acknowledged + 1).contains(&found), "{found} of {acknowledged}");
     }
-    report(&failover_seconds);
+    print_failover_times(&failover_seconds);
 }

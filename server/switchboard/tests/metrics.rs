@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, path::Path, process::Command};
 
 /// The code of all servers, without their unit tests.
-fn server_code() -> Vec<String> {
+fn read_server_code() -> Vec<String> {
     let servers = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let listed = Command::new("git")
         .args(["ls-files", "--cached", "--others", "--exclude-standard", "*/src/*.rs"])
@@ -38,7 +38,7 @@ fn is_described(after_name: &str) -> bool {
 
 #[test]
 fn every_metric_has_a_description() {
-    let code = server_code();
+    let code = read_server_code();
     let (mut described, mut undescribed) = (BTreeSet::new(), BTreeSet::new());
     for (name, after_name) in code.iter().flat_map(|code| metric_names(code)) {
         let names = if is_described(after_name) { &mut described } else { &mut undescribed };

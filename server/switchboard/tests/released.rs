@@ -21,7 +21,7 @@ type Items = BTreeSet<String>;
 /// Number of messages for Bob in the data directory.
 const MESSAGES: usize = 20;
 
-fn folder() -> PathBuf {
+fn released_folder() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released")
 }
 
@@ -29,18 +29,18 @@ fn is_update() -> bool {
     std::env::var_os("UPDATE_RELEASED").is_some()
 }
 
-fn released(list: &str) -> Items {
-    let text = std::fs::read_to_string(folder().join(list)).unwrap_or_default();
+fn read_released_items(list: &str) -> Items {
+    let text = std::fs::read_to_string(released_folder().join(list)).unwrap_or_default();
     text.lines().map(str::to_owned).collect()
 }
 
 /// Checks that `offered` contains every item in the file `list`. With `UPDATE_RELEASED`, adds new
 /// items to the file instead.
-fn check(list: &str, offered: &Items) {
-    let released = released(list);
+fn check_released_items(list: &str, offered: &Items) {
+    let released = read_released_items(list);
     if is_update() {
         let all: Vec<_> = released.union(offered).map(String::as_str).collect();
-        std::fs::write(folder().join(list), all.join("\n") + "\n").unwrap();
+        std::fs::write(released_folder().join(list), all.join("\n") + "\n").unwrap();
         return;
     }
     assert!(!released.is_empty(), "{list} is empty");
@@ -61,7 +61,7 @@ impl Messenger {
         Self { _process: process, addresses }
     }
 
-    fn device(&self, user: &str, args: &[&str]) -> String {
+    fn run_device_command(&self, user: &str, args: &[&str]) -> String {
         let gateway = self.addresses["gateway-tcp"].to_string();
         run_successfully([&["device", "--as", user, "--gateway", &gateway], args].concat())
     }
@@ -78,8 +78,8 @@ impl Messenger {
 
 #[test]
 fn commands_and_flags() {
-    // The completion script names the words of each command in `opts`, below a label such as
-    // `switchboard__shard__move)`.
+    // The completion script lists each command's flags and subcommands in `opts`, below a label
+    // such as `switchboard__shard__move)`.
     let script = run_successfully(["completions", "bash"]);
     let mut command = String::new();
     let mut offered = Items::new();
@@ -93,7 +93,7 @@ fn commands_and_flags() {
             offered.extend(named.map(|word| format!("{command}: {word}")));
         }
     }
-    check("commands.txt", &offered);
+    check_released_items("commands.txt", &offered);
 }
 
 #[test]
@@ -110,19 +110,19 @@ fn configuration_keys() {
             }
         }
     }
-    check("configuration.txt", &offered);
+    check_released_items("configuration.txt", &offered);
 }
 
 /// The names and types of the fields of a JSON value. A field that is null is left out.
-fn fields(path: &str, value: &Value, found: &mut Items) {
+fn collect_fields(path: &str, value: &Value, found: &mut Items) {
     match value {
         Value::Object(object) => {
             for (key, value) in object {
-                fields(&format!("{path}.{key}"), value, found);
+                collect_fields(&format!("{path}.{key}"), value, found);
             }
         }
         Value::Array(items) => {
-            items.iter().for_each(|item| fields(&format!("{path}[]"), item, found));
+            items.iter().for_each(|item| collect_fields(&format!("{path}[]"), item, found));
         }
         Value::Null => {}
         Value::Bool(_) => drop(found.insert(format!("{path}: bool"))),
@@ -135,8 +135,8 @@ fn fields(path: &str, value: &Value, found: &mut Items) {
 fn routes_metrics_and_json() {
     let data = tempfile::tempdir().unwrap();
     let messenger = Messenger::start(data.path());
-    messenger.device("alice", &["send", "bob", "hello"]);
-    messenger.device("carol", &["send", "bob", "hello again"]);
+    messenger.run_device_command("alice", &["send", "bob", "hello"]);
+    messenger.run_device_command("carol", &["send", "bob", "hello again"]);
 
     let mut json = Items::new();
     let store = messenger.addresses["store-grpc"].to_string();
@@ -153,12 +153,12 @@ fn routes_metrics_and_json() {
     ] {
         let output = run_successfully([command, &["--store", &store, "--output", "json"]].concat());
         let values = serde_json::Deserializer::from_str(&output).into_iter::<Value>();
-        values.for_each(|value| fields(&command.join(" "), &value.unwrap(), &mut json));
+        values.for_each(|value| collect_fields(&command.join(" "), &value.unwrap(), &mut json));
     }
-    let received = messenger.device("bob", &["recv"]);
+    let received = messenger.run_device_command("bob", &["recv"]);
     let first = received.lines().next().expect("two messages wait");
-    fields("device recv", &serde_json::from_str(first).unwrap(), &mut json);
-    check("json.txt", &json);
+    collect_fields("device recv", &serde_json::from_str(first).unwrap(), &mut json);
+    check_released_items("json.txt", &json);
 
     for server in ["store-http", "gateway-http", "chat-http"] {
         for route in ["/healthz", "/readyz", "/metrics"] {
@@ -167,7 +167,7 @@ fn routes_metrics_and_json() {
         }
     }
     // Some metrics appear only after the first event that they count.
-    let wanted = released("metrics.txt");
+    let wanted = read_released_items("metrics.txt");
     let mut metrics = Items::new();
     let mut collect = || {
         for server in ["store-http", "gateway-http", "chat-http"] {
@@ -185,12 +185,12 @@ fn routes_metrics_and_json() {
     } else {
         wait_until("all released metrics are served", collect);
     }
-    check("metrics.txt", &metrics);
+    check_released_items("metrics.txt", &metrics);
 }
 
 #[test]
 fn data_directory() {
-    let archive = folder().join("data.tar.gz");
+    let archive = released_folder().join("data.tar.gz");
     let data = tempfile::tempdir().unwrap();
     let tar = |args: &[&str]| {
         let status = Command::new("tar").args(args).arg("-C").arg(data.path()).arg(".").status();
@@ -199,10 +199,10 @@ fn data_directory() {
     if is_update() && !archive.exists() {
         let messenger = Messenger::start(data.path());
         for n in 0..MESSAGES {
-            messenger.device("alice", &["send", "bob", &format!("message {n}")]);
+            messenger.run_device_command("alice", &["send", "bob", &format!("message {n}")]);
         }
-        messenger.device("alice", &["send", "dave", "acknowledged"]);
-        messenger.device("dave", &["recv"]);
+        messenger.run_device_command("alice", &["send", "dave", "acknowledged"]);
+        messenger.run_device_command("dave", &["recv"]);
         // The process is killed, so that its log ends as after a crash.
         drop(messenger);
         tar(&["--exclude=./lock", "--exclude=./tls", "-cSzf", archive.to_str().unwrap()]);
@@ -211,14 +211,18 @@ fn data_directory() {
     let status = Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(data.path()).status();
     assert!(status.unwrap().success(), "the archive can be read");
     let messenger = Messenger::start(data.path());
-    let received = messenger.device("bob", &["recv"]);
+    let received = messenger.run_device_command("bob", &["recv"]);
     let texts: Vec<String> = received
         .lines()
         .map(|line| serde_json::from_str::<Value>(line).unwrap()["text"].as_str().unwrap().into())
         .collect();
     let expected: Vec<_> = (0..MESSAGES).map(|n| format!("message {n}")).collect();
     assert_eq!(texts, expected, "every message is there, once and in order");
-    assert_eq!(messenger.device("dave", &["recv"]), "", "an acknowledged message stays removed");
-    let receipts = messenger.device("alice", &["recv"]);
+    assert_eq!(
+        messenger.run_device_command("dave", &["recv"]),
+        "",
+        "an acknowledged message stays removed"
+    );
+    let receipts = messenger.run_device_command("alice", &["recv"]);
     assert!(!receipts.contains("\"text\""), "only receipts wait for Alice: {receipts}");
 }

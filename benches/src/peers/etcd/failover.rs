@@ -38,8 +38,8 @@ struct StatusResponse {
     leader: u64,
 }
 
-/// Kills the leader several times. Returns for each kill the time until the cluster acknowledged a
-/// write that was sent after the kill. `None` if etcd is not installed.
+/// Kills the leader several times. Returns the duration of each outage. An outage lasts until the
+/// cluster acknowledges a write sent after the kill. `None` if etcd is not installed.
 pub fn measure_failover(dir: &Path, kills: u64) -> Result<Option<Vec<Duration>>> {
     let Some(mut cluster) = EtcdCluster::start(dir)? else { return Ok(None) };
     let runtime = tokio::runtime::Runtime::new()?;

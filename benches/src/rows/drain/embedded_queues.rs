@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use super::{BATCH_RECIPIENTS, FILL_BATCH, MESSAGES_PER_RECIPIENT, messages_per_second};
+use super::{BATCH_RECIPIENTS, FILL_BATCH, MESSAGES_PER_RECIPIENT, measure_drain_rate};
 use crate::peers::embedded_queues::{DurableQueue, NewMessage, WaitingMessage};
 use crate::run::BenchRun;
 use crate::workload::{BODY_BYTES, user};
@@ -12,7 +12,7 @@ pub(super) fn measure_drain<Q: DurableQueue>(run: &BenchRun, recipients: u64) ->
     let scratch = run.scratch_dir()?;
     let queue = Q::open(scratch.path())?;
     fill_mailboxes(&queue, recipients)?;
-    messages_per_second(Q::NAME, recipients, || {
+    measure_drain_rate(Q::NAME, recipients, || {
         let mut drained = 0;
         for first in (0..recipients).step_by(BATCH_RECIPIENTS as usize) {
             let mut messages: Vec<WaitingMessage> = Vec::new();

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, anyhow, bail};
 
-use super::{BATCH_RECIPIENTS, MESSAGES_PER_RECIPIENT, messages_per_second};
+use super::{BATCH_RECIPIENTS, MESSAGES_PER_RECIPIENT, measure_drain_rate};
 use crate::peers::redis::{DURABLE, RedisClient, RedisServer, RedisValue, stream_of};
 use crate::run::BenchRun;
 
@@ -22,7 +22,7 @@ pub(super) fn measure_drain(run: &BenchRun, recipients: u64) -> Result<Option<f6
         }
         Ok(drained)
     };
-    messages_per_second("Redis", recipients, drain_all).map(Some)
+    measure_drain_rate("Redis", recipients, drain_all).map(Some)
 }
 
 /// Reads and then deletes the messages of streams, each on its own connection.
@@ -33,7 +33,7 @@ fn drain_streams(clients: &mut [RedisClient], streams: &[Vec<u8>]) -> Result<u64
     }
     let mut messages = 0;
     for (client, stream) in clients.iter_mut().zip(streams) {
-        let ids = entry_ids(client.read_answer()?)?;
+        let ids = parse_entry_ids(client.read_answer()?)?;
         let mut command: Vec<&[u8]> = vec![b"XDEL", stream];
         command.extend(ids.iter().map(Vec::as_slice));
         client.push(&command)?;
@@ -45,7 +45,7 @@ fn drain_streams(clients: &mut [RedisClient], streams: &[Vec<u8>]) -> Result<u64
 }
 
 /// The ids in an answer to `XRANGE`.
-fn entry_ids(answer: RedisValue) -> Result<Vec<Vec<u8>>> {
+fn parse_entry_ids(answer: RedisValue) -> Result<Vec<Vec<u8>>> {
     let RedisValue::List(entries) = answer else { bail!("the answer to XRANGE is not a list") };
     let id = |entry| match entry {
         RedisValue::List(parts) => match parts.into_iter().next() {

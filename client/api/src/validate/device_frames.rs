@@ -21,7 +21,7 @@ pub fn hello(hello: &Hello) -> Result<(), ValidationError> {
     check_length("token", &hello.token, 0, limits::TOKEN_BYTES_MAX)
 }
 
-/// Checks a send by a device of user `from`.
+/// Checks a `Send` frame. `from` is the sending user.
 pub fn send(from: &[u8], send: &Send) -> Result<(), ValidationError> {
     message_id(&send.message_id)?;
     check_client_user(&send.to_user)?;
@@ -54,7 +54,7 @@ pub fn ack(ack: &Ack) -> Result<(), ValidationError> {
     at_most("seqs", ack.seqs.len(), limits::ACK_SEQS_MAX)
 }
 
-/// Checks a send of a Route stream.
+/// Checks a message that a gateway passes to a chat process on a Route stream.
 pub fn route_send(send: &route_request::Send) -> Result<(), ValidationError> {
     device("from", send.from.as_ref())?;
     check_client_user(&destination("to", send.to.as_ref())?.user)?;
@@ -64,7 +64,7 @@ pub fn route_send(send: &route_request::Send) -> Result<(), ValidationError> {
     body(&send.body)
 }
 
-/// Checks receipts of a Route stream.
+/// Checks receipts that a gateway passes to a chat process on a Route stream.
 pub fn route_receipts(receipts: &route_request::Receipts) -> Result<(), ValidationError> {
     device("by", receipts.by.as_ref())?;
     destination("to", receipts.to.as_ref())?;

@@ -96,7 +96,7 @@ pub fn publish_keys(request: &PublishKeysRequest) -> Result<(), ValidationError>
     request.device_list.as_ref().map_or(Ok(()), device_list)
 }
 
-/// Checks a request for keys of a user's devices.
+/// Checks a request to claim the keys that a user's devices have published.
 pub fn claim_keys(request: &ClaimKeysRequest) -> Result<(), ValidationError> {
     device("claimer", request.claimer.as_ref())?;
     message_id(&request.request_id)?;

@@ -9,14 +9,14 @@ use crate::{
     v1::{DeviceKeys, PublishKeysRequest, RemoveDeviceRequest, enqueue_request, route_request},
 };
 
-fn at(user: &[u8], device: u32) -> Option<DeviceRef> {
+fn device_ref(user: &[u8], device: u32) -> Option<DeviceRef> {
     Some(DeviceRef { user: Bytes::copy_from_slice(user), device })
 }
 
-fn item() -> enqueue_request::Item {
+fn valid_enqueue_item() -> enqueue_request::Item {
     enqueue_request::Item {
-        to: at(b"bob", 0),
-        from: at(b"alice", 1),
+        to: device_ref(b"bob", 0),
+        from: device_ref(b"alice", 1),
         message_id: Bytes::from_static(&[7; 16]),
         body: Bytes::from_static(b"hello"),
         ..enqueue_request::Item::default()
@@ -25,7 +25,7 @@ fn item() -> enqueue_request::Item {
 
 #[test]
 fn a_valid_item_passes() {
-    assert_eq!(enqueue_item(&item()), Ok(()));
+    assert_eq!(enqueue_item(&valid_enqueue_item()), Ok(()));
     let largest = Bytes::from(vec![0; limits::BODY_BYTES_MAX]);
     assert_eq!(enqueue_item(&enqueue_request::Item { body: largest, ..item() }), Ok(()));
 }
@@ -34,10 +34,10 @@ fn a_valid_item_passes() {
 fn each_error_has_its_status() {
     let cases = [
         (enqueue_request::Item { to: None, ..item() }, ItemStatus::Invalid),
-        (enqueue_request::Item { to: at(b"", 1), ..item() }, ItemStatus::Invalid),
-        (enqueue_request::Item { to: at(&[b'x'; 65], 1), ..item() }, ItemStatus::Invalid),
-        (enqueue_request::Item { to: at(b"bob", 65_536), ..item() }, ItemStatus::Invalid),
-        (enqueue_request::Item { from: at(b"alice", 0), ..item() }, ItemStatus::Invalid),
+        (enqueue_request::Item { to: device_ref(b"", 1), ..item() }, ItemStatus::Invalid),
+        (enqueue_request::Item { to: device_ref(&[b'x'; 65], 1), ..item() }, ItemStatus::Invalid),
+        (enqueue_request::Item { to: device_ref(b"bob", 65_536), ..item() }, ItemStatus::Invalid),
+        (enqueue_request::Item { from: device_ref(b"alice", 0), ..item() }, ItemStatus::Invalid),
         (enqueue_request::Item { kind: 2, ..item() }, ItemStatus::Invalid),
         (
             enqueue_request::Item { message_id: Bytes::from_static(&[7; 15]), ..item() },
@@ -74,8 +74,8 @@ fn a_message_to_oneself_is_never_taken_for_a_copy() {
         };
         assert_eq!(send(b"alice", &sent), error);
         let routed = route_request::Send {
-            from: at(b"alice", 1),
-            to: at(to, 0),
+            from: device_ref(b"alice", 1),
+            to: device_ref(to, 0),
             message_id: id(version),
             ..route_request::Send::default()
         };
@@ -86,12 +86,12 @@ fn a_message_to_oneself_is_never_taken_for_a_copy() {
 
 #[test]
 fn device_0_is_valid_as_a_recipient_only() {
-    assert!(destination("to", at(b"bob", 0).as_ref()).is_ok());
+    assert!(destination("to", device_ref(b"bob", 0).as_ref()).is_ok());
     assert_eq!(
-        device("device", at(b"bob", 0).as_ref()),
+        device("device", device_ref(b"bob", 0).as_ref()),
         Err(ValidationError::DeviceRange { device: 0 })
     );
-    assert!(device("device", at(b"bob", 65_535).as_ref()).is_ok());
+    assert!(device("device", device_ref(b"bob", 65_535).as_ref()).is_ok());
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn a_push_token_is_a_text_of_a_push_service() {
 fn an_error_about_keys_or_devices_names_them() {
     let key = Bytes::from(vec![0; limits::KEY_BYTES_MAX]);
     let keys = DeviceKeys { one_time_keys: vec![key.clone(); 64], fallback_key: key };
-    let device = at(b"alice", 1);
+    let device = device_ref(b"alice", 1);
     let request = PublishKeysRequest { device: device.clone(), keys: Some(keys), ..<_>::default() };
     let error = publish_keys(&request).unwrap_err();
     assert!(error.to_string().starts_with("published keys have "), "{error}");
@@ -128,8 +128,8 @@ fn batches_are_bounded() {
 #[test]
 fn receipts_name_1_to_1024_messages() {
     let mut receipts = route_request::Receipts {
-        by: at(b"bob", 1),
-        to: at(b"alice", 1),
+        by: device_ref(b"bob", 1),
+        to: device_ref(b"alice", 1),
         ..route_request::Receipts::default()
     };
     assert!(matches!(route_receipts(&receipts), Err(ValidationError::Empty { .. })));

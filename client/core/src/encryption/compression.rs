@@ -73,7 +73,8 @@ mod tests {
             }
         }
 
-        /// Otherwise the length of a message would reveal something about the one before it.
+        /// If compression kept state, a message's length would reveal something about the previous
+        /// message.
         #[test]
         fn a_compressed_text_does_not_depend_on_earlier_ones(
             text in "[a-d ]{0,300}",

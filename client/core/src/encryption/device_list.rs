@@ -120,9 +120,9 @@ impl SignedDeviceList {
         &self.0
     }
 
-    /// Checks that the list belongs to `user` and is signed. `known` has the user's key and the
-    /// version of an earlier list, if there was one: the key must be the same, and the version must
-    /// not be lower. Returns the list and the user's key.
+    /// Checks that the list belongs to `user` and is signed. If an earlier list was seen, pass its
+    /// key and version as `known`. This list must then have the same key, and at least that
+    /// version. Returns the list and the user's key.
     ///
     /// # Errors
     /// See [`DeviceListError`].

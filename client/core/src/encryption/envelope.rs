@@ -65,7 +65,7 @@ impl Envelope {
         // A new secret key of Curve25519 consists of 32 random bytes, which serve as the content
         // key.
         let key = *vodozemac::Curve25519SecretKey::new().to_bytes();
-        let (padded, associated) = (pad(content.encode()), associated_data(header));
+        let (padded, associated) = (pad(content.encode()), encode_associated_data(header));
         let payload = Payload { msg: &padded, aad: &associated };
         let ciphertext = ChaCha20Poly1305::new(&key.into())
             .encrypt(&nonce(), payload)
@@ -104,7 +104,7 @@ impl Envelope {
         if Sha256::digest(&self.ciphertext)[..] != key.ciphertext_digest {
             return Err(OpenError::Forged);
         }
-        let payload = Payload { msg: &self.ciphertext, aad: &associated_data(header) };
+        let payload = Payload { msg: &self.ciphertext, aad: &encode_associated_data(header) };
         let padded = ChaCha20Poly1305::new(&key.key.into()).decrypt(&nonce(), payload);
         let content = unpad(padded.map_err(|_| OpenError::Forged)?).ok_or(OpenError::Content)?;
         Content::decode(&content).ok_or(OpenError::Content)
@@ -118,7 +118,7 @@ impl WrappedKey {
         Self { is_own, device: device.into(), is_first, olm_message }
     }
 
-    pub(crate) fn olm_message(&self) -> Result<OlmMessage, OpenError> {
+    pub(crate) fn parse_olm_message(&self) -> Result<OlmMessage, OpenError> {
         let kind = if self.is_first { OLM_PRE_KEY } else { OLM_NORMAL };
         OlmMessage::from_parts(kind, &self.olm_message).map_err(|_| OpenError::Forged)
     }
@@ -152,7 +152,7 @@ fn nonce() -> Nonce {
 
 /// Encodes the header, to which the ciphertext is bound. Only the last part has a variable length,
 /// so different headers never have the same encoding.
-fn associated_data(header: &MessageHeader<'_>) -> Vec<u8> {
+fn encode_associated_data(header: &MessageHeader<'_>) -> Vec<u8> {
     let MessageHeader { message_id, from_user, from_device } = header;
     let mut bytes = Vec::with_capacity(64 + from_user.len());
     bytes.extend_from_slice(b"switchboard envelope 1");

@@ -127,7 +127,7 @@ impl Keyring {
     /// Whether a message can be encrypted for a device without claiming a key.
     #[must_use]
     pub fn has_session(&self, user: &[u8], device: &DeviceIdentity) -> bool {
-        self.ratchets.contains_key(&peer(user, device))
+        self.ratchets.contains_key(&to_peer_device(user, device))
     }
 
     /// Starts a session with a device. `key` is a key that the server has handed out for this
@@ -157,7 +157,7 @@ impl Keyring {
             .account
             .create_outbound_session(CONFIG, device.agreement_key, key)
             .map_err(|_| SessionError::UnusableKey { device: device.device })?;
-        let peer = peer(user, device);
+        let peer = to_peer_device(user, device);
         self.ratchets.entry(peer.clone()).or_default().add(session);
         self.changed_ratchets.insert(peer);
         Ok(())
@@ -193,7 +193,7 @@ impl Keyring {
         }
         let (mut envelope, key) = Envelope::seal(header, content);
         for (is_own, user, device) in readers {
-            let peer = peer(user, device);
+            let peer = to_peer_device(user, device);
             let wrapped = self.ratchets.get_mut(&peer).and_then(|all| all.encrypt(&key.to_bytes()));
             let wrapped = wrapped.ok_or(SealError::NoSession { device: device.device })?;
             envelope.keys.push(WrappedKey::new(is_own, device.device, &wrapped));
@@ -218,8 +218,8 @@ impl Keyring {
         let envelope = Envelope::parse(body)?;
         let is_own = header.from_user == own_user;
         let wrapped = envelope.key_for(is_own, self.device).ok_or(OpenError::NotForThisDevice)?;
-        let olm_message = wrapped.olm_message()?;
-        let peer = peer(header.from_user, sender);
+        let olm_message = wrapped.parse_olm_message()?;
+        let peer = to_peer_device(header.from_user, sender);
         let with_known_session = self
             .ratchets
             .get(&peer)
@@ -308,14 +308,14 @@ impl Keyring {
     }
 }
 
-/// The version of Olm that was audited. Its message authentication code has only 8 bytes. This
-/// suffices, because the content has its own authentication tag of 16 bytes.
+/// Selects the audited version of Olm, the ratchet protocol. Its message authentication code has
+/// only 8 bytes. This suffices, because the content has its own authentication tag of 16 bytes.
 const CONFIG: SessionConfig = SessionConfig::version_1();
 
 /// The name of the record with the device's own keys. Names of other records begin with `peer-`.
 const ACCOUNT: &str = "account";
 
-fn peer(user: &[u8], device: &DeviceIdentity) -> PeerDevice {
+fn to_peer_device(user: &[u8], device: &DeviceIdentity) -> PeerDevice {
     (user.to_vec(), device.device, device.agreement_key.to_bytes())
 }
 

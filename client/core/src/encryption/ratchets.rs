@@ -76,7 +76,7 @@ impl Ratchets {
     }
 }
 
-/// A decrypted message, and the state of its session after it.
+/// A decrypted message, and the session's state after the decryption.
 pub(crate) struct Decrypted {
     pub(crate) plaintext: Vec<u8>,
     pub(crate) session: Session,

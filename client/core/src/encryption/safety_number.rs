@@ -18,7 +18,7 @@ impl SafetyNumber {
     /// Calculates the number for two users, in either order.
     #[must_use]
     pub fn new(one: (&[u8], &Ed25519PublicKey), other: (&[u8], &Ed25519PublicKey)) -> Self {
-        let mut halves = [digit_groups(one), digit_groups(other)];
+        let mut halves = [compute_digit_groups(one), compute_digit_groups(other)];
         halves.sort_unstable();
         Self(halves)
     }
@@ -33,7 +33,7 @@ impl fmt::Display for SafetyNumber {
 }
 
 /// Six groups of five digits for one user.
-fn digit_groups((user, key): (&[u8], &Ed25519PublicKey)) -> [u32; GROUPS_PER_USER] {
+fn compute_digit_groups((user, key): (&[u8], &Ed25519PublicKey)) -> [u32; GROUPS_PER_USER] {
     let first = [&b"switchboard safety number 1"[..], key.as_bytes(), user].concat();
     let mut digest = Sha512::digest(&first);
     for _ in 1..ITERATIONS {

@@ -89,7 +89,7 @@ impl SignalCipher {
         let mut body = [&[VERSION][..], &nonce].concat();
         for device in devices {
             let parties = [(own_user, self.public_key), (to_user, device.agreement_key)];
-            let Some(cipher) = self.cipher(device, parties) else { continue };
+            let Some(cipher) = self.derive_cipher(device, parties) else { continue };
             let ciphertext = cipher.encrypt(&nonce.into(), &plaintext[..]);
             body.extend(device.device.to_le_bytes());
             body.extend(ciphertext.expect("a signal is far shorter than the cipher allows"));
@@ -110,7 +110,8 @@ impl SignalCipher {
         let number = self.device.to_le_bytes();
         let ciphertext = parts.chunks(PART_BYTES).find_map(|part| part.strip_prefix(&number))?;
         let parties = [(from_user, sender.agreement_key), (own_user, self.public_key)];
-        let plaintext = self.cipher(sender, parties)?.decrypt(&(*nonce).into(), ciphertext).ok()?;
+        let plaintext =
+            self.derive_cipher(sender, parties)?.decrypt(&(*nonce).into(), ciphertext).ok()?;
         let (kind, time) = plaintext.split_first()?;
         Some(SignalContent {
             kind: SignalKind::ALL.into_iter().find(|known| *known as u8 == *kind)?,
@@ -120,7 +121,7 @@ impl SignalCipher {
 
     /// The cipher for signals from the first party to the second. Each direction has its own key,
     /// so a server cannot return a signal to its sender.
-    fn cipher(
+    fn derive_cipher(
         &self,
         other: &DeviceIdentity,
         parties: [SignalParty<'_>; 2],

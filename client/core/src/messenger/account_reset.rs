@@ -7,10 +7,10 @@ use super::{MessengerOutput, MessengerState};
 use crate::encryption::SignedDeviceList;
 
 impl MessengerState {
-    /// Gives the user a new key and a new list with this device only, and logs out the devices with
-    /// other numbers. For users who have lost all other devices. The user's contacts are told that
-    /// the key has changed. [`MessengerEvent::Linked`](super::MessengerEvent) reports that the store
-    /// has accepted the new list.
+    /// Gives the user a new key and a device list that contains only this device, and logs out the
+    /// devices with other numbers. For users who have lost all other devices. The user's contacts
+    /// are told that the key has changed. [`MessengerEvent::Linked`](super::MessengerEvent) reports
+    /// that the store has accepted the new list.
     pub fn reset_account(&mut self, now_ms: u64) -> MessengerOutput {
         self.call(now_ms, |messenger| {
             messenger.account.begin_reset();
@@ -37,7 +37,7 @@ impl MessengerState {
         let identity = self.keyring.identity();
         let others = lost.iter().map(|device| device.device).filter(|it| *it != identity.device);
         self.account.add_lost_devices(others);
-        let list = self.next_list(vec![identity]);
+        let list = self.build_next_list(vec![identity]);
         let signed = self.account.new_user_key().map(|key| list.sign(key));
         // Publish the new list even if a `Publish` request without a list is in flight.
         self.is_publishing = false;

@@ -25,8 +25,8 @@ pub(super) struct Contact {
     key_changed_at_ms: Option<u64>,
     /// Whether a request for the list is in flight.
     pub(super) is_requested: bool,
-    /// Whether the list has changed since the request in flight was made. If so, the list is
-    /// requested once more.
+    /// Whether the list changed after the pending request was sent. If so, the list is requested
+    /// once more.
     pub(super) is_request_outdated: bool,
     /// The id of the last answered request for the device list.
     pub(super) answered_request: u64,
@@ -43,7 +43,8 @@ pub(super) struct Contact {
 #[derive(Debug)]
 struct FormerDevice {
     identity: DeviceIdentity,
-    /// The version of the first known list without the device. Versions are Unix milliseconds.
+    /// When the device was removed: the version of the first known list without it. A list's
+    /// version is a time in Unix milliseconds.
     removed_at_ms: u64,
 }
 
@@ -95,8 +96,8 @@ impl Contact {
         self.key_changed_at_ms.is_some_and(|changed_at_ms| written_at_ms <= changed_at_ms)
     }
 
-    /// The keys of the devices that may have sent a message: the current device with this number,
-    /// and removed devices that still had the number when the store got the message, newest first.
+    /// Returns the devices that may have sent a message with this device number, newest first.
+    /// Besides the current device, these are the devices that were removed after `stored_at_ms`.
     pub(super) fn senders(&self, device: u16, stored_at_ms: u64) -> Vec<DeviceIdentity> {
         let former = self.former_devices.iter().rev();
         let former = former.filter(|former| stored_at_ms < former.removed_at_ms);
@@ -167,7 +168,7 @@ impl Contact {
 
     /// Imports a contact from a history transfer. If `known` has a different user key, this counts
     /// as a key change.
-    pub(super) fn learn(
+    pub(super) fn import_known(
         &mut self,
         known: KnownContact,
         now_ms: u64,

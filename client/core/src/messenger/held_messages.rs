@@ -1,7 +1,7 @@
 //! Received messages that are not acknowledged yet, because they cannot be handled at once.
 //!
-//! They wait for the list of their sender's devices, or until it is certain that the mailbox
-//! belongs to this device. All later messages wait behind them, because any of them may belong to
+//! A message is held until its sender's device list is known, and until it is certain that the
+//! mailbox belongs to this device. All later messages wait behind it, because they may belong to
 //! the same conversation.
 
 use std::collections::VecDeque;
@@ -137,8 +137,8 @@ impl MessengerState {
         }
     }
 
-    /// If this device is not linked, handles the messages that other devices of the user have
-    /// encrypted for it, because linking needs these messages. All other messages wait.
+    /// While this device is not linked, handles only the messages that the user's other devices
+    /// have encrypted for it. Linking needs these messages.
     fn open_messages_of_own_devices(&mut self) {
         for held in std::mem::take(&mut self.held.messages) {
             let is_own = held.message.from_user == self.user;

@@ -45,8 +45,8 @@ impl MessengerState {
                 self.report_unreadable(&message, format!("device {device} was replaced"));
                 self.store_and_request_again(message);
             }
-            // `Repeated` with seq 0: the message was stored until a newer release could read it,
-            // and its keys are gone.
+            // `Repeated` reaches this arm only with seq 0, which marks a retry of a stored
+            // `Unsupported` message. The keys to decrypt that message are gone.
             Err(OpenError::NoSession | OpenError::NotForThisDevice | OpenError::Repeated) => {
                 let device = message.from_device;
                 let is_listed = self.devices(&message.from_user).any(|listed| listed == device);
@@ -72,8 +72,8 @@ impl MessengerState {
         None
     }
 
-    /// Decrypts a message with the keys of the devices that have, or had, the number of the sending
-    /// device.
+    /// Decrypts a message. Tries the keys of each current or removed device with the sender's
+    /// device number.
     pub(super) fn decrypt(
         &mut self,
         message: &ReceivedMessage,
@@ -121,9 +121,9 @@ impl MessengerState {
         }
     }
 
-    /// Handles a message from a device that belongs to this user only according to the server.
-    /// Trusts only a `UserKeyTransfer`, which the link secret authenticates. The server could have
-    /// forged anything else.
+    /// Handles a message from an unverified device: only the server claims that the device belongs
+    /// to this user. Trusts only a `UserKeyTransfer`, which the link secret authenticates. The
+    /// server could have forged anything else.
     fn accept_unverified(
         &mut self,
         message: ReceivedMessage,
@@ -188,7 +188,7 @@ impl MessengerState {
         };
         self.end_typing_of(&message.from_user, message.from_device, written_at_ms);
         let is_own = message.from_user == self.user;
-        self.store(LocalMessage {
+        self.store_message(LocalMessage {
             key: MessageKey { from_user: message.from_user.clone(), message_id },
             from_device: message.from_device,
             conversation: if is_own { to_user } else { message.from_user.clone() },
@@ -207,7 +207,7 @@ impl MessengerState {
             Err(error) => MessageBody::Data(error.into_bytes()),
         };
         let ReceivedMessage { message_id, from_user, from_device, .. } = message;
-        self.store(LocalMessage {
+        self.store_message(LocalMessage {
             conversation: from_user.clone(),
             key: MessageKey { from_user, message_id },
             from_device,
@@ -219,7 +219,7 @@ impl MessengerState {
         });
     }
 
-    fn store(&mut self, message: LocalMessage) {
+    fn store_message(&mut self, message: LocalMessage) {
         self.missing.remove(&message.key);
         self.unsupported.remove(&message.key);
         self.remember_recipient(&message);
@@ -276,8 +276,8 @@ impl MessengerState {
         self.hold(received);
     }
 
-    /// Marks messages from `from_user` as shown. Tells the sender and the other devices of this
-    /// device's user that they were read.
+    /// Marks messages from `from_user` as shown. Reports them as read to the sender, and to this
+    /// user's other devices.
     pub fn show(
         &mut self,
         from_user: &[u8],
@@ -302,7 +302,7 @@ impl MessengerState {
     }
 
     fn report_read(&mut self, from_user: &[u8], message_ids: Vec<[u8; 16]>) {
-        self.raise_received(from_user, &message_ids, MessageState::Shown);
+        self.raise_received_state(from_user, &message_ids, MessageState::Shown);
         let from_user = from_user.to_vec();
         self.output.actions.push(Action::ReportRead { from_user, message_ids });
     }
@@ -315,11 +315,11 @@ impl MessengerState {
         now_ms: u64,
     ) -> MessengerOutput {
         self.call(now_ms, |messenger| {
-            messenger.raise_received(from_user, message_ids, MessageState::ReadReported);
+            messenger.raise_received_state(from_user, message_ids, MessageState::ReadReported);
         })
     }
 
-    pub(super) fn raise_received(
+    pub(super) fn raise_received_state(
         &mut self,
         user: &[u8],
         message_ids: &[[u8; 16]],

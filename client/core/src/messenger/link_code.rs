@@ -54,7 +54,7 @@ pub(super) struct LinkCode {
     /// The linking device sends this secret back, to prove that it has seen the code.
     pub(super) secret: [u8; 16],
     /// The linking device starts an encryption session with this key. So the new device need not
-    /// publish keys, which would replace those of another device with its number.
+    /// publish keys. Publishing could overwrite the keys of an old device with the same number.
     pub(super) session_key: Curve25519PublicKey,
     pub(super) user: Vec<u8>,
 }

@@ -1,4 +1,4 @@
-//! Requests messages again that this device could not decrypt.
+//! Asks senders to resend the messages that this device could not decrypt.
 
 use super::{LocalMessage, MessageKey, MessengerState};
 use crate::{
@@ -9,7 +9,7 @@ use crate::{
 /// A message that this device could not decrypt.
 #[derive(Debug)]
 pub(super) struct MissingMessage {
-    /// Ascending in the order of storing.
+    /// A sequence number: messages that were stored later have higher numbers.
     order: u64,
     from_device: u16,
     /// The time at which the store got the message, Unix milliseconds.
@@ -55,7 +55,7 @@ impl MessengerState {
     }
 
     /// Starts a new encryption session with the sender of a message, and asks for the message
-    /// again. All devices of the sending user are asked, because the sending one may be lost.
+    /// again. All devices of the sending user are asked, because the original device may be lost.
     fn request_again(&mut self, key: MessageKey, from_device: u16) {
         let MessageKey { from_user, message_id } = key;
         let contact = self.contacts.entry(from_user.clone()).or_default();

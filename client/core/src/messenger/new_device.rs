@@ -60,7 +60,7 @@ impl NewDeviceSetup {
 }
 
 /// The state that a message gets on the new device. The new device must not show old messages as
-/// new, or send the messages of other devices.
+/// unread, or send messages that still wait on another device.
 fn state_at_new_device(state: MessageState) -> MessageState {
     match state {
         MessageState::Waiting => MessageState::Sent,
@@ -186,9 +186,9 @@ impl MessengerState {
         identities.filter_map(|setup| DeviceIdentity::from_bytes(&setup.identity)).collect()
     }
 
-    /// Sends the next part of the history, after [`Action::LoadHistory`]. `messages` are the next
-    /// ones of the history, or `None` for those that are damaged. As many of them are sent as fit
-    /// into one part. `total` is the number of all messages.
+    /// Sends the next part of the history, after [`Action::LoadHistory`]. `messages` has the next
+    /// messages, with `None` in place of each damaged one. As many of them are sent as fit into one
+    /// part. `total` is the number of all messages.
     pub fn send_history(
         &mut self,
         for_device: u16,
@@ -302,7 +302,7 @@ impl MessengerState {
         let was_changed = contact.has_changed_key();
         // An invalid list comes from a faulty device. This device then gets the list from the
         // store.
-        if contact.learn(known, self.now_ms).is_err() {
+        if contact.import_known(known, self.now_ms).is_err() {
             return;
         }
         self.output.changes.extend(contact.to_record(&user).map(Change::PutRecord));

@@ -42,13 +42,13 @@ pub(super) struct OutgoingQueue {
     /// Encrypted messages that the gateway has not accepted yet. If the devices of the recipient
     /// have changed, the gateway refuses them, and they are encrypted again.
     in_flight: VecDeque<UnsentMessage>,
-    /// Whether the application knows that messages wait for keys.
+    /// Whether the application has already received `WaitingForKeys` for this queue.
     is_wait_reported: bool,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct UnsentMessage {
-    /// Ascending in the order of writing.
+    /// A sequence number: later messages have higher numbers.
     order: u64,
     message_id: [u8; 16],
     content: Content,
@@ -56,7 +56,7 @@ pub(super) struct UnsentMessage {
     to_device: Option<u16>,
     /// Whether the database has the message, with a state.
     is_stored: bool,
-    /// The version of the list of devices for which the message in flight was encrypted.
+    /// For a message in flight: the version of the device list that it was encrypted for.
     list_version: u64,
     /// For a message in flight: how many messages this process had encrypted before it.
     encrypted_before: u64,
@@ -83,8 +83,8 @@ impl OutgoingQueue {
         })
     }
 
-    /// Whether messages wait for an answer of the store. `awaits_keys` says whether keys that the
-    /// queue needs were requested.
+    /// Whether any message in this queue waits for the store. `awaits_keys` says whether a key
+    /// request for this queue is in flight.
     fn is_active(&self, awaits_keys: bool) -> bool {
         let is_waiting = !self.waiting.is_empty() || !self.to_single_devices.is_empty();
         !self.in_flight.is_empty() || (awaits_keys && is_waiting)
@@ -202,7 +202,7 @@ impl MessengerState {
             return;
         }
         if contact.has_no_usable_list {
-            return self.report_wait(user);
+            return self.report_waiting_for_keys(user);
         }
         if contact.devices().is_empty() {
             return self.request_devices(user);
@@ -212,7 +212,8 @@ impl MessengerState {
         if self.claim_missing_sessions(user) || is_waiting_for_own {
             return;
         }
-        let (recipients, own) = (self.readers(user), self.readers(&own_user));
+        let (recipients, own) =
+            (self.devices_with_session(user), self.devices_with_session(&own_user));
         self.send_to_single_devices(user, &recipients);
         let list_version = self.contacts.get(user).map_or(0, |contact| contact.version());
         let Some(queue) = self.outgoing.get_mut(user) else { return };
@@ -221,7 +222,7 @@ impl MessengerState {
         }
         if recipients.is_empty() {
             if user != own_user {
-                return self.report_wait(user);
+                return self.report_waiting_for_keys(user);
             }
             // The user has no other device, so every device already has the message.
             for message in std::mem::take(&mut queue.waiting) {
@@ -248,7 +249,7 @@ impl MessengerState {
             } else if self.may_encrypt() && readers.iter().any(|reader| reader.device == device) {
                 self.encrypt_and_send(user, message, readers, &[]);
             } else if !self.has_other_device(user, device) {
-                self.fail(&message, "the device was removed".to_owned());
+                self.fail_message(&message, "the device was removed".to_owned());
             } else if let Some(queue) = self.outgoing.get_mut(user) {
                 queue.to_single_devices.push(message);
             }
@@ -270,7 +271,7 @@ impl MessengerState {
         }
     }
 
-    fn report_wait(&mut self, user: &[u8]) {
+    fn report_waiting_for_keys(&mut self, user: &[u8]) {
         let Some(queue) = self.outgoing.get_mut(user) else { return };
         // Only messages of the application are reported.
         if !queue.waiting.is_empty() && !std::mem::replace(&mut queue.is_wait_reported, true) {
@@ -279,7 +280,7 @@ impl MessengerState {
     }
 
     /// The other devices of a user with which this device has a session.
-    fn readers(&self, user: &[u8]) -> Vec<DeviceIdentity> {
+    fn devices_with_session(&self, user: &[u8]) -> Vec<DeviceIdentity> {
         let devices = self.contacts.get(user).map_or(&[][..], |contact| contact.devices());
         let is_reader = |device: &&DeviceIdentity| {
             !self.is_this_device(user, device) && self.keyring.has_session(user, device)
@@ -380,9 +381,9 @@ impl MessengerState {
                 let reason = format!(
                     "the encrypted message has {length} bytes: the limit is {BODY_BYTES_MAX}"
                 );
-                return self.fail(&message, reason);
+                return self.fail_message(&message, reason);
             }
-            Err(error) => return self.fail(&message, error.to_string()),
+            Err(error) => return self.fail_message(&message, error.to_string()),
         };
         let list_version = self.contacts.get(user).map_or(0, |contact| contact.version());
         self.output.actions.push(Action::Send(EncryptedMessage {
@@ -399,7 +400,7 @@ impl MessengerState {
         self.encrypted_messages += 1;
     }
 
-    fn fail(&mut self, message: &UnsentMessage, reason: String) {
+    fn fail_message(&mut self, message: &UnsentMessage, reason: String) {
         self.end_resend_request(message.message_id);
         if self.end_read_notice(message.message_id) {
             return;
@@ -462,14 +463,14 @@ impl MessengerState {
                     messenger.outgoing.entry(user.clone()).or_default().return_message(message);
                     messenger.request_devices(&user);
                 }
-                _ => messenger.fail(&message, reason),
+                _ => messenger.fail_message(&message, reason),
             }
             messenger.continue_after_answer();
         })
     }
 
-    /// Whether the store has yet to answer: messages of the application are being sent, or
-    /// requested again, or another device is being linked. Messages to users without keys do not
+    /// Whether this device still waits for the store. That is the case while it sends messages,
+    /// requests messages again, or links another device. Messages to users without keys do not
     /// count.
     #[must_use]
     pub fn is_sending(&self) -> bool {

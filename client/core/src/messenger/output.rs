@@ -28,13 +28,13 @@ pub enum Change {
         /// The name.
         name: String,
     },
-    /// Adds a message. An existing message with the same key is replaced only if it could not be
-    /// read. Otherwise it stays, and the event for the new message must not be shown.
+    /// Adds a message. It replaces an unreadable message with the same key. If a readable message
+    /// has that key, nothing changes, and the event for the new message must not be shown.
     AddMessage(LocalMessage),
-    /// Adds a message of the history, before all messages that this device has received itself. An
-    /// existing message with the same key stays, unless it could not be read.
+    /// Adds a message from a history transfer. It sorts before all messages that this device has
+    /// received itself. An existing message with the same key stays, unless it could not be read.
     AddHistory {
-        /// Ascending in the order of the history, from 1.
+        /// The position of the message in the history, counted from 1.
         position: u64,
         /// The message.
         message: LocalMessage,
@@ -121,7 +121,7 @@ pub struct EncryptedMessage {
     pub body: Vec<u8>,
     /// Whether the other devices of this user get a copy.
     pub to_own_devices: bool,
-    /// The version of the recipient's list of devices; `None` for a message to one device.
+    /// The version of the recipient's device list; `None` for a message to one device.
     pub device_list_version: Option<u64>,
 }
 
@@ -203,8 +203,8 @@ pub enum MessengerEvent {
         /// The reason as text.
         reason: String,
     },
-    /// A message cannot be read, because the device that has sent it was removed or replaced. It was
-    /// requested from the other devices of the user. If one of them has it, it arrives as a
+    /// A message cannot be read, because its sending device was removed or replaced. The message
+    /// was requested from the sender's other devices. If one of them has it, it arrives as a
     /// [`Self::Message`].
     Unreadable {
         /// The sender.
@@ -227,8 +227,8 @@ pub enum MessengerEvent {
     NotLinked {
         /// The code.
         code: String,
-        /// Whether another device of the user has the number of this device. Linking this device
-        /// replaces the other one. Until then, its keys and its waiting messages are left alone.
+        /// Whether another device of the user already has this device number. Linking replaces that
+        /// old device. Until then, the old device's keys and mailbox are left alone.
         is_number_taken: bool,
     },
     /// This device belongs to the account.

@@ -74,19 +74,19 @@ impl MessengerState {
         let request = v1::PublishKeysRequest {
             device: None,
             keys: Some(v1::DeviceKeys { one_time_keys, fallback_key }),
-            device_list: list.as_ref().map(|list| self.list_message(list)),
+            device_list: list.as_ref().map(|list| self.to_list_message(list)),
         };
         self.send_key_request(KeyRequestPurpose::Publish { list }, Request::Publish(request));
     }
 
-    fn list_message(&self, signed: &SignedDeviceList) -> v1::DeviceList {
+    fn to_list_message(&self, signed: &SignedDeviceList) -> v1::DeviceList {
         let version = signed.verify(&self.user, None).map_or(0, |(list, _)| list.version);
         let previous_version = self.key_status.device_list_version;
         v1::DeviceList { version, signed: signed.as_bytes().to_vec().into(), previous_version }
     }
 
     /// Makes a list of the user's devices. Its version is higher than all earlier versions.
-    pub(super) fn next_list(&self, mut devices: Vec<DeviceIdentity>) -> DeviceList {
+    pub(super) fn build_next_list(&self, mut devices: Vec<DeviceIdentity>) -> DeviceList {
         devices.sort_by_key(|device| device.device);
         let known = self.contacts.get(&self.user).map_or(0, |own| own.version());
         let last = known.max(self.key_status.device_list_version);
@@ -94,7 +94,7 @@ impl MessengerState {
         DeviceList { user: self.user.clone(), version, devices }
     }
 
-    /// Whether this device has the same version of its user's device list as the store.
+    /// Whether this device and the store have the same version of this user's device list.
     pub(super) fn is_own_list_current(&self) -> bool {
         self.contacts.get(&self.user).is_some_and(|own| {
             !own.is_requested && own.version() == self.key_status.device_list_version
@@ -105,7 +105,7 @@ impl MessengerState {
         self.contacts.get(&self.user).map_or_else(Vec::new, |own| own.devices().to_vec())
     }
 
-    /// Whether a list of this user's devices contains another device with the number of this one.
+    /// Whether the list contains a different device that has this device's number.
     fn has_other_with_same_number(&self, list: &DeviceList) -> bool {
         let identity = self.keyring.identity();
         list.devices.iter().any(|known| known.device == identity.device && *known != identity)
@@ -131,7 +131,7 @@ impl MessengerState {
         let mut devices = self.own_devices();
         devices.retain(|device| device.device != identity.device);
         devices.push(identity);
-        let list = self.account.user_key().map(|key| self.next_list(devices).sign(key));
+        let list = self.account.user_key().map(|key| self.build_next_list(devices).sign(key));
         self.publish_keys(list);
     }
 
@@ -157,8 +157,8 @@ impl MessengerState {
             return;
         }
         let Some(key) = self.account.user_key() else { return };
-        let list = self.next_list(devices).sign(key);
-        let device_list = Some(self.list_message(&list));
+        let list = self.build_next_list(devices).sign(key);
+        let device_list = Some(self.to_list_message(&list));
         let request = match removed {
             Some(device) => {
                 let (user, device) = (self.user.clone().into(), device.into());
@@ -216,7 +216,7 @@ impl MessengerState {
             }
         }
         let is_number_taken = self.has_other_with_same_number(&found);
-        // This device keeps the user's key that it has, until another device proves the new one.
+        // Keep the current user key until another device proves that the new key is authentic.
         self.unconfirmed_list = Some(found);
         if is_number_taken {
             self.account.set_published_at_ms(0);
@@ -290,7 +290,7 @@ impl MessengerState {
     pub(super) fn accept_own_list(&mut self, list: &SignedDeviceList) {
         let is_new_account = self.finish_reset(list);
         let was_linked = self.is_linked() && !is_new_account;
-        self.key_status.device_list_version = self.list_message(list).version;
+        self.key_status.device_list_version = self.to_list_message(list).version;
         let user = self.user.clone();
         self.adopt_list(&user, list.as_bytes().to_vec());
         if !was_linked && self.is_linked() {
@@ -305,11 +305,11 @@ impl MessengerState {
             self.queue_to_device(&user, other.device, content.clone());
         }
         self.open_held();
-        self.retry();
+        self.retry_pending_work();
     }
 
-    /// Requests this user's device list if `version`, which another of the user's devices has
-    /// announced, is newer than the known version.
+    /// Handles a list `version` announced by another device of this user. Requests the device list
+    /// if that version is newer than the known one.
     pub(super) fn learn_list_version(&mut self, version: u64) {
         if version > self.key_status.device_list_version {
             self.key_status.device_list_version = version;
@@ -332,8 +332,7 @@ impl MessengerState {
     }
 
     /// If a device of this user has sent the message, returns that device's keys from
-    /// `unconfirmed_list`. A device that is not linked needs them to decrypt the message that links
-    /// it.
+    /// `unconfirmed_list`. An unlinked device needs these keys to decrypt the `UserKeyTransfer`.
     pub(super) fn unconfirmed_device(&self, message: &ReceivedMessage) -> Option<DeviceIdentity> {
         let list = self.unconfirmed_list.as_ref()?;
         let is_own = message.from_user == self.user;

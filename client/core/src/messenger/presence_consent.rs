@@ -1,5 +1,5 @@
-//! Who may see that this device is present: if presence is allowed, the users to whom this user has
-//! written. A stranger cannot become one of them by sending a message.
+//! Decides who may see that this device is present. If presence is allowed, only the users to whom
+//! this user has written may see it. So a stranger gains nothing by sending a message.
 
 use std::collections::BTreeSet;
 

@@ -72,8 +72,8 @@ impl MessengerState {
     }
 
     /// Deletes a waiting notice that has room for more message ids, and returns the ids in it. The
-    /// notice that replaces it needs a new id, because an earlier process may have sent the deleted
-    /// notice.
+    /// caller puts these ids into a new notice. Reusing the deleted notice's own id is unsafe,
+    /// because an earlier process may already have sent it.
     fn take_waiting_notice(&mut self, for_device: u16, from_user: &[u8]) -> Vec<[u8; 16]> {
         let waiting = self.read_notices.iter().find(|(_, notice)| {
             let has_room = !notice.is_queued && notice.message_ids.len() < READ_IDS_MAX;
@@ -116,20 +116,21 @@ impl MessengerState {
         had_notice
     }
 
-    /// Marks messages as read. The device that has shown them tells their sender.
+    /// Marks messages as read because another device of this user has shown them. That device sends
+    /// the read receipts.
     pub(super) fn accept_read_notice(
         &mut self,
         conversation: Vec<u8>,
         mut message_ids: Vec<[u8; 16]>,
     ) {
-        // An unreadable message keeps its state. Otherwise the readable version could not replace
-        // it later.
+        // Do not mark an unreadable message as read: its readable version could then no longer
+        // replace it.
         message_ids.retain(|id| {
             let key = MessageKey { from_user: conversation.clone(), message_id: *id };
             !self.missing.contains_key(&key) && !self.unsupported.contains(&key)
         });
         if !message_ids.is_empty() {
-            self.raise_received(&conversation, &message_ids, MessageState::ReadReported);
+            self.raise_received_state(&conversation, &message_ids, MessageState::ReadReported);
             let event = MessengerEvent::ReadOnOtherDevice { conversation, message_ids };
             self.output.events.push(event);
         }

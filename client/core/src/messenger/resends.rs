@@ -107,7 +107,8 @@ impl MessengerState {
         }
     }
 
-    /// Whether a message repeats one that is older than an unconfirmed change of the user's key.
+    /// Whether this resend must wait, because the user's key changed after the original message and
+    /// the change is not confirmed.
     pub(super) fn awaits_confirmed_key(&self, user: &[u8], content: &Content) -> bool {
         let contact = self.contacts.get(user).filter(|_| user != self.user);
         content.repeats.is_some()
@@ -146,8 +147,8 @@ impl MessengerState {
         })
     }
 
-    /// Deletes the request that a message has answered, if there is one. Called when a gateway has
-    /// accepted or permanently refused the message.
+    /// If the message was a resend, deletes the request for it. Called when a gateway has accepted
+    /// or permanently refused the message.
     pub(super) fn end_resend_request(&mut self, message_id: [u8; 16]) {
         if self.resend_requests.remove(&message_id).is_some() {
             self.output.changes.push(Change::DeleteRecord { name: record_name(message_id) });

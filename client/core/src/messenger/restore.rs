@@ -113,11 +113,11 @@ impl MessengerState {
         self.setups.retain(|device, setup| {
             stored.setups.get(device).is_some_and(|stored| setup.has_same_code(stored))
         });
-        add_new(&mut self.setups, stored.setups);
+        insert_missing(&mut self.setups, stored.setups);
         self.resend_requests.retain(|id, _| stored.resend_requests.contains_key(id));
-        add_new(&mut self.resend_requests, stored.resend_requests);
+        insert_missing(&mut self.resend_requests, stored.resend_requests);
         self.read_notices.retain(|id, _| stored.read_notices.contains_key(id));
-        add_new(&mut self.read_notices, stored.read_notices);
+        insert_missing(&mut self.read_notices, stored.read_notices);
         self.presence_consent = stored.presence_consent;
         let in_state =
             |state: MessageState| unfinished.iter().filter(move |message| message.state == state);
@@ -131,7 +131,7 @@ impl MessengerState {
     }
 }
 
-fn add_new<K: Ord, V>(known: &mut BTreeMap<K, V>, stored: BTreeMap<K, V>) {
+fn insert_missing<K: Ord, V>(known: &mut BTreeMap<K, V>, stored: BTreeMap<K, V>) {
     for (key, value) in stored {
         known.entry(key).or_insert(value);
     }

@@ -179,7 +179,8 @@ impl MessengerState {
         self.call(now_ms, |_| {})
     }
 
-    /// Sends the requests that are due, and reports changes. Every call ends with this.
+    /// Sends the requests that are due, and reports changes. Runs at the end of every
+    /// `MessengerState::call`.
     pub(super) fn update_signals(&mut self) {
         let (now_ms, mut watched) = (self.now_ms, std::mem::take(&mut self.signals.watched));
         for (user, asked_at_ms) in &mut watched {
@@ -231,8 +232,8 @@ impl MessengerState {
         }
     }
 
-    /// The devices of a user with which signals are exchanged. There are none while a change of the
-    /// user's key is not confirmed.
+    /// Returns the user's devices that may exchange signals with this device. The list is empty
+    /// while the user has an unconfirmed new key.
     fn signal_devices(&self, user: &[u8]) -> &[DeviceIdentity] {
         match self.contacts.get(user) {
             Some(contact) if user != self.user && !contact.has_changed_key() => contact.devices(),

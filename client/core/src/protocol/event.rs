@@ -146,7 +146,7 @@ pub enum Event {
 pub struct KeyStatus {
     /// Number of one-time keys that are left.
     pub one_time_keys: u32,
-    /// Version of the signed list of the user's devices; 0 if there is none.
+    /// Version of the user's signed device list; 0 if there is none.
     pub device_list_version: u64,
 }
 

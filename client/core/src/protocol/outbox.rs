@@ -43,8 +43,8 @@ pub struct Outgoing {
 pub struct SendOptions {
     /// Whether the other devices of the user get a copy.
     pub to_own_devices: bool,
-    /// The version of the recipient's list of devices; 0 if there is no list. If the store has
-    /// another version, the message is refused with `DEVICES_CHANGED`. `None`: not checked.
+    /// The version of the recipient's device list; 0 if there is no list. If the store has another
+    /// version, the message is refused with `DEVICES_CHANGED`. `None`: not checked.
     pub device_list_version: Option<u64>,
 }
 
@@ -67,9 +67,10 @@ pub(crate) struct Outbox {
     /// The position of the next message to send.
     next: usize,
     in_flight_bytes: usize,
-    /// The *window* is the number of messages that may be in flight: [`IN_FLIGHT_MAX`] minus this
-    /// number. A refusal halves the window, and each accepted message increases it by one. With a
-    /// fixed window, a device above its rate limit would send the same messages many times.
+    /// How far the *window* is below [`IN_FLIGHT_MAX`]. The window is the number of messages that
+    /// may be in flight. A refusal halves the window, and each accepted message increases it by
+    /// one. With a fixed window, a device above its rate limit would send the same messages many
+    /// times.
     window_reduction: usize,
     /// Nothing is sent before this time, because a gateway requested a pause.
     paused_until: Option<Duration>,

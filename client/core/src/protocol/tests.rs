@@ -11,29 +11,32 @@ use switchboard_api::{
 
 use super::*;
 
-fn protocol(manual_ack: bool) -> DeviceProtocol {
+fn connected_protocol(manual_ack: bool) -> DeviceProtocol {
     let mut protocol = DeviceProtocol::new(manual_ack, 100);
     protocol.start_connection(1, 0, 0);
     assert!(matches!(protocol.take_event(), Some(Event::Online { .. })));
     protocol
 }
 
-fn server(frame: server_frame::Frame) -> proto::ServerFrame {
+fn server_frame_of(frame: server_frame::Frame) -> proto::ServerFrame {
     proto::ServerFrame { frame: Some(frame) }
 }
 
-fn deliver(id: u8, seq: u64) -> proto::ServerFrame {
+fn message_frame(id: u8, seq: u64) -> proto::ServerFrame {
     let message = Message {
         message_id: Bytes::copy_from_slice(&[id; 16]),
         from: Some(DeviceRef { user: Bytes::from_static(b"bob"), device: 1 }),
         seq,
         ..Message::default()
     };
-    server(server_frame::Frame::Deliver(proto::Deliver { message: Some(message), own_copy: false }))
+    server_frame_of(server_frame::Frame::Deliver(proto::Deliver {
+        message: Some(message),
+        own_copy: false,
+    }))
 }
 
-fn error(code: Code, id: &[u8], retry_after_ms: u64) -> proto::ServerFrame {
-    server(server_frame::Frame::Error(proto::Error {
+fn error_frame(code: Code, id: &[u8], retry_after_ms: u64) -> proto::ServerFrame {
+    server_frame_of(server_frame::Frame::Error(proto::Error {
         code: code.into(),
         message: "because".to_owned(),
         retry_after_ms,
@@ -41,7 +44,7 @@ fn error(code: Code, id: &[u8], retry_after_ms: u64) -> proto::ServerFrame {
     }))
 }
 
-fn outgoing(id: u8) -> Outgoing {
+fn outgoing_message(id: u8) -> Outgoing {
     Outgoing {
         message_id: [id; 16],
         to_user: Bytes::from_static(b"bob"),
@@ -51,80 +54,80 @@ fn outgoing(id: u8) -> Outgoing {
     }
 }
 
-fn frames(protocol: &mut DeviceProtocol, now: Duration) -> Vec<client_frame::Frame> {
+fn take_frames(protocol: &mut DeviceProtocol, now: Duration) -> Vec<client_frame::Frame> {
     std::iter::from_fn(|| protocol.next_frame(now).and_then(|frame| frame.frame)).collect()
 }
 
-fn ack(up_to_seq: u64) -> client_frame::Frame {
+fn ack_frame(up_to_seq: u64) -> client_frame::Frame {
     client_frame::Frame::Ack(proto::Ack { up_to_seq, seqs: Vec::new() })
 }
 
 #[test]
 fn a_message_becomes_one_event_and_is_acknowledged_after_it() {
     let now = Duration::from_secs(1);
-    let mut protocol = protocol(false);
-    protocol.receive_frame(deliver(1, 10), now).unwrap();
-    protocol.receive_frame(deliver(1, 10), now).unwrap();
-    assert_eq!(frames(&mut protocol, now), []);
+    let mut protocol = connected_protocol(false);
+    protocol.receive_frame(message_frame(1, 10), now).unwrap();
+    protocol.receive_frame(message_frame(1, 10), now).unwrap();
+    assert_eq!(take_frames(&mut protocol, now), []);
     assert!(matches!(protocol.take_event(), Some(Event::Message(_))));
     assert!(!protocol.has_events());
-    assert_eq!(frames(&mut protocol, now), [ack(10)]);
-    protocol.receive_frame(deliver(1, 11), now).unwrap();
-    assert_eq!(frames(&mut protocol, now), [ack(11)]);
+    assert_eq!(take_frames(&mut protocol, now), [ack_frame(10)]);
+    protocol.receive_frame(message_frame(1, 11), now).unwrap();
+    assert_eq!(take_frames(&mut protocol, now), [ack_frame(11)]);
     assert_eq!(protocol.stats().repeats_dropped, 2);
 }
 
 #[test]
 fn a_duplicate_after_a_reconnect_is_dropped_and_acknowledged() {
     let now = Duration::from_secs(1);
-    let mut protocol = protocol(false);
-    protocol.receive_frame(deliver(1, 10), now).unwrap();
+    let mut protocol = connected_protocol(false);
+    protocol.receive_frame(message_frame(1, 10), now).unwrap();
     protocol.take_event();
     protocol.start_connection(2, 1, 0);
     protocol.take_event();
-    protocol.receive_frame(deliver(1, 10), now).unwrap();
+    protocol.receive_frame(message_frame(1, 10), now).unwrap();
     assert!(!protocol.has_events());
-    assert_eq!(frames(&mut protocol, now), [ack(10)]);
+    assert_eq!(take_frames(&mut protocol, now), [ack_frame(10)]);
 }
 
 #[test]
 fn with_manual_ack_a_message_is_acknowledged_by_the_application() {
     let now = Duration::from_secs(1);
-    let mut protocol = protocol(true);
-    protocol.receive_frame(deliver(1, 10), now).unwrap();
-    protocol.receive_frame(deliver(2, 20), now).unwrap();
+    let mut protocol = connected_protocol(true);
+    protocol.receive_frame(message_frame(1, 10), now).unwrap();
+    protocol.receive_frame(message_frame(2, 20), now).unwrap();
     protocol.take_event();
     protocol.take_event();
-    assert_eq!(frames(&mut protocol, now), []);
+    assert_eq!(take_frames(&mut protocol, now), []);
     protocol.acknowledge(20);
     let named = proto::Ack { up_to_seq: 9, seqs: vec![20] };
-    assert_eq!(frames(&mut protocol, now), [client_frame::Frame::Ack(named)]);
+    assert_eq!(take_frames(&mut protocol, now), [client_frame::Frame::Ack(named)]);
     protocol.acknowledge(10);
-    assert_eq!(frames(&mut protocol, now), [ack(20)]);
+    assert_eq!(take_frames(&mut protocol, now), [ack_frame(20)]);
 }
 
 #[test]
 fn a_permanent_refusal_fails_a_message_and_a_temporary_one_does_not() {
     let now = Duration::from_secs(1);
-    let mut protocol = protocol(false);
+    let mut protocol = connected_protocol(false);
     let (first, refused) = mpsc::channel();
     let (second, waiting) = mpsc::channel();
     let callback = |sender: mpsc::Sender<_>| Callback::new(move |it| sender.send(it).unwrap());
-    protocol.send(outgoing(1), SendOptions::default(), callback(first));
-    protocol.send(outgoing(2), SendOptions::default(), callback(second));
-    assert_eq!(frames(&mut protocol, now).len(), 2);
-    protocol.receive_frame(error(Code::MailboxFull, &[1; 16], 0), now).unwrap();
+    protocol.send(outgoing_message(1), SendOptions::default(), callback(first));
+    protocol.send(outgoing_message(2), SendOptions::default(), callback(second));
+    assert_eq!(take_frames(&mut protocol, now).len(), 2);
+    protocol.receive_frame(error_frame(Code::MailboxFull, &[1; 16], 0), now).unwrap();
     let answer = refused.try_recv().unwrap();
     assert!(matches!(answer, Err(SendError::Refused { code: Code::MailboxFull, .. })));
     assert!(matches!(protocol.take_event(), Some(Event::Refused { .. })));
-    protocol.receive_frame(error(Code::RateLimited, &[2; 16], 500), now).unwrap();
-    assert_eq!(frames(&mut protocol, now), []);
+    protocol.receive_frame(error_frame(Code::RateLimited, &[2; 16], 500), now).unwrap();
+    assert_eq!(take_frames(&mut protocol, now), []);
     assert_eq!(protocol.wake_at(), Some(now + Duration::from_millis(500)));
-    assert_eq!(frames(&mut protocol, now + Duration::from_millis(500)).len(), 1);
+    assert_eq!(take_frames(&mut protocol, now + Duration::from_millis(500)).len(), 1);
     assert!(waiting.try_recv().is_err());
     let accepted =
         proto::Accepted { message_id: Bytes::copy_from_slice(&[2; 16]), at_ms: 7, duplicate: true };
-    protocol.receive_frame(server(server_frame::Frame::Accepted(accepted)), now).unwrap();
+    protocol.receive_frame(server_frame_of(server_frame::Frame::Accepted(accepted)), now).unwrap();
     assert_eq!(waiting.try_recv().unwrap(), Ok(Accepted { at_ms: 7, duplicate: true }));
     let stats = protocol.stats();
     assert_eq!((stats.resends, stats.duplicates_answered, stats.outbox), (1, 1, 0));
@@ -134,7 +137,9 @@ fn a_permanent_refusal_fails_a_message_and_a_temporary_one_does_not() {
 fn errors_without_a_message_id_end_the_connection() {
     let now = Duration::from_secs(1);
     for (code, fatal) in [(Code::Unavailable, false), (Code::Unauthenticated, true)] {
-        let Err(disconnect) = protocol(false).receive_frame(error(code, b"", 250), now) else {
+        let Err(disconnect) =
+            connected_protocol(false).receive_frame(error_frame(code, b"", 250), now)
+        else {
             panic!("no disconnect after {code:?}");
         };
         assert_eq!((disconnect.is_fatal, disconnect.code), (fatal, Some(code)));
@@ -152,8 +157,8 @@ fn a_replaced_device_is_distinguished_from_a_redirected_one() {
             retry_after_ms: 9,
             reason: reason.into(),
         };
-        let frame = server(server_frame::Frame::Redirect(redirect));
-        let Err(disconnect) = protocol(false).receive_frame(frame, now) else {
+        let frame = server_frame_of(server_frame::Frame::Redirect(redirect));
+        let Err(disconnect) = connected_protocol(false).receive_frame(frame, now) else {
             panic!("no disconnect after {reason:?}");
         };
         assert_eq!(
@@ -166,7 +171,7 @@ fn a_replaced_device_is_distinguished_from_a_redirected_one() {
 #[test]
 fn a_receipt_becomes_one_event_and_is_acknowledged() {
     let now = Duration::from_secs(1);
-    let mut protocol = protocol(true);
+    let mut protocol = connected_protocol(true);
     let receipt = proto::Receipt {
         message_id: Bytes::copy_from_slice(&[1; 16]),
         by_user: Bytes::from_static(b"bob"),
@@ -176,55 +181,60 @@ fn a_receipt_becomes_one_event_and_is_acknowledged() {
     };
     for seq in [10, 11] {
         let receipt = proto::Receipt { seq, ..receipt.clone() };
-        protocol.receive_frame(server(server_frame::Frame::Receipt(receipt)), now).unwrap();
+        protocol
+            .receive_frame(server_frame_of(server_frame::Frame::Receipt(receipt)), now)
+            .unwrap();
     }
     assert!(matches!(protocol.take_event(), Some(Event::Receipt { .. })));
     assert!(!protocol.has_events());
-    assert_eq!(frames(&mut protocol, now), [ack(11)]);
+    assert_eq!(take_frames(&mut protocol, now), [ack_frame(11)]);
     assert_eq!(protocol.stats().receipt_repeats, 1);
 }
 
 #[test]
 fn a_held_receipt_is_acknowledged_by_the_application_and_a_message_is_not_held() {
     let now = Duration::from_secs(1);
-    let mut protocol = protocol(false);
+    let mut protocol = connected_protocol(false);
     protocol.hold_receipts();
     let receipt =
         proto::Receipt { message_id: Bytes::copy_from_slice(&[1; 16]), seq: 10, ..<_>::default() };
-    protocol.receive_frame(server(server_frame::Frame::Receipt(receipt)), now).unwrap();
-    protocol.receive_frame(deliver(2, 20), now).unwrap();
+    protocol.receive_frame(server_frame_of(server_frame::Frame::Receipt(receipt)), now).unwrap();
+    protocol.receive_frame(message_frame(2, 20), now).unwrap();
     assert!(matches!(protocol.take_event(), Some(Event::Receipt { seq: 10, .. })));
     assert!(matches!(protocol.take_event(), Some(Event::Message(_))));
     let message = proto::Ack { up_to_seq: 9, seqs: vec![20] };
-    assert_eq!(frames(&mut protocol, now), [client_frame::Frame::Ack(message)]);
+    assert_eq!(take_frames(&mut protocol, now), [client_frame::Frame::Ack(message)]);
     protocol.acknowledge(10);
-    assert_eq!(frames(&mut protocol, now), [ack(20)]);
+    assert_eq!(take_frames(&mut protocol, now), [ack_frame(20)]);
 }
 
 #[test]
 fn a_request_about_keys_is_repeated_until_it_is_answered() {
     use proto::{KeyRequest, KeyResponse, key_request::Request, key_response::Response};
     let now = Duration::from_secs(1);
-    let mut protocol = protocol(false);
+    let mut protocol = connected_protocol(false);
     let (sender, responses) = mpsc::channel();
     let request = Request::Devices(switchboard_api::v1::DevicesRequest { user: "bob".into() });
     protocol.send_key_request(request.clone(), Callback::new(move |it| sender.send(it).unwrap()));
     let sent = [client_frame::Frame::KeyRequest(KeyRequest { id: 1, request: Some(request) })];
-    assert_eq!(frames(&mut protocol, now), sent);
-    assert_eq!(frames(&mut protocol, now), []);
+    assert_eq!(take_frames(&mut protocol, now), sent);
+    assert_eq!(take_frames(&mut protocol, now), []);
     let respond = |response| {
-        server(server_frame::Frame::KeyResponse(KeyResponse { id: 1, response: Some(response) }))
+        server_frame_of(server_frame::Frame::KeyResponse(KeyResponse {
+            id: 1,
+            response: Some(response),
+        }))
     };
     let busy = proto::Error { code: Code::Overloaded.into(), retry_after_ms: 50, ..<_>::default() };
     protocol.receive_frame(respond(Response::Error(busy)), now).unwrap();
-    assert_eq!(frames(&mut protocol, now), []);
+    assert_eq!(take_frames(&mut protocol, now), []);
     assert_eq!(protocol.wake_at(), Some(now + Duration::from_millis(50)));
     protocol.start_connection(2, 0, 0);
-    assert_eq!(frames(&mut protocol, now), sent);
+    assert_eq!(take_frames(&mut protocol, now), sent);
     let response = Response::Devices(switchboard_api::v1::DevicesResponse::default());
     protocol.receive_frame(respond(response.clone()), now).unwrap();
     assert_eq!(responses.try_recv(), Ok(Ok(response)));
-    assert_eq!((frames(&mut protocol, now), protocol.wake_at()), (vec![], None));
+    assert_eq!((take_frames(&mut protocol, now), protocol.wake_at()), (vec![], None));
 }
 
 #[test]
@@ -233,7 +243,7 @@ fn signals_are_sent_only_on_a_connection_whose_gateway_accepts_them() {
         (0..100).for_each(|_| protocol.signal("bob".into(), "typing".into()).unwrap());
         std::iter::from_fn(|| protocol.next_frame(Duration::ZERO)).count()
     };
-    let mut protocol = protocol(false);
+    let mut protocol = connected_protocol(false);
     assert_eq!(send_signals(&mut protocol), 0);
     protocol.enable_signals();
     assert_eq!(send_signals(&mut protocol), UNSENT_SIGNALS_MAX);
@@ -247,10 +257,11 @@ fn signals_are_sent_only_on_a_connection_whose_gateway_accepts_them() {
 #[test]
 fn signals_do_not_pile_up_for_an_application_that_takes_no_events() {
     let events_after_flood = |ignores_signals| {
-        let mut protocol = protocol(false);
+        let mut protocol = connected_protocol(false);
         protocol.set_ignores_signals(ignores_signals);
         let from = Some(DeviceRef { user: "bob".into(), device: 1 });
-        let frame = server(server_frame::Frame::Signal(Signal { from, body: "typing".into() }));
+        let frame =
+            server_frame_of(server_frame::Frame::Signal(Signal { from, body: "typing".into() }));
         (0..1_000).for_each(|_| protocol.receive_frame(frame.clone(), Duration::ZERO).unwrap());
         std::iter::from_fn(|| protocol.take_event()).count()
     };

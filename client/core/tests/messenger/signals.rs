@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Creates a cluster in which Alice and Bob have written to each other. Bob has two devices.
-fn conversation() -> TestCluster {
+fn cluster_with_conversation() -> TestCluster {
     let mut cluster = alice_and_bob();
     cluster.add_linked(BOB_2, BOB);
     cluster.send(ALICE, "bob", "hello");
@@ -22,7 +22,7 @@ fn conversation() -> TestCluster {
 }
 
 /// Lets time pass. Devices are polled at the times that they ask for.
-fn advance(cluster: &mut TestCluster, ms: u64) {
+fn advance_time(cluster: &mut TestCluster, ms: u64) {
     let end_ms = cluster.now_ms + ms;
     loop {
         let devices = cluster.devices.iter();
@@ -63,23 +63,23 @@ fn is_accepted(cluster: &mut TestCluster, from: DeviceName, to: DeviceName, body
     cluster.device(to).messenger.is_typing(from.0.as_bytes())
 }
 
-fn allow(cluster: &mut TestCluster, name: DeviceName, is_allowed: bool) {
+fn allow_presence(cluster: &mut TestCluster, name: DeviceName, is_allowed: bool) {
     cluster.call(name, |it, now_ms| it.allow_presence(is_allowed, now_ms));
 }
 
-fn watch(cluster: &mut TestCluster, name: DeviceName, user: &str) {
+fn watch_presence(cluster: &mut TestCluster, name: DeviceName, user: &str) {
     cluster.call(name, |it, now_ms| it.watch_presence(vec![user.into()], now_ms).unwrap());
 }
 
 #[test]
 fn typing_reaches_all_devices_and_expires_after_the_last_key_press() {
-    let mut cluster = conversation();
+    let mut cluster = cluster_with_conversation();
     for _ in 0..20 {
         type_to_bob(&mut cluster, true);
-        advance(&mut cluster, 1_000);
+        advance_time(&mut cluster, 1_000);
     }
     assert_eq!(take_reports(&mut cluster, BOB), [true]);
-    advance(&mut cluster, TYPING_LIFE_MS);
+    advance_time(&mut cluster, TYPING_LIFE_MS);
     assert_eq!(take_reports(&mut cluster, BOB), [false]);
     assert_eq!(take_reports(&mut cluster, BOB_2), [true, false]);
     assert_eq!(cluster.device(BOB).messenger.signals_wake_at_ms(), None);
@@ -88,16 +88,16 @@ fn typing_reaches_all_devices_and_expires_after_the_last_key_press() {
 #[test]
 fn key_presses_send_one_signal_in_an_interval_and_none_to_unknown_users() {
     assert_eq!(typing_signal(&mut alice_and_bob()), None);
-    let mut cluster = conversation();
+    let mut cluster = cluster_with_conversation();
     assert_eq!(typing_signal(&mut cluster).unwrap().len(), 25 + 2 * 27);
     assert_eq!(typing_signal(&mut cluster), None);
-    advance(&mut cluster, TYPING_INTERVAL_MS);
+    advance_time(&mut cluster, TYPING_INTERVAL_MS);
     assert!(typing_signal(&mut cluster).is_some());
 }
 
 #[test]
 fn typing_ends_on_request_and_with_a_message() {
-    let mut cluster = conversation();
+    let mut cluster = cluster_with_conversation();
     for is_typing in [true, false, true] {
         type_to_bob(&mut cluster, is_typing);
     }
@@ -112,7 +112,7 @@ fn typing_ends_on_request_and_with_a_message() {
 
 #[test]
 fn changed_misdirected_repeated_and_old_signals_are_ignored() {
-    let mut cluster = conversation();
+    let mut cluster = cluster_with_conversation();
     cluster.add(CAROL);
     cluster.send(CAROL, "alice", "hello");
     cluster.send(CAROL, "bob", "hello");
@@ -129,15 +129,15 @@ fn changed_misdirected_repeated_and_old_signals_are_ignored() {
         assert!(!is_accepted(&mut cluster, from, to, &body), "{from:?} to {to:?}");
     }
     assert!(is_accepted(&mut cluster, ALICE, BOB, &body));
-    advance(&mut cluster, TYPING_LIFE_MS);
+    advance_time(&mut cluster, TYPING_LIFE_MS);
     assert!(!is_accepted(&mut cluster, ALICE, BOB, &body), "repeated");
-    advance(&mut cluster, SIGNAL_CLOCK_SKEW_MAX_MS);
+    advance_time(&mut cluster, SIGNAL_CLOCK_SKEW_MAX_MS);
     assert!(!is_accepted(&mut cluster, ALICE, BOB_2, &body), "old");
 }
 
 #[test]
 fn a_user_with_a_new_key_gets_signals_only_after_the_confirmation() {
-    let mut cluster = conversation();
+    let mut cluster = cluster_with_conversation();
     cluster.call(BOB, MessengerState::reset_account);
     cluster.send(ALICE, "bob", "is that you?");
     cluster.run();
@@ -148,7 +148,7 @@ fn a_user_with_a_new_key_gets_signals_only_after_the_confirmation() {
 
 #[test]
 fn the_end_of_typing_is_reported_again_after_a_failed_transaction() {
-    let mut cluster = conversation();
+    let mut cluster = cluster_with_conversation();
     type_to_bob(&mut cluster, true);
     cluster.now_ms += TYPING_LIFE_MS;
     let now_ms = cluster.now_ms;
@@ -162,15 +162,15 @@ fn the_end_of_typing_is_reported_again_after_a_failed_transaction() {
 
 #[test]
 fn presence_is_shown_only_while_both_users_allow_it() {
-    let mut cluster = conversation();
-    watch(&mut cluster, ALICE, "bob");
-    watch(&mut cluster, BOB, "alice");
-    allow(&mut cluster, ALICE, true);
-    advance(&mut cluster, PRESENCE_LIFE_MS);
+    let mut cluster = cluster_with_conversation();
+    watch_presence(&mut cluster, ALICE, "bob");
+    watch_presence(&mut cluster, BOB, "alice");
+    allow_presence(&mut cluster, ALICE, true);
+    advance_time(&mut cluster, PRESENCE_LIFE_MS);
     assert!(take_reports(&mut cluster, ALICE).is_empty());
     assert!(take_reports(&mut cluster, BOB).is_empty());
     for is_allowed in [true, false, true] {
-        allow(&mut cluster, BOB, is_allowed);
+        allow_presence(&mut cluster, BOB, is_allowed);
         assert_eq!(take_reports(&mut cluster, ALICE), [is_allowed]);
         assert_eq!(take_reports(&mut cluster, BOB), [is_allowed]);
     }
@@ -178,30 +178,30 @@ fn presence_is_shown_only_while_both_users_allow_it() {
 
 #[test]
 fn a_user_is_present_until_the_last_device_has_gone() {
-    let mut cluster = conversation();
+    let mut cluster = cluster_with_conversation();
     for name in [ALICE, BOB, BOB_2] {
-        allow(&mut cluster, name, true);
+        allow_presence(&mut cluster, name, true);
         // The setting is stored.
         cluster.kill(name);
     }
-    watch(&mut cluster, ALICE, "bob");
+    watch_presence(&mut cluster, ALICE, "bob");
     cluster.stop(BOB);
-    advance(&mut cluster, 3 * PRESENCE_LIFE_MS);
+    advance_time(&mut cluster, 3 * PRESENCE_LIFE_MS);
     assert_eq!(take_reports(&mut cluster, ALICE), [true]);
     assert!(take_reports(&mut cluster, BOB_2).is_empty(), "Bob does not watch");
     cluster.stop(BOB_2);
-    advance(&mut cluster, PRESENCE_LIFE_MS);
+    advance_time(&mut cluster, PRESENCE_LIFE_MS);
     assert_eq!(take_reports(&mut cluster, ALICE), [false]);
 }
 
 #[test]
 fn a_device_shows_no_presence_while_it_is_offline() {
-    let mut cluster = conversation();
-    allow(&mut cluster, ALICE, true);
-    allow(&mut cluster, BOB, true);
-    watch(&mut cluster, ALICE, "bob");
+    let mut cluster = cluster_with_conversation();
+    allow_presence(&mut cluster, ALICE, true);
+    allow_presence(&mut cluster, BOB, true);
+    watch_presence(&mut cluster, ALICE, "bob");
     cluster.device(ALICE).messenger.disconnected();
-    advance(&mut cluster, 1);
+    advance_time(&mut cluster, 1);
     assert_eq!(take_reports(&mut cluster, ALICE), [true, false]);
     cluster.connect(ALICE);
     cluster.run();
@@ -212,10 +212,10 @@ fn a_device_shows_no_presence_while_it_is_offline() {
 fn a_stranger_sees_no_presence_before_getting_an_answer() {
     let mut cluster = alice_and_bob();
     cluster.send(ALICE, "bob", "you do not know me");
-    allow(&mut cluster, ALICE, true);
-    allow(&mut cluster, BOB, true);
-    watch(&mut cluster, ALICE, "bob");
-    watch(&mut cluster, BOB, "alice");
+    allow_presence(&mut cluster, ALICE, true);
+    allow_presence(&mut cluster, BOB, true);
+    watch_presence(&mut cluster, ALICE, "bob");
+    watch_presence(&mut cluster, BOB, "alice");
     assert!(take_reports(&mut cluster, ALICE).is_empty());
     cluster.send(BOB, "alice", "now I do");
     cluster.run();

@@ -15,7 +15,7 @@ use super::byte_stream::AnyStream;
 #[derive(Debug)]
 pub(super) struct MonitoredStream {
     stream: AnyStream,
-    /// Whether bytes have arrived since the owner has set this to false.
+    /// Set when bytes arrive. The owner of the stream clears it.
     pub(super) has_received: bool,
 }
 

@@ -137,8 +137,8 @@ impl Trust {
             QuicClientConfig::try_from(self.quic_config.clone()).map_err(io::Error::other)?;
         let mut config = quinn::ClientConfig::new(Arc::new(crypto));
         let mut transport = TransportConfig::default();
-        // The shorter timeout of the two sides applies, and this device does not know the keepalive
-        // interval yet. It detects a silent gateway itself.
+        // QUIC uses the shorter of the two sides' idle timeouts. The device cannot choose one,
+        // because it does not know the keepalive interval yet. It detects a silent gateway itself.
         transport
             .max_idle_timeout(None)
             .max_concurrent_bidi_streams(0_u32.into())

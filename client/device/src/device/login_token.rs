@@ -66,7 +66,8 @@ enum RenewalState {
 /// Renews the login token of one connection before it expires.
 pub(super) struct TokenRenewal {
     source: TokenSource,
-    /// The gateway's time in its `Welcome`, Unix milliseconds, and the local time of its arrival.
+    /// The gateway's clock according to `Welcome`, in Unix milliseconds, and the local time when
+    /// that frame arrived.
     server_clock: (u64, Instant),
     expires_at_ms: u64,
     state: RenewalState,

@@ -394,8 +394,8 @@ impl DeviceTask {
             }
         }
         if connection.queue(&ClientFrame { frame: Some(goodbye) }).is_ok() {
-            // If the timeout ends first, the acknowledgements that the gateway has not applied are
-            // sent again on the next connection.
+            // A timeout is harmless: unapplied acknowledgements are sent again on the next
+            // connection.
             let _ = timeout(FAREWELL_TIMEOUT, connection.close()).await;
         }
     }

@@ -30,7 +30,7 @@ pub(crate) struct WorkerState {
     is_stale: bool,
     /// The senders of messages that are being reported as read, by message id.
     reported: HashMap<[u8; 16], Vec<u8>>,
-    /// The held messages before a transaction that has failed.
+    /// The held messages as they were before the failed transaction.
     held_before_failure: Option<HeldMessages>,
     /// Whether all messages of the mailbox have arrived. Some may still wait for the keys of their
     /// senders, or have to be requested again.
@@ -272,7 +272,8 @@ impl WorkerState {
     ) -> Result<(), DatabaseError> {
         let mut outputs = VecDeque::from([output]);
         while let Some(MessengerOutput { changes, actions, events }) = outputs.pop_front() {
-            // Messages that were stored before, or that have reached their new state before.
+            // Messages whose change had no effect, because the database already had the message or
+            // its new state.
             let mut known = Vec::new();
             for change in changes {
                 if let Change::PutRecord(StoredRecord { name, .. })

@@ -3,9 +3,9 @@
 //!
 //! Sending an item twice is harmless, because each message has an id. If the message is already
 //! stored, the result is DUPLICATE. The items of one call for one shard are stored together or not
-//! at all, so they keep their order. The items of separate calls may change their order: a later
-//! call may be stored before an earlier one is sent again. Callers with several calls in flight
-//! therefore use `Client::enqueue_then` and repeat items themselves.
+//! at all, so they keep their order. Separate calls are not ordered: a later call may be stored
+//! before an earlier one is retried. Callers with several calls in flight therefore use
+//! `Client::enqueue_then` and repeat items themselves.
 
 use std::{future::Future, time::Duration};
 
@@ -76,12 +76,12 @@ mod tests {
 
     use super::*;
 
-    fn items(count: u8) -> Vec<Item> {
+    fn new_items(count: u8) -> Vec<Item> {
         let item = |n| Item { message_id: Bytes::copy_from_slice(&[n; 16]), ..Item::default() };
         (0..count).map(item).collect()
     }
 
-    fn result(status: ItemStatus) -> EnqueueResult {
+    fn result_with_status(status: ItemStatus) -> EnqueueResult {
         EnqueueResult { status: status.into(), ..EnqueueResult::default() }
     }
 
@@ -96,12 +96,12 @@ mod tests {
             let call = sent.borrow().len();
             sent.borrow_mut().push(items.iter().map(|item| item.message_id[0]).collect());
             let statuses = script.get(call).copied().unwrap_or(&[ItemStatus::Unavailable; 9]);
-            ready(Ok(statuses.iter().copied().map(result).take(items.len()).collect()))
+            ready(Ok(statuses.iter().copied().map(result_with_status).take(items.len()).collect()))
         };
         let count = script[0].len() as u8;
         let map = watch::Sender::new(()).subscribe();
         let options = ClientOptions::default();
-        let results = enqueue_with_retries(items(count), &options, budget, map, send).await;
+        let results = enqueue_with_retries(new_items(count), &options, budget, map, send).await;
         let statuses = results.unwrap().iter().map(EnqueueResult::status).collect();
         (statuses, sent.into_inner())
     }
@@ -143,11 +143,11 @@ mod tests {
             };
             // The map changes during the call. The call may have used the old map.
             map.send_replace(1);
-            ready(Ok(vec![result(status)]))
+            ready(Ok(vec![result_with_status(status)]))
         };
         let options = ClientOptions::default();
         let budget = RetryBudget::new();
-        enqueue_with_retries(items(1), &options, &budget, map.subscribe(), send).await.unwrap();
+        enqueue_with_retries(new_items(1), &options, &budget, map.subscribe(), send).await.unwrap();
         assert_eq!(started.elapsed(), Duration::ZERO);
     }
 

@@ -128,8 +128,8 @@ impl Client {
         Ok(LocatedUsers { results: merge.finish(missing), staleness_ms })
     }
 
-    /// Watches the sessions of some users or of one gateway, from now on, or from the point at
-    /// which an earlier watch ended. See `SessionService.Watch`.
+    /// Watches the sessions of some users or of one gateway. The watch starts now, or resumes where
+    /// an earlier watch ended. See `SessionService.Watch`.
     ///
     /// # Errors
     /// `Rejected` for more than 1,024 users.

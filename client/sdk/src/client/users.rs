@@ -7,8 +7,8 @@ use super::{Client, user_of};
 use crate::{Error, batch::call_by_node_with, core::RetryPolicy};
 
 impl Client {
-    /// Refuses logins of devices whose token was issued before this call, and ends their
-    /// connections. Device 0 stands for all devices of a user. See `UserService.Revoke`.
+    /// Revokes all login tokens issued to these devices so far, and ends the devices' connections.
+    /// Device 0 stands for all devices of a user. See `UserService.Revoke`.
     ///
     /// ```no_run
     /// use switchboard_api::v1::{DeviceRef, ItemStatus};

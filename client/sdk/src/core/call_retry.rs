@@ -83,7 +83,7 @@ impl ClientCore {
                 if policy != RetryPolicy::AfterFailure {
                     node.health.avoid_and_refresh_shard_map();
                 }
-                if policy == RetryPolicy::WhenSlow && self.retry_budget.spend() {
+                if policy == RetryPolicy::WhenSlow && self.retry_budget.try_spend_token() {
                     debug!(node = node.health.address(), attempt, "node slow to answer");
                     attempt_timeout *= 2;
                     continue;
@@ -93,7 +93,7 @@ impl ClientCore {
             let status = match result {
                 Ok(Ok(response)) => {
                     node.health.mark_reachable();
-                    self.retry_budget.earn();
+                    self.retry_budget.record_success();
                     return Ok(response);
                 }
                 Ok(Err(status)) => status,
@@ -130,7 +130,7 @@ impl ClientCore {
             if is_sent || last_error.is_none() {
                 last_error = Some(without_unknown_outcome(error, &status));
             }
-            if Instant::now() + wait >= deadline || !self.retry_budget.spend() {
+            if Instant::now() + wait >= deadline || !self.retry_budget.try_spend_token() {
                 break;
             }
             sleep(wait).await;

@@ -19,14 +19,14 @@ impl RetryBudget {
         Self { parts: AtomicU32::new(PARTS_MAX) }
     }
 
-    pub(crate) fn earn(&self) {
+    pub(crate) fn record_success(&self) {
         let _ = self.parts.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |parts| {
             (parts < PARTS_MAX).then_some(parts + 1)
         });
     }
 
     /// Takes a token for a retry. Returns false if there is none.
-    pub(crate) fn spend(&self) -> bool {
+    pub(crate) fn try_spend_token(&self) -> bool {
         self.parts
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |parts| {
                 parts.checked_sub(RETRY_SUCCESSES_PER_TOKEN)
@@ -42,13 +42,13 @@ mod tests {
     #[test]
     fn an_empty_budget_is_earned_back_by_successes() {
         let budget = RetryBudget::new();
-        let retries = std::iter::from_fn(|| budget.spend().then_some(())).count();
+        let retries = std::iter::from_fn(|| budget.try_spend_token().then_some(())).count();
         assert_eq!(retries, RETRY_TOKENS_MAX as usize);
         for _ in 0..RETRY_SUCCESSES_PER_TOKEN {
-            assert!(!budget.spend());
-            budget.earn();
+            assert!(!budget.try_spend_token());
+            budget.record_success();
         }
-        assert!(budget.spend());
-        assert!(!budget.spend());
+        assert!(budget.try_spend_token());
+        assert!(!budget.try_spend_token());
     }
 }

@@ -47,7 +47,7 @@ impl NodeClient {
         refresh: Arc<Notify>,
         stop: &CancellationToken,
     ) -> Result<Self, Error> {
-        let endpoint = endpoint(address, options)?;
+        let endpoint = build_endpoint(address, options)?;
         let stop = stop.child_token();
         let health = Arc::new(NodeHealth::new(address.to_owned(), refresh));
         let pipelines = endpoint.connect_lazy();
@@ -100,7 +100,7 @@ impl NodeClient {
     }
 }
 
-fn endpoint(address: &str, options: &ClientOptions) -> Result<Endpoint, Error> {
+fn build_endpoint(address: &str, options: &ClientOptions) -> Result<Endpoint, Error> {
     let invalid =
         || Error::rejected("ADDRESS", format!("invalid address `{address}`: expected host:port"));
     // The port is required: HTTP's default port is never right here.
@@ -124,12 +124,12 @@ mod tests {
     fn addresses_are_host_and_port() {
         let options = ClientOptions::default();
         for valid in ["127.0.0.1:7400", "store-1.example:7400", "[::1]:7400", "localhost:1"] {
-            assert!(endpoint(valid, &options).is_ok(), "{valid}");
+            assert!(build_endpoint(valid, &options).is_ok(), "{valid}");
         }
         for invalid in
             ["", "localhost", ":7400", "127.0.0.1:", "host:70000", "a b:1", "http://a:1:x"]
         {
-            assert!(endpoint(invalid, &options).is_err(), "{invalid}");
+            assert!(build_endpoint(invalid, &options).is_err(), "{invalid}");
         }
     }
 }

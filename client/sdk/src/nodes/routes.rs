@@ -23,8 +23,8 @@ impl ShardRoutes {
         Self { leaders: vec![0], nodes: seeds }
     }
 
-    /// Creates the routes of a shard map. `node_at` returns the client of the node at an address,
-    /// and creates it if necessary.
+    /// Builds routes from a shard map. `node_at` returns the client for an address, creating the
+    /// client if necessary.
     pub(crate) fn new(
         map: &ShardMapResponse,
         seeds: &[Arc<NodeClient>],

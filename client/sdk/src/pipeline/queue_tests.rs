@@ -32,7 +32,7 @@ impl PipelinedCall for EchoCall {
         (id, parameters, items)
     }
     fn results((id, items): Self::Response) -> (u64, BatchResults<EchoResult>) {
-        (id, echoed(&items))
+        (id, echo_results(&items))
     }
     fn failed_item(status: ItemStatus) -> EchoResult {
         EchoResult::Failed(status)
@@ -45,7 +45,7 @@ impl PipelinedCall for EchoCall {
     }
 }
 
-fn echoed(items: &[usize]) -> BatchResults<EchoResult> {
+fn echo_results(items: &[usize]) -> BatchResults<EchoResult> {
     let results = items.iter().map(|n| EchoResult::Echoed(*n)).collect();
     BatchResults { results, staleness_ms: 0 }
 }
@@ -92,7 +92,7 @@ async fn waiting_calls_share_a_request_and_each_caller_gets_its_results() {
     let (id, _, items) = pipeline.take().unwrap();
     assert_eq!(items, [1, 2, 3]);
     assert!(pipeline.take().is_none());
-    let answered = pipeline.queue.complete(id, echoed(&items)).unwrap();
+    let answered = pipeline.queue.complete(id, echo_results(&items)).unwrap();
     let all = pipeline.finish(answered);
     assert_eq!(
         all,
@@ -102,7 +102,10 @@ async fn waiting_calls_share_a_request_and_each_caller_gets_its_results() {
             (2, vec![EchoResult::Echoed(3)]),
         ]
     );
-    assert!(pipeline.queue.complete(id, echoed(&[])).is_none(), "the request was completed twice");
+    assert!(
+        pipeline.queue.complete(id, echo_results(&[])).is_none(),
+        "the request was completed twice"
+    );
 }
 
 #[tokio::test]
@@ -123,7 +126,7 @@ async fn missing_answers_count_as_unavailable() {
     let mut pipeline = TestPipeline::new();
     pipeline.push(0, vec![1, 2]);
     let (id, ..) = pipeline.take().unwrap();
-    let answered = pipeline.queue.complete(id, echoed(&[1])).unwrap();
+    let answered = pipeline.queue.complete(id, echo_results(&[1])).unwrap();
     let unavailable = EchoResult::Failed(ItemStatus::Unavailable);
     assert_eq!(pipeline.finish(answered), [(0, vec![EchoResult::Echoed(1), unavailable])]);
 }
@@ -135,7 +138,7 @@ async fn a_full_pipeline_refuses_calls_until_a_response_makes_room() {
     assert_eq!(pipeline.queue.items, PIPELINE_ITEMS_MAX);
     let (id, _, items) = pipeline.take().unwrap();
     assert!(!pipeline.push(0, vec![0]));
-    let answered = pipeline.queue.complete(id, echoed(&items)).unwrap();
+    let answered = pipeline.queue.complete(id, echo_results(&items)).unwrap();
     pipeline.finish(answered);
     assert!(pipeline.push(0, vec![0]));
 }
@@ -150,7 +153,7 @@ async fn at_the_limit_of_requests_in_flight_calls_wait_and_then_share_a_request(
     pipeline.push(0, vec![7]);
     pipeline.push(0, vec![8]);
     assert!(pipeline.take().is_none());
-    let answered = pipeline.queue.complete(3, echoed(&[2])).unwrap();
+    let answered = pipeline.queue.complete(3, echo_results(&[2])).unwrap();
     pipeline.finish(answered);
     assert_eq!(pipeline.take().unwrap().2, [7, 8]);
 }
@@ -164,7 +167,7 @@ enum PipelineStep {
     Break,
 }
 
-fn step() -> impl Strategy<Value = PipelineStep> {
+fn any_step() -> impl Strategy<Value = PipelineStep> {
     prop_oneof![
         4 => (0..2_u8, 0..40_usize)
             .prop_map(|(parameters, count)| PipelineStep::Push(parameters, count)),
@@ -178,7 +181,7 @@ proptest! {
     /// Every call is answered exactly once, with one result per item. Items are sent in the order
     /// of the calls. After the stream breaks, earlier calls are not sent any more.
     #[test]
-    fn nothing_is_lost_doubled_or_reordered(steps in prop::collection::vec(step(), 0..200)) {
+    fn nothing_is_lost_doubled_or_reordered(steps in prop::collection::vec(any_step(), 0..200)) {
         let mut pipeline = TestPipeline::new();
         let (mut next, mut sent_up_to) = (0, 0);
         let (mut counts, mut answered) = (Vec::new(), Vec::new());
@@ -200,7 +203,7 @@ proptest! {
                 }
                 PipelineStep::Answer(which) if !in_flight.is_empty() => {
                     let (id, items) = in_flight.remove(which.index(in_flight.len()));
-                    let completed = pipeline.queue.complete(id, echoed(&items)).unwrap();
+                    let completed = pipeline.queue.complete(id, echo_results(&items)).unwrap();
                     answered.extend(pipeline.finish(completed));
                 }
                 PipelineStep::Answer(_) => {}

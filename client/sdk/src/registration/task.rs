@@ -46,8 +46,8 @@ impl RegistrationTask {
                 IncarnationEnd::EndedByStore => self.find_successor(&registered).await,
                 IncarnationEnd::Fenced => None,
             };
-            // A successor at the same address may be this process itself: its earlier attempt to
-            // register may have reached the store late, after a newer one.
+            // A successor at the same address may be this process itself: an old registration
+            // request may have reached the store after a newer request.
             if let Some(address) = &successor
                 && (was_replaced || *address != self.request.address)
             {
@@ -212,7 +212,7 @@ impl RegistrationTask {
         }
     }
 
-    /// Compares the clock of this machine with that of the store.
+    /// Compares this machine's clock with the store's clock.
     fn check_clock(&self, store_time_ms: u64) {
         let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let clock_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);

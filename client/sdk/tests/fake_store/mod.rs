@@ -56,7 +56,7 @@ impl StoreData {
         let sessions = self.sessions.get(&to.user).cloned().into_iter().collect();
         if let Some(seq) = self.seen.get(&key).copied() {
             self.duplicates += 1;
-            let stored = stored(seq, 0, ItemStatus::Duplicate);
+            let stored = stored_on_primary_device(seq, 0, ItemStatus::Duplicate);
             return enqueue_response::Result { stored, sessions, ..result(ItemStatus::Duplicate) };
         }
         let seq = self.next_position();
@@ -73,12 +73,16 @@ impl StoreData {
             kind: item.kind,
             body: item.body,
         });
-        let stored = stored(seq, prev_seq, ItemStatus::Ok);
+        let stored = stored_on_primary_device(seq, prev_seq, ItemStatus::Ok);
         enqueue_response::Result { stored, sessions, enqueued_at_ms: seq, ..result(ItemStatus::Ok) }
     }
 }
 
-fn stored(seq: u64, prev_seq: u64, status: ItemStatus) -> Vec<enqueue_response::Stored> {
+fn stored_on_primary_device(
+    seq: u64,
+    prev_seq: u64,
+    status: ItemStatus,
+) -> Vec<enqueue_response::Stored> {
     vec![enqueue_response::Stored { device: 1, seq, prev_seq, status: status.into() }]
 }
 

@@ -25,7 +25,7 @@ pub async fn bench_claim(
     options: BatchOptions,
     plan: &LoadPlan,
 ) -> Result<LoadReport, LoadError> {
-    let settings = options.settings("claim", "claim", "unary", plan);
+    let settings = options.to_settings("claim", "claim", "unary", plan);
     let name = format!("bench-{}", std::process::id());
     let (registration, lease) = register(client, &name).await?;
     let users = UserPool::new(options.users);
@@ -49,7 +49,7 @@ pub async fn register(client: &Client, name: &str) -> Result<(Registration, Leas
 }
 
 /// Builds one claim item for the primary device of each user.
-pub(super) fn claim_items(users: impl IntoIterator<Item = Bytes>) -> Vec<Item> {
+pub(super) fn build_claim_items(users: impl IntoIterator<Item = Bytes>) -> Vec<Item> {
     let item = |(connection, user): (usize, Bytes)| Item {
         device: Some(DeviceRef { user, device: 1 }),
         connection_id: connection as u64 + 1,
@@ -68,7 +68,7 @@ pub(crate) struct ClaimConnection {
 
 impl LoadTarget for ClaimConnection {
     async fn call(&self, number: u64) -> LoadCallResult {
-        let items = claim_items(self.users.choose(number, self.batch));
+        let items = build_claim_items(self.users.choose(number, self.batch));
         let Lease { gateway_id, incarnation, .. } = self.lease;
         let mut result = LoadCallResult::default();
         match self.client.claim(gateway_id, incarnation, items).await {

@@ -24,7 +24,7 @@ pub async fn bench_enqueue(
     let calls = call_kind(&connections);
     let settings = LoadSettings {
         size: Some(messages.size),
-        ..options.settings("enqueue", "message", calls, plan)
+        ..options.to_settings("enqueue", "message", calls, plan)
     };
     let id_prefix = random_id_prefix();
     let connections = connections.into_iter().map(|connection| {
@@ -52,7 +52,7 @@ pub(crate) struct EnqueueConnection {
 }
 
 impl EnqueueConnection {
-    fn items(&self, call: u64) -> Vec<Item> {
+    fn build_items(&self, call: u64) -> Vec<Item> {
         let users = self.users.choose(call, self.batch);
         let ids = message_ids(self.id_prefix, call, self.batch);
         let item = |(user, message_id)| Item {
@@ -69,7 +69,7 @@ impl EnqueueConnection {
 
 impl LoadTarget for EnqueueConnection {
     async fn call(&self, number: u64) -> LoadCallResult {
-        let items = self.items(number);
+        let items = self.build_items(number);
         let enqueued = match &self.connection {
             StoreConnection::Stream(client) => client.enqueue(items).await.map_err(|_| FAILED),
             StoreConnection::Unary(channel) => {

@@ -7,7 +7,7 @@ use switchboard_api::v1::session_service_client::SessionServiceClient;
 use switchboard_api::v1::{ItemStatus, LocateRequest, Read};
 use switchboard_sdk::Client;
 
-use super::claim::{claim_items, register};
+use super::claim::{build_claim_items, register};
 use super::{BatchOptions, FAILED, StoreConnection, call_kind, failed_call_status};
 use crate::LoadError;
 use crate::load::users::UserPool;
@@ -23,7 +23,7 @@ pub async fn bench_locate(
     plan: &LoadPlan,
 ) -> Result<LoadReport, LoadError> {
     let calls = call_kind(&connections);
-    let settings = options.settings("locate", "user", calls, plan);
+    let settings = options.to_settings("locate", "user", calls, plan);
     let users = UserPool::new(options.users);
     let name = format!("bench-{}", std::process::id());
     let (registration, lease) = register(client, &name).await?;
@@ -31,7 +31,7 @@ pub async fn bench_locate(
         eprintln!("claiming sessions of {} users", options.users);
     }
     for batch in users.batches(ITEMS_PER_BATCH_MAX) {
-        client.claim(lease.gateway_id, lease.incarnation, claim_items(batch)).await?;
+        client.claim(lease.gateway_id, lease.incarnation, build_claim_items(batch)).await?;
     }
     let connections = connections.into_iter().map(|connection| {
         let (users, batch) = (users.clone(), options.batch);

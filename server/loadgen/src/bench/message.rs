@@ -59,7 +59,7 @@ pub async fn bench_message(
         BatchOptions { connections: options.devices, users: options.devices as u64, batch: 1 };
     let settings = LoadSettings {
         size: Some(options.messages.size),
-        ..batch.settings("message", "message", "device", plan)
+        ..batch.to_settings("message", "message", "device", plan)
     };
     let mut report = LoadReport::new(settings, plan, result);
     tracker.complete(&mut report).await;

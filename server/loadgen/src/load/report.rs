@@ -73,8 +73,8 @@ pub struct LoadReport {
     /// at the end of the run.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub safe_and_lost: Option<usize>,
-    /// The latency histogram, as pairs of a bucket's upper bound in milliseconds and the number of
-    /// calls in the bucket. The counts are not cumulative.
+    /// The latency histogram. Each bucket is a pair: its upper bound in milliseconds, and its
+    /// number of calls. The counts are not cumulative.
     pub histogram: Vec<(f64, u64)>,
     /// CPU time of all server processes per item, in microseconds.
     pub server_cpu_us_per_item: Option<f64>,
@@ -153,7 +153,7 @@ impl LoadReport {
             taken_ms: None,
             sent_again: None,
             safe_and_lost: None,
-            histogram: buckets(&totals.latency_us),
+            histogram: to_report_buckets(&totals.latency_us),
             server_cpu_us_per_item,
             client_cpu_us_per_item: per_item(own_cpu_seconds),
             servers,
@@ -165,7 +165,7 @@ impl LoadReport {
 
 /// Converts the histogram to the report's buckets. Each upper bound is about 10 % higher than the
 /// previous one.
-fn buckets(latency_us: &Histogram<u64>) -> Vec<(f64, u64)> {
+fn to_report_buckets(latency_us: &Histogram<u64>) -> Vec<(f64, u64)> {
     latency_us
         .iter_log(100, 1.1)
         .map(|step| (step.value_iterated_to() as f64 / 1e3, step.count_since_last_iteration()))
@@ -245,7 +245,7 @@ mod tests {
     use super::super::totals::CallTotals;
     use super::*;
 
-    fn result() -> LoadResult {
+    fn sample_result() -> LoadResult {
         let mut totals = CallTotals::new();
         totals.items = 20_000;
         totals.calls = 200;
@@ -288,7 +288,7 @@ mod tests {
             server_pids: vec![7],
             quiet: true,
         };
-        let report = LoadReport::new(settings, &plan, result());
+        let report = LoadReport::new(settings, &plan, sample_result());
         assert_eq!(report.items_per_s, 10_000.0);
         assert_eq!(report.offered_per_s, Some(20_000.0));
         assert_eq!(report.server_cpu_us_per_item, Some(5.0));

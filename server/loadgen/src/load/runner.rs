@@ -35,7 +35,12 @@ pub(crate) trait LoadTarget: Send + Sync + 'static {
 #[derive(Debug, Clone, Args)]
 pub struct LoadPlan {
     /// How long to measure, in seconds
-    #[arg(long = "seconds", value_name = "S", default_value = "10", value_parser = measured_time)]
+    #[arg(
+        long = "seconds",
+        value_name = "S",
+        default_value = "10",
+        value_parser = parse_measured_time
+    )]
     pub measured: Duration,
     /// How long to run before measuring, in seconds
     #[arg(long, value_name = "S", default_value = "2", value_parser = seconds)]
@@ -58,7 +63,7 @@ pub struct LoadPlan {
     pub quiet: bool,
 }
 
-fn measured_time(text: &str) -> Result<Duration, String> {
+fn parse_measured_time(text: &str) -> Result<Duration, String> {
     seconds(text).map(|time| time.max(MEASURED_MIN))
 }
 
@@ -121,7 +126,13 @@ pub(crate) async fn run_load<T: LoadTarget>(
     let calls_unanswered = workers.len();
     workers.abort_all();
     let (servers, own_cpu_seconds) = observer.await.unwrap_or_default();
-    LoadResult { totals: sum(&totals), calls_missed, calls_unanswered, servers, own_cpu_seconds }
+    LoadResult {
+        totals: sum_totals(&totals),
+        calls_missed,
+        calls_unanswered,
+        servers,
+        own_cpu_seconds,
+    }
 }
 
 async fn make_calls<T: LoadTarget>(
@@ -157,7 +168,7 @@ async fn observe(
         let next = (Instant::now() + progress::UPDATE_INTERVAL).min(window.end);
         tokio::time::sleep_until(next.into()).await;
         if !progress.is_hidden() {
-            progress.update(&sum(&totals), schedule.count_overdue());
+            progress.update(&sum_totals(&totals), schedule.count_overdue());
         }
     }
     let (servers_after, own_cpu_after) = read_usage();
@@ -166,7 +177,7 @@ async fn observe(
     (processes::deltas(&servers_before, &servers_after), own_cpu.as_secs_f64())
 }
 
-fn sum(totals: &[Arc<SharedCallTotals>]) -> CallTotals {
+fn sum_totals(totals: &[Arc<SharedCallTotals>]) -> CallTotals {
     let mut sum = CallTotals::new();
     for totals in totals {
         sum.add(&totals.copy());
@@ -190,7 +201,7 @@ mod tests {
         }
     }
 
-    fn plan(items_per_second: Option<f64>) -> LoadPlan {
+    fn test_plan(items_per_second: Option<f64>) -> LoadPlan {
         LoadPlan {
             warmup: Duration::ZERO,
             measured: Duration::from_millis(300),
@@ -203,7 +214,7 @@ mod tests {
 
     #[tokio::test]
     async fn in_an_open_loop_a_slow_answer_delays_all_calls_due_meanwhile() {
-        let result = run_load(vec![Arc::new(OneSlowCall)], 1, &plan(Some(1000.0))).await;
+        let result = run_load(vec![Arc::new(OneSlowCall)], 1, &test_plan(Some(1000.0))).await;
         assert_eq!((result.calls_missed, result.calls_unanswered), (0, 0));
         let late = result.totals.latency_us.count_between(50_000, 10_000_000);
         assert!(late >= 90, "only {late} of about 100 calls were late");
@@ -212,7 +223,7 @@ mod tests {
 
     #[tokio::test]
     async fn in_a_closed_loop_a_slow_answer_delays_one_call() {
-        let result = run_load(vec![Arc::new(OneSlowCall)], 1, &plan(None)).await;
+        let result = run_load(vec![Arc::new(OneSlowCall)], 1, &test_plan(None)).await;
         assert_eq!(result.calls_unanswered, 0);
         assert_eq!(result.totals.latency_us.count_between(100_000, 10_000_000), 1);
     }

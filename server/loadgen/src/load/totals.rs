@@ -120,7 +120,7 @@ impl SharedCallTotals {
         }
         if self.window.contains(due) {
             totals.calls += 1;
-            totals.latency_us.saturating_record(micros(now.saturating_duration_since(due)));
+            totals.latency_us.saturating_record(to_micros(now.saturating_duration_since(due)));
         }
     }
 
@@ -129,7 +129,7 @@ impl SharedCallTotals {
     }
 }
 
-fn micros(duration: Duration) -> u64 {
+fn to_micros(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX).max(1)
 }
 
@@ -145,7 +145,8 @@ mod tests {
         let current =
             SharedCallTotals::new(MeasuredWindow { start: now - minute, end: now + minute });
         current.record(now, done(64));
-        // Due before the window and answered in it: the items count, the latency does not.
+        // This call is due before the window and answered within it. Its items are counted, but its
+        // latency is not.
         current.record(now - 2 * minute, done(1));
         let mut refused = done(0);
         refused.count_refused("OVERLOADED", 3);

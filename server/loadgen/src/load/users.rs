@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 
 /// Default prefix of user names.
 const BENCH_PREFIX: &[u8] = b"bench-";
-/// Digits of the number in the name of a user.
+/// Digits of the numeric suffix in a user name.
 const NUMBER_DIGITS: usize = 10;
 const MESSAGE_ID_BYTES: usize = 16;
 /// Each call has a range of this many item numbers, so that the numbers of two calls do not

@@ -13,7 +13,8 @@ use super::corpus::{Corpus, RecordedConversation};
 use crate::limits::PRESENCE_MIN;
 use crate::options::{number, seconds};
 
-/// The longest expected offline period, as a multiple of the mean. Only 1 in 440,000 is longer.
+/// The longest expected offline period, as a multiple of the mean. Only 1 period in 440,000 is
+/// longer.
 const OFFLINE_MEANS_MAX: u32 = 13;
 
 /// The timing of a replay.
@@ -67,7 +68,7 @@ pub(super) fn plan_conversations(
     let mut random = StdRng::seed_from_u64(options.seed);
     let timing = |conversation| ConversationTiming {
         start: Duration::ZERO,
-        pauses: pauses(conversation, options),
+        pauses: plan_pauses(conversation, options),
     };
     let mut timings: Vec<_> = corpus.conversations.iter().map(timing).collect();
     let longest = timings.iter().map(ConversationTiming::length).max().unwrap_or_default();
@@ -78,7 +79,7 @@ pub(super) fn plan_conversations(
     timings
 }
 
-fn pauses(conversation: &RecordedConversation, options: &PlanOptions) -> Vec<Duration> {
+fn plan_pauses(conversation: &RecordedConversation, options: &PlanOptions) -> Vec<Duration> {
     let messages = &conversation.messages;
     let first = messages.first().map(|_| Duration::ZERO);
     let later = messages.iter().zip(messages.iter().skip(1)).map(|(previous, next)| {
@@ -163,7 +164,7 @@ mod tests {
     use super::super::corpus::CorpusBuilder;
     use super::*;
 
-    fn options() -> PlanOptions {
+    fn sample_options() -> PlanOptions {
         PlanOptions {
             pause_max: Duration::from_secs(2),
             speedup: 4.0,
@@ -173,7 +174,7 @@ mod tests {
         }
     }
 
-    fn corpus() -> Corpus {
+    fn sample_corpus() -> Corpus {
         let mut corpus = CorpusBuilder::default();
         for (at, from, to) in
             [(10, "a", "b"), (11, "a", "b"), (500, "b", "a"), (400, "b", "a"), (401, "a", "b")]
@@ -186,18 +187,22 @@ mod tests {
 
     #[test]
     fn pauses_are_capped_scaled_and_never_negative() {
-        let timings = plan_conversations(&corpus(), &options());
+        let timings = plan_conversations(&sample_corpus(), &sample_options());
         let milliseconds: Vec<_> = timings[0].pauses.iter().map(Duration::as_millis).collect();
         assert_eq!(milliseconds, [0, 250, 500, 0, 250]);
         assert_eq!(timings[0].start, Duration::ZERO, "the longest starts at once");
         assert!(timings[1].start <= Duration::from_secs(1));
-        assert_eq!(timings, plan_conversations(&corpus(), &options()), "the plan is reproducible");
+        assert_eq!(
+            timings,
+            plan_conversations(&sample_corpus(), &sample_options()),
+            "the plan is reproducible"
+        );
     }
 
     #[test]
     fn answered_messages_are_read() {
-        assert_eq!(plan_reads(&corpus().conversations[0]), [true, true, true, true, false]);
-        assert_eq!(plan_reads(&corpus().conversations[1]), [false]);
+        assert_eq!(plan_reads(&sample_corpus().conversations[0]), [true, true, true, true, false]);
+        assert_eq!(plan_reads(&sample_corpus().conversations[1]), [false]);
     }
 
     #[test]
@@ -205,7 +210,9 @@ mod tests {
         let (mut online, mut offline, mut goodbyes, mut start_offline) = (0.0, 0.0, 0, 0);
         let users = 400;
         for user in 0..users {
-            for (n, period) in PresencePlan::new(&options(), user).unwrap().take(50).enumerate() {
+            for (n, period) in
+                PresencePlan::new(&sample_options(), user).unwrap().take(50).enumerate()
+            {
                 assert!(period.offline >= PRESENCE_MIN);
                 assert!(period.online >= PRESENCE_MIN || (n == 0 && period.online.is_zero()));
                 start_offline += u32::from(period.online.is_zero());

@@ -30,7 +30,7 @@ impl ConnectionHistory {
     }
 }
 
-/// The connections of the two users of a message, as numbers from [`ConnectionHistory::current`].
+/// The connection numbers of a message's sender and recipient, from [`ConnectionHistory::current`].
 #[derive(Debug, Clone, Copy, Default)]
 struct ConnectionPair {
     sender: u32,
@@ -82,7 +82,7 @@ impl ReplayRecord {
         let Some(connection) = self.connections.get_mut(user) else { return };
         connection.connects += 1;
         if let Some(since_us) = connection.offline_since_us.take() {
-            connection.offline_us += overlap(since_us, now_us, from_us, to_us);
+            connection.offline_us += overlap_us(since_us, now_us, from_us, to_us);
         }
     }
 
@@ -199,7 +199,7 @@ impl ReplayRecord {
         let offline_us = |connection: &ConnectionHistory| {
             let current_us = connection
                 .offline_since_us
-                .map_or(0, |since_us| overlap(since_us, now_us, from_us, Some(to_us)));
+                .map_or(0, |since_us| overlap_us(since_us, now_us, from_us, Some(to_us)));
             connection.offline_us + current_us
         };
         let offline_us: u64 = self.connections.iter().map(offline_us).sum();
@@ -207,7 +207,7 @@ impl ReplayRecord {
         if total_us > 0.0 { offline_us as f64 / total_us } else { 0.0 }
     }
 
-    /// The connections of the sender and the recipient of a message.
+    /// The current connections of a message's sender and recipient.
     fn current_connections(&self, message: usize) -> ConnectionPair {
         let current =
             |user: usize| self.connections.get(user).map_or(0, ConnectionHistory::current);
@@ -218,7 +218,7 @@ impl ReplayRecord {
 }
 
 /// Returns how much of `since_us..until_us` lies within the measured window `from_us..to_us`.
-fn overlap(since_us: u64, until_us: u64, from_us: u64, to_us: Option<u64>) -> u64 {
+fn overlap_us(since_us: u64, until_us: u64, from_us: u64, to_us: Option<u64>) -> u64 {
     until_us.min(to_us.unwrap_or(u64::MAX)).saturating_sub(since_us.max(from_us))
 }
 
@@ -230,7 +230,7 @@ mod tests {
     const ALICE: usize = 0;
     const BOB: usize = 1;
 
-    fn record() -> ReplayRecord {
+    fn new_record() -> ReplayRecord {
         let message = ExpectedMessage {
             from: ALICE,
             to: BOB,
@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn time_offline_counts_within_the_measured_time_only() {
-        let mut record = record();
+        let mut record = new_record();
         record.measure_offline_from(100);
         record.on_disconnected(BOB, 150);
         record.on_disconnected(BOB, 160); // a failed attempt to connect changes nothing
@@ -260,7 +260,7 @@ mod tests {
 
     #[test]
     fn a_message_to_an_offline_user_is_counted_and_has_no_delivery_latency() {
-        let mut record = record();
+        let mut record = new_record();
         record.on_disconnected(BOB, 100);
         record.on_submitted(0, [1; 16], 110);
         record.on_accepted(0, 120);

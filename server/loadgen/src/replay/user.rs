@@ -58,7 +58,7 @@ fn handle_event(replay: &Replay, user: usize, event: Event, reads: &mut PendingR
             let by = replay.user_index(&by_user);
             replay.record().on_receipt(user, &message_id, by, state, replay.now_us());
         }
-        // The result of a send is not taken from events, but from the future of that send.
+        // Send results are ignored here, because each send's future reports its result.
         _ => {}
     }
 }

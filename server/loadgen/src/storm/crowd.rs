@@ -33,7 +33,7 @@ pub(super) struct CrowdStatus {
     pub(super) reconnected: usize,
     /// Messages received.
     pub(super) received: usize,
-    /// Workers that have confirmed the announcement of the kill.
+    /// Workers that have confirmed that they expect the kill.
     workers_prepared: usize,
 }
 

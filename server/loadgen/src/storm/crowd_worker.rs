@@ -94,21 +94,21 @@ pub async fn run_worker(options: CrowdOptions, tokens: LoginTokens) -> Result<()
                 Some(line) => {
                     let kill_unix_ms = line.trim().parse().unwrap_or(0);
                     state.kill_unix_ms.store(kill_unix_ms, Ordering::Relaxed);
-                    print_report(&state.report(None))?;
+                    print_report(&state.build_report(None))?;
                 }
                 None => break,
             },
-            _ = report_timer.tick() => print_report(&state.report(None))?,
+            _ = report_timer.tick() => print_report(&state.build_report(None))?,
         }
     }
     let mut results = std::mem::take(&mut *state.results.lock());
     results.repeats_dropped =
         devices.lock().iter().map(|device| device.stats().repeats_dropped).sum();
-    print_report(&state.report(Some(results)))
+    print_report(&state.build_report(Some(results)))
 }
 
 impl CrowdCounters {
-    fn report(&self, results: Option<CrowdResults>) -> CrowdReport {
+    fn build_report(&self, results: Option<CrowdResults>) -> CrowdReport {
         CrowdReport {
             online: self.online.load(Ordering::Relaxed),
             reconnected: self.reconnected.load(Ordering::Relaxed),

@@ -32,7 +32,7 @@ pub struct StormReport {
     pub back: usize,
     /// Devices that did not reconnect in time.
     pub missing: usize,
-    /// The length of a step of `back_by_step`.
+    /// The width of each time bucket in `back_by_step`.
     pub step_ms: u64,
     /// Reconnects in each step after the kill.
     pub back_by_step: Vec<u64>,
@@ -42,7 +42,7 @@ pub struct StormReport {
     pub lookups: LatencyComparison,
     /// Messages between bystanders.
     pub messages: LatencyComparison,
-    /// The length of a step of `others_by_step`.
+    /// The width of each time bucket in `others_by_step`.
     pub others_step_ms: u64,
     /// Latencies of bystanders in each step. Steps are relative to the kill.
     pub others_by_step: Vec<LatencyStep>,
@@ -196,7 +196,7 @@ pub(super) fn compute_latency_steps(
 }
 
 /// Counts the reconnects in each step after the kill, and summarizes how long they took.
-pub(super) fn reconnects(
+pub(super) fn summarize_reconnects(
     reconnected_unix_ms: &[u64],
     killed_unix_ms: u64,
 ) -> (Vec<u64>, TimeSummary) {
@@ -270,10 +270,10 @@ mod tests {
 
     #[test]
     fn reconnects_are_counted_from_the_kill() {
-        let (by_step, times) = reconnects(&[1_050, 1_060, 1_350], 1_000);
+        let (by_step, times) = summarize_reconnects(&[1_050, 1_060, 1_350], 1_000);
         assert_eq!(by_step, [2, 0, 0, 1]);
         assert_eq!((times.count, times.p50, times.max), (3, 60.0, 350.0));
-        assert!(reconnects(&[], 1_000).0.is_empty());
+        assert!(summarize_reconnects(&[], 1_000).0.is_empty());
     }
 
     #[test]

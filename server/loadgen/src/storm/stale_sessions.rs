@@ -38,7 +38,7 @@ impl KilledGateways {
         Ok(KilledGateways(found))
     }
 
-    fn has_session(&self, session: &SessionInfo) -> bool {
+    fn hosts_session(&self, session: &SessionInfo) -> bool {
         self.0.contains(&(session.gateway_id, session.incarnation))
     }
 
@@ -54,7 +54,7 @@ impl KilledGateways {
         for batch in users.chunks(ITEMS_PER_BATCH_MAX) {
             for user in store.locate(batch.to_vec(), Read::Lease).await?.results {
                 let stale =
-                    user.sessions.iter().filter(|session| self.has_session(session)).count();
+                    user.sessions.iter().filter(|session| self.hosts_session(session)).count();
                 counts.stale += stale;
                 counts.live += usize::from(user.sessions.len() > stale);
             }

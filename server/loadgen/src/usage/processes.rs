@@ -42,7 +42,7 @@ pub fn usage(pid: u32) -> Option<ProcessUsage> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let name = fs::read_to_string(format!("/proc/{pid}/comm")).ok()?.trim().to_owned();
-    let ticks = cpu_ticks(&stat)? as f64;
+    let ticks = parse_cpu_ticks(&stat)? as f64;
     let cpu = Duration::from_secs_f64(ticks / rustix::param::clock_ticks_per_second() as f64);
     Some(ProcessUsage { pid, name, cpu, rss_bytes: rss_bytes(&status)? })
 }
@@ -74,7 +74,7 @@ pub fn listening_on(addresses: &[String]) -> Vec<u32> {
         addresses.iter().filter_map(|address| address.rsplit_once(':')?.1.parse().ok()).collect();
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(fs::read_to_string);
     let inodes: HashSet<String> =
-        tables.iter().flatten().flat_map(|table| listening_inodes(table, &ports)).collect();
+        tables.iter().flatten().flat_map(|table| find_listening_inodes(table, &ports)).collect();
     let Ok(processes) = fs::read_dir("/proc") else { return Vec::new() };
     let mut pids: Vec<u32> = processes
         .flatten()
@@ -86,7 +86,7 @@ pub fn listening_on(addresses: &[String]) -> Vec<u32> {
 }
 
 /// The inodes of sockets that listen on one of the ports.
-fn listening_inodes(table: &str, ports: &BTreeSet<u16>) -> Vec<String> {
+fn find_listening_inodes(table: &str, ports: &BTreeSet<u16>) -> Vec<String> {
     let inode = |line: &str| {
         let fields: Vec<&str> = line.split_whitespace().collect();
         let (_, port) = fields.get(1)?.rsplit_once(':')?;
@@ -110,7 +110,7 @@ fn has_socket(pid: u32, inodes: &HashSet<String>) -> bool {
 
 /// Returns user plus system CPU time from fields 14 and 15 of `/proc/PID/stat`. Parsing starts
 /// after the process name, which may contain spaces.
-fn cpu_ticks(stat: &str) -> Option<u64> {
+fn parse_cpu_ticks(stat: &str) -> Option<u64> {
     let (_, rest) = stat.rsplit_once(')')?;
     let mut fields = rest.split_whitespace().skip(11);
     let user: u64 = fields.next()?.parse().ok()?;
@@ -134,7 +134,7 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let table = fs::read_to_string("/proc/net/tcp").unwrap();
         let inodes: HashSet<String> =
-            listening_inodes(&table, &BTreeSet::from([address.port()])).into_iter().collect();
+            find_listening_inodes(&table, &BTreeSet::from([address.port()])).into_iter().collect();
         assert_eq!(inodes.len(), 1);
         assert!(has_socket(std::process::id(), &inodes));
         // The load generator itself is not a server.

@@ -29,9 +29,9 @@ const BUFFER_BYTES: usize = 1 << 20;
   switchboard backup verify /backup/monday.sbb
   switchboard backup restore /backup/monday.sbb --data ./store-data")]
 pub(crate) enum BackupCommand {
-    Create(create::CreateBackup),
-    Verify(verify::VerifyBackup),
-    Restore(restore::RestoreBackup),
+    Create(create::BackupCreateArgs),
+    Verify(verify::BackupVerifyArgs),
+    Restore(restore::BackupRestoreArgs),
 }
 
 impl BackupCommand {
@@ -69,7 +69,7 @@ fn count_messages(groups: &[VerifiedGroup]) -> u64 {
 }
 
 /// A progress bar on standard error; a spinner if the total is unknown.
-fn progress_bar(total_bytes: Option<u64>) -> ProgressBar {
+fn new_progress_bar(total_bytes: Option<u64>) -> ProgressBar {
     let bar = total_bytes.map_or_else(ProgressBar::new_spinner, ProgressBar::new);
     let template = match total_bytes {
         Some(_) => "{msg} {bar:30} {bytes}/{total_bytes} {bytes_per_sec}",

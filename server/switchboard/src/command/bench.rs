@@ -27,13 +27,13 @@ use crate::output::{CommandError, OutputFormat, report_table, write_json_file};
   switchboard bench storm --devices 20000 --gateways 3
   switchboard bench replay conversations.jsonl.gz")]
 pub(crate) enum BenchCommand {
-    Locate(Box<store::BenchLocate>),
-    Claim(Box<store::BenchClaim>),
-    Enqueue(Box<store::BenchEnqueue>),
-    Connections(Box<connections::BenchConnections>),
-    Message(Box<message::BenchMessage>),
-    Storm(Box<storm::BenchStorm>),
-    Replay(Box<replay::BenchReplay>),
+    Locate(Box<store::BenchLocateArgs>),
+    Claim(Box<store::BenchClaimArgs>),
+    Enqueue(Box<store::BenchEnqueueArgs>),
+    Connections(Box<connections::BenchConnectionsArgs>),
+    Message(Box<message::BenchMessageArgs>),
+    Storm(Box<storm::BenchStormArgs>),
+    Replay(Box<replay::BenchReplayArgs>),
 }
 
 impl BenchCommand {

@@ -28,8 +28,8 @@ Then start each process with its own certificate, here the first store:
       --cluster-ca certs/ca.pem --cluster-cert certs/store-1.pem \\
       --cluster-key certs/store-1.key")]
 pub(crate) enum CertCommand {
-    Init(InitAuthority),
-    Issue(IssueCertificate),
+    Init(CertInitArgs),
+    Issue(CertIssueArgs),
 }
 
 /// Create a CA: clients need DIR/ca.pem to trust it; keep DIR/ca.key secret
@@ -37,7 +37,7 @@ pub(crate) enum CertCommand {
 #[command(after_help = "Examples:
   switchboard cert init --dir ./certs
   switchboard cert init --dir ./certs --name 'Example messenger' --days 730")]
-pub(crate) struct InitAuthority {
+pub(crate) struct CertInitArgs {
     /// Directory for ca.pem and ca.key; created if missing
     #[arg(long, value_name = "DIR", default_value = "certs")]
     dir: PathBuf,
@@ -59,7 +59,7 @@ pub(crate) struct InitAuthority {
       --host gateway.example.org,10.0.0.6
   switchboard cert issue store-1 --role node --host 10.0.0.1
   switchboard cert issue store-1 --role node --host 10.0.0.1 --replace")]
-pub(crate) struct IssueCertificate {
+pub(crate) struct CertIssueArgs {
     /// Name of the process or person; also used for the files
     name: String,
     /// Directory of the CA; the new certificate and its key are written there too
@@ -117,7 +117,7 @@ impl CertCommand {
     }
 }
 
-impl InitAuthority {
+impl CertInitArgs {
     fn run(self) -> Result<WrittenCertificate, CertificateError> {
         CertificateAuthority::create(&self.dir, &self.name, self.days)?;
         Ok(WrittenCertificate {
@@ -131,7 +131,7 @@ impl InitAuthority {
     }
 }
 
-impl IssueCertificate {
+impl CertIssueArgs {
     fn run(self) -> Result<WrittenCertificate, CertificateError> {
         // A gateway may also present this certificate to devices. There is no expiry warning for
         // device-facing certificates, so gateway certificates are valid for longer.

@@ -25,11 +25,11 @@ const INIT_TIMEOUT: Duration = Duration::from_secs(120);
   switchboard cluster status
   switchboard cluster check perf")]
 pub(crate) enum ClusterCommand {
-    Init(ClusterInitCommand),
-    Status(ShowStatus),
+    Init(ClusterInitArgs),
+    Status(ClusterStatusArgs),
     #[command(subcommand)]
     Check(check::CheckCommand),
-    Upgrade(upgrade::UpgradeFormat),
+    Upgrade(upgrade::ClusterUpgradeArgs),
 }
 
 /// Create a cluster of new store nodes; repeat the command if it was interrupted
@@ -42,7 +42,7 @@ pub(crate) enum ClusterCommand {
 
 Each node must be running as `switchboard store --data DIR --node-id N` with its own N. The node
 given by --store must be one of the peers.")]
-pub(crate) struct ClusterInitCommand {
+pub(crate) struct ClusterInitArgs {
     /// All members as ID=HOST:PORT, each with the address that it advertises
     #[arg(
         long,
@@ -66,7 +66,7 @@ pub(crate) struct ClusterInitCommand {
 #[command(after_help = "Examples:
   switchboard cluster status
   switchboard cluster status --store 10.0.0.2:7400 --output json")]
-pub(crate) struct ShowStatus {
+pub(crate) struct ClusterStatusArgs {
     #[command(flatten)]
     store: StoreArgs,
 }
@@ -99,7 +99,7 @@ impl ClusterCommand {
     }
 }
 
-impl ClusterInitCommand {
+impl ClusterInitArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.client(INIT_TIMEOUT)?;
         let node = |(node_id, address): (u64, String)| v1::NodeInfo { node_id, address };
@@ -114,7 +114,7 @@ impl ClusterInitCommand {
     }
 }
 
-impl ShowStatus {
+impl ClusterStatusArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect().await?;
         let nodes = list_nodes(&client).await?;

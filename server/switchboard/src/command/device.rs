@@ -71,13 +71,13 @@ pub(crate) struct DeviceCommand {
 
 #[derive(Debug, Subcommand)]
 enum DeviceSubcommand {
-    Send(send::SendFromDevice),
-    Recv(recv::ReceiveMessages),
-    Chat(chat::ChatWithUser),
-    Link(account::LinkDevice),
-    Remove(account::RemoveDevice),
-    Reset(account::ResetAccount),
-    Search(account::SearchMessages),
+    Send(send::DeviceSendArgs),
+    Recv(recv::DeviceRecvArgs),
+    Chat(chat::DeviceChatArgs),
+    Link(account::DeviceLinkArgs),
+    Remove(account::DeviceRemoveArgs),
+    Reset(account::DeviceResetArgs),
+    Search(account::DeviceSearchArgs),
 }
 
 impl DeviceCommand {

@@ -18,8 +18,8 @@ use crate::output::{CommandError, OutputFormat, row, table, with_alarms};
   switchboard gateway-ctl list --all --output json
   switchboard gateway-ctl drain gateway-1 --rate 500")]
 pub(crate) enum GatewayCtlCommand {
-    List(ListGateways),
-    Drain(drain::DrainGateway),
+    List(GatewayListArgs),
+    Drain(drain::GatewayDrainArgs),
 }
 
 /// List gateways and chats with their leases and connections
@@ -27,7 +27,7 @@ pub(crate) enum GatewayCtlCommand {
 #[command(after_help = "Examples:
   switchboard gateway-ctl list
   switchboard gateway-ctl list --all")]
-pub(crate) struct ListGateways {
+pub(crate) struct GatewayListArgs {
     /// Include processes that have ended
     #[arg(long)]
     all: bool,
@@ -62,7 +62,7 @@ impl GatewayCtlCommand {
     }
 }
 
-impl ListGateways {
+impl GatewayListArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect().await?;
         let processes = list_processes(&client, self.all).await?;

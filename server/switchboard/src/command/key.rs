@@ -14,9 +14,9 @@ use crate::output::{CommandError, OutputFormat, object, row};
   switchboard key list
   switchboard key revoke 5f0c1e2a9b3d4c6e")]
 pub(crate) enum KeyCommand {
-    Create(CreateApiKey),
-    List(ListKeys),
-    Revoke(RevokeKey),
+    Create(KeyCreateArgs),
+    List(KeyListArgs),
+    Revoke(KeyRevokeArgs),
 }
 
 /// Create a key and show it; it cannot be shown again later
@@ -31,7 +31,7 @@ Scopes:
   users:revoke    end sessions and refuse older login tokens
   users:erase     erase all stored data of users
   cluster:read    see nodes, shards, gateways and chats")]
-pub(crate) struct CreateApiKey {
+pub(crate) struct KeyCreateArgs {
     /// Name of the key in lists
     name: String,
     /// What the key allows [default: all scopes]
@@ -46,7 +46,7 @@ pub(crate) struct CreateApiKey {
 #[command(after_help = "Examples:
   switchboard key list
   switchboard key list --output json")]
-pub(crate) struct ListKeys {
+pub(crate) struct KeyListArgs {
     #[command(flatten)]
     store: StoreArgs,
 }
@@ -55,7 +55,7 @@ pub(crate) struct ListKeys {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard key revoke 5f0c1e2a9b3d4c6e")]
-pub(crate) struct RevokeKey {
+pub(crate) struct KeyRevokeArgs {
     /// Id of the key, from `key list`
     id: String,
     #[command(flatten)]
@@ -72,7 +72,7 @@ impl KeyCommand {
     }
 }
 
-impl CreateApiKey {
+impl KeyCreateArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect().await?;
         let request = CreateApiKeyRequest {
@@ -95,7 +95,7 @@ impl CreateApiKey {
     }
 }
 
-impl ListKeys {
+impl KeyListArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect().await?;
         let keys = client.list_api_keys().await?;
@@ -113,7 +113,7 @@ impl ListKeys {
     }
 }
 
-impl RevokeKey {
+impl KeyRevokeArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect().await?;
         client.revoke_api_key(&self.id).await?;

@@ -14,8 +14,8 @@ use crate::output::{CommandError, OutputFormat};
   switchboard log inspect ./store-data --frames --output json
   switchboard log scrub ./store-data")]
 pub(crate) enum LogCommand {
-    Inspect(inspect::InspectLog),
-    Scrub(scrub::ScrubData),
+    Inspect(inspect::LogInspectArgs),
+    Scrub(scrub::LogScrubArgs),
 }
 
 impl LogCommand {

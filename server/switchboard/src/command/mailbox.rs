@@ -18,9 +18,9 @@ use crate::output::{CommandError, OutputFormat, object, row};
   switchboard mailbox peek bob/2 --messages 5
   switchboard mailbox purge bob --reason \"asked for by bob, ticket 4711\"")]
 pub(crate) enum MailboxCommand {
-    Stat(StatMailbox),
-    Peek(PeekMailbox),
-    Purge(PurgeMailbox),
+    Stat(MailboxStatArgs),
+    Peek(MailboxPeekArgs),
+    Purge(MailboxPurgeArgs),
 }
 
 /// Show how many messages and bytes a mailbox holds
@@ -28,7 +28,7 @@ pub(crate) enum MailboxCommand {
 #[command(after_help = "Examples:
   switchboard mailbox stat bob
   switchboard mailbox stat bob/2 --output json")]
-pub(crate) struct StatMailbox {
+pub(crate) struct MailboxStatArgs {
     /// User and device [default device: 1]
     #[arg(value_name = "USER[/DEV]")]
     device: DeviceName,
@@ -41,7 +41,7 @@ pub(crate) struct StatMailbox {
 #[command(after_help = "Examples:
   switchboard mailbox peek bob
   switchboard mailbox peek bob --messages 100 --bodies --output json")]
-pub(crate) struct PeekMailbox {
+pub(crate) struct MailboxPeekArgs {
     /// User and device [default device: 1]
     #[arg(value_name = "USER[/DEV]")]
     device: DeviceName,
@@ -63,7 +63,7 @@ pub(crate) struct PeekMailbox {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard mailbox purge bob --reason \"asked for by bob, ticket 4711\"")]
-pub(crate) struct PurgeMailbox {
+pub(crate) struct MailboxPurgeArgs {
     /// User and device [default device: 1]
     #[arg(value_name = "USER[/DEV]")]
     device: DeviceName,
@@ -88,7 +88,7 @@ fn device_ref(name: &DeviceName) -> DeviceRef {
     DeviceRef { user: name.user.clone(), device: name.device.unwrap_or(1).into() }
 }
 
-impl StatMailbox {
+impl MailboxStatArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let device = device_ref(&self.device);
         let client = self.store.connect().await?;
@@ -119,7 +119,7 @@ impl StatMailbox {
     }
 }
 
-impl PeekMailbox {
+impl MailboxPeekArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect().await?;
         let request = FetchRequest {
@@ -163,7 +163,7 @@ impl PeekMailbox {
     }
 }
 
-impl PurgeMailbox {
+impl MailboxPurgeArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect().await?;
         let purged = client.purge(device_ref(&self.device), self.reason).await?;

@@ -22,9 +22,9 @@ use crate::output::CommandError;
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The command gives up if no node answers for this long. The moves continue.
 const NO_ANSWER_TIMEOUT: Duration = Duration::from_secs(60);
-/// A move counts as undone if its replica has not moved, and more than this many consecutive polls
-/// do not list the move. One poll is not enough, because nodes learn at different times that a move
-/// has ended and where the replica is.
+/// A move counts as undone if its replica has not moved, and the move is missing from more than
+/// this many polls in a row. One poll is not enough, because nodes learn at different times that a
+/// move has ended and where the replica is.
 const UNLISTED_POLLS_MAX: u32 = 4;
 
 /// A replica that moves between nodes. If `from` is 0, the shard gets an additional replica. If

@@ -21,10 +21,10 @@ use crate::output::{CommandError, OutputFormat, row, table};
   switchboard node drain 2 --wait
   switchboard node remove 2")]
 pub(crate) enum NodeCommand {
-    List(ListNodes),
-    Add(membership::AddNode),
-    Remove(membership::RemoveNode),
-    Drain(drain::DrainNode),
+    List(NodeListArgs),
+    Add(membership::NodeAddArgs),
+    Remove(membership::NodeRemoveArgs),
+    Drain(drain::NodeDrainArgs),
 }
 
 /// List the store nodes with their state, replicas and messages
@@ -32,7 +32,7 @@ pub(crate) enum NodeCommand {
 #[command(after_help = "Examples:
   switchboard node list
   switchboard node list --store 10.0.0.2:7400 --output json")]
-pub(crate) struct ListNodes {
+pub(crate) struct NodeListArgs {
     #[command(flatten)]
     store: StoreArgs,
 }

@@ -13,7 +13,7 @@ use crate::output::{CommandError, OutputFormat, object, row, table};
   switchboard session locate alice
   switchboard session locate alice --read local --output json")]
 pub(crate) enum SessionCommand {
-    Locate(LocateSession),
+    Locate(SessionLocateArgs),
 }
 
 /// Show which gateways a user's devices are connected to
@@ -21,7 +21,7 @@ pub(crate) enum SessionCommand {
 #[command(after_help = "Examples:
   switchboard session locate alice
   switchboard session locate alice --store 127.0.0.1:7400 --output json")]
-pub(crate) struct LocateSession {
+pub(crate) struct SessionLocateArgs {
     /// User to look up
     user: String,
     /// How up to date the answer must be
@@ -59,7 +59,7 @@ impl SessionCommand {
     }
 }
 
-impl LocateSession {
+impl SessionLocateArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let user = parse_user(&self.user).map_err(CommandError::usage)?;
         let client = self.store.connect().await?;

@@ -21,13 +21,13 @@ use crate::output::{CommandError, OutputFormat, row};
   switchboard shard transfer-leader 3 --to 2
   switchboard shard compare")]
 pub(crate) enum ShardCommand {
-    List(list::ListShards),
-    Plan(plan::PlanMoves),
-    Apply(plan::ApplyPlan),
-    Move(moves::MoveReplica),
-    Abort(moves::AbortMoves),
-    TransferLeader(TransferLeader),
-    Compare(compare::CompareReplicas),
+    List(list::ShardListArgs),
+    Plan(plan::ShardPlanArgs),
+    Apply(plan::ShardApplyArgs),
+    Move(moves::ShardMoveArgs),
+    Abort(moves::ShardAbortArgs),
+    TransferLeader(ShardTransferLeaderArgs),
+    Compare(compare::ShardCompareArgs),
 }
 
 /// Let another replica lead a shard
@@ -37,7 +37,7 @@ pub(crate) enum ShardCommand {
 
 The cluster balances leaders by itself, so the old leader leads again after a while. Use this
 command before you work on a node, or to test a transfer.")]
-pub(crate) struct TransferLeader {
+pub(crate) struct ShardTransferLeaderArgs {
     /// Number of the shard
     shard: u32,
     /// Node that becomes the leader
@@ -61,7 +61,7 @@ impl ShardCommand {
     }
 }
 
-impl TransferLeader {
+impl ShardTransferLeaderArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect().await?;
         let (shard, leader) = (self.shard, self.to);

@@ -117,7 +117,7 @@ impl StoreArgs {
                 Ok(map) if map.get_ref().shards > 0 => return None,
                 Ok(_) => without_cluster = without_cluster.or(Some(address)),
                 Err(status) if status.code() == Code::PermissionDenied => {
-                    return Some(other_role_error(status.message()));
+                    return Some(wrong_role_error(status.message()));
                 }
                 Err(_) => {}
             }
@@ -167,7 +167,7 @@ fn no_answer_message(address: &str) -> String {
     format!("no answer from a store at {address}")
 }
 
-fn other_role_error(refusal: &str) -> CommandError {
+fn wrong_role_error(refusal: &str) -> CommandError {
     CommandError::new(format!("the store refused the request: {refusal}")).with_help(
         "set --cluster-cert and --cluster-key to the certificate of an operator, which \
          `switchboard cert issue admin --role operator` issues",

@@ -20,8 +20,8 @@ use crate::output::{CommandError, OutputFormat, print_line, row};
   switchboard device --as alice \\
       --token \"$(switchboard token mint --user alice --key login-key)\" recv")]
 pub(crate) enum TokenCommand {
-    Mint(MintToken),
-    Key(CreateSigningKey),
+    Mint(TokenMintArgs),
+    Key(TokenKeyArgs),
 }
 
 /// Print a token with which a user's devices can log in
@@ -29,7 +29,7 @@ pub(crate) enum TokenCommand {
 #[command(after_help = "Examples:
   switchboard token mint --user alice --key login-key
   switchboard token mint --user alice --device 2 --ttl 7d --key login-key")]
-pub(crate) struct MintToken {
+pub(crate) struct TokenMintArgs {
     /// User who may log in
     #[arg(long, value_parser = parse_user)]
     user: Bytes,
@@ -54,7 +54,7 @@ pub(crate) struct MintToken {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard token key login-key")]
-pub(crate) struct CreateSigningKey {
+pub(crate) struct TokenKeyArgs {
     /// File for the private key, which only your back end needs
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -75,7 +75,7 @@ impl TokenCommand {
     }
 }
 
-impl MintToken {
+impl TokenMintArgs {
     fn run(self) -> Result<(), CommandError> {
         let request = TokenRequest {
             user: self.user,
@@ -89,7 +89,7 @@ impl MintToken {
     }
 }
 
-impl CreateSigningKey {
+impl TokenKeyArgs {
     fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let public_key = SigningKey::create(&self.file).map_err(CommandError::new)?;
         let created = CreatedKey { private_key: self.file, public_key };

@@ -44,7 +44,7 @@ A node that does not answer is dimmed and keeps its last figures. If standard ou
 terminal, one sample is printed. A single sample has no rates.")]
 pub(crate) struct TopCommand {
     /// Seconds between samples, from 0.1 to 3600
-    #[arg(long, value_name = "SECONDS", default_value_t = 1.0, value_parser = interval)]
+    #[arg(long, value_name = "SECONDS", default_value_t = 1.0, value_parser = parse_interval)]
     interval: f64,
     /// Print one sample and exit
     #[arg(long)]
@@ -73,7 +73,7 @@ impl TopCommand {
     }
 }
 
-fn interval(text: &str) -> Result<f64, String> {
+fn parse_interval(text: &str) -> Result<f64, String> {
     let (min, max) = INTERVAL_SECONDS;
     number(min, max)(text)
 }
@@ -84,10 +84,10 @@ mod tests {
 
     #[test]
     fn an_interval_has_bounds() {
-        assert_eq!(interval("0.1"), Ok(0.1));
-        assert_eq!(interval("3600"), Ok(3_600.0));
+        assert_eq!(parse_interval("0.1"), Ok(0.1));
+        assert_eq!(parse_interval("3600"), Ok(3_600.0));
         for wrong in ["", "x", "0", "0.09", "-1", "3601", "inf", "NaN"] {
-            assert!(interval(wrong).is_err(), "{wrong}");
+            assert!(parse_interval(wrong).is_err(), "{wrong}");
         }
     }
 }

@@ -19,8 +19,8 @@ use crate::output::{CommandError, ErrorContext, OutputFormat, object, row};
   switchboard user revoke alice/2
   switchboard user erase alice")]
 pub(crate) enum UserCommand {
-    Revoke(RevokeLogins),
-    Erase(EraseUser),
+    Revoke(UserRevokeArgs),
+    Erase(UserEraseArgs),
 }
 
 /// Refuse all login tokens issued to a user so far, and close the user's connections
@@ -32,7 +32,7 @@ pub(crate) enum UserCommand {
 #[command(after_help = "Examples:
   switchboard user revoke alice              all devices
   switchboard user revoke alice/2 --output json")]
-pub(crate) struct RevokeLogins {
+pub(crate) struct UserRevokeArgs {
     /// User, or a single device of the user [default: all devices]
     #[arg(value_name = "USER[/DEV]")]
     device: DeviceName,
@@ -48,7 +48,7 @@ pub(crate) struct RevokeLogins {
 #[command(after_help = "Examples:
   switchboard user erase alice
   switchboard user erase alice --yes --output json")]
-pub(crate) struct EraseUser {
+pub(crate) struct UserEraseArgs {
     /// User to delete
     user: String,
     /// Do not ask for confirmation
@@ -67,7 +67,7 @@ impl UserCommand {
     }
 }
 
-impl RevokeLogins {
+impl UserRevokeArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let DeviceName { user, device } = self.device;
         let client = self.store.connect_with_timeout(REVOCATION_TIMEOUT).await?;
@@ -81,7 +81,7 @@ impl RevokeLogins {
     }
 }
 
-impl EraseUser {
+impl UserEraseArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let user = parse_user(&self.user).map_err(CommandError::usage)?;
         let name = format_user(&user);

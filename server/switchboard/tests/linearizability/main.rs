@@ -1,9 +1,9 @@
 //! Checks that a cluster is linearizable under faults.
 //!
 //! Concurrent clients send requests about three users to any of three stores, and record each
-//! request with its answer. Meanwhile stores are killed, paused, restarted or isolated. The
-//! recorded history must have an order in which a single server that processes one request at a
-//! time would have given the same answers.
+//! request with its answer. Meanwhile stores are killed, paused, restarted or isolated. The check
+//! then looks for a serial order of the recorded requests. In that order, a single server must give
+//! the same answers as the cluster did.
 //!
 //! `scripts/linearizability` sets these variables for longer runs:
 //!
@@ -36,8 +36,8 @@ use round::TestRound;
 
 const SHARDS: u32 = 4;
 
-/// The lease of the gateway must outlast all faults: the model does not know that look-ups hide the
-/// sessions of a gateway whose lease has ended.
+/// The gateway's lease must outlast all faults. When a lease ends, look-ups hide that gateway's
+/// sessions, and the model does not cover this.
 const SETTINGS: &str = "lease_ms = 600000\n";
 
 /// Registers the gateway that sessions are claimed for.

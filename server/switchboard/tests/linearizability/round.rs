@@ -35,7 +35,7 @@ impl TestRound {
         let stop = Arc::new(AtomicBool::new(false));
         let clients: Vec<_> = (1..=self.clients)
             .map(|id| {
-                let client = self.client(id, &history);
+                let client = self.new_client(id, &history);
                 tokio::spawn(client.run(stop.clone()))
             })
             .collect();
@@ -58,7 +58,7 @@ impl TestRound {
         Arc::into_inner(history).expect("all clients have stopped").into_inner()
     }
 
-    fn client(&self, id: u64, history: &Arc<Mutex<History>>) -> HistoryClient {
+    fn new_client(&self, id: u64, history: &Arc<Mutex<History>>) -> HistoryClient {
         let history = history.clone();
         HistoryClient::new(
             self.number,
@@ -74,7 +74,7 @@ impl TestRound {
     /// Reads the final state of every user, which shows whether writes with an unknown outcome took
     /// effect.
     async fn read_all_users(&self, history: &Arc<Mutex<History>>) {
-        let mut client = self.client(self.clients + 1, history);
+        let mut client = self.new_client(self.clients + 1, history);
         let deadline = Instant::now() + support::TIMEOUT;
         for user in 0..USERS {
             for action in [ClientAction::Fetch, ClientAction::Locate] {

@@ -36,7 +36,7 @@ impl KilledDevices {
     }
 
     /// The texts on a device that contain `wanted`, in the order in which they were stored.
-    fn texts(&self, device: &str, wanted: &str) -> Vec<String> {
+    fn search_texts(&self, device: &str, wanted: &str) -> Vec<String> {
         let found = run_successfully(self.args(device, &["search", wanted, "--limit", "1000000"]));
         let text = |line: &str| parse_json(line)["text"].as_str().unwrap().to_owned();
         let mut texts: Vec<String> = found.lines().map(text).collect();
@@ -58,7 +58,7 @@ impl KilledDevices {
         let to = if device.starts_with("alice") { "bob" } else { "alice" };
         let prefix = format!("{}:", device.replace('/', "-"));
         loop {
-            let stored = self.texts(device, &prefix).len();
+            let stored = self.search_texts(device, &prefix).len();
             let mut chat = TestProcess::start(self.args(device, &["chat", to]));
             let killed_at = Instant::now() + Duration::from_millis(random.random_range(300..3_000));
             for number in stored..count {
@@ -91,7 +91,7 @@ impl KilledDevices {
         let deadline = Instant::now() + BACKLOG_TIMEOUT;
         let texts = loop {
             run_successfully(self.args(device, &["recv"]));
-            let texts = self.texts(device, ":");
+            let texts = self.search_texts(device, ":");
             if texts.len() >= total {
                 break texts;
             }

@@ -257,7 +257,7 @@ impl TestDevice {
 
     /// Checks that the gateway disconnects the device, and refuses its token from then on.
     async fn expect_revoked(&mut self) {
-        assert_eq!(self.disconnect_code().await, Some(Code::Unauthenticated));
+        assert_eq!(self.wait_for_disconnect().await, Some(Code::Unauthenticated));
         self.device.go_online();
         loop {
             match self.next_event().await {
@@ -275,7 +275,7 @@ impl TestDevice {
     }
 
     /// Waits until the device is disconnected, and returns the error code from the gateway.
-    async fn disconnect_code(&mut self) -> Option<Code> {
+    async fn wait_for_disconnect(&mut self) -> Option<Code> {
         loop {
             if let Event::Offline { code, .. } = self.next_event().await {
                 return code;
@@ -290,7 +290,7 @@ impl TestDevice {
 }
 
 /// The leader of the only shard, and the log index that each of its replicas has applied.
-fn leader_and_applied(stores: &str) -> (usize, Vec<u64>) {
+fn query_leader_and_applied_indexes(stores: &str) -> (usize, Vec<u64>) {
     let shards = run_successfully(["shard", "list", "--store", stores, "--output", "json"]);
     let shards: Value = serde_json::from_str(&shards).unwrap();
     let replicas = shards[0]["replicas"].as_array().unwrap().iter();
@@ -340,15 +340,15 @@ async fn a_revoked_user_is_disconnected_everywhere_even_if_the_leader_dies() {
 
     // The gateways are paused. They continue only after the revocation is in the log, and the
     // command and the leader have been killed.
-    let (_, before) = leader_and_applied(&all);
+    let (_, before) = query_leader_and_applied_indexes(&all);
     let before = before.into_iter().max();
     gateways.iter().for_each(|gateway| gateway.process.signal(Signal::STOP));
     let mut command = TestProcess::start(revoke);
     wait_until("every replica has the revocation", || {
-        leader_and_applied(&all).1.into_iter().min() > before
+        query_leader_and_applied_indexes(&all).1.into_iter().min() > before
     });
     command.kill();
-    let (leader, _) = leader_and_applied(&all);
+    let (leader, _) = query_leader_and_applied_indexes(&all);
     stores[leader - 1].kill();
     gateways.iter().for_each(|gateway| gateway.process.signal(Signal::CONT));
     let started = Instant::now();
@@ -403,7 +403,7 @@ fn a_back_end_revokes_and_erases_users_while_the_leader_is_dead() {
     for (request, count) in
         [("POST /v1/users/alice/revoke", "sessions"), ("DELETE /v1/users/alice", "devices")]
     {
-        let (leader, _) = leader_and_applied(&all);
+        let (leader, _) = query_leader_and_applied_indexes(&all);
         // Nodes have the ids 1 to 3, so this is the index of another node.
         let other = stores[leader % stores.len()].arg("--http");
         stores[leader - 1].kill();

@@ -21,7 +21,7 @@ use crate::support::{TestProcess, env_or, text, write_conversations};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-fn corpus(dir: &Path, kills: usize) -> PathBuf {
+fn prepare_corpus_file(dir: &Path, kills: usize) -> PathBuf {
     if let Some(path) = std::env::var_os("SWITCHBOARD_TEST_REPLAY_FILE") {
         return path.into();
     }
@@ -53,7 +53,7 @@ fn no_message_is_lost_while_store_nodes_are_killed() {
 
     let report_path = dir.path().join("report.json");
     let mut replay = support::command(["bench", "replay"]);
-    replay.arg(corpus(dir.path(), kills_wanted));
+    replay.arg(prepare_corpus_file(dir.path(), kills_wanted));
     replay.args(["--gateway", &gateway.arg("--listen-tcp"), "--offline-mean", "2"]);
     replay.args(["--drain-timeout", "120", "--seed", &seed.to_string()]);
     replay.arg("--json").arg(&report_path);

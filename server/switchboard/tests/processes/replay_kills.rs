@@ -19,7 +19,7 @@ use crate::support::{TestProcess, env_or, text, write_conversations};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-fn corpus(dir: &Path) -> PathBuf {
+fn prepare_corpus_file(dir: &Path) -> PathBuf {
     if let Some(path) = std::env::var_os("SWITCHBOARD_TEST_REPLAY_FILE") {
         return path.into();
     }
@@ -67,7 +67,7 @@ fn no_message_is_lost_while_every_kind_of_process_is_killed() {
     let gateways = format!("{},ws://{}", gateway.arg("--listen-tcp"), gateway.arg("--listen-ws"));
     let report_path = dir.path().join("report.json");
     let mut replay = support::command(["bench", "replay"]);
-    replay.arg(corpus(dir.path()));
+    replay.arg(prepare_corpus_file(dir.path()));
     replay.args(["--gateway", &gateways, "--require-repeats", "--offline-mean", "2"]);
     replay
         .args(["--drain-timeout", "120", "--seed", &seed.to_string()])

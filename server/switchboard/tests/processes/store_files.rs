@@ -72,7 +72,7 @@ fn last_segment(data: &Path) -> (PathBuf, u64) {
 
 /// The offset of a record in the middle of a segment. Damage in the padding of a frame would have
 /// no effect.
-fn middle_record(data: &Path, segment: &Path) -> u64 {
+fn middle_record_offset(data: &Path, segment: &Path) -> u64 {
     let lines = run_successfully(["log", "inspect", data.to_str().unwrap(), "--frames"]);
     let frames = lines.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap());
     let name = segment.file_stem().unwrap().to_str().unwrap();
@@ -123,7 +123,7 @@ fn a_log_truncated_after_its_last_frame_opens() {
 fn a_store_refuses_a_log_with_a_flipped_bit_and_names_the_place() {
     let data = data_with_messages();
     let (file, _) = last_segment(data.path());
-    let flipped_at = middle_record(data.path(), &file);
+    let flipped_at = middle_record_offset(data.path(), &file);
     let segment = OpenOptions::new().read(true).write(true).open(&file).unwrap();
     let mut byte = [0];
     segment.read_exact_at(&mut byte, flipped_at).unwrap();

@@ -20,7 +20,7 @@ use switchboard_loadgen::process::{Signal, StartupError, SwitchboardProcess};
 
 /// Longest wait for any condition.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
-/// Lines of standard error that are printed for each process if a test fails.
+/// If a test fails, this many lines of each process's standard error are printed.
 const FAILURE_LINES: usize = 40;
 
 /// The binary under test. `SWITCHBOARD_TEST_BINARY` names another one, such as a release build.

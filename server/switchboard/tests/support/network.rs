@@ -35,7 +35,7 @@ pub(crate) struct Namespace {
     node: u32,
 }
 
-fn ip(args: &str) {
+fn run_ip(args: &str) {
     let status = Command::new("ip").args(args.split_whitespace()).status();
     assert!(status.expect("iproute2 is installed").success(), "ip {args} failed; it needs root");
 }
@@ -44,35 +44,35 @@ impl TestNetwork {
     pub(crate) fn create(nodes: u32) -> Arc<Self> {
         let id = std::process::id() + NETWORKS.fetch_add(1, Ordering::Relaxed) * 7_919;
         let network = Arc::new(Self { nodes, id: id % 100_000 });
-        let bridge = network.bridge();
-        ip(&format!("link add {bridge} type bridge"));
-        ip(&format!("addr add {}/24 dev {bridge}", network.host(254)));
-        ip(&format!("link set {bridge} up"));
+        let bridge = network.bridge_name();
+        run_ip(&format!("link add {bridge} type bridge"));
+        run_ip(&format!("addr add {}/24 dev {bridge}", network.host_address(254)));
+        run_ip(&format!("link set {bridge} up"));
         for node in 1..=nodes {
-            let (name, veth) = (network.namespace(node), network.veth(node));
-            ip(&format!("netns add {name}"));
-            ip(&format!("link add {veth} type veth peer name eth0 netns {name}"));
-            ip(&format!("link set {veth} master {bridge} up"));
-            ip(&format!("-n {name} addr add {}/24 dev eth0", network.host(node)));
-            ip(&format!("-n {name} link set eth0 up"));
-            ip(&format!("-n {name} link set lo up"));
+            let (name, veth) = (network.namespace_name(node), network.veth_name(node));
+            run_ip(&format!("netns add {name}"));
+            run_ip(&format!("link add {veth} type veth peer name eth0 netns {name}"));
+            run_ip(&format!("link set {veth} master {bridge} up"));
+            run_ip(&format!("-n {name} addr add {}/24 dev eth0", network.host_address(node)));
+            run_ip(&format!("-n {name} link set eth0 up"));
+            run_ip(&format!("-n {name} link set lo up"));
         }
         network
     }
 
-    fn bridge(&self) -> String {
+    fn bridge_name(&self) -> String {
         format!("sl{}br", self.id)
     }
 
-    fn namespace(&self, node: u32) -> String {
+    fn namespace_name(&self, node: u32) -> String {
         format!("sl{}-{node}", self.id)
     }
 
-    fn veth(&self, node: u32) -> String {
+    fn veth_name(&self, node: u32) -> String {
         format!("sl{}v{node}", self.id)
     }
 
-    fn host(&self, number: u32) -> String {
+    fn host_address(&self, number: u32) -> String {
         format!("10.78.{}.{number}", self.id % 250)
     }
 }
@@ -83,9 +83,9 @@ impl Drop for TestNetwork {
             let _ = Command::new("ip").args(args).stderr(Stdio::null()).status();
         };
         for node in 1..=self.nodes {
-            ip_ignoring_errors(["netns", "del", &self.namespace(node)]);
+            ip_ignoring_errors(["netns", "del", &self.namespace_name(node)]);
         }
-        ip_ignoring_errors(["link", "del", &self.bridge()]);
+        ip_ignoring_errors(["link", "del", &self.bridge_name()]);
     }
 }
 
@@ -96,7 +96,7 @@ impl Namespace {
 
     /// The address at which other namespaces reach this node.
     pub(crate) fn address(&self) -> String {
-        format!("{}:{PORT}", self.network.host(self.node))
+        format!("{}:{PORT}", self.network.host_address(self.node))
     }
 
     /// A command that runs the binary in this namespace. `ip` replaces itself with the binary, so
@@ -104,7 +104,7 @@ impl Namespace {
     pub(crate) fn command(&self, args: &[String]) -> Command {
         let binary = super::command(args);
         let mut command = Command::new("ip");
-        command.args(["netns", "exec", &self.network.namespace(self.node)]);
+        command.args(["netns", "exec", &self.network.namespace_name(self.node)]);
         command.arg(binary.get_program()).args(binary.get_args());
         for (name, value) in binary.get_envs() {
             match value {
@@ -117,7 +117,9 @@ impl Namespace {
 
     pub(crate) fn isolate(&self, isolation: Isolation) {
         match isolation {
-            Isolation::Complete => ip(&format!("link set {} down", self.network.veth(self.node))),
+            Isolation::Complete => {
+                run_ip(&format!("link set {} down", self.network.veth_name(self.node)))
+            }
             Isolation::Outgoing => self.change_neighbours(|host| {
                 format!("neigh replace {host} lladdr {UNUSED_LINK_ADDRESS} nud permanent dev eth0")
             }),
@@ -126,7 +128,9 @@ impl Namespace {
 
     pub(crate) fn reconnect(&self, isolation: Isolation) {
         match isolation {
-            Isolation::Complete => ip(&format!("link set {} up", self.network.veth(self.node))),
+            Isolation::Complete => {
+                run_ip(&format!("link set {} up", self.network.veth_name(self.node)))
+            }
             Isolation::Outgoing => {
                 self.change_neighbours(|host| format!("neigh del {host} dev eth0"));
             }
@@ -135,10 +139,10 @@ impl Namespace {
 
     /// Changes the link-layer addresses that the node uses for all others.
     fn change_neighbours(&self, change: impl Fn(&str) -> String) {
-        let name = self.network.namespace(self.node);
+        let name = self.network.namespace_name(self.node);
         let others = (1..=self.network.nodes).chain([254]).filter(|number| *number != self.node);
         for number in others {
-            ip(&format!("-n {name} {}", change(&self.network.host(number))));
+            run_ip(&format!("-n {name} {}", change(&self.network.host_address(number))));
         }
     }
 }

@@ -6,7 +6,8 @@
 use crate::{limits::ENCRYPTED_AHEAD_MAX, messenger::MessengerState};
 
 impl MessengerState {
-    /// Whether the next message could overtake all copies in flight without making them unreadable.
+    /// Whether another message may be encrypted now. A copy in flight becomes unreadable if too
+    /// many later messages overtake it; see [`ENCRYPTED_AHEAD_MAX`].
     pub(super) fn may_encrypt(&self) -> bool {
         let in_flight = self.outgoing.values().filter_map(|queue| queue.in_flight.front());
         let oldest = in_flight.map(|message| message.encrypted_before).min();
@@ -14,18 +15,19 @@ impl MessengerState {
             || oldest.is_none_or(|oldest| self.encrypted_messages - oldest < ENCRYPTED_AHEAD_MAX)
     }
 
-    /// Whether the copy of a message to `user` may not be stored yet. Receipts for the message wait
-    /// meanwhile, because a delivered message would not be sent again after a restart.
+    /// Whether the server may still lack the copy of a message to `user`. If so, receipts for the
+    /// message are held back. Once marked as delivered, the message would not be sent again after a
+    /// restart, and its copy could be lost.
     pub(in crate::messenger) fn is_copy_pending(&self, user: &[u8], message_id: [u8; 16]) -> bool {
         let Some(queue) = self.outgoing.get(user) else { return false };
-        // A message to a user without keys may wait permanently, and its receipts must not.
+        // Do not hold receipts back if the user has no keys: the message may never be sent again.
         let can_send = self.contacts.get(user).is_some_and(|it| !it.has_no_usable_list);
         let mut unsent = queue.in_flight.iter().chain(&queue.waiting);
         can_send && !self.is_only_device() && unsent.any(|it| it.message_id == message_id)
     }
 
-    /// Handles the receipts and sends the messages that have waited for a gateway's answer. The
-    /// conversation with the oldest waiting message goes first.
+    /// Resumes the work that was waiting for a gateway's answer: applies held receipts, and sends
+    /// waiting messages. The conversation with the oldest waiting message goes first.
     pub(super) fn continue_after_answer(&mut self) {
         self.apply_held_receipts();
         let queues = self.outgoing.iter().filter_map(|(user, queue)| {

@@ -107,7 +107,7 @@ impl PartialBackup<'_> {
         let mut stream = open_stream(source, store).await.map_err(BackupReadError::TryOtherNode)?;
         let first = stream.message().await.map_err(|status| retryable_error(&status))?;
         let Some(Content::Manifest(manifest)) = first.and_then(|first| first.content) else {
-            return Err(invalid_stream());
+            return Err(invalid_stream_error());
         };
         self.check_manifest(&manifest)?;
         let mut incomplete_group = None;
@@ -124,7 +124,7 @@ impl PartialBackup<'_> {
                 (Some(Some(content)), _) => {
                     incomplete_group = self.write(content, incomplete_group)?
                 }
-                _ => return Err(invalid_stream()),
+                _ => return Err(invalid_stream_error()),
             }
         }
     }
@@ -137,7 +137,7 @@ impl PartialBackup<'_> {
     ) -> Result<(), BackupReadError> {
         let cluster_id = <[u8; 16]>::try_from(&sent.cluster_id[..]);
         let manifest = Manifest {
-            cluster_id: cluster_id.map_err(|_| invalid_stream())?,
+            cluster_id: cluster_id.map_err(|_| invalid_stream_error())?,
             shards: sent.shards,
             created_at_ms: sent.created_at_ms,
             made_by: format!("switchboard {}", sent.version),
@@ -149,7 +149,7 @@ impl PartialBackup<'_> {
                 self.writer = Some((manifest, writer));
                 Ok(())
             }
-            _ => Err(invalid_stream()),
+            _ => Err(invalid_stream_error()),
         }
     }
 
@@ -160,10 +160,11 @@ impl PartialBackup<'_> {
         content: Content,
         incomplete_group: Option<IncompleteGroup>,
     ) -> Result<Option<IncompleteGroup>, BackupReadError> {
-        let (manifest, writer) = self.writer.as_mut().ok_or_else(invalid_stream)?;
+        let (manifest, writer) = self.writer.as_mut().ok_or_else(invalid_stream_error)?;
         match (content, incomplete_group) {
             (Content::Part(sent), None) if self.missing.contains(&sent.group) => {
-                let generation = u8::try_from(sent.generation).map_err(|_| invalid_stream())?;
+                let generation =
+                    u8::try_from(sent.generation).map_err(|_| invalid_stream_error())?;
                 let at = LogId::new(sent.term, sent.index);
                 writer.begin_part(&Part { group: sent.group, at, generation })?;
                 Ok(Some(IncompleteGroup { group: sent.group, bytes: 0 }))
@@ -181,7 +182,7 @@ impl PartialBackup<'_> {
                 self.bar.set_message(format!("backing up group {done} of {total}"));
                 Ok(None)
             }
-            _ => Err(invalid_stream()),
+            _ => Err(invalid_stream_error()),
         }
     }
 
@@ -208,7 +209,7 @@ fn retryable_error(status: &tonic::Status) -> BackupReadError {
     BackupReadError::TryOtherNode(status.message().to_owned())
 }
 
-fn invalid_stream() -> BackupReadError {
+fn invalid_stream_error() -> BackupReadError {
     BackupReadError::Fatal(backup_error("a node sent an invalid backup stream"))
 }
 

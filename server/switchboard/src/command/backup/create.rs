@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 
 use super::collect::{collect_groups, list_sources};
-use super::{BUFFER_BYTES, progress_bar};
+use super::{BUFFER_BYTES, new_progress_bar};
 use crate::command::format::format_id;
 use crate::command::store_client::StoreArgs;
 use crate::output::{CommandError, ErrorContext, OutputFormat, object, row};
@@ -23,7 +23,7 @@ use crate::output::{CommandError, ErrorContext, OutputFormat, object, row};
   switchboard backup create /backup/monday.sbb
   switchboard backup create /backup/monday.sbb --store 10.0.0.3:7400 \\
       --output json")]
-pub(crate) struct CreateBackup {
+pub(crate) struct BackupCreateArgs {
     /// File to create; must not exist
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -31,7 +31,7 @@ pub(crate) struct CreateBackup {
     store: StoreArgs,
 }
 
-impl CreateBackup {
+impl BackupCreateArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let file = self.file.display().to_string();
         let failure = format!("cannot write {file}");
@@ -43,7 +43,7 @@ impl CreateBackup {
         let partial_path = partial_path(&self.file);
         let out = File::create(&partial_path).context(&failure)?;
         let mut out = BufWriter::with_capacity(BUFFER_BYTES, out);
-        let bar = progress_bar(None).with_message("backing up");
+        let bar = new_progress_bar(None).with_message("backing up");
         let manifest = collect_groups(&self.store, sources, &mut out, &bar).await;
         bar.finish_and_clear();
         let manifest = manifest.inspect_err(|_| drop(std::fs::remove_file(&partial_path)))?;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use switchboard_store::RestoreOptions;
 
-use super::{count_messages, describe_groups, open_backup, progress_bar};
+use super::{count_messages, describe_groups, new_progress_bar, open_backup};
 use crate::command::format::{format_id, format_with_causes};
 use crate::output::{CommandError, OutputFormat, object};
 
@@ -24,7 +24,7 @@ To restore the same backup again after the first restored cluster was in use:
       --generation 2
 
 To restore a cluster of several nodes, run this command on only one of them.")]
-pub(crate) struct RestoreBackup {
+pub(crate) struct BackupRestoreArgs {
     /// Backup file
     #[arg(value_name = "FILE")]
     file: PathBuf,
@@ -45,9 +45,9 @@ pub(crate) struct RestoreBackup {
     generation: Option<u8>,
 }
 
-impl RestoreBackup {
+impl BackupRestoreArgs {
     pub(super) fn run(self, output: OutputFormat) -> Result<(), CommandError> {
-        let bar = progress_bar(Some(0));
+        let bar = new_progress_bar(Some(0));
         let options = RestoreOptions {
             data_dir: self.data.clone(),
             node_id: self.node_id,

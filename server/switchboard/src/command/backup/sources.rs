@@ -123,7 +123,7 @@ mod tests {
     }
 
     /// Only shard 0 has a replica on the chosen node. Only the leader of shard 2 is reachable.
-    fn sources() -> BackupSources {
+    fn sample_sources() -> BackupSources {
         let shards = vec![
             shard(0, 2, [(1, 7), (2, 8), (3, 8)]),
             shard(1, 2, [(2, 9), (3, 5), (4, 7)]),
@@ -134,7 +134,7 @@ mod tests {
 
     #[test]
     fn each_group_is_read_once_and_the_meta_group_last() {
-        let sources = sources();
+        let sources = sample_sources();
         let mut missing = sources.groups();
         let mut order = Vec::new();
         while !missing.is_empty() {
@@ -148,7 +148,7 @@ mod tests {
 
     #[test]
     fn a_failed_node_is_not_used_again() {
-        let sources = sources();
+        let sources = sample_sources();
         let missing = BTreeSet::from([2]);
         let next = |failed: &[u64]| {
             let failed = failed.iter().copied().collect();

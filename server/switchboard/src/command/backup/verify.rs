@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::{count_messages, describe_groups, open_backup, progress_bar};
+use super::{count_messages, describe_groups, new_progress_bar, open_backup};
 use crate::command::format::{format_id, format_with_causes};
 use crate::output::{CommandError, ErrorContext, OutputFormat, object};
 
@@ -16,16 +16,16 @@ use crate::output::{CommandError, ErrorContext, OutputFormat, object};
 #[command(after_help = "Examples:
   switchboard backup verify /backup/monday.sbb
   switchboard backup verify /backup/monday.sbb --output json")]
-pub(crate) struct VerifyBackup {
+pub(crate) struct BackupVerifyArgs {
     /// Backup file
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
 
-impl VerifyBackup {
+impl BackupVerifyArgs {
     pub(super) fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let file = self.file.display();
-        let bar = progress_bar(Some(0)).with_message("verifying");
+        let bar = new_progress_bar(Some(0)).with_message("verifying");
         let mut input =
             open_backup(&self.file, &bar).context(format_args!("cannot open {file}"))?;
         let verified = switchboard_store::verify(&mut input, |_| {});

@@ -28,7 +28,7 @@ use crate::output::{CommandError, OutputFormat};
       --gateway 127.0.0.1:7410,127.0.0.1:8410 --pid 4711,4712
   switchboard bench connections --count 15000 --talk 1000 --locate
   switchboard bench connections --count 1000 --hold 60 --output json")]
-pub(crate) struct BenchConnections {
+pub(crate) struct BenchConnectionsArgs {
     #[command(flatten)]
     options: ConnectionOptions,
     #[command(flatten)]
@@ -48,7 +48,7 @@ pub(crate) struct BenchConnections {
     worker: Option<usize>,
 }
 
-impl BenchConnections {
+impl BenchConnectionsArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let tokens = self.tokens.load()?;
         if let Some(first_device) = self.worker {

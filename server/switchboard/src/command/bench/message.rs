@@ -30,7 +30,7 @@ const SERVER_LIST_TIMEOUT: Duration = Duration::from_secs(2);
   switchboard bench message --token-key login-key
   switchboard bench message --gateway 10.0.0.7:7410,10.0.0.8:7410 \\
       --json report.json")]
-pub(crate) struct BenchMessage {
+pub(crate) struct BenchMessageArgs {
     #[command(flatten)]
     store: StoreArgs,
     #[command(flatten)]
@@ -41,7 +41,7 @@ pub(crate) struct BenchMessage {
     tokens: TokenArgs,
 }
 
-impl BenchMessage {
+impl BenchMessageArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.client(SERVER_LIST_TIMEOUT)?;
         let plan = self.load.plan(&client, &[Kind::Gateway, Kind::Chat]).await;

@@ -29,7 +29,7 @@ use crate::output::{CommandError, ErrorContext, OutputFormat};
   switchboard bench replay chitchat_dataset/dataset.json
   switchboard bench replay chitchat_dataset/dataset.json \\
       --convert chitchat.jsonl.gz")]
-pub(crate) struct BenchReplay {
+pub(crate) struct BenchReplayArgs {
     /// JSON lines {"conversation", "n", "at", "from", "to", "text"}, or the dataset.json of the
     /// PyPI package chitchat-dataset; gzipped or not. `conversation` is a name, `n` counts its
     /// messages from 0, and `at` is in Unix seconds
@@ -49,7 +49,7 @@ pub(crate) struct BenchReplay {
     convert: Option<PathBuf>,
 }
 
-impl BenchReplay {
+impl BenchReplayArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let corpus = self.read_corpus()?;
         if let Some(out) = &self.convert {

@@ -48,7 +48,7 @@ impl StoreLoadArgs {
   switchboard bench enqueue --rate 50000 --seconds 30 --output json
   switchboard bench enqueue --store 10.0.0.1:7400,10.0.0.2:7400 \\
       --size 1024 --json report.json")]
-pub(crate) struct BenchEnqueue {
+pub(crate) struct BenchEnqueueArgs {
     #[command(flatten)]
     args: StoreLoadArgs,
     #[command(flatten)]
@@ -59,7 +59,7 @@ pub(crate) struct BenchEnqueue {
     unary: bool,
 }
 
-impl BenchEnqueue {
+impl BenchEnqueueArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let StoreLoadArgs { store, load, batch } = &self.args;
         let plan = load.plan(&store.connect().await?, &[]).await;
@@ -80,7 +80,7 @@ impl BenchEnqueue {
   switchboard bench locate --read linearizable --batch 16
   switchboard bench locate --users 1000000 --rate 500000 --output json
   switchboard bench locate --unary --batch 1")]
-pub(crate) struct BenchLocate {
+pub(crate) struct BenchLocateArgs {
     #[command(flatten)]
     args: StoreLoadArgs,
     /// How up to date the answers must be
@@ -92,7 +92,7 @@ pub(crate) struct BenchLocate {
     unary: bool,
 }
 
-impl BenchLocate {
+impl BenchLocateArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let StoreLoadArgs { store, load, batch } = &self.args;
         let client = store.connect().await?;
@@ -112,12 +112,12 @@ impl BenchLocate {
   switchboard bench claim
   switchboard bench claim --rate 12000 --batch 1 --in-flight 64
   switchboard bench claim --users 1000000 --seconds 30 --output json")]
-pub(crate) struct BenchClaim {
+pub(crate) struct BenchClaimArgs {
     #[command(flatten)]
     args: StoreLoadArgs,
 }
 
-impl BenchClaim {
+impl BenchClaimArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let StoreLoadArgs { store, load, batch } = &self.args;
         let client = store.connect().await?;

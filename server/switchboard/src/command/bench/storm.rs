@@ -26,7 +26,7 @@ use crate::output::{CommandError, OutputFormat};
   switchboard bench storm
   switchboard bench storm --devices 100000 --gateways 6 --json storm.json
   switchboard bench storm --store 127.0.0.1:7400 --devices 20000 --calm 10")]
-pub(crate) struct BenchStorm {
+pub(crate) struct BenchStormArgs {
     #[command(flatten)]
     store: StoreArgs,
     #[command(flatten)]
@@ -47,7 +47,7 @@ pub(crate) struct BenchStorm {
     prefix: String,
 }
 
-impl BenchStorm {
+impl BenchStormArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let tokens = self.tokens.load()?;
         if let Some(first_device) = self.worker {

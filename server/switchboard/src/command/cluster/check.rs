@@ -30,7 +30,7 @@ const SECONDS_MAX: f64 = 30.0;
   switchboard cluster check perf
   switchboard cluster check perf --full --seconds 10")]
 pub(crate) enum CheckCommand {
-    Perf(CheckPerformance),
+    Perf(ClusterCheckPerfArgs),
 }
 
 /// Measure disks, network, clocks, and the speed of claims, look-ups and messages
@@ -47,7 +47,7 @@ pub(crate) enum CheckCommand {
 
 Nodes must accept operator commands at the addresses that they advertise: with certificates, on
 loopback, or with --insecure. docs/operations.md lists what is checked.")]
-pub(crate) struct CheckPerformance {
+pub(crate) struct ClusterCheckPerfArgs {
     /// Items per second of each kind of load
     #[arg(long, value_name = "N", default_value_t = 500, conflicts_with = "full",
           value_parser = clap::value_parser!(u32).range(1..=100_000))]
@@ -69,7 +69,7 @@ impl CheckCommand {
     }
 }
 
-impl CheckPerformance {
+impl ClusterCheckPerfArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect().await?;
         let speed = match self.full {

@@ -15,7 +15,7 @@ use crate::output::{CommandError, OutputFormat, object, row, table};
 
 Run this after every node has been restarted with the new release. An upgrade is final: nodes of
 an older release then refuse to start.")]
-pub(crate) struct UpgradeFormat {
+pub(crate) struct ClusterUpgradeArgs {
     /// Format to switch to [default: the newest that at least one node supports]
     #[arg(long, value_name = "N")]
     to: Option<u32>,
@@ -26,7 +26,7 @@ pub(crate) struct UpgradeFormat {
     store: StoreArgs,
 }
 
-impl UpgradeFormat {
+impl ClusterUpgradeArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect().await?;
         let (to_format, dry_run) = (self.to.unwrap_or(0), self.dry_run);

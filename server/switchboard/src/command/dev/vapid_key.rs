@@ -11,14 +11,14 @@ use tempfile::NamedTempFile;
 
 use crate::output::{CommandError, ErrorContext};
 
-/// Returns the file of the key in the data directory, and creates it at the first start. The key
-/// must stay the same, because the subscriptions of browsers are bound to it.
+/// Returns the path of the key file in the data directory. Creates the file at the first start. The
+/// key must stay the same, because the subscriptions of browsers are bound to it.
 pub(super) fn ensure_file(data: &Path) -> Result<PathBuf, CommandError> {
     let path = data.join("vapid.pem");
     if !path.exists() {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
             .context("cannot create a key for Web Push")?;
-        // Only its owner can read a temporary file.
+        // A temporary file is readable only by its owner, as a private key requires.
         let written = NamedTempFile::new_in(data).and_then(|mut file| {
             file.write_all(key.serialize_pem().as_bytes())?;
             file.as_file().sync_all()?;

@@ -92,7 +92,7 @@ async fn serve_devices(
     State(servers): State<RunningServers>,
     Path(user): Path<String>,
 ) -> Response {
-    match devices_of(&servers, user).await {
+    match fetch_device_numbers(&servers, user).await {
         Some(devices) => Json(json!({ "devices": devices })).into_response(),
         None => (StatusCode::SERVICE_UNAVAILABLE, "the store does not answer\n").into_response(),
     }
@@ -100,7 +100,7 @@ async fn serve_devices(
 
 /// Returns the device numbers in the user's signed device list, so that a new browser can pick an
 /// unused number. Returns `None` if the store does not answer.
-async fn devices_of(servers: &RunningServers, user: String) -> Option<Vec<u16>> {
+async fn fetch_device_numbers(servers: &RunningServers, user: String) -> Option<Vec<u16>> {
     let request = v1::DevicesRequest { user: user.clone().into() };
     let list = servers.get()?.store.devices(request).await.ok()?.device_list;
     let signed = list.map(|list| SignedDeviceList::from_bytes(list.signed.to_vec()));
@@ -121,7 +121,7 @@ fn gateway_url(servers: &RunningServers, headers: &HeaderMap) -> Option<String> 
     url_on_host(headers.get(header::HOST)?.to_str().ok()?, address.port())
 }
 
-/// The WebSocket URL of another port on the host of a `Host` header.
+/// Builds a WebSocket URL from the host name in a `Host` header and the given port.
 fn url_on_host(host: &str, port: u16) -> Option<String> {
     let host = match host.rsplit_once(':') {
         Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
@@ -133,8 +133,8 @@ fn url_on_host(host: &str, port: u16) -> Option<String> {
     is_valid.then(|| format!("ws://{host}:{port}"))
 }
 
-/// The source in a Content Security Policy that allows `url`. A policy cannot name an IPv6 address
-/// or a host with `_`, so for these it allows the port on any host.
+/// Returns the Content Security Policy source that allows `url`. A policy cannot name an IPv6
+/// address or a host with `_`. For such hosts, the source allows the port on any host.
 fn policy_source(url: &str) -> String {
     match url.rsplit_once(':') {
         Some((host, port)) if host.contains(['[', '_']) => format!("ws://*:{port}"),

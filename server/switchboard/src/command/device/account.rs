@@ -8,7 +8,7 @@ use clap::Args;
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard device --as alice --data ./alice link switchboard-link:AgB3…")]
-pub(super) struct LinkDevice {
+pub(super) struct DeviceLinkArgs {
     /// Code that the new device shows
     #[arg(value_name = "CODE")]
     pub(super) code: String,
@@ -20,7 +20,7 @@ pub(super) struct LinkDevice {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard device --as alice --data ./alice remove 2")]
-pub(super) struct RemoveDevice {
+pub(super) struct DeviceRemoveArgs {
     /// Number of the device
     #[arg(value_name = "DEV")]
     pub(super) device: u16,
@@ -32,7 +32,7 @@ pub(super) struct RemoveDevice {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard device --as alice --data ./alice reset")]
-pub(super) struct ResetAccount {}
+pub(super) struct DeviceResetArgs {}
 
 /// Search the messages on this device and print them as JSON, one per line, newest first
 ///
@@ -42,7 +42,7 @@ pub(super) struct ResetAccount {}
 #[command(after_help = "Examples:
   switchboard device --as alice --data ./alice search 'train station'
   switchboard device --as alice --data ./alice search '' --limit 10")]
-pub(super) struct SearchMessages {
+pub(super) struct DeviceSearchArgs {
     /// Text that the messages contain, in any letter case
     #[arg(value_name = "TEXT")]
     pub(super) text: String,

@@ -21,7 +21,7 @@ use super::{DeviceLogin, connect, device_stopped_error};
 use crate::command::format::{DeviceName, format_user};
 use crate::output::{CommandError, print_line};
 
-/// Maximum number of characters of a sent message that are shown beside its mark.
+/// Maximum length of the message excerpt beside a delivery mark, in characters.
 const QUOTED_CHARS_MAX: usize = 40;
 /// Starts each continuation line of a multi-line message.
 const LINE_BREAK: &str = "\n  | ";
@@ -39,7 +39,7 @@ const QUEUED_LINES_MAX: usize = 16;
 #[command(after_help = "Examples:
   switchboard device --as alice chat bob
   switchboard device --as bob chat alice")]
-pub(super) struct ChatWithUser {
+pub(super) struct DeviceChatArgs {
     /// User to chat with [default device: all devices of the user]
     #[arg(value_name = "TO")]
     pub(super) to: DeviceName,
@@ -124,7 +124,7 @@ pub(super) fn read_typed_lines() -> mpsc::Receiver<std::io::Result<String>> {
     lines
 }
 
-impl ChatWithUser {
+impl DeviceChatArgs {
     pub(super) async fn run(self, mut login: DeviceLogin) -> Result<(), CommandError> {
         login.options.window = EncryptedMessageCounter::WINDOW;
         let (device, mut events) = connect(login).await?;

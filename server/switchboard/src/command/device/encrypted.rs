@@ -34,8 +34,8 @@ const DATABASE: &str = "messages.db";
 /// only briefly.
 const TURN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A device with a database, and its connection to a gateway. It connects when the command waits for
-/// the first update.
+/// A device with a database, and its connection to a gateway. The device connects when the command
+/// waits for the first update.
 pub(super) struct EncryptedDevice {
     messenger: Messenger,
     updates: mpsc::Receiver<Update>,
@@ -56,7 +56,8 @@ impl EncryptedDevice {
         let key = key_file::read_or_create(data)?;
         let turn = ConnectionLock::new(data)?;
         let opened = Messenger::open(user, device, &data.join(DATABASE), &key, login.start()).await;
-        let (messenger, updates) = opened.map_err(|error| error::cannot_open(data, &error))?;
+        let (messenger, updates) =
+            opened.map_err(|error| error::cannot_open_error(data, &error))?;
         Ok(Self {
             messenger,
             updates,
@@ -83,14 +84,14 @@ impl EncryptedDevice {
                 self.reconnects = true;
                 self.connection_notice.connected();
             }
-            Update::Offline { replaced: true, .. } => return Err(replaced_error()),
+            Update::Offline { replaced: true, .. } => return Err(session_replaced_error()),
             Update::Offline { reason, code, fatal, .. } if *fatal || !self.reconnects => {
                 return Err(connection_error(reason, *code));
             }
             Update::Offline { reason, .. } => self.connection_notice.disconnected(reason),
             Update::StorageFailed { reason } => self.notify(format!("not stored: {reason}")),
             Update::Messenger(event) => {
-                if let Some(notice) = self.notice_of(event) {
+                if let Some(notice) = self.format_notice(event) {
                     self.notify(notice);
                 }
             }
@@ -119,7 +120,7 @@ impl EncryptedDevice {
     }
 }
 
-fn replaced_error() -> CommandError {
+fn session_replaced_error() -> CommandError {
     CommandError::new("another process has connected as this device").with_help(
         "commands with the same --data share a connection; other devices need a number of their \
          own: --as USER/DEV",

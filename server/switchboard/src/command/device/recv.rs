@@ -21,7 +21,7 @@ use crate::output::{CommandError, print_json_line};
 #[command(after_help = "Examples:
   switchboard device --as bob recv
   switchboard device --as bob recv --follow | jq -r .text")]
-pub(super) struct ReceiveMessages {
+pub(super) struct DeviceRecvArgs {
     /// Keep running and print new messages until interrupted
     #[arg(long, short)]
     pub(super) follow: bool,
@@ -82,7 +82,7 @@ impl PrintedMessage {
     }
 }
 
-impl ReceiveMessages {
+impl DeviceRecvArgs {
     pub(super) async fn run(self, mut login: DeviceLogin) -> Result<(), CommandError> {
         login.options.window = EncryptedMessageCounter::WINDOW;
         let (device, mut events) = connect(login).await?;

@@ -20,7 +20,7 @@ use crate::output::{CommandError, OutputFormat, object, row};
 
 Device 1 always exists. Other devices exist after their first login, for example with
 `switchboard device --as bob/2 recv`.")]
-pub(super) struct SendFromDevice {
+pub(super) struct DeviceSendArgs {
     /// Recipient [default device: all devices of the user]
     #[arg(value_name = "TO")]
     pub(super) to: DeviceName,
@@ -35,7 +35,7 @@ pub(super) struct SendFromDevice {
     pub(super) timeout: u32,
 }
 
-impl SendFromDevice {
+impl DeviceSendArgs {
     pub(super) async fn run(
         self,
         login: DeviceLogin,

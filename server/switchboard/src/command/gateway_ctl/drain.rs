@@ -26,7 +26,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(5);
 #[command(after_help = "Examples:
   switchboard gateway-ctl drain gateway-1
   switchboard gateway-ctl drain gateway-1 --rate 500 --wait 600")]
-pub(crate) struct DrainGateway {
+pub(crate) struct GatewayDrainArgs {
     /// Name of the gateway, as `gateway-ctl list` shows it
     name: String,
     /// Devices to redirect per second [default: 1000]
@@ -39,7 +39,7 @@ pub(crate) struct DrainGateway {
     store: StoreArgs,
 }
 
-impl DrainGateway {
+impl GatewayDrainArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect().await?;
         let address = self.find_address(&client).await?;

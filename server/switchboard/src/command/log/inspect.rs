@@ -21,7 +21,7 @@ use crate::output::{CommandError, OutputFormat, object, print_json_line, row, ta
 #[command(after_help = "Examples:
   switchboard log inspect ./store-data
   switchboard log inspect ./store-data --frames | less")]
-pub(crate) struct InspectLog {
+pub(crate) struct LogInspectArgs {
     /// Data directory of a store
     #[arg(value_name = "DIR")]
     dir: PathBuf,
@@ -30,7 +30,7 @@ pub(crate) struct InspectLog {
     frames: bool,
 }
 
-impl InspectLog {
+impl LogInspectArgs {
     pub(super) fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         if self.frames {
             return print_frames(&self.dir);
@@ -41,8 +41,8 @@ impl InspectLog {
         }
         let object = object! {
             disk_id: log.disk_id.map(|id| format_id(&id)),
-            segments: log.segments.iter().map(segment_object).collect::<Vec<_>>(),
-            groups: log.groups.iter().map(group_object).collect::<Vec<_>>(),
+            segments: log.segments.iter().map(segment_to_json).collect::<Vec<_>>(),
+            groups: log.groups.iter().map(group_to_json).collect::<Vec<_>>(),
             refused: log.refused.clone(),
         };
         output.print(&object, |_| format!("{}\n{}", segment_table(&log), group_table(&log)))?;
@@ -69,7 +69,7 @@ fn print_frames(dir: &Path) -> Result<(), CommandError> {
     let mut printed = Ok(());
     let mut print = |frame: FrameReport| {
         if printed.is_ok() {
-            printed = print_json_line(&frame_object(&frame));
+            printed = print_json_line(&frame_to_json(&frame));
         }
     };
     inspect::frames(&RealFiles, dir, None, &mut print).map_err(CommandError::new)?;
@@ -80,7 +80,7 @@ fn format_log_id(id: LogId) -> String {
     format!("{}/{}", id.term, id.index)
 }
 
-fn segment_object(segment: &SegmentReport) -> impl Serialize {
+fn segment_to_json(segment: &SegmentReport) -> impl Serialize {
     let problem = |problem: &Problem| {
         object! {
             offset: problem.offset,
@@ -100,7 +100,7 @@ fn segment_object(segment: &SegmentReport) -> impl Serialize {
     }
 }
 
-fn group_object((group, state): &(GroupId, GroupState)) -> impl Serialize + use<> {
+fn group_to_json((group, state): &(GroupId, GroupState)) -> impl Serialize + use<> {
     object! {
         group: *group,
         life: state.life,
@@ -111,7 +111,7 @@ fn group_object((group, state): &(GroupId, GroupState)) -> impl Serialize + use<
     }
 }
 
-fn frame_object(frame: &FrameReport) -> impl Serialize + use<> {
+fn frame_to_json(frame: &FrameReport) -> impl Serialize + use<> {
     let record = |record: &RecordReport| {
         object! {
             offset: record.offset,

@@ -18,7 +18,7 @@ use crate::output::{CommandError, OutputFormat, object, progress_style, row, tab
 #[command(after_help = "Examples:
   switchboard log scrub ./store-data
   switchboard log scrub ./store-data --output json")]
-pub(crate) struct ScrubData {
+pub(crate) struct LogScrubArgs {
     /// Data directory of a store
     #[arg(value_name = "DIR")]
     dir: PathBuf,
@@ -27,7 +27,7 @@ pub(crate) struct ScrubData {
     threads: Option<u16>,
 }
 
-impl ScrubData {
+impl LogScrubArgs {
     pub(super) fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let processors = || std::thread::available_parallelism().map_or(1, usize::from);
         let threads = self.threads.map_or_else(processors, usize::from);

@@ -66,7 +66,9 @@ impl MoveProgress {
     ) -> MoveProgress {
         let display = match output {
             OutputFormat::Json => ProgressDisplay::Json { last: BTreeMap::new() },
-            OutputFormat::Table if std::io::stderr().is_terminal() => ProgressDisplay::bars(total),
+            OutputFormat::Table if std::io::stderr().is_terminal() => {
+                ProgressDisplay::with_bars(total)
+            }
             OutputFormat::Table => ProgressDisplay::Lines { last: BTreeMap::new() },
         };
         // Errors are ignored: the node list is needed only for the size estimates.
@@ -134,7 +136,7 @@ impl MoveProgress {
 }
 
 impl ProgressDisplay {
-    fn bars(moves: usize) -> ProgressDisplay {
+    fn with_bars(moves: usize) -> ProgressDisplay {
         let all = MultiProgress::new();
         let total = all.add(ProgressBar::new(moves as u64));
         total.set_style(progress_style("{pos} of {len} replicas moved, {elapsed_precise}"));
@@ -147,16 +149,16 @@ impl ProgressDisplay {
         match self {
             ProgressDisplay::Bars { .. } if info.step() == MoveStep::MoveWaiting => {}
             ProgressDisplay::Bars { all, moves, .. } => {
-                let bar = moves.entry(planned).or_insert_with(|| all.add(move_bar()));
+                let bar = moves.entry(planned).or_insert_with(|| all.add(new_move_progress_bar()));
                 let sent = info.snapshot_bytes.max(bar.position());
                 let length = bytes_total.max(sent);
                 let is_sent = info.step() > MoveStep::MoveCatchingUp;
                 bar.set_length(length);
                 bar.set_position(if is_sent { length } else { sent });
-                bar.set_message(progress_line(info));
+                bar.set_message(format_progress_line(info));
             }
             ProgressDisplay::Lines { last } => {
-                let text = progress_line(info);
+                let text = format_progress_line(info);
                 let is_due = last.get(&planned).is_none_or(|line| {
                     stable_part(&line.text) != stable_part(&text)
                         || (line.text != text && line.at.elapsed() >= LINE_INTERVAL)
@@ -178,13 +180,13 @@ impl ProgressDisplay {
     }
 }
 
-fn move_bar() -> ProgressBar {
+fn new_move_progress_bar() -> ProgressBar {
     let template = "  {msg} {bar:20} {bytes}/{total_bytes} {bytes_per_sec} {eta}";
     ProgressBar::new(0).with_style(progress_style(template))
 }
 
 /// The state of a move in one line. The part after the first comma changes continuously.
-fn progress_line(info: &MoveInfo) -> String {
+fn format_progress_line(info: &MoveInfo) -> String {
     let mut text = format!("{}: {}", PlannedMove::from(info), step_name(info));
     if !info.stalled.is_empty() {
         text += &format!(" (stalled: {})", info.stalled);
@@ -220,7 +222,7 @@ pub(in crate::command) fn shard_bytes(
 mod tests {
     use super::*;
 
-    fn info() -> MoveInfo {
+    fn sample_move_info() -> MoveInfo {
         MoveInfo {
             replica: Some(PlannedMove { shard: 3, from: 1, to: 4 }.into()),
             step: MoveStep::MoveCatchingUp.into(),
@@ -233,19 +235,20 @@ mod tests {
 
     #[test]
     fn a_line_shows_the_step_and_why_a_move_is_stalled() {
-        let mut info = info();
+        let mut info = sample_move_info();
         let line = "shard 3: 1 -> 4: catching up, entry 5 of 90, 3.0 MiB sent";
-        assert_eq!(progress_line(&info), line);
+        assert_eq!(format_progress_line(&info), line);
         assert_eq!(stable_part(line), "shard 3: 1 -> 4: catching up");
         info.stalled = "node 4 does not answer".to_owned();
-        assert!(progress_line(&info).contains("(stalled: node 4 does not answer)"));
+        assert!(format_progress_line(&info).contains("(stalled: node 4 does not answer)"));
         info.aborting = true;
-        assert!(progress_line(&info).contains("being undone"));
+        assert!(format_progress_line(&info).contains("being undone"));
     }
 
     #[test]
     fn an_event_is_one_json_object() {
-        let event = MoveEvent { event: "move", status: (&info()).into(), bytes_total: 9 << 20 };
+        let event =
+            MoveEvent { event: "move", status: (&sample_move_info()).into(), bytes_total: 9 << 20 };
         let json = serde_json::to_value(event).unwrap();
         assert_eq!(json["event"], "move");
         assert_eq!(json["step"], "catching up");

@@ -18,7 +18,7 @@ use crate::output::{CommandError, OutputFormat, object, print_json_line, print_l
 The cluster serves requests during a drain. A drain is refused if the other nodes cannot take
 the replicas: each replica of a shard needs its own node. No drain is needed for a restart: a
 node that is stopped hands its leadership to others.")]
-pub(crate) struct DrainNode {
+pub(crate) struct NodeDrainArgs {
     /// Id of the node
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     id: u64,
@@ -32,7 +32,7 @@ pub(crate) struct DrainNode {
     store: StoreArgs,
 }
 
-impl DrainNode {
+impl NodeDrainArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let started = Instant::now();
         let client = self.store.connect().await?;

@@ -17,7 +17,7 @@ use crate::output::{CommandError, OutputFormat, object, row, table};
 The node must be running on an empty data directory: `switchboard store --data DIR --node-id 4`.
 The id of a removed node cannot be used again. Replicas of a shard are placed in different zones
 if possible.")]
-pub(crate) struct AddNode {
+pub(crate) struct NodeAddArgs {
     /// Id of the node, as passed to it by --node-id
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     id: u64,
@@ -41,7 +41,7 @@ pub(crate) struct AddNode {
 This command refuses to remove a node that still has replicas, because their shards would have
 fewer copies. After the removal, stop the process of the node. Its data directory is then
 useless, and its id cannot be used again.")]
-pub(crate) struct RemoveNode {
+pub(crate) struct NodeRemoveArgs {
     /// Id of the node
     #[arg(value_parser = clap::value_parser!(u64).range(1..))]
     id: u64,
@@ -49,7 +49,7 @@ pub(crate) struct RemoveNode {
     store: StoreArgs,
 }
 
-impl AddNode {
+impl NodeAddArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect().await?;
         // Adding a member again updates its address and zone.
@@ -70,7 +70,7 @@ impl AddNode {
     }
 }
 
-impl RemoveNode {
+impl NodeRemoveArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect().await?;
         let placement_version = client.remove_node(self.id).await?;

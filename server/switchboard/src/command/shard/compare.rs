@@ -12,7 +12,7 @@ use crate::output::{CommandError, OutputFormat, object, row};
 /// How long a comparison may take: every replica reads its whole state. This is repeated until all
 /// replicas have read it at the same index.
 const COMPARE_TIMEOUT: Duration = Duration::from_secs(300);
-/// Number of characters of each hash shown in the table.
+/// The table shortens each hash to this many characters.
 const HASH_CHARS_SHOWN: usize = 12;
 
 /// Compare the replicas of each shard by a hash of their state; fails unless all are equal
@@ -24,14 +24,14 @@ const HASH_CHARS_SHOWN: usize = 12;
 Every replica reads its whole state for this. The outcome is `unknown` if a replica is
 unreachable, or if the shard is written to so often that its replicas are never at the same
 index.")]
-pub(crate) struct CompareReplicas {
+pub(crate) struct ShardCompareArgs {
     /// Shards to compare [default: all]
     shards: Vec<u32>,
     #[command(flatten)]
     store: StoreArgs,
 }
 
-impl CompareReplicas {
+impl ShardCompareArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect_with_timeout(COMPARE_TIMEOUT).await?;
         let shards = client.compare_replicas(self.shards).await?;

@@ -17,12 +17,12 @@ use crate::output::{CommandError, OutputFormat, object, row};
   switchboard shard list --output json
 
 A stalled move is shown with its reason; `switchboard shard abort SHARD` undoes it.")]
-pub(crate) struct ListShards {
+pub(crate) struct ShardListArgs {
     #[command(flatten)]
     store: StoreArgs,
 }
 
-impl ListShards {
+impl ShardListArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect().await?;
         let shards = client.list_shards().await?;

@@ -18,7 +18,7 @@ use crate::output::{CommandError, OutputFormat, object, row};
 The shard serves requests during a move, and keeps its number of copies: the old replica is
 removed after the new one is complete. Ctrl-C ends this command, not the move. To stop the move,
 run `switchboard shard abort 3` before the voters change.")]
-pub(crate) struct MoveReplica {
+pub(crate) struct ShardMoveArgs {
     /// Number of the shard
     shard: u32,
     /// Node that has the replica [default: none, which adds a replica]
@@ -39,16 +39,16 @@ pub(crate) struct MoveReplica {
 
 A move whose voters are changing continues; move the replica back afterwards. To stop the moves
 of a drain, run `switchboard node drain ID --undo`. Exit code 1 if a move continues.")]
-pub(crate) struct AbortMoves {
+pub(crate) struct ShardAbortArgs {
     /// Number of the shard [default: all shards with a move]
     shard: Option<u32>,
     #[command(flatten)]
     store: StoreArgs,
 }
 
-impl MoveReplica {
+impl ShardMoveArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
-        let MoveReplica { shard, from, to, store } = self;
+        let ShardMoveArgs { shard, from, to, store } = self;
         let from = from.unwrap_or(0);
         if from == to {
             return Err(CommandError::usage(format!(
@@ -60,7 +60,7 @@ impl MoveReplica {
     }
 }
 
-impl AbortMoves {
+impl ShardAbortArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect().await?;
         let shards = match self.shard {

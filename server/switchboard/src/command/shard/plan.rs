@@ -28,7 +28,7 @@ use crate::output::{
   switchboard shard plan --output json
 
 A plan is valid for the current placement: `shard apply` refuses it after any other move.")]
-pub(crate) struct PlanMoves {
+pub(crate) struct ShardPlanArgs {
     /// File to write the plan to, for `shard apply`
     #[arg(long, value_name = "PLAN")]
     output_file: Option<PathBuf>,
@@ -45,7 +45,7 @@ pub(crate) struct PlanMoves {
 The cluster executes a few moves at a time and serves requests meanwhile. Ctrl-C ends this
 command, not the moves: `shard list` shows their progress, and `shard abort` undoes those whose
 voters have not changed.")]
-pub(crate) struct ApplyPlan {
+pub(crate) struct ShardApplyArgs {
     /// File written by `shard plan --output-file`
     plan: PathBuf,
     #[command(flatten)]
@@ -60,7 +60,7 @@ struct MovePlan {
     moves: Vec<PlannedMove>,
 }
 
-impl PlanMoves {
+impl ShardPlanArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect().await?;
         let response = client.plan_rebalance().await?;
@@ -73,11 +73,11 @@ impl PlanMoves {
         }
         let nodes = client.list_nodes().await?;
         output.print(&plan, |plan| {
-            format!("{}\n{}", plan.table(&shard_bytes(&nodes)), self.next_step(plan))
+            format!("{}\n{}", plan.to_table(&shard_bytes(&nodes)), self.describe_next_step(plan))
         })
     }
 
-    fn next_step(&self, plan: &MovePlan) -> String {
+    fn describe_next_step(&self, plan: &MovePlan) -> String {
         let version = plan.placement_version;
         match (plan.moves.len(), &self.output_file) {
             (0, _) => "no moves needed: the cluster is balanced".to_owned(),
@@ -94,7 +94,7 @@ impl PlanMoves {
     }
 }
 
-impl ApplyPlan {
+impl ShardApplyArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let plan = MovePlan::read(&self.plan)?;
         let client = self.store.connect().await?;
@@ -147,7 +147,7 @@ impl MovePlan {
         serde_json::from_slice(&json).map_err(|error| invalid_plan_error(path, &error.to_string()))
     }
 
-    fn table(&self, shard_bytes: &BTreeMap<u32, u64>) -> Table {
+    fn to_table(&self, shard_bytes: &BTreeMap<u32, u64>) -> Table {
         let mut table = table(["shard", "from node", "to node", "messages"]);
         for PlannedMove { shard, from, to } in &self.moves {
             let mib = shard_bytes.get(shard).copied().unwrap_or(0) as f64 / f64::from(1 << 20);

@@ -47,15 +47,15 @@ impl Pane {
     /// The table of this pane. It has a column of rates only if `rates` is given.
     pub(super) fn content(self, sample: &ClusterSample, rates: Option<&ApplyRates>) -> PaneContent {
         match self {
-            Pane::Nodes => nodes(sample, rates),
-            Pane::Shards => shards(sample, rates),
-            Pane::Gateways => gateways(sample),
-            Pane::Moves => moves(sample),
+            Pane::Nodes => build_nodes_pane(sample, rates),
+            Pane::Shards => build_shards_pane(sample, rates),
+            Pane::Gateways => build_gateways_pane(sample),
+            Pane::Moves => build_moves_pane(sample),
         }
     }
 }
 
-fn nodes(sample: &ClusterSample, rates: Option<&ApplyRates>) -> PaneContent {
+fn build_nodes_pane(sample: &ClusterSample, rates: Option<&ApplyRates>) -> PaneContent {
     let mut header = vec!["node", "state", "leads", "replicas", "sessions led", "messages led"];
     header.extend(rates.map(|_| "entries/s"));
     header.extend(["log", "up", "zone", "address"]);
@@ -85,7 +85,7 @@ fn nodes(sample: &ClusterSample, rates: Option<&ApplyRates>) -> PaneContent {
     PaneContent { header, rows: sample.nodes.iter().map(row).collect() }
 }
 
-fn shards(sample: &ClusterSample, rates: Option<&ApplyRates>) -> PaneContent {
+fn build_shards_pane(sample: &ClusterSample, rates: Option<&ApplyRates>) -> PaneContent {
     let mut header = vec!["shard", "leader", "term", "applied"];
     header.extend(rates.map(|_| "entries/s"));
     header.extend(["lag", "sessions", "messages", "bytes", "replicas"]);
@@ -114,7 +114,7 @@ fn shards(sample: &ClusterSample, rates: Option<&ApplyRates>) -> PaneContent {
     PaneContent { header, rows: sample.shards.iter().map(row).collect() }
 }
 
-fn gateways(sample: &ClusterSample) -> PaneContent {
+fn build_gateways_pane(sample: &ClusterSample) -> PaneContent {
     let is_stale = sample.faults.gateways.is_some();
     let style = if is_stale { RowStyle::Stale } else { RowStyle::Normal };
     let row = |process: &ProcessSample| {
@@ -132,7 +132,7 @@ fn gateways(sample: &ClusterSample) -> PaneContent {
     PaneContent { header: vec!["name", "kind", "connections", "load", "lease", "address"], rows }
 }
 
-fn moves(sample: &ClusterSample) -> PaneContent {
+fn build_moves_pane(sample: &ClusterSample) -> PaneContent {
     let row = |status: &MoveStatus| {
         let MoveStatus {
             replica, step, stalled, matched_index, last_index, snapshot_bytes, ..

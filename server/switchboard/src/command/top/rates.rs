@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use super::sample::{ClusterSample, NodeSample, ShardSample};
 
-/// Entries applied per second. There is no rate after a restart, after a missing answer, or if the
-/// figures of a shard come from a different replica than in the previous sample.
+/// Entries applied per second. A rate is unknown after a restart or a missing answer. A shard's
+/// rate is also unknown if its two samples come from different replicas.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct ApplyRates {
     /// The rate of each node, summed over its replicas.

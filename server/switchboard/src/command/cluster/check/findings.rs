@@ -4,8 +4,8 @@ use switchboard_loadgen::cluster_check::CheckedLoad;
 
 use super::probe::ProbedNode;
 
-/// A disk is reported as slow if the median time of its syncs is longer than this. Every write
-/// waits for syncs on a majority of the disks.
+/// A disk is reported as slow if its median sync time is longer than this. Every write waits for
+/// syncs on a majority of the disks.
 const SYNC_P50_MS_MAX: f64 = 2.0;
 /// Highest acceptable p99 sync time. A slow sync delays a node's heartbeats. Other nodes start an
 /// election after 250 ms without a heartbeat.

@@ -6,7 +6,7 @@ use switchboard_messenger::{MessengerEvent, Update};
 use tokio::time::timeout;
 
 use super::{
-    super::account::{LinkDevice, RemoveDevice},
+    super::account::{DeviceLinkArgs, DeviceRemoveArgs},
     EncryptedDevice,
 };
 use crate::command::format::format_user;
@@ -20,7 +20,7 @@ const SENT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 impl EncryptedDevice {
     pub(in super::super) async fn link(
         mut self,
-        link: LinkDevice,
+        link: DeviceLinkArgs,
         output: OutputFormat,
     ) -> Result<(), CommandError> {
         self.connect_to_account().await?;
@@ -41,7 +41,7 @@ impl EncryptedDevice {
 
     pub(in super::super) async fn remove(
         mut self,
-        remove: RemoveDevice,
+        remove: DeviceRemoveArgs,
         output: OutputFormat,
     ) -> Result<(), CommandError> {
         let device = remove.device;
@@ -70,7 +70,7 @@ impl EncryptedDevice {
             }
             Ok::<(), CommandError>(())
         };
-        timeout(STORE_TIMEOUT, reset).await.map_err(|_| no_answer())??;
+        timeout(STORE_TIMEOUT, reset).await.map_err(|_| no_answer_error())??;
         self.finish().await;
         let (user, device) = (format_user(self.messenger.user()), self.device);
         output.print(&object! { device }, |_| {
@@ -117,7 +117,7 @@ impl EncryptedDevice {
     /// not belong to the account.
     async fn next_account_update(&mut self) -> Result<Update, CommandError> {
         let update = timeout(STORE_TIMEOUT, self.next_update()).await;
-        let update = update.map_err(|_| no_answer())??;
+        let update = update.map_err(|_| no_answer_error())??;
         match update {
             Update::Messenger(MessengerEvent::NotLinked { .. } | MessengerEvent::Removed) => {
                 Err(CommandError::new("this device does not belong to the account"))
@@ -156,6 +156,6 @@ impl EncryptedDevice {
     }
 }
 
-fn no_answer() -> CommandError {
+fn no_answer_error() -> CommandError {
     CommandError::new(format!("the store has not answered within {STORE_TIMEOUT:?}"))
 }

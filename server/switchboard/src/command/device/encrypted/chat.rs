@@ -11,7 +11,7 @@ use switchboard_messenger::{
 use tokio::time::{Instant, sleep_until};
 
 use super::{
-    super::chat::{ChatWithUser, read_typed_lines},
+    super::chat::{DeviceChatArgs, read_typed_lines},
     EncryptedDevice,
     chat_line::{ChatLine, HELP},
     messages::WAITING_ADVICE,
@@ -46,7 +46,7 @@ struct EncryptedChat {
 }
 
 impl EncryptedDevice {
-    pub(in super::super) async fn chat(mut self, chat: ChatWithUser) -> Result<(), CommandError> {
+    pub(in super::super) async fn chat(mut self, chat: DeviceChatArgs) -> Result<(), CommandError> {
         if chat.to.device.is_some() {
             return Err(CommandError::usage("with --data, a chat is with all devices of a user"));
         }
@@ -81,7 +81,7 @@ impl EncryptedChat {
         let unread = self.messenger().unread().await?;
         let others = unread.iter().map(|message| message.conversation.clone());
         let others: BTreeSet<Vec<u8>> = others.filter(|user| *user != self.with).collect();
-        let page = self.newest_messages(unread).await?;
+        let page = self.load_newest_messages(unread).await?;
         self.earlier = page.before;
         for message in &page.messages {
             if self.shown.update(message).is_some() {
@@ -99,10 +99,9 @@ impl EncryptedChat {
         Ok(())
     }
 
-    /// Loads the newest page of this conversation, and earlier pages until there is no gap to the
-    /// messages already shown. Also includes this conversation's messages from `unread`, which
-    /// covers all conversations.
-    async fn newest_messages(
+    /// Loads pages of this conversation, newest first, until they reach the messages already shown.
+    /// Also includes this conversation's messages from `unread`, which covers all conversations.
+    async fn load_newest_messages(
         &self,
         unread: Vec<LocalMessage>,
     ) -> Result<HistoryPage, CommandError> {
@@ -134,7 +133,7 @@ impl EncryptedChat {
                         Ok(ChatLine::Quit) => {
                             (is_typing, self.progress_at) = (false, Instant::now());
                         }
-                        Ok(line) => self.carry_out(line).await?,
+                        Ok(line) => self.handle_typed_line(line).await?,
                         Err(reason) => print_line(&format!("  {reason}"))?,
                     }
                 }
@@ -146,8 +145,8 @@ impl EncryptedChat {
     }
 
     /// Carries out a typed line. If this fails, the user is told, and the chat continues.
-    async fn carry_out(&mut self, line: ChatLine<'_>) -> Result<(), CommandError> {
-        let lines = match self.answer(line).await {
+    async fn handle_typed_line(&mut self, line: ChatLine<'_>) -> Result<(), CommandError> {
+        let lines = match self.execute_line(line).await {
             Ok(lines) => lines,
             Err(error) => vec![format!("  {}", error.message())],
         };
@@ -155,7 +154,7 @@ impl EncryptedChat {
     }
 
     /// Carries out a typed line. Returns the lines to show.
-    async fn answer(&mut self, line: ChatLine<'_>) -> Result<Vec<String>, CommandError> {
+    async fn execute_line(&mut self, line: ChatLine<'_>) -> Result<Vec<String>, CommandError> {
         Ok(match line {
             ChatLine::Empty | ChatLine::Quit => Vec::new(),
             ChatLine::Message(text) => {
@@ -165,7 +164,7 @@ impl EncryptedChat {
                 Vec::new()
             }
             ChatLine::Help => HELP.lines().map(|line| format!("  {line}")).collect(),
-            ChatLine::History => self.earlier_messages().await?,
+            ChatLine::History => self.load_earlier_messages().await?,
             ChatLine::Search(text) => {
                 let found = self.messenger().search(text, FOUND_SHOWN).await?;
                 found.iter().map(format_found).collect()
@@ -199,7 +198,7 @@ impl EncryptedChat {
     }
 
     /// Loads the next page of older messages for `/history`, and returns the lines to show.
-    async fn earlier_messages(&mut self) -> Result<Vec<String>, CommandError> {
+    async fn load_earlier_messages(&mut self) -> Result<Vec<String>, CommandError> {
         let mut messages = Vec::new();
         if self.earlier.is_some() {
             let page = self.messenger().page(&self.with[..], self.earlier, HISTORY_SHOWN).await?;
@@ -213,10 +212,10 @@ impl EncryptedChat {
 
     async fn show_update(&mut self, update: Update) -> Result<(), CommandError> {
         let messages = match update {
-            Update::Messenger(event) => self.changed_message(event).await?.into_iter().collect(),
+            Update::Messenger(event) => self.handle_event(event).await?.into_iter().collect(),
             Update::Changed => {
                 let unread = self.messenger().unread().await?;
-                self.newest_messages(unread).await?.messages
+                self.load_newest_messages(unread).await?.messages
             }
             _ => Vec::new(),
         };
@@ -231,7 +230,7 @@ impl EncryptedChat {
 
     /// Handles `event`, and returns the message that it adds or changes in this conversation, if
     /// any.
-    async fn changed_message(
+    async fn handle_event(
         &mut self,
         event: MessengerEvent,
     ) -> Result<Option<LocalMessage>, CommandError> {

@@ -17,7 +17,7 @@ impl From<MessengerError> for CommandError {
 }
 
 /// The error for a directory that cannot be used.
-pub(super) fn cannot_open(data: &Path, error: &MessengerError) -> CommandError {
+pub(super) fn cannot_open_error(data: &Path, error: &MessengerError) -> CommandError {
     with_advice(CommandError::new(format!("cannot open {}: {error}", data.display())), error)
 }
 
@@ -54,7 +54,7 @@ mod tests {
             (DatabaseError::ReadOnly { reason: "a flag".to_owned() }.into(), "writable"),
             (DatabaseError::TooNew { found: 9 }.into(), "help: None"),
         ] {
-            let shown = format!("{:?}", cannot_open(Path::new("./bob"), &error));
+            let shown = format!("{:?}", cannot_open_error(Path::new("./bob"), &error));
             assert!(shown.contains(advice), "{shown}");
         }
     }

@@ -9,9 +9,9 @@ use tokio::time::timeout;
 
 use super::{
     super::{
-        account::SearchMessages,
-        recv::{PrintedMessage, ReceiveMessages},
-        send::SendFromDevice,
+        account::DeviceSearchArgs,
+        recv::{DeviceRecvArgs, PrintedMessage},
+        send::DeviceSendArgs,
     },
     EncryptedDevice,
 };
@@ -34,7 +34,7 @@ struct FoundMessage {
 impl EncryptedDevice {
     pub(in super::super) async fn send(
         mut self,
-        send: SendFromDevice,
+        send: DeviceSendArgs,
         output: OutputFormat,
     ) -> Result<(), CommandError> {
         if send.to.device.is_some() || send.ttl != 0 {
@@ -71,7 +71,7 @@ impl EncryptedDevice {
 
     pub(in super::super) async fn receive(
         mut self,
-        receive: ReceiveMessages,
+        receive: DeviceRecvArgs,
     ) -> Result<(), CommandError> {
         self.print_unread().await?;
         let result = if receive.follow || self.wait_for_turn().await {
@@ -120,7 +120,10 @@ impl EncryptedDevice {
         Ok(())
     }
 
-    pub(in super::super) async fn search(self, search: SearchMessages) -> Result<(), CommandError> {
+    pub(in super::super) async fn search(
+        self,
+        search: DeviceSearchArgs,
+    ) -> Result<(), CommandError> {
         let own_user = self.messenger.user().to_vec();
         for message in self.messenger.search(search.text, search.limit).await? {
             let is_own = message.key.from_user == own_user;

@@ -9,7 +9,7 @@ use crate::command::format::{format_device, format_user, quote_argument};
 
 impl EncryptedDevice {
     /// The notice about an event; `None` if the user need not know about it.
-    pub(super) fn notice_of(&self, event: &MessengerEvent) -> Option<String> {
+    pub(super) fn format_notice(&self, event: &MessengerEvent) -> Option<String> {
         Some(match event {
             MessengerEvent::WaitingForKeys { user } => {
                 let user = format_user(user);
@@ -48,7 +48,8 @@ impl EncryptedDevice {
     }
 }
 
-/// Tells the user how to link a new device, whose number and directory are `number` and `data`.
+/// Tells the user how to link a new device. `number` is its device number, and `data` is its
+/// directory.
 fn not_linked_notice(
     user: &[u8],
     number: u16,

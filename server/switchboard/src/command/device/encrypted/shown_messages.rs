@@ -35,8 +35,8 @@ impl ShownMessages {
         }
     }
 
-    /// Whether messages may be missing between those already shown and `messages`, because the two
-    /// sets do not overlap. False if nothing has been shown yet.
+    /// Whether `messages` contains none of the messages shown so far, so that there may be a gap
+    /// between them. False if nothing has been shown yet.
     pub(super) fn has_gap_before(&self, messages: &[LocalMessage]) -> bool {
         let is_shown = |message: &LocalMessage| self.states.contains_key(&message.key);
         !self.states.is_empty() && !messages.iter().any(is_shown)
@@ -70,11 +70,13 @@ pub(super) fn format_found(message: &LocalMessage) -> String {
 
 fn format_with_sender(sender: &str, message: &LocalMessage) -> String {
     let warning = if message.is_encrypted { "" } else { " (not encrypted)" };
-    let text = body_text(message, format_body);
+    let text = format_body_with(message, format_body);
     let progress = match message.state {
         MessageState::Waiting => "  (not sent yet)".to_owned(),
-        MessageState::Refused => format!("  (not sent: {})", refusal(message)),
-        state => mark(state).map_or_else(String::new, |mark| format!("  {}", mark.symbol())),
+        MessageState::Refused => format!("  (not sent: {})", refusal_reason(message)),
+        state => {
+            mark_for_state(state).map_or_else(String::new, |mark| format!("  {}", mark.symbol()))
+        }
     };
     format!("{sender}{warning}: {text}{progress}")
 }
@@ -82,14 +84,14 @@ fn format_with_sender(sender: &str, message: &LocalMessage) -> String {
 /// Formats the delivery mark of an outgoing message, with an excerpt of its text. Returns `None`
 /// for a received message.
 fn format_progress(message: &LocalMessage) -> Option<String> {
-    let text = body_text(message, |body| shorten(&String::from_utf8_lossy(body)));
+    let text = format_body_with(message, |body| shorten(&String::from_utf8_lossy(body)));
     match message.state {
-        MessageState::Refused => Some(format!("  not sent: {text} ({})", refusal(message))),
-        state => mark(state).map(|mark| format!("  {} {text}", mark.symbol())),
+        MessageState::Refused => Some(format!("  not sent: {text} ({})", refusal_reason(message))),
+        state => mark_for_state(state).map(|mark| format!("  {} {text}", mark.symbol())),
     }
 }
 
-fn mark(state: MessageState) -> Option<MessageMark> {
+fn mark_for_state(state: MessageState) -> Option<MessageMark> {
     match state {
         MessageState::Sent => Some(MessageMark::Sent),
         MessageState::Delivered => Some(MessageMark::Delivered),
@@ -98,11 +100,11 @@ fn mark(state: MessageState) -> Option<MessageMark> {
     }
 }
 
-fn refusal(message: &LocalMessage) -> &str {
+fn refusal_reason(message: &LocalMessage) -> &str {
     message.refusal.as_deref().unwrap_or("the server has refused it")
 }
 
-fn body_text(message: &LocalMessage, format_text: impl Fn(&[u8]) -> String) -> String {
+fn format_body_with(message: &LocalMessage, format_text: impl Fn(&[u8]) -> String) -> String {
     match &message.body {
         MessageBody::Text(text) => format_text(text.as_bytes()),
         MessageBody::Data(data) | MessageBody::Unreadable(data) => {

@@ -15,25 +15,29 @@ pub(super) fn header(view: &View, now: Duration, width: u16) -> Text<'static> {
     let is_stale = view.sample.faults.store.is_some();
     let style = if is_stale { Style::new().dim() } else { Style::new() };
     let cluster = [
-        figure("nodes up ", format!("{}/{}", totals.nodes_up, totals.nodes)),
-        figure("  shards led ", format!("{}/{}", totals.shards_with_leader, totals.shards)),
-        figure("  entries/s ", total_rate(view)),
-        figure("  moves ", or_unknown(totals.moves.map(|count| count as u64))),
-        figure("  alarms ", totals.alarms.len().to_string()),
+        labelled_figure("nodes up ", format!("{}/{}", totals.nodes_up, totals.nodes)),
+        labelled_figure(
+            "  shards led ",
+            format!("{}/{}", totals.shards_with_leader, totals.shards),
+        ),
+        labelled_figure("  entries/s ", format_total_rate(view)),
+        labelled_figure("  moves ", format_or_unknown(totals.moves.map(|count| count as u64))),
+        labelled_figure("  alarms ", totals.alarms.len().to_string()),
         Span::raw(if view.is_paused { "  paused" } else { "" }).bold(),
     ];
     let content = [
-        figure("sessions ", totals.sessions.to_string()),
-        figure("  messages queued ", totals.messages.to_string()),
-        figure("  bytes ", format_bytes(totals.message_bytes)),
-        figure("  connections ", or_unknown(totals.connections)),
+        labelled_figure("sessions ", totals.sessions.to_string()),
+        labelled_figure("  messages queued ", totals.messages.to_string()),
+        labelled_figure("  bytes ", format_bytes(totals.message_bytes)),
+        labelled_figure("  connections ", format_or_unknown(totals.connections)),
     ];
-    let (cluster, content) = (fit(cluster, width).style(style), fit(content, width).style(style));
+    let (cluster, content) =
+        (fit_figures(cluster, width).style(style), fit_figures(content, width).style(style));
     Text::from(vec![cluster, content, alarm_line(view, totals, now)])
 }
 
 /// Entries per second over all shards; a lower bound if some shards have no rate.
-fn total_rate(view: &View) -> String {
+fn format_total_rate(view: &View) -> String {
     let rates = &view.rates.shards;
     let total = (!rates.is_empty()).then(|| rates.values().sum::<f64>());
     let is_lower_bound = total.is_some() && rates.len() < view.sample.shards.len();
@@ -65,7 +69,7 @@ fn alarm_line(view: &View, totals: &ClusterTotals, now: Duration) -> Line<'stati
 
 /// Builds a line from as many leading `figures` as fit entirely in `width`. A truncated figure
 /// would show a wrong number.
-fn fit<const N: usize>(figures: [Span<'static>; N], width: u16) -> Line<'static> {
+fn fit_figures<const N: usize>(figures: [Span<'static>; N], width: u16) -> Line<'static> {
     let mut used = 0;
     let fitting = figures.into_iter().take_while(|figure| {
         used += figure.width();
@@ -74,11 +78,11 @@ fn fit<const N: usize>(figures: [Span<'static>; N], width: u16) -> Line<'static>
     Line::from_iter(fitting)
 }
 
-fn figure(label: &str, mut value: String) -> Span<'static> {
+fn labelled_figure(label: &str, mut value: String) -> Span<'static> {
     value.insert_str(0, label);
     Span::raw(value)
 }
 
-fn or_unknown(value: Option<u64>) -> String {
+fn format_or_unknown(value: Option<u64>) -> String {
     value.map_or_else(|| "?".to_owned(), |value| value.to_string())
 }

@@ -36,7 +36,7 @@ pub(super) fn draw(
     let rows = &content.rows;
     let visible: Vec<_> = rows.iter().skip(scroll.first_row).take(scroll.visible_rows).collect();
     let style = if pane_style.is_selected { Style::new().bold() } else { Style::new().dim() };
-    let title = title(pane_style.title, rows.len(), scroll.first_row, visible.len());
+    let title = format_title(pane_style.title, rows.len(), scroll.first_row, visible.len());
     let title = Line::styled(title, style);
     let block = Block::new().borders(Borders::TOP).border_style(Style::new().dim()).title(title);
     if rows.is_empty() {
@@ -48,7 +48,8 @@ pub(super) fn draw(
     }
     let widths = fit_columns(column_widths(content), area.width);
     // Cells are truncated here, because Ratatui would truncate them without an ellipsis.
-    let header = content.header.iter().zip(&widths).map(|(name, width)| cut(name, *width));
+    let header =
+        content.header.iter().zip(&widths).map(|(name, width)| truncate_to_width(name, *width));
     let header = Row::new(header).style(Style::new().underlined());
     let row = |row_style: RowStyle, cells: &[String]| {
         let style = match row_style {
@@ -57,7 +58,7 @@ pub(super) fn draw(
             RowStyle::Alarm => Style::new().yellow(),
             RowStyle::Stale => Style::new().dim(),
         };
-        let cells = cells.iter().zip(&widths).map(|(cell, width)| cut(cell, *width));
+        let cells = cells.iter().zip(&widths).map(|(cell, width)| truncate_to_width(cell, *width));
         Row::new(cells).style(style)
     };
     let visible: Vec<_> = visible.into_iter().map(|(style, cells)| row(*style, cells)).collect();
@@ -81,7 +82,7 @@ pub(super) fn placeholder(pane: Pane, sample: &ClusterSample) -> String {
     }
 }
 
-fn title(title: &str, rows: usize, first: usize, visible: usize) -> String {
+fn format_title(title: &str, rows: usize, first: usize, visible: usize) -> String {
     match visible == rows {
         true => format!("{title} ({rows})"),
         false => {
@@ -100,8 +101,8 @@ fn column_widths(content: &PaneContent) -> Vec<u16> {
     content.header.iter().enumerate().map(column_width).collect()
 }
 
-/// Returns the widths of the columns that fit. Only the last of these columns may be cut, to at
-/// least [`CUT_WIDTH_MIN`] characters.
+/// Returns the widths of the columns that fit. Only the last of these columns may be cut, and it
+/// keeps at least [`CUT_WIDTH_MIN`] characters.
 fn fit_columns(widths: Vec<u16>, available: u16) -> Vec<u16> {
     let mut start: u16 = 0;
     let fitting = widths.into_iter().map_while(|width| {
@@ -114,7 +115,7 @@ fn fit_columns(widths: Vec<u16>, available: u16) -> Vec<u16> {
 }
 
 /// Shortens a text to a width; an ellipsis marks the cut.
-fn cut(text: &str, width: u16) -> String {
+fn truncate_to_width(text: &str, width: u16) -> String {
     let width = usize::from(width);
     if Line::raw(text).width() <= width {
         return text.to_owned();
