@@ -13,7 +13,7 @@ fn device_ref(user: &[u8], device: u32) -> Option<DeviceRef> {
     Some(DeviceRef { user: Bytes::copy_from_slice(user), device })
 }
 
-fn valid_enqueue_item() -> enqueue_request::Item {
+fn valid_item() -> enqueue_request::Item {
     enqueue_request::Item {
         to: device_ref(b"bob", 0),
         from: device_ref(b"alice", 1),
@@ -25,28 +25,37 @@ fn valid_enqueue_item() -> enqueue_request::Item {
 
 #[test]
 fn a_valid_item_passes() {
-    assert_eq!(enqueue_item(&valid_enqueue_item()), Ok(()));
+    assert_eq!(enqueue_item(&valid_item()), Ok(()));
     let largest = Bytes::from(vec![0; limits::BODY_BYTES_MAX]);
-    assert_eq!(enqueue_item(&enqueue_request::Item { body: largest, ..item() }), Ok(()));
+    assert_eq!(enqueue_item(&enqueue_request::Item { body: largest, ..valid_item() }), Ok(()));
 }
 
 #[test]
 fn each_error_has_its_status() {
     let cases = [
-        (enqueue_request::Item { to: None, ..item() }, ItemStatus::Invalid),
-        (enqueue_request::Item { to: device_ref(b"", 1), ..item() }, ItemStatus::Invalid),
-        (enqueue_request::Item { to: device_ref(&[b'x'; 65], 1), ..item() }, ItemStatus::Invalid),
-        (enqueue_request::Item { to: device_ref(b"bob", 65_536), ..item() }, ItemStatus::Invalid),
-        (enqueue_request::Item { from: device_ref(b"alice", 0), ..item() }, ItemStatus::Invalid),
-        (enqueue_request::Item { kind: 2, ..item() }, ItemStatus::Invalid),
+        (enqueue_request::Item { to: None, ..valid_item() }, ItemStatus::Invalid),
+        (enqueue_request::Item { to: device_ref(b"", 1), ..valid_item() }, ItemStatus::Invalid),
         (
-            enqueue_request::Item { message_id: Bytes::from_static(&[7; 15]), ..item() },
+            enqueue_request::Item { to: device_ref(&[b'x'; 65], 1), ..valid_item() },
+            ItemStatus::Invalid,
+        ),
+        (
+            enqueue_request::Item { to: device_ref(b"bob", 65_536), ..valid_item() },
+            ItemStatus::Invalid,
+        ),
+        (
+            enqueue_request::Item { from: device_ref(b"alice", 0), ..valid_item() },
+            ItemStatus::Invalid,
+        ),
+        (enqueue_request::Item { kind: 2, ..valid_item() }, ItemStatus::Invalid),
+        (
+            enqueue_request::Item { message_id: Bytes::from_static(&[7; 15]), ..valid_item() },
             ItemStatus::Invalid,
         ),
         (
             enqueue_request::Item {
                 body: Bytes::from(vec![0; limits::BODY_BYTES_MAX + 1]),
-                ..item()
+                ..valid_item()
             },
             ItemStatus::TooLarge,
         ),

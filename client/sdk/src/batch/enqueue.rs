@@ -41,11 +41,11 @@ where
     loop {
         let unanswered = unavailable_positions(results.iter().map(EnqueueResult::status));
         if unanswered.is_empty() {
-            retry_budget.earn();
+            retry_budget.record_success();
             return Ok(results);
         }
         let pause = backoff.next();
-        if Instant::now() + pause >= deadline || !retry_budget.spend() {
+        if Instant::now() + pause >= deadline || !retry_budget.try_spend_token() {
             return Ok(results);
         }
         wait_for_change(&mut shard_map, pause).await;
@@ -154,7 +154,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn without_a_budget_nothing_is_sent_again() {
         let budget = RetryBudget::new();
-        while budget.spend() {}
+        while budget.try_spend_token() {}
         let started = Instant::now();
         let (statuses, sent) = run(&[&[ItemStatus::Unavailable]], &budget).await;
         assert_eq!((statuses, sent.len()), (vec![ItemStatus::Unavailable], 1));

@@ -229,7 +229,7 @@ mod tests {
 
     #[test]
     fn users_are_always_online_at_fraction_zero() {
-        let options = PlanOptions { offline_fraction: 0.0, ..options() };
+        let options = PlanOptions { offline_fraction: 0.0, ..sample_options() };
         assert!(PresencePlan::new(&options, 1).is_none());
     }
 }
