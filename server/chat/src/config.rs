@@ -123,7 +123,7 @@ impl Config for ChatConfig {
 mod tests {
     use super::*;
 
-    fn faults(config: &ChatConfig) -> String {
+    fn describe_faults(config: &ChatConfig) -> String {
         let mut faults = Faults::default();
         config.validate(&mut faults);
         faults.to_string()
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn the_default_is_valid() {
-        assert_eq!(faults(&ChatConfig::default()), "");
+        assert_eq!(describe_faults(&ChatConfig::default()), "");
     }
 
     #[test]
@@ -144,7 +144,7 @@ mod tests {
             store_latency_ms: 4,
             ..ChatConfig::default()
         };
-        let text = faults(&config);
+        let text = describe_faults(&config);
         for key in [
             "`store`",
             "`name`",

@@ -20,8 +20,8 @@ pub(crate) const KEY_BATCH_ITEMS_MAX: usize = 256;
 pub(crate) const KEY_BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum total size of the message bodies in one call to the store.
 pub(crate) const CALL_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// Maximum number of ordering keys (sender and recipient) with a failure that the gateway has not
-/// read yet. A stream that exceeds this number is closed.
+/// Maximum number of sender-recipient pairs whose failure the gateway has not read yet. A stream
+/// that exceeds this number is closed.
 pub(crate) const FAILED_KEYS_MAX: usize = 4 * STREAM_ITEMS_MAX;
 
 /// Lower bound of the concurrency limit, in items in flight to the store. A single call may exceed
@@ -58,7 +58,7 @@ pub(crate) const DELIVER_BYTES_MAX: usize = 1024 * 1024;
 pub(crate) const DELIVER_REQUESTS_IN_FLIGHT_MAX: usize = 32;
 /// Maximum number of gateway incarnations for which pushes are queued.
 pub(crate) const GATEWAYS_MAX: usize = 8_192;
-/// How long pushes to an unknown gateway wait for the store to report this gateway.
+/// If a push is for an unknown gateway, it waits this long for the store to list the gateway.
 pub(crate) const GATEWAY_REPORT_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The timeout for connecting to a gateway.
 pub(crate) const GATEWAY_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -74,8 +74,9 @@ pub(crate) const RETRY_AFTER_BASE: Duration = Duration::from_millis(30);
 /// The longest `retry_after` in answers to a gateway.
 pub(crate) const RETRY_AFTER_MAX: Duration = Duration::from_secs(2);
 
-/// A device that has lost its connection before it got a message is woken up after this time,
-/// unless it has connected again. A phone that only changes its network needs no wake-up.
+/// Delay of the wake-up for a device that disconnected before it got a message. The wake-up is
+/// skipped if the device reconnects in this time. A phone that only changes its network needs no
+/// wake-up.
 pub(crate) const RECONNECT_GRACE: Duration = Duration::from_secs(2);
 /// How long a chat process remembers the devices for which a gateway has accepted pushes. If the
 /// gateway ends within this time, these devices are woken up. Older pushes need not be remembered,
@@ -138,9 +139,9 @@ pub(crate) const PUSH_DEVICES_MAX: usize = 10_000_000;
 pub(crate) const PUSH_ATTEMPTS: u32 = 6;
 /// The default timeout of an attempt, ms.
 pub(crate) const PUSH_TIMEOUT_MS: u64 = 10_000;
-/// The default of the first pause between attempts, ms.
+/// The default pause after the first failed attempt, ms.
 pub(crate) const PUSH_BACKOFF_MS: u64 = 500;
-/// The default of the longest pause between attempts, ms.
+/// The default limit for the pause between attempts, ms.
 pub(crate) const PUSH_BACKOFF_MAX_MS: u64 = 600_000;
 
 /// How long a shutdown waits until all requests are answered.

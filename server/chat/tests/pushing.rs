@@ -134,7 +134,7 @@ impl ClusterWithWebhook {
         registration.deregister().await;
     }
 
-    async fn push_token(&self, user: &str) -> String {
+    async fn query_push_token(&self, user: &str) -> String {
         let item = stat_request::Item { device: device(user), with_push_token: true };
         self.client.stat(vec![item]).await.unwrap().remove(0).push_token
     }
@@ -248,7 +248,7 @@ async fn a_refusal_is_final_and_a_shutdown_sends_pending_wake_ups() {
     assert!(receiver.is_quiet());
 }
 
-fn text(n: u32) -> Outgoing {
+fn message_to_bob(n: u32) -> Outgoing {
     Outgoing {
         message_id: switchboard_device::new_message_id(),
         to_user: Bytes::from_static(b"bob"),
@@ -305,7 +305,7 @@ async fn a_message_that_a_lost_connection_did_not_deliver_wakes_the_device_up() 
     let alice = DeviceWithToken::start("alice", tcp);
     let mut bob = DeviceWithToken::start("bob", tcp);
     bob.wait_for_event(|event| matches!(event, Event::Online { .. }).then_some(())).await;
-    alice.device.send(text(1)).await.unwrap();
+    alice.device.send(message_to_bob(1)).await.unwrap();
     bob.next_message().await;
     assert!(receiver.is_quiet(), "the connection is alive");
     // The phone kills the app before the app has stored the message.
@@ -317,9 +317,9 @@ async fn a_message_that_a_lost_connection_did_not_deliver_wakes_the_device_up() 
     bob.device.go_online();
     bob.wait_for_event(|event| matches!(event, Event::Online { .. }).then_some(())).await;
     bob.device.go_offline(Offline::Goodbye).await;
-    assert_eq!(cluster.push_token("bob").await, "");
+    assert_eq!(cluster.query_push_token("bob").await, "");
     while receiver.requests.try_recv().is_ok() {}
-    alice.device.send(text(2)).await.unwrap();
+    alice.device.send(message_to_bob(2)).await.unwrap();
     alice.device.shutdown().await;
     gateway.shutdown().await;
     cluster.shut_down().await;
@@ -351,7 +351,7 @@ async fn a_busy_push_service_gets_a_wake_up_again_and_an_unknown_subscription_is
     // The token is as long as the longest subscriptions of browsers.
     let token = service.subscription(&"b".repeat(500), &key, [7; 16]);
     cluster.register_offline_users_with(&["bob"], std::slice::from_ref(&token)).await;
-    assert_eq!(cluster.push_token("bob").await, token);
+    assert_eq!(cluster.query_push_token("bob").await, token);
     let busy = [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE];
     service.answers.lock().extend(busy.into_iter().chain([StatusCode::GONE]));
     let mut route = RouteClient::open(cluster.chat_address()).await.unwrap();
@@ -359,7 +359,7 @@ async fn a_busy_push_service_gets_a_wake_up_again_and_an_unknown_subscription_is
     for _ in 0..3 {
         service.next().await;
     }
-    while !cluster.push_token("bob").await.is_empty() {
+    while !cluster.query_push_token("bob").await.is_empty() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     drop(route);
@@ -375,7 +375,7 @@ async fn an_offline_device_gets_one_wake_up_and_then_its_messages() {
     bob.wait_for_event(|event| matches!(event, Event::Online { .. }).then_some(())).await;
     let alice = DeviceWithToken::start("alice", tcp);
     // The device is connected, so it gets no wake-up.
-    alice.device.send(text(0)).await.unwrap();
+    alice.device.send(message_to_bob(0)).await.unwrap();
     let message = bob.next_message().await;
     bob.device.acknowledge(message.seq);
     bob.device.go_offline(Offline::Goodbye).await;
@@ -386,7 +386,7 @@ async fn an_offline_device_gets_one_wake_up_and_then_its_messages() {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     for n in 1..=20 {
-        alice.device.send(text(n)).await.unwrap();
+        alice.device.send(message_to_bob(n)).await.unwrap();
     }
     let wake_up = receiver.next().await.json();
     assert_eq!(wake_up["wake_ups"][0]["user"], "bob");
@@ -434,7 +434,7 @@ async fn the_back_end_is_told_who_connects_and_for_whom_messages_wait() {
         last = add(events.next().await);
     }
     let alice = DeviceWithToken::start("alice", tcp);
-    alice.device.send(text(1)).await.unwrap();
+    alice.device.send(message_to_bob(1)).await.unwrap();
     while last["type"] != "message_stored" {
         last = add(events.next().await);
     }

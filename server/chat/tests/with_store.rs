@@ -83,7 +83,7 @@ async fn a_message_is_pushed_to_the_gateway_of_its_recipient() {
 }
 
 /// Returns all messages in the mailbox of a user.
-async fn mailbox(client: &Client, user: &str) -> Vec<Message> {
+async fn fetch_mailbox(client: &Client, user: &str) -> Vec<Message> {
     let mut messages: Vec<Message> = Vec::new();
     loop {
         let after_seq = messages.last().map_or(0, |message| message.seq);
@@ -113,7 +113,7 @@ async fn no_message_is_lost_or_reordered_while_the_store_restarts() {
         .collect();
     for restart in 1..4 {
         // Restarts the store while messages are in flight.
-        while mailbox(&client, "user-0").await.len() < restart * 100 {}
+        while fetch_mailbox(&client, "user-0").await.len() < restart * 100 {}
         running.shutdown().await;
         (running, _) = start_store(data.path(), address).await;
     }
@@ -121,7 +121,7 @@ async fn no_message_is_lost_or_reordered_while_the_store_restarts() {
         sender.await.unwrap();
     }
     for user in 0..2 {
-        let messages = mailbox(&client, &format!("user-{user}")).await;
+        let messages = fetch_mailbox(&client, &format!("user-{user}")).await;
         assert_eq!(messages.len(), SENDERS / 2 * COUNT as usize);
         for n in (0..SENDERS).filter(|n| n % 2 == user) {
             let prefix = format!("sender-{n}:");

@@ -288,7 +288,7 @@ mod tests {
 
     use super::*;
 
-    fn faults(config: &GatewayConfig) -> String {
+    fn describe_faults(config: &GatewayConfig) -> String {
         let mut faults = Faults::default();
         config.validate(&mut faults);
         faults.to_string()
@@ -296,7 +296,7 @@ mod tests {
 
     #[test]
     fn the_default_is_valid() {
-        assert_eq!(faults(&GatewayConfig::default()), "");
+        assert_eq!(describe_faults(&GatewayConfig::default()), "");
     }
 
     #[test]
@@ -314,7 +314,7 @@ mod tests {
             allowed_origins: vec!["https://chat.example.org/".into()],
             ..GatewayConfig::default()
         };
-        let text = faults(&config);
+        let text = describe_faults(&config);
         for key in [
             "`store`",
             "`name`",
@@ -337,9 +337,9 @@ mod tests {
             listen_tcp: Some("192.0.2.1:7410".parse().unwrap()),
             ..GatewayConfig::default()
         };
-        let text = faults(&exposed);
+        let text = describe_faults(&exposed);
         assert!(text.contains("`listen_tcp`") && text.contains("insecure"), "{text}");
-        assert_eq!(faults(&GatewayConfig { insecure: true, ..exposed }), "");
+        assert_eq!(describe_faults(&GatewayConfig { insecure: true, ..exposed }), "");
     }
 
     #[test]

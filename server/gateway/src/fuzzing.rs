@@ -79,7 +79,7 @@ pub fn run_conversation(bytes: &[u8]) {
         fuzzer.step(&mut input);
     }
     if !fuzzer.is_closed {
-        fuzzer.complete();
+        fuzzer.run_to_completion();
     }
 }
 
@@ -166,11 +166,11 @@ impl ConversationFuzzer {
             return;
         }
         let request = self.fetches.swap_remove(input.next_below(self.fetches.len()));
-        let page = (!input.next().is_multiple_of(5)).then(|| self.page(&request));
+        let page = (!input.next().is_multiple_of(5)).then(|| self.read_page(&request));
         self.handle(ConversationInput::FetchCompleted { id: request.id, page });
     }
 
-    fn page(&self, request: &PageRequest) -> FetchedPage {
+    fn read_page(&self, request: &PageRequest) -> FetchedPage {
         let max = usize::try_from(request.messages_max).unwrap_or(1);
         let mut found = self.mailbox.range(request.after_seq + 1..).map(|(_, m)| m.clone());
         let messages = found.by_ref().take(max).collect();
@@ -302,7 +302,7 @@ impl ConversationFuzzer {
 
     /// Answers every request until the mailbox is empty. The conversation may stay active, because
     /// it may await the repeat of a refused send.
-    fn complete(&mut self) {
+    fn run_to_completion(&mut self) {
         self.handle(ConversationInput::TailAdvanced(self.tail()));
         for _ in 0..100_000 {
             if self.is_closed || self.mailbox.is_empty() {
@@ -311,7 +311,7 @@ impl ConversationFuzzer {
             self.now += Duration::from_secs(1);
             self.poll();
             if let Some(request) = self.fetches.pop() {
-                let page = Some(self.page(&request));
+                let page = Some(self.read_page(&request));
                 self.handle(ConversationInput::FetchCompleted { id: request.id, page });
             }
             if let Some(id) = self.sends.pop() {

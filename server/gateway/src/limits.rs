@@ -1,5 +1,4 @@
-//! Every bound of this crate. The comment of a `_MAX` constant names what is limited. The bounds of
-//! the protocol are in `switchboard_api::limits`.
+//! Every bound of this crate. The bounds of the protocol are in `switchboard_api::limits`.
 
 use std::time::Duration;
 
@@ -33,8 +32,8 @@ pub(crate) const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 // Login.
 
-/// Burst size of the login rate limit, as a duration. A burst may exceed the rate by this
-/// duration's worth of logins.
+/// Burst size of the login rate limit. As many logins are accepted at once as the rate allows in
+/// this time.
 pub(crate) const LOGIN_BURST: Duration = Duration::from_millis(250);
 /// The longest retry delay for a device that the login rate limit refuses.
 pub(crate) const LOGIN_RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
@@ -42,7 +41,7 @@ pub(crate) const LOGIN_RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
 pub(crate) const LOGINS_PER_SECOND_DEFAULT: u32 = 2_000;
 /// The longest push token that store nodes of release 0.1 accept. With a longer push token, they
 /// refuse the whole claim.
-pub(crate) const RELEASED_PUSH_TOKEN_BYTES_MAX: usize = 512;
+pub(crate) const LEGACY_PUSH_TOKEN_BYTES_MAX: usize = 512;
 /// The shortest retry delay for a device whose claim the store could not process.
 pub(crate) const CLAIM_RETRY_AFTER: Duration = Duration::from_millis(500);
 
@@ -57,7 +56,8 @@ pub(crate) const AUTH_KEYS_MAX: usize = 64;
 pub(crate) const AUTH_KEYS_TRIED_MAX: usize = 4;
 /// Maximum number of tokens queued for signature verification. Further logins wait.
 pub(crate) const SIGNATURES_QUEUED_MAX: usize = 1_024;
-/// Signatures that a thread verifies before it reports the results: 1 to 2 ms of work.
+/// A thread verifies at most this many signatures before it reports the results. That is 1 to 2 ms
+/// of work.
 pub(crate) const SIGNATURES_PER_BATCH_MAX: usize = 32;
 /// Minimum length of a shared secret: RFC 7518 requires the length of an HS256 signature.
 pub(crate) const AUTH_SECRET_BYTES_MIN: usize = 32;
@@ -71,7 +71,7 @@ pub(crate) const AUTH_KEYS_MISSING_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) const AUTH_KEYS_REFETCH_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout of a key fetch or a request to `auth_url`, including the time spent queued.
 pub(crate) const AUTH_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Requests to `auth_url` in flight.
+/// Maximum number of requests to `auth_url` in flight.
 pub(crate) const AUTH_REQUESTS_IN_FLIGHT_MAX: usize = 256;
 /// Minimum interval between warnings that tokens cannot be checked.
 pub(crate) const AUTH_WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -82,14 +82,14 @@ pub(crate) const AUTH_CACHE_TTL_MS: u64 = 60_000;
 /// The longest retry time for a device whose token could not be checked.
 pub(crate) const AUTH_RETRY_AFTER: Duration = Duration::from_secs(4);
 /// Capacity of the cache of valid tokens, which avoids verifying a signature twice.
-pub(crate) const TOKENS_REMEMBERED_MAX: usize = 65_536;
+pub(crate) const TOKENS_CACHED_MAX: usize = 65_536;
 
 // One connection.
 
 /// Maximum number of frames that the task of a connection handles before it looks for other events.
 pub(crate) const FRAMES_PER_TURN_MAX: usize = 64;
-/// Pushes queued for a connection's task. Further pushes are dropped, and the task fetches their
-/// messages.
+/// Maximum number of pushes queued for a connection's task. Further pushes are dropped, and the
+/// task fetches their messages.
 pub(crate) const PUSHES_QUEUED_MAX: usize = 128;
 /// Idle timeout of a connection, in tenths of the keepalive interval.
 pub(crate) const IDLE_TIMEOUT_IN_TENTHS_OF_KEEPALIVE: u32 = 25;
@@ -101,8 +101,8 @@ pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) const CLOSE_DISCARDED_BYTES_MAX: usize = 1024 * 1024;
 /// How long a closed connection waits for the store to apply its last acknowledgements.
 pub(crate) const FINAL_ACKS_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a connection whose session was replaced waits for the notice from the new session's
-/// gateway.
+/// After its session was replaced, a connection stays open this long to get the replacement notice
+/// from the device's new gateway.
 pub(crate) const FENCED_WAIT: Duration = Duration::from_secs(1);
 
 // Delivery.
@@ -111,18 +111,18 @@ pub(crate) const FENCED_WAIT: Duration = Duration::from_secs(1);
 pub(crate) const PAGE_MESSAGES_MAX: usize = 256;
 /// Maximum size of a fetched page.
 pub(crate) const PAGE_BYTES_MAX: usize = 256 * 1024;
-/// Requests about public keys that are in flight, over all connections. Further requests are
+/// Maximum number of public-key requests in flight, over all connections. Further requests are
 /// refused.
 pub(crate) const KEY_REQUESTS_IN_FLIGHT_MAX: usize = 1_024;
-/// Fetches in flight, over all connections.
+/// Maximum number of fetches in flight, over all connections.
 pub(crate) const FETCHES_IN_FLIGHT_MAX: usize = 256;
 /// Maximum number of remembered early acks: seqs that the device acknowledged individually before
 /// this connection delivered them.
 pub(crate) const EARLY_ACK_SEQS_MAX: usize = wire::ACK_SEQS_MAX;
-/// Maximum number of messages per connection that the device has acknowledged but the store has not
-/// removed yet. At the limit, delivery pauses.
+/// Maximum number of acknowledged messages, per connection, that the store has not removed yet. At
+/// the limit, delivery pauses.
 pub(crate) const MAILBOX_ACKS_PENDING_MAX: usize = 2_048;
-/// The first pause before an unacknowledged message is sent again, shortened at random by up to
+/// The first pause before an unacknowledged message is sent again. Jitter shortens it by up to
 /// half. Transports lose nothing, so a resend helps only a device that has dropped a message. The
 /// pause is long enough for a dead connection to be closed, and for a slow link to transfer the
 /// message.
@@ -149,17 +149,17 @@ pub(crate) const SEND_RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The longest retry time for a send that was refused because chats are overloaded. The retry time
 /// grows with the duration of the overload.
 pub(crate) const SEND_RETRY_AFTER_MAX: Duration = Duration::from_secs(6);
-/// The shortest retry time for a send that is refused only because an earlier send to the same
-/// recipient was refused.
+/// When a send is refused, later sends to the same recipient are refused too. This is their
+/// shortest retry time.
 pub(crate) const LATER_SEND_RETRY_AFTER: Duration = Duration::from_millis(200);
-/// Grace period, after the retry delay has passed, in which a device should repeat a refused send.
-/// After the grace period, any other send to the same recipient closes the connection.
+/// How long a device has to repeat a refused send, counted from the end of the retry delay. After
+/// this time, any other send to the same recipient closes the connection.
 pub(crate) const REPEAT_GRACE: Duration = Duration::from_secs(30);
-/// Maximum number of recipients with a refused send that the device has to repeat.
+/// Maximum number of recipients for which the device still has to repeat a refused send.
 pub(crate) const REFUSED_RECIPIENTS_MAX: usize = 1_024;
 /// Maximum number of durable sends whose ids are remembered in case the device repeats them.
 pub(crate) const STORED_IDS_REMEMBERED_MAX: usize = SENDS_PENDING_MAX;
-/// Batches of read receipts that are not durable yet.
+/// Maximum number of read receipt batches that are not durable yet.
 pub(crate) const READ_BATCHES_PENDING_MAX: usize = 64;
 
 // Batched requests to the store: claims, releases and acks of all connections.
@@ -170,7 +170,7 @@ pub(crate) const BATCH_ITEMS_MAX: usize = 512;
 pub(crate) const BATCH_WAIT: Duration = Duration::from_millis(2);
 /// Maximum number of items queued for batching.
 pub(crate) const BATCH_QUEUE_MAX: usize = 16_384;
-/// Batches in flight, for each kind of request.
+/// Maximum number of batches in flight, for each kind of request.
 pub(crate) const BATCHES_IN_FLIGHT_MAX: usize = 16;
 /// Maximum number of attempts to release a session.
 pub(crate) const RELEASE_ATTEMPTS_MAX: u32 = 4;
@@ -198,28 +198,29 @@ pub(crate) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) const PROBE_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// A gateway that has had no stream to a chat for this time raises an alarm.
-pub(crate) const CHAT_MISSING_MAX: Duration = Duration::from_secs(5);
+pub(crate) const NO_CHAT_ALARM_DELAY: Duration = Duration::from_secs(5);
 
 // Sessions: notices, reconciliation, drain.
 
-/// Notices of replaced sessions that wait to be sent. Further notices are dropped, because fencing
-/// works without them.
+/// Maximum number of queued notices about replaced sessions. Further notices are dropped, because
+/// fencing works without them.
 pub(crate) const NOTICES_QUEUED_MAX: usize = 8_192;
-/// Reports of one kind that wait for a chat. Further reports are dropped.
+/// Maximum number of reports of one kind that wait to be sent to a chat process. Further reports
+/// are dropped.
 pub(crate) const REPORTS_QUEUED_MAX: usize = 65_536;
 /// Maximum number of replacement notices in one request.
 pub(crate) const NOTICES_BATCH_MAX: usize = 1_024;
 /// Timeout of one request with notices or signals.
 pub(crate) const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Responses that wait to be sent on one Deliver stream.
+/// Maximum number of responses queued on one Deliver stream.
 pub(crate) const DELIVER_RESPONSES_QUEUED_MAX: usize = 16;
-/// The time from the end of a chat's stream to the first reconciliation.
+/// Delay of the first reconciliation after a chat process's stream has ended.
 pub(crate) const RECONCILE_FIRST_DELAY: Duration = Duration::from_millis(100);
 /// The time from the first reconciliation to the second.
 pub(crate) const RECONCILE_SECOND_DELAY: Duration = Duration::from_secs(1);
 /// The shortest period over which the reconnects of redirected devices are spread.
 pub(crate) const RECONNECT_SPREAD_MIN: Duration = Duration::from_millis(500);
-/// Logins per second that the other gateways are assumed to accept when many devices are
+/// The assumed login capacity of the other gateways, per second. Used when many devices are
 /// redirected.
 pub(crate) const RECONNECTS_PER_SECOND: u64 = 2_000;
 /// Default number of devices that a drain redirects per second.
@@ -236,15 +237,15 @@ pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
 
 // Signals. A signal that exceeds a bound is dropped.
 
-/// Signals that wait for the look-up of their recipients, over all connections.
+/// Maximum number of signals that wait for the look-up of their recipients, over all connections.
 pub(crate) const SIGNALS_QUEUED_MAX: usize = 8_192;
-/// Signals that wait for one other gateway.
+/// Maximum number of signals queued for each other gateway.
 pub(crate) const SIGNALS_PER_GATEWAY_MAX: usize = 2_048;
-/// Signals in one request to the store or to another gateway.
+/// Maximum number of signals in one request to the store or to another gateway.
 pub(crate) const SIGNALS_BATCH_MAX: usize = 1_024;
 /// Timeout of the look-up of recipients.
 pub(crate) const SIGNAL_LOCATE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Signals queued for a connection's task.
+/// Maximum number of signals queued for a connection's task.
 pub(crate) const SIGNALS_PER_CONNECTION_MAX: usize = 64;
 /// A device gets no signals while this many bytes are queued for it.
 pub(crate) const SIGNAL_WRITE_QUEUE_BYTES_MAX: usize = 32 * 1024;

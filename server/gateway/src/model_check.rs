@@ -47,7 +47,7 @@ const RANDOM_RUNS: u64 = 1_000;
 /// An injected bug must be found within this number of random runs.
 const RANDOM_RUNS_WITH_BUG: u64 = 2_000;
 
-fn check_all(bounds: ExplorationBounds) {
+fn check_all_interleavings(bounds: ExplorationBounds) {
     if let Err(violation) = explore_all(bounds, None) {
         panic!("{violation}");
     }
@@ -55,12 +55,12 @@ fn check_all(bounds: ExplorationBounds) {
 
 #[test]
 fn no_message_is_lost_while_a_device_connects() {
-    check_all(CONNECT_DURING_SENDS);
+    check_all_interleavings(CONNECT_DURING_SENDS);
 }
 
 #[test]
 fn no_message_is_lost_when_a_device_moves_to_another_gateway() {
-    check_all(ExplorationBounds {
+    check_all_interleavings(ExplorationBounds {
         messages: 1,
         connects: [1, 1],
         detected_disconnects: 1,
@@ -70,7 +70,7 @@ fn no_message_is_lost_when_a_device_moves_to_another_gateway() {
 
 #[test]
 fn no_message_is_lost_when_a_chat_dies_after_storing_it() {
-    check_all(ExplorationBounds {
+    check_all_interleavings(ExplorationBounds {
         messages: 2,
         connects: [1, 0],
         chat_deaths: 1,
@@ -80,7 +80,7 @@ fn no_message_is_lost_when_a_chat_dies_after_storing_it() {
 
 #[test]
 fn no_message_is_lost_when_a_lease_ends() {
-    check_all(ExplorationBounds {
+    check_all_interleavings(ExplorationBounds {
         messages: 1,
         connects: [1, 0],
         lease_ends: 1,
@@ -101,7 +101,7 @@ fn no_message_is_lost_in_random_runs() {
 }
 
 /// Checks that random runs find the bug, and that the violation mentions `expected`.
-fn check_found(bug: InjectedBug, expected: &str) {
+fn check_bug_is_found(bug: InjectedBug, expected: &str) {
     let violation = (0..RANDOM_RUNS_WITH_BUG)
         .find_map(|seed| explore_random(seed, ExplorationBounds::large(), Some(bug)).err())
         .unwrap_or_else(|| panic!("{bug:?} was not found"));
@@ -109,32 +109,32 @@ fn check_found(bug: InjectedBug, expected: &str) {
 }
 
 /// Checks that the bug is found in the smallest case, in which nothing else can go wrong.
-fn check_found_in_smallest_case(bug: InjectedBug) {
+fn check_bug_is_found_in_smallest_case(bug: InjectedBug) {
     let violation = explore_all(CONNECT_DURING_SENDS, Some(bug)).expect_err("no violation");
     assert!(violation.contains("although no chat died"), "{bug:?} was found as: {violation}");
 }
 
 #[test]
 fn finds_a_look_up_before_the_enqueue() {
-    check_found_in_smallest_case(InjectedBug::LookUpBeforeEnqueue);
+    check_bug_is_found_in_smallest_case(InjectedBug::LookUpBeforeEnqueue);
 }
 
 #[test]
 fn finds_a_gateway_that_drops_pushes_during_a_claim() {
-    check_found_in_smallest_case(InjectedBug::PushesDroppedDuringClaim);
+    check_bug_is_found_in_smallest_case(InjectedBug::PushesDroppedDuringClaim);
 }
 
 #[test]
 fn finds_a_gateway_without_reconciliation() {
-    check_found(InjectedBug::NoReconciliation, "despite reconciliation");
+    check_bug_is_found(InjectedBug::NoReconciliation, "despite reconciliation");
 }
 
 #[test]
 fn finds_a_store_that_returns_sessions_of_ended_incarnations() {
-    check_found(InjectedBug::EndedSessionsReturned, "of an ended incarnation");
+    check_bug_is_found(InjectedBug::EndedSessionsReturned, "of an ended incarnation");
 }
 
 #[test]
 fn finds_a_store_that_accepts_acks_with_an_older_epoch() {
-    check_found(InjectedBug::AcksNotFenced, "older epoch");
+    check_bug_is_found(InjectedBug::AcksNotFenced, "older epoch");
 }

@@ -9,7 +9,7 @@ use switchboard_sdk::Client;
 use switchboard_transport::InboundStreams;
 use tokio::time::Instant;
 
-use crate::{gateway::Gateway, limits::CHAT_MISSING_MAX};
+use crate::{gateway::Gateway, limits::NO_CHAT_ALARM_DELAY};
 
 /// Keeps the alarms and `readiness` up to date until the future is dropped. `advertise` is the
 /// address at which chat processes connect. The gateway is ready while it is registered, accepts
@@ -40,7 +40,7 @@ pub(crate) async fn run(
         if outbound() > 0 {
             chat_reached_at = Some(Instant::now());
         }
-        let is_alone = chat_reached_at.unwrap_or(started_at).elapsed() > CHAT_MISSING_MAX;
+        let is_alone = chat_reached_at.unwrap_or(started_at).elapsed() > NO_CHAT_ALARM_DELAY;
         alarms.set("chat", is_alone.then(|| no_chat_alarm(&chats.borrow())));
         let is_open = gateway.lease.borrow().is_held() && !gateway.drain.refuses_logins();
         readiness.set(is_open && chat_reached_at.is_some() && !is_alone);

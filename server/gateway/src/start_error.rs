@@ -58,8 +58,8 @@ pub enum GatewayStartError {
 }
 
 impl GatewayStartError {
-    /// Whether a restart can succeed only after the configuration, or the content of a file that it
-    /// names, is corrected. False for a missing file, which may be mounted later.
+    /// Whether an operator must correct a setting or the content of a file before a restart. False
+    /// for a missing file, which may be mounted later.
     #[must_use]
     pub fn is_configuration_error(&self) -> bool {
         match self {

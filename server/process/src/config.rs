@@ -118,7 +118,7 @@ impl ConfigSources {
     /// See [`ConfigError`]; [`ConfigError::Invalid`] lists every fault found.
     pub fn load<T: Config>(&self) -> Result<T, ConfigError> {
         let defaults = T::default();
-        let valid_keys = keys_of(&defaults);
+        let valid_keys = serialize_to_dict(&defaults);
         let mut faults = Faults::default();
         let mut figment = Figment::from(Serialized::defaults(&defaults));
         if let Some(path) = &self.file {
@@ -142,18 +142,18 @@ impl ConfigSources {
             figment =
                 figment.merge(ConfigLayer { source: "on the command line".to_owned(), values });
         }
-        extract(&figment, faults)
+        extract_and_validate(&figment, faults)
     }
 
     /// Returns the `SWITCHBOARD_*` variables that match no setting of `T`, so that the caller can
     /// warn about them.
     pub fn ignored_variables<T: Config>(&self) -> Vec<String> {
-        environment::read(&self.environment, &keys_of(&T::default())).ignored
+        environment::read(&self.environment, &serialize_to_dict(&T::default())).ignored
     }
 }
 
 /// Serializes a configuration into a map of keys and values.
-fn keys_of(config: &impl Serialize) -> Dict {
+fn serialize_to_dict(config: &impl Serialize) -> Dict {
     Value::serialize(config).ok().and_then(Value::into_dict).unwrap_or_default()
 }
 
@@ -164,7 +164,7 @@ fn keys_of(config: &impl Serialize) -> Dict {
 /// When TOML cannot represent a value, for example an integer above the signed 64-bit range.
 pub fn render(config: &impl Serialize) -> Result<String, toml::ser::Error> {
     let text = toml::to_string_pretty(config)?;
-    Ok(schema::with_unset_keys(&text, &keys_of(config)))
+    Ok(schema::with_unset_keys(&text, &serialize_to_dict(config)))
 }
 
 fn read_file(path: &Path) -> Result<Dict, ConfigError> {
@@ -174,7 +174,10 @@ fn read_file(path: &Path) -> Result<Dict, ConfigError> {
         .map_err(|source| ConfigError::Toml { path: path.to_owned(), source: Box::new(source) })
 }
 
-fn extract<T: Config>(figment: &Figment, mut faults: Faults) -> Result<T, ConfigError> {
+fn extract_and_validate<T: Config>(
+    figment: &Figment,
+    mut faults: Faults,
+) -> Result<T, ConfigError> {
     match figment.extract::<T>() {
         Ok(config) => {
             config.validate(&mut faults);

@@ -36,7 +36,7 @@ impl FileChanges {
         let hangup = signal(SignalKind::hangup())
             .inspect_err(|error| warn!(%error, "cannot handle SIGHUP: it will not reload files"))
             .ok();
-        let versions = versions_of(&paths);
+        let versions = read_versions(&paths);
         Self { paths, interval, check_at: Instant::now() + interval, versions, hangup }
     }
 
@@ -52,7 +52,7 @@ impl FileChanges {
             };
             let is_requested = timeout_at(self.check_at, requested).await.is_ok();
             self.check_at = Instant::now() + self.interval;
-            let versions = versions_of(&self.paths);
+            let versions = read_versions(&self.paths);
             let has_changed = self.versions != versions;
             self.versions = versions;
             if is_requested || has_changed {
@@ -62,7 +62,7 @@ impl FileChanges {
     }
 }
 
-fn versions_of(paths: &[PathBuf]) -> Vec<Option<FileVersion>> {
+fn read_versions(paths: &[PathBuf]) -> Vec<Option<FileVersion>> {
     let version = |path: &PathBuf| {
         let metadata = fs::metadata(path).ok()?;
         Some((metadata.modified().ok()?, metadata.len()))

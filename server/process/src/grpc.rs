@@ -176,8 +176,8 @@ fn describe_metrics() {
     );
 }
 
-/// Sets the health status of the services in `names`, and of the server as a whole, whose service
-/// name is the empty string.
+/// Sets the health status of the services in `names` and of the whole server. The empty service
+/// name stands for the whole server.
 async fn report_health(health: &HealthReporter, names: &[&str], is_ready: bool) {
     let status = if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
     for name in names.iter().chain([&""]) {

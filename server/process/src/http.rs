@@ -28,7 +28,7 @@ pub fn serve(
 ) -> std::io::Result<SocketAddr> {
     let address = listener.local_addr()?;
     metrics::recorder();
-    let router = router(readiness.clone()).merge(routes);
+    let router = build_router(readiness.clone()).merge(routes);
     let server = axum::serve(BoundedListener::new(listener), router)
         .with_graceful_shutdown(shutdown.token().cancelled_owned());
     shutdown.spawn(async move {
@@ -48,7 +48,7 @@ async fn maintain_metrics() {
     }
 }
 
-fn router(readiness: Readiness) -> Router {
+fn build_router(readiness: Readiness) -> Router {
     Router::new()
         .route("/healthz", get(async || "ok\n"))
         .route("/readyz", get(async move || readiness_response(&readiness)))

@@ -66,13 +66,15 @@ impl HttpClient {
             Ok::<_, hyper_util::client::legacy::Error>(Response::from_parts(head, body))
         };
         match timeout(time_limit, exchange).await {
-            Ok(result) => result.map_err(|error| HttpClientError::Connection(with_causes(&error))),
+            Ok(result) => {
+                result.map_err(|error| HttpClientError::Connection(describe_with_causes(&error)))
+            }
             Err(_) => Err(HttpClientError::Timeout(time_limit)),
         }
     }
 }
 
-fn with_causes(error: &hyper_util::client::legacy::Error) -> String {
+fn describe_with_causes(error: &hyper_util::client::legacy::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {

@@ -1,4 +1,4 @@
-//! The limits of this crate. The comment of a `_MAX` constant names what is limited.
+//! The limits of this crate.
 
 use std::time::Duration;
 
@@ -15,7 +15,8 @@ pub const IDLE_REQUEST_CONNECTIONS_MAX: usize = 16;
 /// The backlog passed to `listen`. If `net.core.somaxconn` is lower, the kernel uses that value.
 pub const LISTEN_BACKLOG: u32 = 4096;
 
-/// Log lines that wait to be written to standard error. Further lines are dropped and counted.
+/// Maximum number of log lines that wait to be written to standard error. Further lines are dropped
+/// and counted.
 pub const LOG_LINES_MAX: usize = 4096;
 
 /// How long a process that exits waits until its last log lines are written.

@@ -26,7 +26,7 @@ static RECORDER: OnceLock<PrometheusHandle> = OnceLock::new();
 /// Returns the recorder. Installs it at the first call.
 pub fn recorder() -> &'static PrometheusHandle {
     RECORDER.get_or_init(|| {
-        let recorder = builder().build_recorder();
+        let recorder = new_recorder_builder().build_recorder();
         let handle = recorder.handle();
         if metrics::set_global_recorder(recorder).is_err() {
             tracing::warn!("/metrics will be empty: another metrics recorder is installed");
@@ -36,7 +36,7 @@ pub fn recorder() -> &'static PrometheusHandle {
     })
 }
 
-fn builder() -> PrometheusBuilder {
+fn new_recorder_builder() -> PrometheusBuilder {
     let mut builder = PrometheusBuilder::new();
     for (suffix, buckets) in [("_seconds", SECONDS_BUCKETS), ("_items", ITEMS_BUCKETS)] {
         builder = builder

@@ -30,15 +30,15 @@ impl Readiness {
 
     /// Sets whether the server is ready. Has no effect after [`Self::stop`].
     pub fn set(&self, is_ready: bool) {
-        self.change(if is_ready { ReadinessState::Ready } else { ReadinessState::NotReady });
+        self.set_state(if is_ready { ReadinessState::Ready } else { ReadinessState::NotReady });
     }
 
     /// Makes the server permanently not ready, because it is stopping.
     pub fn stop(&self) {
-        self.change(ReadinessState::Stopping);
+        self.set_state(ReadinessState::Stopping);
     }
 
-    fn change(&self, to: ReadinessState) {
+    fn set_state(&self, to: ReadinessState) {
         self.0.send_if_modified(|state| {
             let is_change = *state != to && *state != ReadinessState::Stopping;
             if is_change {

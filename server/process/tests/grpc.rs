@@ -71,7 +71,7 @@ impl TestAuthority {
         load(self.0.path(), name)
     }
 
-    fn credentials(&self, name: &str, role: CertificateRole) -> Credentials {
+    fn issue_for_loopback(&self, name: &str, role: CertificateRole) -> Credentials {
         self.issue(name, role, "127.0.0.1")
     }
 }
@@ -134,10 +134,10 @@ async fn wait_for_refusal(reason: &str) {
 async fn only_processes_with_a_certificate_of_the_authority_are_served() {
     metrics::recorder();
     let (authority, other) = (TestAuthority::new(), TestAuthority::new());
-    let address = start(authority.credentials("store-1", CertificateRole::Node)).await;
-    let chat = authority.credentials("chat-1", CertificateRole::Chat);
+    let address = start(authority.issue_for_loopback("store-1", CertificateRole::Node)).await;
+    let chat = authority.issue_for_loopback("chat-1", CertificateRole::Chat);
     call(address, &chat).await.unwrap();
-    let stranger = other.credentials("chat-1", CertificateRole::Chat);
+    let stranger = other.issue_for_loopback("chat-1", CertificateRole::Chat);
     assert!(call(address, &stranger).await.is_err());
     // The stranger does not trust the server.
     wait_for_refusal("refused_by_client").await;
@@ -169,7 +169,7 @@ async fn only_processes_with_a_certificate_of_the_authority_are_served() {
 async fn the_certificate_of_a_server_must_have_its_host_name() {
     let authority = TestAuthority::new();
     let address = start(authority.issue("a", CertificateRole::Node, "store.example")).await;
-    let chat = authority.credentials("chat-1", CertificateRole::Chat);
+    let chat = authority.issue_for_loopback("chat-1", CertificateRole::Chat);
     let error = endpoint_at(address, &chat).connect().await.unwrap_err();
     assert!(format!("{error:?}").contains("NotValidForName"), "{error:?}");
 }
@@ -177,32 +177,32 @@ async fn the_certificate_of_a_server_must_have_its_host_name() {
 #[tokio::test]
 async fn a_role_may_make_only_its_calls() {
     let authority = TestAuthority::new();
-    let address = start(authority.credentials("gateway-1", CertificateRole::Gateway)).await;
+    let address = start(authority.issue_for_loopback("gateway-1", CertificateRole::Gateway)).await;
     let drain = async |credentials: Credentials| {
         let channel = endpoint_at(address, &credentials).connect_lazy();
         DrainServiceClient::new(channel).drain(DrainRequest::default()).await.unwrap_err()
     };
-    let refused = drain(authority.credentials("chat-7", CertificateRole::Chat)).await;
+    let refused = drain(authority.issue_for_loopback("chat-7", CertificateRole::Chat)).await;
     assert_eq!(refused.code(), Code::PermissionDenied);
     let expected = "switchboard.v1.DrainService/Drain needs the role operator, but the certificate \
                     of `chat-7` has the role chat";
     assert_eq!(refused.message(), expected);
     // The call passes the permission check, but this server has no such service.
-    let passed = drain(authority.credentials("admin", CertificateRole::Operator)).await;
+    let passed = drain(authority.issue_for_loopback("admin", CertificateRole::Operator)).await;
     assert_eq!(passed.code(), Code::Unimplemented);
 }
 
 #[tokio::test]
 async fn new_connections_use_replaced_certificates_and_authorities() {
     let (old, new) = (TestAuthority::new(), TestAuthority::new());
-    let server = old.credentials("store-1", CertificateRole::Node);
-    let chat = old.credentials("chat-1", CertificateRole::Chat);
+    let server = old.issue_for_loopback("store-1", CertificateRole::Node);
+    let chat = old.issue_for_loopback("chat-1", CertificateRole::Chat);
     let address = start(server).await;
     let open = endpoint_at(address, &chat).connect().await.unwrap();
     check_health(open.clone()).await.unwrap();
 
-    new.credentials("store-1", CertificateRole::Node);
-    let new_chat = new.credentials("chat-1", CertificateRole::Chat);
+    new.issue_for_loopback("store-1", CertificateRole::Node);
+    let new_chat = new.issue_for_loopback("chat-1", CertificateRole::Chat);
     assert!(call(address, &new_chat).await.is_err());
     let change_time = |path: &Path, seconds| {
         let later = SystemTime::now() + Duration::from_secs(seconds);
@@ -226,7 +226,7 @@ async fn new_connections_use_replaced_certificates_and_authorities() {
 async fn clients_with_old_tls_or_oversized_handshakes_are_refused_at_once() {
     metrics::recorder();
     let authority = TestAuthority::new();
-    let address = start(authority.credentials("store-1", CertificateRole::Node)).await;
+    let address = start(authority.issue_for_loopback("store-1", CertificateRole::Node)).await;
     let response = send_raw(address, &tls12_handshake()).await;
     let protocol_version_alert = [0x15, 3, 3, 0, 2, 2, 70];
     assert_eq!(response, protocol_version_alert);
@@ -248,7 +248,7 @@ async fn connections_that_flood_the_server_are_closed() {
 #[tokio::test]
 async fn others_are_served_while_clients_stall_in_their_handshakes() {
     let authority = TestAuthority::new();
-    let credentials = authority.credentials("store-1", CertificateRole::Node);
+    let credentials = authority.issue_for_loopback("store-1", CertificateRole::Node);
     let address = start(credentials.clone()).await;
     let mut stalled = Vec::new();
     for _ in 0..100 {

@@ -68,13 +68,13 @@ impl ValidApiKey {
 }
 
 /// The SHA-256 hash of a key.
-fn hash(key: &str) -> [u8; 32] {
+fn hash_key(key: &str) -> [u8; 32] {
     let mut sha256 = [0; 32];
     sha256.copy_from_slice(digest::digest(&digest::SHA256, key.as_bytes()).as_ref());
     sha256
 }
 
-fn scope_bits(names: &[String]) -> Result<u32, Status> {
+fn parse_scopes(names: &[String]) -> Result<u32, Status> {
     if names.is_empty() {
         return Ok(Scope::ALL.iter().map(|scope| scope.bit()).sum());
     }
@@ -84,7 +84,7 @@ fn scope_bits(names: &[String]) -> Result<u32, Status> {
     })
 }
 
-fn describe(key: &ApiKeyInfo) -> v1::ApiKey {
+fn describe_key(key: &ApiKeyInfo) -> v1::ApiKey {
     let has = |scope: &Scope| key.scopes & scope.bit() != 0;
     v1::ApiKey {
         id: hex(&key.id()),
@@ -101,13 +101,13 @@ impl StoreNode {
         &self,
         mut request: v1::CreateApiKeyRequest,
     ) -> Result<v1::CreateApiKeyResponse, Status> {
-        validate::api_key_name(&request.name).map_err(|fault| errors::invalid(&fault))?;
+        validate::api_key_name(&request.name).map_err(|fault| errors::invalid_request(&fault))?;
         let mut secret = String::new();
         if request.sha256.is_empty() {
             let mut random = [0; 32];
             rand::fill(&mut random).map_err(|error| errors::internal(error.to_string()))?;
             secret = format!("sb_{}", hex(&random));
-            request.sha256 = hash(&secret).to_vec().into();
+            request.sha256 = hash_key(&secret).to_vec().into();
         }
         let created = self.ask_meta_leader(request).await?;
         Ok(v1::CreateApiKeyResponse { secret, ..created })
@@ -119,9 +119,9 @@ impl StoreNode {
         request: v1::CreateApiKeyRequest,
     ) -> Result<v1::CreateApiKeyResponse, Status> {
         let v1::CreateApiKeyRequest { name, scopes, sha256 } = request;
-        let scopes = scope_bits(&scopes)?;
+        let scopes = parse_scopes(&scopes)?;
         let sha256 = <[u8; 32]>::try_from(sha256.as_ref())
-            .map_err(|_| errors::key_hash_length(sha256.len()))?;
+            .map_err(|_| errors::invalid_key_hash_length(sha256.len()))?;
         if self.active_format() < FORMAT_API_KEYS {
             return Err(errors::format_too_old("creating an API key", FORMAT_API_KEYS));
         }
@@ -130,13 +130,13 @@ impl StoreNode {
         }
         self.change_meta(Command::AddApiKey(AddApiKey { sha256, scopes, name })).await?;
         let id = ApiKeyInfo::id_of(&sha256);
-        let key = self.raft_node.meta().shard().meta(|meta| meta.api_key(&id).map(describe));
+        let key = self.raft_node.meta().shard().meta(|meta| meta.api_key(&id).map(describe_key));
         Ok(v1::CreateApiKeyResponse { key, secret: String::new() })
     }
 
     pub(crate) fn list_api_keys(&self) -> v1::ListApiKeysResponse {
         let keys =
-            self.raft_node.meta().shard().meta(|meta| meta.api_keys().map(describe).collect());
+            self.raft_node.meta().shard().meta(|meta| meta.api_keys().map(describe_key).collect());
         v1::ListApiKeysResponse { keys }
     }
 
@@ -156,7 +156,7 @@ impl StoreNode {
     /// Checks a key against this node's replica of the meta group. An attacker who measures how
     /// long the check takes learns at most the public id of a key.
     pub(crate) fn check_api_key(&self, key: &str) -> Option<ValidApiKey> {
-        let sha256 = hash(key);
+        let sha256 = hash_key(key);
         let id = ApiKeyInfo::id_of(&sha256);
         self.raft_node.meta().shard().meta(|meta| {
             let known = meta.api_key(&id)?;

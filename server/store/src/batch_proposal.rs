@@ -1,9 +1,9 @@
 //! Proposes a batch of commands for many shards, in order, and returns a reply for each item.
 //!
 //! [`BatchProposal::propose`] does not wait, so a caller that reads requests one after the other
-//! keeps their order within every shard. The commands of one shard are one proposal. If a proposal
-//! fails with an error that permits a retry, all its commands fail. So no later item succeeds while
-//! an earlier one must be retried.
+//! keeps their order within every shard. All commands for one shard go into one proposal. If a
+//! proposal fails with an error that permits a retry, all its commands fail. So no later item
+//! succeeds while an earlier one must be retried.
 
 use std::{
     collections::BTreeMap,
@@ -36,8 +36,8 @@ pub(crate) struct BatchReplies {
 }
 
 impl BatchProposal {
-    /// Proposes the command of each item to the shard of the item's user. If an item is an error,
-    /// its status becomes the reply.
+    /// Proposes each item's command to its user's shard. An item that is an error is not proposed,
+    /// and gets its own status as the reply.
     pub(crate) fn propose<I>(node: &Node, items: I) -> Self
     where
         I: IntoIterator<Item = Result<Command, ItemStatus>>,
@@ -47,7 +47,7 @@ impl BatchProposal {
         let items = items.into_iter();
         let mut replies = Vec::with_capacity(items.size_hint().0);
         let mut by_shard = BTreeMap::<u32, (Vec<usize>, Vec<Command>)>::new();
-        // Reserves 25 % more than the average number of items per shard, so that few lists
+        // Each shard's list gets room for 25 % more items than the average, so that few lists
         // reallocate.
         let capacity = items.size_hint().0 * 5 / 4 / shards.len().max(1) + 1;
         for item in items {
@@ -96,10 +96,12 @@ impl BatchProposal {
                     }
                 }
                 Err(error) => {
-                    fail_items(&mut self.replies, &positions, |i| errors::failed_item(&error, i));
+                    fail_items(&mut self.replies, &positions, |i| {
+                        errors::failed_item_status(&error, i)
+                    });
                     if matches!(error, ProposeError::NotLeader { .. } | ProposeError::Stopped) {
                         rejected_count += 1;
-                        self.refusal.get_or_insert_with(|| errors::proposal(&error));
+                        self.refusal.get_or_insert_with(|| errors::from_propose_error(&error));
                     }
                 }
             }
@@ -117,13 +119,13 @@ impl BatchReplies {
     /// Returns the replies for a unary call. If no command was accepted, the whole call fails, so
     /// that the client learns when to retry. A batch with only invalid items does not fail: a retry
     /// would not help.
-    pub(crate) fn for_call(self) -> Result<Vec<ItemReply>, Status> {
+    pub(crate) fn into_call_replies(self) -> Result<Vec<ItemReply>, Status> {
         self.refusal.map_or(Ok(self.replies), Err)
     }
 
     /// Returns the replies for a request on a stream, where items can fail but the request as a
     /// whole cannot.
-    pub(crate) fn for_stream(self) -> Vec<ItemReply> {
+    pub(crate) fn into_stream_replies(self) -> Vec<ItemReply> {
         self.replies
     }
 }
@@ -136,7 +138,7 @@ pub(crate) async fn propose_items<I, R>(
     result: impl Fn(ItemReply) -> R,
 ) -> Result<Vec<R>, Status> {
     let batch = BatchProposal::propose(node, items.into_iter().map(command));
-    Ok(batch.replies().await.for_call()?.into_iter().map(result).collect())
+    Ok(batch.replies().await.into_call_replies()?.into_iter().map(result).collect())
 }
 
 /// Extracts the item's status from an error or from `Reply::Done`. Any other reply is unexpected

@@ -49,8 +49,8 @@ pub struct StoreConfig {
     pub logins_per_second: u32,
     /// Bytes of log that a shard writes between two checkpoints. Default 64 MiB; 1 MiB to 16 GiB.
     pub checkpoint_bytes: u64,
-    /// If the log is larger than this, a checkpoint is made of the shard that still needs the
-    /// oldest segment. Default 1 GiB; 16 MiB to 1 TiB.
+    /// If the log grows beyond this size, the shard that still needs the oldest segment writes a
+    /// checkpoint. Default 1 GiB; 16 MiB to 1 TiB.
     pub log_bytes_max: u64,
     /// The size of a log segment. Default 64 MiB; 4 MiB to 256 MiB.
     pub segment_bytes: u64,
@@ -64,8 +64,8 @@ pub struct StoreConfig {
 }
 
 /// Limits of mailboxes, devices, duplicate detection and proposals. `waiting_items_max` and
-/// `waiting_bytes_max` apply to this node only. The others are replicated state: after a restart
-/// with other values, the leader of each shard proposes the new values.
+/// `waiting_bytes_max` apply to this node only. The other limits are replicated state. After a
+/// restart with changed values, each shard's leader proposes them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LimitsConfig {
@@ -79,7 +79,7 @@ pub struct LimitsConfig {
     pub ttl_ms_max: u64,
     /// How far back a shard detects duplicate message ids, in ms of log time. Default 10 minutes.
     pub dedup_horizon_ms: u64,
-    /// Message ids that a shard keeps to detect duplicates. Default 1,000,000; 1,000 to
+    /// How many message ids a shard keeps to detect duplicates. Default 1,000,000; 1,000 to
     /// 100,000,000.
     pub dedup_ids_max: u32,
     /// Drop the oldest messages of a full mailbox to make room, although they were already reported

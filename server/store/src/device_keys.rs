@@ -43,7 +43,7 @@ impl StoreNode {
             let keys = keys.encode_to_vec().into();
             Command::PublishKeys(PublishKeys { device, one_time_keys, keys })
         });
-        let list = request.device_list.map(|list| set_device_list(user, list));
+        let list = request.device_list.map(|list| build_device_list_command(user, list));
         let commands = keys.into_iter().chain(list).collect();
         let replies = propose_items(&self.raft_node, commands, Ok, identity).await?;
         let status = replies.iter().map(status_of).find(|status| *status != ItemStatus::Ok);
@@ -74,7 +74,7 @@ impl StoreNode {
             let replies = propose_items(&self.raft_node, items, command, identity).await?;
             let mut replaced = Vec::new();
             for (number, reply) in devices.iter().zip(replies) {
-                match self.claimed_key(device(*number), reply).await? {
+                match self.read_claimed_key(device(*number), reply).await? {
                     Some(result) => drop(results.insert(*number, result)),
                     None => replaced.push(*number),
                 }
@@ -95,7 +95,7 @@ impl StoreNode {
 
     /// Reads the key that `reply` assigned to the caller. Returns `None` if the device has
     /// published new keys since; the caller must then claim again.
-    async fn claimed_key(
+    async fn read_claimed_key(
         &self,
         device: DeviceId,
         reply: ItemReply,
@@ -131,13 +131,13 @@ impl StoreNode {
         Ok(Some((ItemStatus::Ok, key)))
     }
 
-    pub(crate) async fn devices(
+    pub(crate) async fn read_device_list(
         &self,
         request: v1::DevicesRequest,
     ) -> Result<v1::DevicesResponse, Status> {
         let group = self.replica_for_user(&request.user)?;
         let barrier = group.barrier(switchboard_raft::Consistency::Lease).await;
-        barrier.map_err(|error| errors::barrier(&error))?;
+        barrier.map_err(|error| errors::from_barrier_error(&error))?;
         let list = group.shard().device_list(&request.user);
         let message = |(version, signed)| v1::DeviceList { version, signed, previous_version: 0 };
         let device_list = list.map(message);
@@ -150,7 +150,7 @@ impl StoreNode {
     ) -> Result<v1::RemoveDeviceResponse, Status> {
         let device = convert::device_id(request.device.clone());
         let list = request.device_list.unwrap_or_default();
-        let command = vec![set_device_list(device.user.clone(), list)];
+        let command = vec![build_device_list_command(device.user.clone(), list)];
         let replies =
             propose_items(&self.raft_node, command, Ok, |reply| status_of(&reply)).await?;
         let mut status = replies.first().copied().unwrap_or(ItemStatus::Unavailable);
@@ -187,7 +187,7 @@ fn is_ok(status: switchboard_engine::CommandStatus) -> bool {
     status == switchboard_engine::CommandStatus::Ok
 }
 
-fn set_device_list(user: Bytes, list: v1::DeviceList) -> Command {
+fn build_device_list_command(user: Bytes, list: v1::DeviceList) -> Command {
     let v1::DeviceList { version, signed: list, previous_version } = list;
     Command::SetDeviceList(SetDeviceList { user, previous_version, version, list })
 }

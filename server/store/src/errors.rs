@@ -33,7 +33,7 @@ fn status(code: Code, reason: &str, message: String, retry_after: Option<Duratio
 // Requests
 
 /// The request as a whole violates an API limit.
-pub(crate) fn invalid(fault: &ValidationError) -> Status {
+pub(crate) fn invalid_request(fault: &ValidationError) -> Status {
     status(Code::InvalidArgument, fault.reason(), fault.to_string(), None)
 }
 
@@ -100,7 +100,7 @@ pub(crate) fn overloaded(error: Overloaded) -> Status {
     status(Code::ResourceExhausted, "OVERLOADED", error.to_string(), retry_after)
 }
 
-pub(crate) fn proposal(error: &ProposeError) -> Status {
+pub(crate) fn from_propose_error(error: &ProposeError) -> Status {
     let message = error.to_string();
     match error {
         ProposeError::NotLeader { .. } => {
@@ -117,7 +117,7 @@ pub(crate) fn proposal(error: &ProposeError) -> Status {
 }
 
 /// The read barrier failed, so the read cannot have the requested consistency.
-pub(crate) fn barrier(error: &BarrierError) -> Status {
+pub(crate) fn from_barrier_error(error: &BarrierError) -> Status {
     let message = error.to_string();
     match error {
         BarrierError::NotLeader { .. } => {
@@ -193,9 +193,9 @@ pub(crate) fn item_status(applied: CommandStatus) -> ItemStatus {
     }
 }
 
-/// The status of the item at `index` of a proposal that failed. If one item caused the failure,
-/// that item gets the status of its error. All other items get `Unavailable`.
-pub(crate) fn failed_item(error: &ProposeError, index: usize) -> ItemStatus {
+/// Returns the status for item `index` of a failed proposal. If one item caused the failure, that
+/// item gets the status of its error. All other items get `Unavailable`.
+pub(crate) fn failed_item_status(error: &ProposeError, index: usize) -> ItemStatus {
     match error {
         ProposeError::Refused { index: refused, status } if *refused == index => {
             item_status(*status)
@@ -209,7 +209,7 @@ pub(crate) fn failed_item(error: &ProposeError, index: usize) -> ItemStatus {
 
 // Other nodes
 
-/// The shard has no known leader, or this node got a request for the leader but is not the leader.
+/// The shard has no known leader, or this node got a request that only the leader can answer.
 pub(crate) fn no_leader(shard: u32) -> Status {
     let message = format!("this node knows no leader of shard {shard}");
     status(Code::Unavailable, "NOT_LEADER", message, Some(RETRY_AFTER))
@@ -232,12 +232,12 @@ pub(crate) fn peer_lost(node: u64) -> Status {
 }
 
 /// Converts the error that another node returned for a forwarded request.
-pub(crate) fn forwarded(error: ForwardedError) -> Status {
+pub(crate) fn from_forwarded_error(error: ForwardedError) -> Status {
     Status::with_details(Code::from_i32(error.code), error.message, error.details)
 }
 
 /// The handshake between two nodes failed. `reason` comes from `HandshakeError::reason`.
-pub(crate) fn handshake(reason: &str, error: &dyn std::error::Error) -> Status {
+pub(crate) fn from_handshake_error(reason: &str, error: &dyn std::error::Error) -> Status {
     status(Code::FailedPrecondition, reason, error.to_string(), None)
 }
 
@@ -248,7 +248,7 @@ pub(crate) fn invalid_peer_message(error: &dyn std::error::Error) -> Status {
 
 // Cluster membership
 
-pub(crate) fn membership_file(error: &dyn std::error::Error) -> Status {
+pub(crate) fn from_membership_file_error(error: &dyn std::error::Error) -> Status {
     tracing::error!(%error, "cannot save the members of the cluster");
     status(Code::Internal, "INTERNAL", error.to_string(), None)
 }
@@ -259,7 +259,7 @@ pub(crate) fn member_unreachable(node: u64, address: &str) -> Status {
 }
 
 /// The node at `address` has an unexpected id or a different protocol version.
-pub(crate) fn other_node(node: u64, address: &str, found: u64) -> Status {
+pub(crate) fn unexpected_node(node: u64, address: &str, found: u64) -> Status {
     let message = format!(
         "expected node {node} at {address}, found node {found}, or a node of an incompatible \
          version"
@@ -278,7 +278,7 @@ pub(crate) fn invalid_members(node: u64) -> Status {
     status(Code::InvalidArgument, "PEERS", message, None)
 }
 
-pub(crate) fn bootstrap(error: &ClusterBootstrapError) -> Status {
+pub(crate) fn from_bootstrap_error(error: &ClusterBootstrapError) -> Status {
     let message = match error {
         // No retry is suggested for these errors, because it would fail the same way.
         ClusterBootstrapError::Node(
@@ -300,7 +300,7 @@ pub(crate) fn bootstrapped_elsewhere(node_id: u64) -> Status {
     status(Code::FailedPrecondition, "BEGUN_ELSEWHERE", message, None)
 }
 
-pub(crate) fn upgrade(error: &UpgradeError) -> Status {
+pub(crate) fn from_upgrade_error(error: &UpgradeError) -> Status {
     let (code, reason) = match error {
         UpgradeError::Unresponsive { .. } => (Code::Unavailable, "NODE_UNREACHABLE"),
         UpgradeError::Unreadable { .. } => (Code::FailedPrecondition, "FORMAT_NOT_READ"),
@@ -312,7 +312,7 @@ pub(crate) fn upgrade(error: &UpgradeError) -> Status {
 // Placement
 
 /// A change of placement is not possible. The message says why and what to do.
-pub(crate) fn placement(reason: &str, message: String) -> Status {
+pub(crate) fn placement_refused(reason: &str, message: String) -> Status {
     status(Code::FailedPrecondition, reason, message, None)
 }
 
@@ -324,7 +324,7 @@ pub(crate) fn outdated_plan(planned_for: u64) -> Status {
     status(Code::FailedPrecondition, "PLACEMENT_MOVED_ON", message, None)
 }
 
-pub(crate) fn transfer(error: &TransferError) -> Status {
+pub(crate) fn from_transfer_error(error: &TransferError) -> Status {
     let message = error.to_string();
     match error {
         TransferError::NotLeader { .. } => {
@@ -356,7 +356,7 @@ pub(crate) fn unknown_scope(scope: &str) -> Status {
     status(Code::InvalidArgument, "UNKNOWN_SCOPE", message, None)
 }
 
-pub(crate) fn key_hash_length(length: usize) -> Status {
+pub(crate) fn invalid_key_hash_length(length: usize) -> Status {
     let message = format!("`sha256` has {length} bytes: must have 32, or none for a new key");
     status(Code::InvalidArgument, "KEY_HASH_LENGTH", message, None)
 }
@@ -384,13 +384,13 @@ pub(crate) fn backup_in_progress() -> Status {
     status(Code::ResourceExhausted, "BACKUP_UNDER_WAY", message.to_owned(), None)
 }
 
-pub(crate) fn not_backed_up(group: u32, error: &std::io::Error) -> Status {
+pub(crate) fn backup_failed(group: u32, error: &std::io::Error) -> Status {
     let message = format!("group {group} was not backed up: {error}");
     status(Code::Aborted, "NOT_BACKED_UP", message, None)
 }
 
-/// This node's replica has not applied the read point of its group in time.
-pub(crate) fn behind(group: u32, error: &WaitError) -> Status {
+/// This node's replica has not caught up with the group's leader in time.
+pub(crate) fn replica_behind(group: u32, error: &WaitError) -> Status {
     let message = format!("this replica of group {group} is behind: {error}; ask another node");
     status(Code::Unavailable, "BEHIND", message, Some(RETRY_AFTER))
 }
@@ -400,7 +400,7 @@ pub(crate) fn probe_in_progress(node: u64) -> Status {
     status(Code::ResourceExhausted, "PROBE_UNDER_WAY", message, None)
 }
 
-pub(crate) fn not_probed(node: u64, error: &std::io::Error) -> Status {
+pub(crate) fn probe_failed(node: u64, error: &std::io::Error) -> Status {
     let message = format!("cannot measure the disk of node {node}: {error}");
     status(Code::Internal, "NOT_PROBED", message, None)
 }

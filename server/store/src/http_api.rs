@@ -33,7 +33,7 @@ use tokio::{sync::Semaphore, time::timeout};
 
 use self::{
     chat_processes::ChatProcesses, problem::ProblemDetails, request::ApiRequest,
-    wrong_keys::WrongKeys,
+    wrong_keys::WrongKeyCounter,
 };
 use crate::{
     api_keys::{Scope, ValidApiKey},
@@ -91,7 +91,7 @@ static ROUTES: [Route; 5] = [
 struct HttpApi {
     store: Arc<StoreNode>,
     chats: ChatProcesses,
-    wrong_keys: WrongKeys,
+    wrong_keys: WrongKeyCounter,
     permits: Semaphore,
 }
 
@@ -100,7 +100,7 @@ pub(crate) fn router(store: Arc<StoreNode>) -> Router {
     let api = Arc::new(HttpApi {
         store,
         chats: ChatProcesses::default(),
-        wrong_keys: WrongKeys::default(),
+        wrong_keys: WrongKeyCounter::default(),
         permits: Semaphore::new(limits::API_REQUESTS_MAX),
     });
     let openapi = async || ([(header::CONTENT_TYPE, "application/json")], OPENAPI);
@@ -170,7 +170,7 @@ impl HttpApi {
     }
 }
 
-/// Reads a body to its end, even if it is too large. Otherwise a client that is still sending might
+/// Reads a body to its end, even if it is too large, because a client that is still sending might
 /// not see the answer.
 async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, ProblemDetails> {
     let mut chunks = body.into_data_stream();

@@ -39,7 +39,7 @@ pub const LEADERLESS_MAX: Duration = Duration::from_secs(3);
 pub const LOG_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Time for calls in flight to complete during a shutdown.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a stopped node checks whether its data directory is released.
+/// How often a stopping node checks whether its data directory can be opened again.
 pub const RELEASE_CHECK_INTERVAL: Duration = Duration::from_millis(2);
 /// How often gauges are updated.
 pub const GAUGE_INTERVAL: Duration = Duration::from_secs(5);
@@ -68,14 +68,13 @@ pub const LOGINS_MIN_PER_S: u32 = 500;
 pub const SWEEP_SESSIONS_MAX: u32 = 128;
 /// Pause between two sweep commands, so that sweeping does not slow down requests.
 pub const SWEEP_PAUSE: Duration = Duration::from_millis(5);
-/// How often a node checks for sessions to sweep in shards that it has begun to lead.
+/// How often a node checks its newly led shards for sessions of ended incarnations.
 pub const SWEEP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How many times a call tries to claim a key. An attempt fails if the device publishes other keys
 /// meanwhile.
 pub const KEY_CLAIM_ATTEMPTS_MAX: usize = 3;
 /// How often a leader looks for sessions whose login was revoked. After a revocation, the leader
-/// looks at once. The interval matters for a new leader, which continues the work of the previous
-/// one.
+/// looks at once. So the interval matters only when a new leader takes over unfinished revocations.
 pub const REVOCATION_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout for a notice to a gateway, for example about connections that it has to close.
 pub const GATEWAY_NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -83,7 +82,7 @@ pub const GATEWAY_NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 pub const REVOCATION_NOTICES_MAX: usize = 1_024;
 /// How long a gateway has to release a session after closing its revoked connection.
 pub const REVOCATION_RELEASE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Pause before a gateway that did not close its revoked connections is asked again.
+/// Pause before the store asks a gateway again to close its revoked connections.
 pub const REVOCATION_RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// How long a call waits for the end of revoked sessions.
 pub const REVOCATION_WAIT_MAX: Duration = Duration::from_secs(5);
@@ -91,7 +90,7 @@ pub const REVOCATION_WAIT_MAX: Duration = Duration::from_secs(5);
 pub const REVOCATION_WAIT_PAUSE: Duration = Duration::from_millis(5);
 /// Maximum number of session events retained for watchers that lag or resume after reconnecting.
 pub const SESSION_EVENTS_MAX: usize = 64 * 1024;
-/// Maximum number of events copied from the event log for a watcher at a time.
+/// Maximum number of events that a watcher reads from the event log at a time.
 pub const WATCH_BATCH_MAX: usize = 256;
 /// Pause before a node subscribes again to the session events of a shard.
 pub const EVENTS_RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -131,8 +130,8 @@ pub const API_ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
 pub const API_REPEAT_MAX: Duration = Duration::from_secs(9);
 /// How long a chat process may take to store a message, before another one is used.
 pub const ROUTE_TIMEOUT: Duration = Duration::from_secs(4);
-/// Maximum number of requests per second that get a detailed error for an invalid API key. Further
-/// ones are told only that there are too many.
+/// Only this many requests with an invalid API key get a detailed error each second. The rest get
+/// an error that says that there were too many wrong keys.
 pub const WRONG_KEYS_PER_S: u32 = 10;
 
 // Connections between nodes
@@ -169,10 +168,10 @@ pub const MOVE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum number of concurrent moves in the whole cluster. Each move reads a shard on one node and
 /// writes it on another.
 pub const MOVES_AT_ONCE_MAX: usize = 4;
-/// Maximum lag, in entries, of a learner that may be promoted to voter. Roughly the number of
-/// entries in flight.
+/// A learner may become a voter once it lags by at most this many entries. That is roughly the
+/// number of entries in flight.
 pub const CATCH_UP_ENTRIES_MAX: u64 = 64;
-/// Maximum lag, in entries, of a replica that may take over leadership during a move.
+/// During a move, a replica may take over leadership if it lags by at most this many entries.
 pub const HAND_OVER_ENTRIES_MAX: u64 = switchboard_raft::limits::BALANCE_ENTRIES_BEHIND_MAX;
 /// A move without progress for this time is reported as stalled.
 pub const MOVE_STALLED_AFTER: Duration = Duration::from_secs(10);
@@ -193,8 +192,8 @@ pub const BACKUPS_MAX: usize = 1;
 pub const BACKUP_CHUNK_BYTES: usize = 256 << 10;
 /// Maximum number of backup chunks buffered ahead of the client.
 pub const BACKUP_CHUNKS_AHEAD_MAX: usize = 4;
-/// A backup whose client reads nothing for this time is aborted, because no checkpoint of a shard
-/// can be made while it is exported.
+/// A backup is aborted if its client reads nothing for this time, because a running export blocks
+/// the shard's checkpoints.
 pub const BACKUP_STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of concurrent probes on one node. Two would distort each other's results.
 pub const PROBES_MAX: usize = 1;

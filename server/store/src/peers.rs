@@ -8,9 +8,9 @@
 //! ```
 //! Each node keeps three connections to every other node, each with one stream. One is for Raft
 //! entries, one for Raft's heartbeats, votes and other urgent calls, and one for forwarded
-//! requests. So neither entries nor a large request nor a snapshot delays a heartbeat, however slow
-//! the network is. A node sends only to nodes in its [membership](membership::Membership), and only
-//! if they still have the disk with which they joined.
+//! requests. So even on a slow network, a heartbeat never waits behind entries, a large request or
+//! a snapshot. A node sends only to nodes in its [membership](membership::Membership), and only if
+//! they still have the disk with which they joined.
 
 pub(crate) mod handshake;
 mod link;
@@ -74,7 +74,7 @@ pub(crate) struct PeerNodes {
     saving: tokio::sync::Mutex<()>,
 }
 
-/// Bytes sent of each snapshot in flight, by destination and group.
+/// How many bytes of each snapshot in flight have been sent, by destination and group.
 type SnapshotsInFlight = Arc<Mutex<BTreeMap<(NodeId, GroupId), u64>>>;
 
 /// When dropped, removes a snapshot from [`SnapshotsInFlight`].
@@ -180,8 +180,13 @@ impl PeerNodes {
         });
         for member in membership.members.iter().filter(|member| member.node_id != self.node_id) {
             table.links.entry(member.node_id).or_insert_with(|| {
-                let hello =
-                    handshake::hello(&membership, self.node_id, disk_id, self.formats, member);
+                let hello = handshake::build_hello(
+                    &membership,
+                    self.node_id,
+                    disk_id,
+                    self.formats,
+                    member,
+                );
                 let stop = self.stop.child_token();
                 let target = PeerTarget {
                     address: member.address.clone(),
@@ -228,7 +233,7 @@ impl PeerNodes {
     }
 
     /// Bytes sent so far of a snapshot in flight; 0 if there is none.
-    pub(crate) fn snapshot_bytes(&self, to: NodeId, group: GroupId) -> u64 {
+    pub(crate) fn snapshot_bytes_sent(&self, to: NodeId, group: GroupId) -> u64 {
         self.snapshots_in_flight.lock().get(&(to, group)).copied().unwrap_or(0)
     }
 
@@ -267,7 +272,9 @@ impl PeerNodes {
                 Ok(Some(peer_answer::Answer::Forwarded(v1::ForwardedAnswer {
                     answer: Some(answer),
                 }))) => match answer {
-                    forwarded_answer::Answer::Error(error) => Err(errors::forwarded(error)),
+                    forwarded_answer::Answer::Error(error) => {
+                        Err(errors::from_forwarded_error(error))
+                    }
                     answer => Ok(answer),
                 },
                 Ok(Some(_)) => Err(errors::peer_unreachable(to)),

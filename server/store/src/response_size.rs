@@ -1,5 +1,5 @@
-//! Keeps responses that grow with the cluster below the default message size limit of gRPC clients.
-//! Only clusters with tens of thousands of replicas or processes reach this limit.
+//! Some responses grow with the cluster. This module keeps them below the default size limit of
+//! gRPC clients. Only clusters with tens of thousands of replicas or processes reach this limit.
 
 use std::cmp::Reverse;
 
@@ -10,12 +10,12 @@ use switchboard_api::{limits::RESPONSE_BYTES_MAX, v1};
 const OTHER_FIELDS_BYTES: usize = 64;
 /// Protobuf overhead per list item: the tag and the length prefix. The length takes two bytes,
 /// because an item has less than 16 KiB.
-const ITEM_HEAD_BYTES: usize = 3;
+const ITEM_OVERHEAD_BYTES: usize = 3;
 
 /// Removes processes from the list until it fits into a response, beginning with the process that
 /// ended earliest. Returns the number of removed processes.
 pub(crate) fn fit_processes(processes: &mut Vec<v1::GatewayInfo>) -> u32 {
-    let bytes = |process: &v1::GatewayInfo| process.encoded_len() + ITEM_HEAD_BYTES;
+    let bytes = |process: &v1::GatewayInfo| process.encoded_len() + ITEM_OVERHEAD_BYTES;
     let mut room = RESPONSE_BYTES_MAX - OTHER_FIELDS_BYTES;
     if processes.iter().map(bytes).sum::<usize>() <= room {
         return 0;

@@ -66,8 +66,8 @@ pub enum StoreStartError {
 }
 
 impl StoreStartError {
-    /// Whether the configuration, or the content of a file that it names, must be corrected before
-    /// another start. A missing file does not count, because it may be mounted later.
+    /// Whether an operator must correct a setting or the content of a file before a restart. A
+    /// missing file does not count, because it may be mounted later.
     #[must_use]
     pub fn is_configuration_error(&self) -> bool {
         matches!(self, Self::Credentials(error) if error.is_configuration_error())
@@ -170,7 +170,7 @@ pub async fn start_with(
     let grpc_server =
         grpc::build_server(&store, &readiness, accepted).map_err(|error| serve_error(&error))?;
     let grpc = tokio::spawn(grpc_server.serve(grpc_listener, store.shutdown.token()));
-    store.shutdown.spawn(readiness::update(store.clone(), readiness.clone()));
+    store.shutdown.spawn(readiness::keep_up_to_date(store.clone(), readiness.clone()));
     let addresses = vec![("store-grpc", grpc_address), ("store-http", http_address)];
     Ok(StoreServer { addresses, store, readiness, grpc })
 }
@@ -229,8 +229,8 @@ fn status_pages(store: Arc<StoreNode>) -> Router {
     Router::new().route("/", get(page))
 }
 
-/// Resolves when the log has failed. The groups notice a failed log only when they append, which an
-/// idle node or a node with a full disk does not do.
+/// Resolves when the log has failed. The log is polled, because the groups notice a failure only
+/// when they append. They do not append while the node is idle or its disk is full.
 async fn wait_for_log_failure(node: &Node) {
     while !node.log().stats().closed {
         tokio::time::sleep(limits::LOG_CHECK_INTERVAL).await;
@@ -246,7 +246,7 @@ impl StoreServer {
 
     /// Resolves when this node belongs to a cluster in which every shard has a leader.
     pub async fn ready(&self) {
-        readiness::wait(&self.store).await;
+        readiness::wait_until_ready(&self.store).await;
     }
 
     /// Resolves when the store cannot continue, for example because its disk failed.

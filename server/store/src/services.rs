@@ -54,5 +54,5 @@ impl StoreApi {
 fn check_batch(request: &impl Message, items: usize) -> Result<(), Status> {
     validate::items(items)
         .and_then(|()| validate::request_bytes(request.encoded_len()))
-        .map_err(|fault| errors::invalid(&fault))
+        .map_err(|fault| errors::invalid_request(&fault))
 }

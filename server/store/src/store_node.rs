@@ -111,7 +111,7 @@ impl StoreNode {
 /// Proposes a command to a group and returns its reply.
 pub(crate) async fn propose(group: &Group, command: Command) -> Result<Reply, Status> {
     let proposed = group.propose(vec![command]).map_err(errors::overloaded)?;
-    let replies = proposed.await.map_err(|error| errors::proposal(&error))?;
+    let replies = proposed.await.map_err(|error| errors::from_propose_error(&error))?;
     replies.into_iter().next().ok_or_else(|| errors::internal("no reply".to_owned()))
 }
 

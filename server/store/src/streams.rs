@@ -18,6 +18,6 @@ pub(crate) async fn end_with_error<T>(responses: &StreamSender<T>, error: Status
 }
 
 /// Ends a stream because this node shuts down.
-pub(crate) async fn end_by_shutdown<T>(responses: &StreamSender<T>) {
+pub(crate) async fn end_with_shutdown_error<T>(responses: &StreamSender<T>) {
     end_with_error(responses, errors::shutting_down()).await;
 }

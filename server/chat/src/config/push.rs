@@ -34,8 +34,8 @@ pub struct PushConfig {
     pub ca_file: Option<PathBuf>,
     /// The minimum time between two wake-ups of a device, ms; 100 to 86,400,000.
     pub interval_ms: u64,
-    /// The maximum number of devices that wait for a wake-up, or had one within `interval_ms`.
-    /// Further wake-ups are dropped and counted.
+    /// The maximum number of tracked devices. A device is tracked while it waits for a wake-up, and
+    /// for `interval_ms` after it. Further wake-ups are dropped and counted.
     pub devices_max: usize,
     /// The maximum number of attempts for a request to the webhook; 1 to 20. After the last
     /// attempt, the devices are looked up again, and a new request is sent for the devices that
@@ -163,24 +163,27 @@ pub(super) fn check_webhook(
 mod tests {
     use super::*;
 
-    fn faults(config: &PushConfig, insecure: bool) -> String {
+    fn describe_faults(config: &PushConfig, insecure: bool) -> String {
         let mut faults = Faults::default();
         config.validate(insecure, &mut faults);
         faults.to_string()
     }
 
-    fn with_webhook(webhook: &str) -> PushConfig {
+    fn config_with_webhook(webhook: &str) -> PushConfig {
         let webhook_secret_file = Some(PathBuf::from("secret"));
         PushConfig { webhook: Some(webhook.into()), webhook_secret_file, ..PushConfig::default() }
     }
 
     #[test]
     fn a_webhook_on_another_machine_needs_https() {
-        assert_eq!(faults(&with_webhook("https://push.example.org/wake"), false), "");
-        assert_eq!(faults(&with_webhook("http://127.0.0.1:8080/wake"), false), "");
-        assert_eq!(faults(&with_webhook("http://push.example.org/wake"), true), "");
+        assert_eq!(
+            describe_faults(&config_with_webhook("https://push.example.org/wake"), false),
+            ""
+        );
+        assert_eq!(describe_faults(&config_with_webhook("http://127.0.0.1:8080/wake"), false), "");
+        assert_eq!(describe_faults(&config_with_webhook("http://push.example.org/wake"), true), "");
         for url in ["http://push.example.org/wake", "push.example.org", "ftp://a/b", ""] {
-            let text = faults(&with_webhook(url), false);
+            let text = describe_faults(&config_with_webhook(url), false);
             assert!(text.contains("`push.webhook` must be an https:// URL, or http://"), "{text}");
         }
     }
@@ -189,7 +192,7 @@ mod tests {
     fn a_push_service_is_a_host_with_or_without_a_port() {
         let faults_of = |host: &str| {
             let web_push_hosts = vec![host.to_owned()];
-            faults(&PushConfig { web_push_hosts, ..PushConfig::default() }, false)
+            describe_faults(&PushConfig { web_push_hosts, ..PushConfig::default() }, false)
         };
         for host in ["push.example.org", "localhost:8443", "push*.example.org", "*.push.apple.com"]
         {
@@ -214,7 +217,10 @@ mod tests {
         let faults_of = |subject: &str| {
             let vapid_key_file = Some("key.pem".into());
             let vapid_subject = subject.to_owned();
-            faults(&PushConfig { vapid_key_file, vapid_subject, ..PushConfig::default() }, false)
+            describe_faults(
+                &PushConfig { vapid_key_file, vapid_subject, ..PushConfig::default() },
+                false,
+            )
         };
         for subject in ["mailto:ops@example.org", "https://example.org", "https://example.org/a"] {
             assert_eq!(faults_of(subject), "", "{subject}");
@@ -242,7 +248,7 @@ mod tests {
             interval_ms: 1,
             ..PushConfig::default()
         };
-        let text = faults(&config, false);
+        let text = describe_faults(&config, false);
         let keys = ["webhook_secret_file", "vapid_subject", "web_push_hosts", "interval_ms"];
         for key in keys {
             assert!(text.contains(&format!("`push.{key}`")), "{key} in {text}");

@@ -70,11 +70,11 @@ mod tests {
         }
     }
 
-    fn stored(device: u32, seq: u64, status: ItemStatus) -> Stored {
+    fn stored_for_device(device: u32, seq: u64, status: ItemStatus) -> Stored {
         Stored { device, seq, prev_seq: seq - 1, status: status.into() }
     }
 
-    fn result(status: ItemStatus, stored: Vec<Stored>) -> enqueue_response::Result {
+    fn enqueue_result(status: ItemStatus, stored: Vec<Stored>) -> enqueue_response::Result {
         enqueue_response::Result {
             status: status.into(),
             stored,
@@ -84,7 +84,7 @@ mod tests {
         }
     }
 
-    fn item() -> enqueue_request::Item {
+    fn enqueue_item() -> enqueue_request::Item {
         enqueue_request::Item {
             message_id: Bytes::from_static(&[1; 16]),
             body: Bytes::from_static(b"hello"),
@@ -94,15 +94,15 @@ mod tests {
 
     #[test]
     fn each_session_gets_its_own_seq_unless_the_mailbox_refused_the_message() {
-        let result = result(
+        let result = enqueue_result(
             ItemStatus::Ok,
             vec![
-                stored(2, 20, ItemStatus::Ok),
-                stored(1, 10, ItemStatus::Ok),
-                stored(3, 30, ItemStatus::MailboxFull),
+                stored_for_device(2, 20, ItemStatus::Ok),
+                stored_for_device(1, 10, ItemStatus::Ok),
+                stored_for_device(3, 30, ItemStatus::MailboxFull),
             ],
         );
-        let item = item();
+        let item = enqueue_item();
         let pushes: Vec<_> = make_pushes(&item, &result).collect();
         assert_eq!(pushes.len(), 2);
         let (gateway, push) = &pushes[0];
@@ -116,8 +116,11 @@ mod tests {
 
     #[test]
     fn a_duplicate_makes_the_gateway_fetch() {
-        let result = result(ItemStatus::Duplicate, vec![stored(1, 10, ItemStatus::Duplicate)]);
-        let item = item();
+        let result = enqueue_result(
+            ItemStatus::Duplicate,
+            vec![stored_for_device(1, 10, ItemStatus::Duplicate)],
+        );
+        let item = enqueue_item();
         let pushes: Vec<_> = make_pushes(&item, &result).collect();
         assert_eq!(pushes.len(), 1);
         let message = pushes[0].1.message.as_ref().unwrap();
@@ -126,8 +129,14 @@ mod tests {
 
     #[test]
     fn acknowledged_messages_are_not_pushed() {
-        let item = item();
-        assert_eq!(make_pushes(&item, &result(ItemStatus::Duplicate, Vec::new())).count(), 0);
-        assert_eq!(make_pushes(&item, &result(ItemStatus::Unavailable, Vec::new())).count(), 0);
+        let item = enqueue_item();
+        assert_eq!(
+            make_pushes(&item, &enqueue_result(ItemStatus::Duplicate, Vec::new())).count(),
+            0
+        );
+        assert_eq!(
+            make_pushes(&item, &enqueue_result(ItemStatus::Unavailable, Vec::new())).count(),
+            0
+        );
     }
 }

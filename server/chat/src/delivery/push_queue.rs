@@ -32,7 +32,8 @@ pub(super) struct PushQueue {
     /// Whether the queue records the devices of pushes. It does so only if wake-ups are configured.
     tracks_devices: bool,
     /// The unanswered requests by id, each with the devices of its pushes. `None` stands for a push
-    /// that wakes up no device, such as a receipt. The lists are empty unless `tracks_devices`.
+    /// that wakes up no device, such as a receipt. The lists are empty if `tracks_devices` is
+    /// false.
     in_flight: HashMap<u64, Vec<Option<DeviceRef>>>,
     /// The devices for which the gateway has accepted a message, and the time of acceptance. The
     /// oldest come first.
@@ -59,8 +60,8 @@ impl PushQueue {
         None
     }
 
-    /// Handles the gateway's response to a request. Returns the devices that were pushed a message
-    /// but turned out not to be connected.
+    /// Handles the gateway's response to a request. Returns the devices whose push failed because
+    /// they were not connected.
     pub(super) fn complete(&mut self, response: &DeliverResponse, now: Instant) -> Vec<DeviceRef> {
         let devices = self.in_flight.remove(&response.id).unwrap_or_default();
         let mut disconnected = Vec::new();

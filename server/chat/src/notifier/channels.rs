@@ -81,7 +81,7 @@ pub enum NotifierStartError {
 }
 
 impl NotifierStartError {
-    /// Whether a restart can succeed only after a setting or the content of a file is corrected.
+    /// Whether an operator must correct a setting or the content of a file before a restart.
     pub(crate) fn is_configuration_error(&self) -> bool {
         !matches!(self, Self::Read { .. } | Self::Tls(_))
     }
@@ -141,7 +141,7 @@ pub(super) fn open_channels(
 }
 
 /// Records the outcome of a wake-up in the metrics, and reschedules the wake-up if it failed.
-fn complete(
+fn complete_wake_up(
     schedule: &SharedSchedule,
     metrics: &ChannelMetrics,
     due: DueDevice,
@@ -163,17 +163,17 @@ fn open_webhook(
     let (Some(url), Some(path)) = (&config.webhook, &config.webhook_secret_file) else {
         return Ok(None);
     };
-    webhook_sender("push", url, path, http).map(Some)
+    build_webhook_sender("push", url, path, http).map(Some)
 }
 
 /// Creates the sender of the webhook that is configured in `section`, and reads its secrets.
-pub(super) fn webhook_sender(
+pub(super) fn build_webhook_sender(
     section: &'static str,
     url: &str,
     secret_file: &Path,
     http: HttpSender,
 ) -> Result<WebhookSender, NotifierStartError> {
-    let text = read(&format!("{section}.webhook_secret_file"), secret_file)?;
+    let text = read_configured_file(&format!("{section}.webhook_secret_file"), secret_file)?;
     let secrets = WebhookSecrets::parse(&String::from_utf8_lossy(&text)).map_err(|source| {
         NotifierStartError::Secrets { section, path: secret_file.to_owned(), source }
     })?;
@@ -187,7 +187,7 @@ fn open_web_push(
     http: HttpSender,
 ) -> Result<Option<WebPushSender>, NotifierStartError> {
     let Some(path) = &config.vapid_key_file else { return Ok(None) };
-    let pem = read("push.vapid_key_file", path)?;
+    let pem = read_configured_file("push.vapid_key_file", path)?;
     let vapid = VapidSigner::from_pem(&pem, &config.vapid_subject)
         .map_err(|source| NotifierStartError::VapidKey { path: path.clone(), source })?;
     info!(application_server_key = vapid.public_key(), "Web Push enabled");
@@ -203,9 +203,9 @@ fn start_webhook_queue(
     let send = move |wake_ups: Vec<WebhookWakeUp>| {
         let (sender, schedule) = (sender.clone(), schedule.clone());
         async move {
-            let outcome = sender.send(|id| webhook::body(id, &wake_ups)).await;
+            let outcome = sender.send(|id| webhook::encode_wake_ups(id, &wake_ups)).await;
             for wake_up in wake_ups {
-                complete(&schedule, &schedule.metrics.webhook, wake_up.due, outcome);
+                complete_wake_up(&schedule, &schedule.metrics.webhook, wake_up.due, outcome);
             }
         }
     };
@@ -227,7 +227,7 @@ fn start_web_push_queue(
                 if outcome == RequestOutcome::Gone {
                     forget_push_token(&store, &due, push_token).await;
                 }
-                complete(&schedule, &schedule.metrics.web_push, due, outcome);
+                complete_wake_up(&schedule, &schedule.metrics.web_push, due, outcome);
             }
         }
     };
@@ -244,7 +244,7 @@ async fn forget_push_token(store: &Client, due: &DueDevice, push_token: String) 
     }
 }
 
-fn read(key: &str, path: &Path) -> Result<Vec<u8>, NotifierStartError> {
+fn read_configured_file(key: &str, path: &Path) -> Result<Vec<u8>, NotifierStartError> {
     std::fs::read(path).map_err(|source| NotifierStartError::Read {
         key: key.to_owned(),
         path: path.to_owned(),
@@ -256,7 +256,7 @@ pub(super) fn read_certificates(
     config: &PushConfig,
 ) -> Result<Vec<CertificateDer<'static>>, NotifierStartError> {
     let Some(path) = &config.ca_file else { return Ok(Vec::new()) };
-    let pem = read("push.ca_file", path)?;
+    let pem = read_configured_file("push.ca_file", path)?;
     CertificateDer::pem_slice_iter(&pem)
         .collect::<Result<_, _>>()
         .map_err(|source| NotifierStartError::Certificates { path: path.clone(), source })

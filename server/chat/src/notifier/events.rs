@@ -23,7 +23,7 @@ use uuid::Uuid;
 
 use super::{
     NotifierStartError,
-    channels::{read_certificates, webhook_sender},
+    channels::{build_webhook_sender, read_certificates},
     http_sender::{HttpSender, RequestOutcome, RetryOptions},
     offline_devices,
     webhook::{DeviceJson, WebhookSender},
@@ -163,7 +163,7 @@ fn open_sender(
     let retries = counter!("switchboard_chat_event_retries_total");
     let tls = tls_config(read_certificates(push)?)?;
     let http = HttpSender::new(tls, retry_options, outcome_if_gone, credentials, shutdown, retries);
-    webhook_sender("events", url, secret_file, http)
+    build_webhook_sender("events", url, secret_file, http)
 }
 
 async fn send_events(
@@ -182,7 +182,7 @@ async fn send_events(
                 continue;
             }
         }
-        let outcome = sender.send(|id| body(id, &batch)).await;
+        let outcome = sender.send(|id| encode_events(id, &batch)).await;
         let is_sent = outcome == RequestOutcome::Accepted;
         if !is_sent && throttle.allows_line() {
             warn!(events = batch.len(), "events lost: `events.webhook` has not accepted them");
@@ -193,7 +193,7 @@ async fn send_events(
     }
 }
 
-fn body(id: &str, batch: &[BackEndEvent]) -> Option<Bytes> {
+fn encode_events(id: &str, batch: &[BackEndEvent]) -> Option<Bytes> {
     let events = batch.iter().map(|event| EventJson {
         kind: event.kind,
         device: DeviceJson::from(&event.device),

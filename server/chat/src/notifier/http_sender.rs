@@ -51,7 +51,7 @@ pub(super) struct HttpSender {
     retry_options: RetryOptions,
     /// The outcome of a request that gets the status 404 or 410.
     outcome_if_gone: RequestOutcome,
-    /// The configuration keys that the warning names when a server rejects the credentials.
+    /// The configuration keys of the credentials, for the warning that a server has rejected them.
     credentials: &'static str,
     /// Limits the warnings about a server that refuses the credentials.
     credentials_throttle: LogThrottle,
@@ -133,7 +133,7 @@ impl HttpSender {
         let host = uri.host().unwrap_or_default();
         match self.client.send(request, self.retry_options.timeout, RESPONSE_BYTES_MAX).await {
             Ok(response) => {
-                let result = attempt_result(&response, self.outcome_if_gone);
+                let result = classify_response(&response, self.outcome_if_gone);
                 if !response.status().is_success() {
                     self.log_refusal(host, &response, &result);
                 }
@@ -148,8 +148,8 @@ impl HttpSender {
     }
 
     /// Logs an error response. Its body may contain a user id, so it is logged only at DEBUG level.
-    /// The exception is a rejection of the credentials: that body is not about a user, so the
-    /// warning includes it.
+    /// If the server has rejected the credentials, the body is not about a user and is logged in a
+    /// warning.
     fn log_refusal(
         &self,
         host: &str,
@@ -179,8 +179,12 @@ impl HttpSender {
     }
 }
 
-fn attempt_result<B>(response: &Response<B>, outcome_if_gone: RequestOutcome) -> HttpAttemptResult {
-    let retry = || HttpAttemptResult::Retry(retry_after(response.headers(), SystemTime::now()));
+fn classify_response<B>(
+    response: &Response<B>,
+    outcome_if_gone: RequestOutcome,
+) -> HttpAttemptResult {
+    let retry =
+        || HttpAttemptResult::Retry(parse_retry_after(response.headers(), SystemTime::now()));
     HttpAttemptResult::Final(match response.status() {
         status if status.is_success() => RequestOutcome::Accepted,
         StatusCode::NOT_FOUND | StatusCode::GONE => outcome_if_gone,
@@ -197,7 +201,7 @@ fn attempt_result<B>(response: &Response<B>, outcome_if_gone: RequestOutcome) ->
 
 /// Returns how long the header `Retry-After` asks to wait, at most [`SERVER_RETRY_AFTER_MAX`]. The
 /// header has a number of seconds or a date.
-fn retry_after(headers: &HeaderMap, now: SystemTime) -> Duration {
+fn parse_retry_after(headers: &HeaderMap, now: SystemTime) -> Duration {
     let value = headers.get(header::RETRY_AFTER).and_then(|value| value.to_str().ok());
     let wait = value.and_then(|value| match value.trim().parse() {
         Ok(seconds) => Some(Duration::from_secs(seconds)),
@@ -217,7 +221,7 @@ mod tests {
 
     fn final_outcome(status: u16) -> Option<RequestOutcome> {
         let response = Response::builder().status(status).body(()).unwrap();
-        match attempt_result(&response, RequestOutcome::Gone) {
+        match classify_response(&response, RequestOutcome::Gone) {
             HttpAttemptResult::Final(outcome) => Some(outcome),
             HttpAttemptResult::Retry(_) => None,
         }
@@ -248,13 +252,13 @@ mod tests {
         let after = |value: &str| {
             let mut headers = HeaderMap::new();
             headers.insert(header::RETRY_AFTER, value.parse().unwrap());
-            retry_after(&headers, now)
+            parse_retry_after(&headers, now)
         };
         assert_eq!(after("7"), Duration::from_secs(7));
         assert_eq!(after("99999999"), SERVER_RETRY_AFTER_MAX);
         assert_eq!(after("Fri, 31 Dec 1999 23:59:59 GMT"), Duration::from_secs(59));
         assert_eq!(after("Fri, 31 Dec 1999 23:58:59 GMT"), Duration::ZERO);
         assert_eq!(after("soon"), Duration::ZERO);
-        assert_eq!(retry_after(&HeaderMap::new(), now), Duration::ZERO);
+        assert_eq!(parse_retry_after(&HeaderMap::new(), now), Duration::ZERO);
     }
 }

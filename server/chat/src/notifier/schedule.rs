@@ -127,7 +127,7 @@ impl Schedule {
         ScheduleOutcome::Scheduled
     }
 
-    /// Takes up to `count` devices that are due. Each of them then waits for an interval.
+    /// Takes up to `count` devices that are due. Their next wake-up is at least one interval later.
     pub(super) fn take_due(&mut self, now: Instant, count: usize) -> Vec<DueDevice> {
         self.end_timers(now);
         let count = count.min(self.ready.len());
@@ -152,7 +152,7 @@ impl Schedule {
     }
 
     /// Returns when to call [`Schedule::take_due`] next, if no device is added before.
-    pub(super) fn next_at(&self, now: Instant) -> Option<Instant> {
+    pub(super) fn next_due_at(&self, now: Instant) -> Option<Instant> {
         if !self.ready.is_empty() {
             return Some(now);
         }
@@ -218,7 +218,7 @@ mod tests {
     }
 
     /// Takes the devices that are due, and returns the number and the failure count of each.
-    fn take(schedule: &mut Schedule, now: Instant) -> Vec<(u32, u32)> {
+    fn take_due_devices(schedule: &mut Schedule, now: Instant) -> Vec<(u32, u32)> {
         let due = schedule.take_due(now, 10).into_iter();
         due.map(|due| (due.device.device, due.failures)).collect()
     }
@@ -229,15 +229,17 @@ mod tests {
         let start = Instant::now();
         assert_eq!(schedule.add(device(1)), ScheduleOutcome::Ready);
         assert_eq!(schedule.add(device(1)), ScheduleOutcome::Scheduled);
-        assert_eq!(take(&mut schedule, start), [(1, 0)]);
+        assert_eq!(take_due_devices(&mut schedule, start), [(1, 0)]);
         for second in 1..30 {
             assert_eq!(schedule.add(device(1)), ScheduleOutcome::Scheduled);
-            assert!(take(&mut schedule, start + Duration::from_secs(second)).is_empty());
+            assert!(
+                take_due_devices(&mut schedule, start + Duration::from_secs(second)).is_empty()
+            );
         }
-        assert_eq!(schedule.next_at(start), Some(start + INTERVAL));
-        assert_eq!(take(&mut schedule, start + INTERVAL), [(1, 0)]);
-        assert!(take(&mut schedule, start + 2 * INTERVAL).is_empty());
-        assert_eq!((schedule.len(), schedule.next_at(start)), (0, None));
+        assert_eq!(schedule.next_due_at(start), Some(start + INTERVAL));
+        assert_eq!(take_due_devices(&mut schedule, start + INTERVAL), [(1, 0)]);
+        assert!(take_due_devices(&mut schedule, start + 2 * INTERVAL).is_empty());
+        assert_eq!((schedule.len(), schedule.next_due_at(start)), (0, None));
     }
 
     #[test]
@@ -250,9 +252,9 @@ mod tests {
         assert_eq!(schedule.add(device(2)), ScheduleOutcome::Ready);
         assert_eq!(schedule.add_later(device(3), later), ScheduleOutcome::NoRoom);
         assert_eq!(schedule.add_later(device(2), later), ScheduleOutcome::Scheduled);
-        assert_eq!(take(&mut schedule, start), [(2, 0)]);
-        assert_eq!(schedule.next_at(start), Some(later));
-        assert_eq!(take(&mut schedule, later), [(1, 0)]);
+        assert_eq!(take_due_devices(&mut schedule, start), [(2, 0)]);
+        assert_eq!(schedule.next_due_at(start), Some(later));
+        assert_eq!(take_due_devices(&mut schedule, later), [(1, 0)]);
     }
 
     #[test]
@@ -261,16 +263,16 @@ mod tests {
         let start = Instant::now();
         let second = |n| start + Duration::from_secs(n);
         schedule.add(device(1));
-        assert_eq!(take(&mut schedule, start), [(1, 0)]);
+        assert_eq!(take_due_devices(&mut schedule, start), [(1, 0)]);
         assert_eq!(schedule.retry(device(1), 1, second(2)), ScheduleOutcome::Scheduled);
-        assert!(take(&mut schedule, second(1)).is_empty());
-        assert_eq!(take(&mut schedule, second(2)), [(1, 1)]);
+        assert!(take_due_devices(&mut schedule, second(1)).is_empty());
+        assert_eq!(take_due_devices(&mut schedule, second(2)), [(1, 1)]);
         // The device is removed from the schedule before the second failure is known.
-        assert!(take(&mut schedule, second(40)).is_empty());
+        assert!(take_due_devices(&mut schedule, second(40)).is_empty());
         assert_eq!(schedule.len(), 0);
         assert_eq!(schedule.retry(device(1), 2, second(50)), ScheduleOutcome::Scheduled);
-        assert_eq!(take(&mut schedule, second(50)), [(1, 2)]);
-        assert!(take(&mut schedule, second(100)).is_empty());
+        assert_eq!(take_due_devices(&mut schedule, second(50)), [(1, 2)]);
+        assert!(take_due_devices(&mut schedule, second(100)).is_empty());
         assert_eq!((schedule.len(), schedule.failing), (0, 0));
     }
 
@@ -282,14 +284,14 @@ mod tests {
         for n in 1..=4 {
             assert_eq!(schedule.add(device(n)), ScheduleOutcome::Ready);
         }
-        assert_eq!(take(&mut schedule, start).len(), 4);
+        assert_eq!(take_due_devices(&mut schedule, start).len(), 4);
         let outcomes = (1..=4).map(|n| schedule.retry(device(n), 1, next_day));
         assert_eq!(outcomes.filter(|outcome| *outcome == ScheduleOutcome::NoRoom).count(), 2);
-        assert!(take(&mut schedule, start + INTERVAL).is_empty());
+        assert!(take_due_devices(&mut schedule, start + INTERVAL).is_empty());
         assert_eq!(schedule.add(device(5)), ScheduleOutcome::Ready);
         assert_eq!(schedule.add(device(6)), ScheduleOutcome::Ready);
-        assert_eq!(take(&mut schedule, start + INTERVAL), [(5, 0), (6, 0)]);
-        assert_eq!(take(&mut schedule, next_day), [(1, 1), (2, 1)]);
+        assert_eq!(take_due_devices(&mut schedule, start + INTERVAL), [(5, 0), (6, 0)]);
+        assert_eq!(take_due_devices(&mut schedule, next_day), [(1, 1), (2, 1)]);
     }
 
     #[test]
@@ -299,9 +301,9 @@ mod tests {
         assert_eq!(schedule.add(device(1)), ScheduleOutcome::Ready);
         assert_eq!(schedule.add(device(2)), ScheduleOutcome::Ready);
         assert_eq!(schedule.add(device(3)), ScheduleOutcome::NoRoom);
-        assert_eq!(take(&mut schedule, start), [(1, 0), (2, 0)]);
+        assert_eq!(take_due_devices(&mut schedule, start), [(1, 0), (2, 0)]);
         assert_eq!(schedule.add(device(3)), ScheduleOutcome::NoRoom);
-        assert!(take(&mut schedule, start + INTERVAL).is_empty());
+        assert!(take_due_devices(&mut schedule, start + INTERVAL).is_empty());
         assert_eq!(schedule.add(device(3)), ScheduleOutcome::Ready);
     }
 
@@ -311,10 +313,10 @@ mod tests {
         let start = Instant::now();
         schedule.add(device(1));
         schedule.add(device(2));
-        assert_eq!(take(&mut schedule, start).len(), 2);
+        assert_eq!(take_due_devices(&mut schedule, start).len(), 2);
         schedule.add(device(2));
         schedule.end_all_intervals();
-        assert_eq!(take(&mut schedule, start), [(2, 0)]);
+        assert_eq!(take_due_devices(&mut schedule, start), [(2, 0)]);
     }
 
     #[derive(Debug, Clone)]
@@ -327,7 +329,7 @@ mod tests {
         AdvanceClock(u64),
     }
 
-    fn step() -> impl Strategy<Value = ScheduleStep> {
+    fn arbitrary_step() -> impl Strategy<Value = ScheduleStep> {
         prop_oneof![
             (0..6_u32).prop_map(ScheduleStep::Add),
             (0..6_u32).prop_map(ScheduleStep::AddLater),
@@ -340,7 +342,7 @@ mod tests {
     proptest! {
         #[test]
         fn wake_ups_are_an_interval_apart_and_no_device_is_lost(
-            steps in prop::collection::vec(step(), 0..200),
+            steps in prop::collection::vec(arbitrary_step(), 0..200),
         ) {
             let mut schedule = Schedule::new(INTERVAL, 4);
             let mut now = Instant::now();

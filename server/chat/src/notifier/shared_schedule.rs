@@ -21,8 +21,8 @@ use crate::{
 
 /// A schedule behind a lock, with a signal for the task that sends wake-ups.
 pub(super) struct SharedSchedule {
-    /// Tasks that store messages and tasks that send wake-ups use the schedule. Each holds the lock
-    /// only for a short change.
+    /// Shared by the tasks that store messages and the tasks that send wake-ups. The lock is held
+    /// only briefly.
     schedule: Mutex<Schedule>,
     changed: Notify,
     /// A device that has lost its connection is not woken up within this time, because it may
@@ -99,11 +99,11 @@ impl SharedSchedule {
     pub(super) async fn next_due(&self) -> Vec<DueDevice> {
         loop {
             let now = Instant::now();
-            let (due, next_at, is_shutting_down) = {
+            let (due, next_due_at, is_shutting_down) = {
                 let mut schedule = self.schedule.lock();
                 let due = schedule.take_due(now, LOOKUP_DEVICES_MAX);
                 self.metrics.devices.set(schedule.len() as f64);
-                (due, schedule.next_at(now), self.shutdown.is_cancelled())
+                (due, schedule.next_due_at(now), self.shutdown.is_cancelled())
             };
             if !due.is_empty() || is_shutting_down {
                 return due;
@@ -111,7 +111,7 @@ impl SharedSchedule {
             tokio::select! {
                 () = self.changed.notified() => {}
                 () = self.shutdown.cancelled() => {}
-                () = sleep_until(next_at.unwrap_or(now)), if next_at.is_some() => {}
+                () = sleep_until(next_due_at.unwrap_or(now)), if next_due_at.is_some() => {}
             }
         }
     }

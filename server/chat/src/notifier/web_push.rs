@@ -50,7 +50,7 @@ impl WebPushSender {
         };
         let headers = || {
             let now_s = unix_time_s();
-            self.headers(&subscription.origin, ttl_s(request.expires_at_ms, now_s), now_s)
+            self.headers(&subscription.origin, compute_ttl_s(request.expires_at_ms, now_s), now_s)
         };
         self.http.post(&subscription.endpoint, Bytes::from(body), headers).await
     }
@@ -61,8 +61,8 @@ impl WebPushSender {
         headers.insert(CONTENT_ENCODING, HeaderValue::from_static("aes128gcm"));
         headers.insert(HeaderName::from_static("ttl"), HeaderValue::from(ttl_s));
         headers.insert(HeaderName::from_static("urgency"), HeaderValue::from_static("normal"));
-        // The push service keeps only the last request of a topic, so a device that was switched
-        // off gets one wake-up.
+        // The push service keeps only the latest request with the same `Topic` header. So a device
+        // that was switched off gets only one wake-up.
         headers.insert(HeaderName::from_static("topic"), HeaderValue::from_static("wake-up"));
         let authorization = self.vapid.authorization(origin, now_s)?;
         headers.insert(AUTHORIZATION, HeaderValue::from_str(&authorization).ok()?);
@@ -72,7 +72,7 @@ impl WebPushSender {
 
 /// Returns the `TTL` header value, so that the push service keeps the wake-up until the last
 /// message expires.
-fn ttl_s(expires_at_ms: u64, now_s: u64) -> u64 {
+fn compute_ttl_s(expires_at_ms: u64, now_s: u64) -> u64 {
     match expires_at_ms {
         0 => WEB_PUSH_TTL_DEFAULT_S,
         expires_at_ms => (expires_at_ms / 1_000).saturating_sub(now_s).clamp(1, WEB_PUSH_TTL_MAX_S),
@@ -85,9 +85,9 @@ mod tests {
 
     #[test]
     fn a_wake_up_lives_as_long_as_the_last_message() {
-        assert_eq!(ttl_s(1_090_000, 1_000), 90);
-        assert_eq!(ttl_s(999_000, 1_000), 1);
-        assert_eq!(ttl_s(u64::MAX, 1_000), WEB_PUSH_TTL_MAX_S);
-        assert_eq!(ttl_s(0, 1_000), WEB_PUSH_TTL_DEFAULT_S);
+        assert_eq!(compute_ttl_s(1_090_000, 1_000), 90);
+        assert_eq!(compute_ttl_s(999_000, 1_000), 1);
+        assert_eq!(compute_ttl_s(u64::MAX, 1_000), WEB_PUSH_TTL_MAX_S);
+        assert_eq!(compute_ttl_s(0, 1_000), WEB_PUSH_TTL_DEFAULT_S);
     }
 }

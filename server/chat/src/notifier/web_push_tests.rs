@@ -38,7 +38,7 @@ struct WebPushChannels {
     _files: [NamedTempFile; 2],
 }
 
-fn file(text: &str) -> NamedTempFile {
+fn write_temp_file(text: &str) -> NamedTempFile {
     let mut file = NamedTempFile::new().unwrap();
     file.write_all(text.as_bytes()).unwrap();
     file
@@ -47,7 +47,8 @@ fn file(text: &str) -> NamedTempFile {
 impl WebPushChannels {
     async fn open(service: &PushService, hosts: Vec<String>) -> Self {
         let vapid = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
-        let files = [file(&vapid.serialize_pem()), file(&service.certificate_pem)];
+        let files =
+            [write_temp_file(&vapid.serialize_pem()), write_temp_file(&service.certificate_pem)];
         let config = PushConfig {
             vapid_key_file: Some(files[0].path().to_owned()),
             vapid_subject: "mailto:ops@example.org".to_owned(),

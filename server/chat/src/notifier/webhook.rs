@@ -113,7 +113,7 @@ fn wake_up_json(wake_up: &WebhookWakeUp) -> WakeUpJson<'_> {
 }
 
 /// Returns the body of a request with all of `wake_ups`.
-pub(super) fn body(id: &str, wake_ups: &[WebhookWakeUp]) -> Option<Bytes> {
+pub(super) fn encode_wake_ups(id: &str, wake_ups: &[WebhookWakeUp]) -> Option<Bytes> {
     let wake_ups = wake_ups.iter().map(wake_up_json).collect();
     serde_json::to_vec(&WebhookBody { id, wake_ups }).ok().map(Bytes::from)
 }
@@ -134,7 +134,7 @@ mod tests {
             expires_at_ms,
         };
         let wake_ups = [wake_up(b"bob", 1, 0), wake_up(&[0xff, 0], 2, 9)];
-        let body = body("019a", &wake_ups).unwrap();
+        let body = encode_wake_ups("019a", &wake_ups).unwrap();
         let expected = concat!(
             r#"{"id":"019a","wake_ups":["#,
             r#"{"user":"bob","device":1,"push_token":"apns:00","messages":3},"#,

@@ -10,11 +10,11 @@
 //! used. It shrinks if latency exceeds the target or the store refuses items. So the number of
 //! items in flight stays near the target latency times the store's throughput, whatever the load.
 //!
-//! When the limit is reached, calls wait in this process, because a short wait costs less than a
-//! refusal, after which the gateways send the items again. The number of waiting items is bounded
-//! by a multiple of the limit, so the waiting time is bounded too. Further calls are answered
-//! OVERLOADED. Receipts and copies belong to messages that were already accepted. So they start
-//! before waiting calls, and this limit never refuses them.
+//! When the limit is reached, calls wait in this process. A short wait costs less than a refusal,
+//! because gateways send refused items again. The number of waiting items is bounded by a multiple
+//! of the limit, so the waiting time is bounded too. Further calls are answered OVERLOADED.
+//! Receipts and copies belong to messages that were already accepted. So they start before waiting
+//! calls, and this limit never refuses them.
 //!
 //! Invariants:
 //! - `STORE_ITEMS_MIN ≤ limit ≤ STORE_ITEMS_MAX`.
@@ -29,10 +29,9 @@ use tokio::time::Instant;
 
 use crate::limits::{LIMIT_ADJUST_INTERVAL, STORE_ITEMS_INITIAL, STORE_ITEMS_MAX, STORE_ITEMS_MIN};
 
-/// An adjustment raises the limit by this number of items if latency is between half the target and
-/// the target.
+/// Items added to the limit per adjustment, while latency is 50 to 100 % of the target.
 const ADDITIVE_GROWTH: f64 = 32.0;
-/// An adjustment raises the limit by this fraction of itself if latency is below half the target.
+/// Relative growth of the limit per adjustment, while latency is below 50 % of the target.
 const PROPORTIONAL_GROWTH: f64 = 1.0 / 8.0;
 /// An adjustment that lowers the limit multiplies it by a factor between these two values.
 const SHRINK_FACTORS: (f64, f64) = (0.5, 0.9);
@@ -100,8 +99,8 @@ impl ConcurrencyLimit {
         CallAdmission::Wait
     }
 
-    /// Moves the oldest waiting call, which has `items` items, into flight if the limit allows it.
-    /// Returns whether the call may start.
+    /// Counts the oldest waiting call as in flight, if the limit allows it. `items` is the size of
+    /// that call. Returns whether the call may start.
     pub(super) fn start_waiting(&mut self, items: usize) -> bool {
         let has_started = self.start_priority(items);
         if has_started {

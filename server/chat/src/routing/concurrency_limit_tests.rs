@@ -43,7 +43,7 @@ impl ThroughputSimulation {
         Self { start, now_ms: 0.0, limit, store, waiting: VecDeque::new() }
     }
 
-    fn instant(&self, ms: f64) -> Instant {
+    fn instant_at(&self, ms: f64) -> Instant {
         self.start + Duration::from_secs_f64(ms / 1_000.0)
     }
 
@@ -56,11 +56,11 @@ impl ThroughputSimulation {
             self.now_ms += 1.0;
             while self.store.calls.front().is_some_and(|call| call.completes_at_ms <= self.now_ms) {
                 let Some(call) = self.store.calls.pop_front() else { break };
-                let completed_at = self.instant(call.completes_at_ms);
-                let started_at = self.instant(call.started_at_ms);
+                let completed_at = self.instant_at(call.completes_at_ms);
+                let started_at = self.instant_at(call.started_at_ms);
                 self.limit.complete(CALL_ITEMS, started_at, false, completed_at);
                 completed_items += CALL_ITEMS;
-                latency_max = latency_max.max(completed_at - self.instant(call.offered_at_ms));
+                latency_max = latency_max.max(completed_at - self.instant_at(call.offered_at_ms));
                 while !self.waiting.is_empty() && self.limit.start_waiting(CALL_ITEMS) {
                     let offered_at_ms = self.waiting.pop_front().unwrap();
                     self.start_call(offered_at_ms);

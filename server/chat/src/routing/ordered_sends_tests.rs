@@ -1,11 +1,11 @@
-//! Tests the order of messages under all kinds of failures. The gateway, which sends failed
-//! messages again, and the store are simulated.
+//! Tests the order of messages under all kinds of failures. The store and the gateway are
+//! simulated. The gateway sends failed messages again.
 
 use proptest::prelude::*;
 
 use super::*;
 
-fn send(id: u64, from: u8, to: u8) -> Send {
+fn new_send(id: u64, from: u8, to: u8) -> Send {
     let device = |user: u8| Some(DeviceRef { user: Bytes::from(vec![user]), device: 1 });
     Send {
         id,
@@ -21,7 +21,7 @@ fn call_ids(actions: &SendActions) -> Vec<Vec<u64>> {
     actions.calls.iter().map(|call| call.iter().map(|send| send.id).collect()).collect()
 }
 
-fn answers(actions: &SendActions) -> Vec<(u64, ItemStatus)> {
+fn answer_statuses(actions: &SendActions) -> Vec<(u64, ItemStatus)> {
     actions.answers.iter().map(|answer| (answer.id, answer.status())).collect()
 }
 
@@ -32,10 +32,10 @@ const MAILBOX_FULL: ItemOutcome = ItemOutcome { status: ItemStatus::MailboxFull,
 #[test]
 fn one_batch_of_a_key_is_at_the_store_and_other_keys_do_not_wait() {
     let mut sends = OrderedSends::default();
-    let mut first = sends.accept(vec![send(1, 1, 9), send(2, 1, 9), send(3, 2, 9)], 0);
+    let mut first = sends.accept(vec![new_send(1, 1, 9), new_send(2, 1, 9), new_send(3, 2, 9)], 0);
     assert_eq!(call_ids(&first), [[1, 2, 3]]);
-    assert!(call_ids(&sends.accept(vec![send(4, 1, 9)], 0)).is_empty());
-    assert_eq!(call_ids(&sends.accept(vec![send(5, 3, 9), send(6, 1, 9)], 0)), [[5]]);
+    assert!(call_ids(&sends.accept(vec![new_send(4, 1, 9)], 0)).is_empty());
+    assert_eq!(call_ids(&sends.accept(vec![new_send(5, 3, 9), new_send(6, 1, 9)], 0)), [[5]]);
     let actions = sends.complete(first.calls.remove(0), &[OK, OK, OK]);
     assert_eq!(call_ids(&actions), [[4, 6]]);
     assert_eq!(actions.answers[0].at_ms, 5);
@@ -45,10 +45,10 @@ fn one_batch_of_a_key_is_at_the_store_and_other_keys_do_not_wait() {
 #[test]
 fn a_permanent_refusal_does_not_delay_later_messages() {
     let mut sends = OrderedSends::default();
-    let mut first = sends.accept(vec![send(1, 1, 9)], 0);
-    sends.accept(vec![send(2, 1, 9)], 0);
+    let mut first = sends.accept(vec![new_send(1, 1, 9)], 0);
+    sends.accept(vec![new_send(2, 1, 9)], 0);
     let actions = sends.complete(first.calls.remove(0), &[MAILBOX_FULL]);
-    assert_eq!(answers(&actions), [(1, ItemStatus::MailboxFull)]);
+    assert_eq!(answer_statuses(&actions), [(1, ItemStatus::MailboxFull)]);
     assert_eq!(call_ids(&actions), [[2]]);
     assert_eq!(sends.failures(), 0);
 }
@@ -56,20 +56,26 @@ fn a_permanent_refusal_does_not_delay_later_messages() {
 #[test]
 fn messages_sent_before_the_gateway_has_read_a_failure_fail_too() {
     let mut sends = OrderedSends::default();
-    let mut first = sends.accept(vec![send(1, 1, 9)], 0);
-    sends.accept(vec![send(2, 1, 9)], 0);
+    let mut first = sends.accept(vec![new_send(1, 1, 9)], 0);
+    sends.accept(vec![new_send(2, 1, 9)], 0);
     let actions = sends.complete(first.calls.remove(0), &[UNAVAILABLE]);
-    assert_eq!(answers(&actions), [(1, ItemStatus::Unavailable), (2, ItemStatus::Unavailable)]);
+    assert_eq!(
+        answer_statuses(&actions),
+        [(1, ItemStatus::Unavailable), (2, ItemStatus::Unavailable)]
+    );
     assert!(actions.calls.is_empty());
     assert_eq!(sends.failures(), 2);
     // These messages were sent before the gateway had read the answers. Another sender is not
     // affected.
-    let early = sends.accept(vec![send(3, 1, 9), send(4, 2, 9)], 0);
-    assert_eq!(answers(&early), [(3, ItemStatus::Unavailable)]);
+    let early = sends.accept(vec![new_send(3, 1, 9), new_send(4, 2, 9)], 0);
+    assert_eq!(answer_statuses(&early), [(3, ItemStatus::Unavailable)]);
     assert_eq!(call_ids(&early), [[4]]);
     // The gateway has read the first two failures, but not the third.
-    assert_eq!(answers(&sends.accept(vec![send(5, 1, 9)], 2)), [(5, ItemStatus::Unavailable)]);
-    let resent = sends.accept(vec![send(6, 1, 9), send(7, 1, 9)], sends.failures());
+    assert_eq!(
+        answer_statuses(&sends.accept(vec![new_send(5, 1, 9)], 2)),
+        [(5, ItemStatus::Unavailable)]
+    );
+    let resent = sends.accept(vec![new_send(6, 1, 9), new_send(7, 1, 9)], sends.failures());
     assert_eq!(call_ids(&resent), [[6, 7]]);
     assert!(sends.last_failures.is_empty() && sends.failed_keys.is_empty());
 }
@@ -77,9 +83,9 @@ fn messages_sent_before_the_gateway_has_read_a_failure_fail_too() {
 #[test]
 fn many_waiting_messages_are_stored_in_bounded_batches() {
     let mut sends = OrderedSends::default();
-    let mut actions = sends.accept(vec![send(0, 1, 9)], 0);
+    let mut actions = sends.accept(vec![new_send(0, 1, 9)], 0);
     let count = 3 * KEY_BATCH_ITEMS_MAX as u64;
-    sends.accept((1..=count).map(|id| send(id, 1, 9)).collect(), 0);
+    sends.accept((1..=count).map(|id| new_send(id, 1, 9)).collect(), 0);
     let mut next_id = 0;
     while let Some(call) = actions.calls.pop() {
         assert!(call.len() <= KEY_BATCH_ITEMS_MAX);
@@ -170,7 +176,7 @@ impl RoutingSimulation {
                 self.last_id += 1;
                 self.unanswered[sender].insert(self.last_id, message);
                 self.messages.insert(self.last_id, (sender, message));
-                sends.push(send(self.last_id, sender as u8, 200));
+                sends.push(new_send(self.last_id, sender as u8, 200));
             }
         }
         if !sends.is_empty() {
@@ -193,7 +199,8 @@ impl RoutingSimulation {
     }
 
     /// Completes one call. The first `accepted` items are stored and answered OK. All others are
-    /// answered UNAVAILABLE, although the first `stored` items of the call are stored.
+    /// answered UNAVAILABLE. Items at an index below `stored` are stored even if they are answered
+    /// UNAVAILABLE.
     fn complete_call(&mut self, index: usize, accepted: usize, stored: usize) {
         if self.calls.is_empty() {
             return;
@@ -254,7 +261,7 @@ enum RoutingStep {
     ReadResponse,
 }
 
-fn routing_step() -> impl Strategy<Value = RoutingStep> {
+fn arbitrary_step() -> impl Strategy<Value = RoutingStep> {
     prop_oneof![
         3 => (1..4_usize).prop_map(|count| RoutingStep::WriteRequest { count }),
         4 => Just(RoutingStep::ReadRequest),
@@ -272,7 +279,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(2_000))]
     #[test]
     fn the_messages_of_each_sender_are_stored_in_the_order_of_sending(
-        steps in prop::collection::vec(routing_step(), 0..120),
+        steps in prop::collection::vec(arbitrary_step(), 0..120),
     ) {
         let mut simulation = RoutingSimulation::new();
         for step in steps {

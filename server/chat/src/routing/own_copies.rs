@@ -62,7 +62,7 @@ mod tests {
 
     use super::{super::ordered_sends::OrderedSends, *};
 
-    fn call(to_own_devices: bool) -> Vec<QueuedSend> {
+    fn call_with_one_send(to_own_devices: bool) -> Vec<QueuedSend> {
         let device =
             |user: &'static [u8]| Some(DeviceRef { user: Bytes::from_static(user), device: 1 });
         let send = Send {
@@ -83,15 +83,25 @@ mod tests {
 
     #[test]
     fn stored_messages_are_copied_to_all_own_devices_on_request() {
-        let (positions, items) = make_own_copies(&call(true), &[outcome(ItemStatus::Ok)]);
+        let (positions, items) =
+            make_own_copies(&call_with_one_send(true), &[outcome(ItemStatus::Ok)]);
         assert_eq!(positions, [0]);
         let to = items[0].to.clone().unwrap();
         assert_eq!((to.user.as_ref(), to.device), (&b"alice"[..], 0));
         assert_eq!(items[0].body, "hello");
         assert_eq!(own_copy::original(&items[0].message_id), Some([0x70; 16]));
-        assert_eq!(make_own_copies(&call(true), &[outcome(ItemStatus::Duplicate)]).0, [0]);
-        assert!(make_own_copies(&call(true), &[outcome(ItemStatus::MailboxFull)]).0.is_empty());
-        assert!(make_own_copies(&call(false), &[outcome(ItemStatus::Ok)]).0.is_empty());
+        assert_eq!(
+            make_own_copies(&call_with_one_send(true), &[outcome(ItemStatus::Duplicate)]).0,
+            [0]
+        );
+        assert!(
+            make_own_copies(&call_with_one_send(true), &[outcome(ItemStatus::MailboxFull)])
+                .0
+                .is_empty()
+        );
+        assert!(
+            make_own_copies(&call_with_one_send(false), &[outcome(ItemStatus::Ok)]).0.is_empty()
+        );
     }
 
     #[test]

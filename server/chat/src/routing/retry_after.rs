@@ -20,7 +20,7 @@ pub(super) const SPREAD_MAX: u32 = 2;
 pub(super) struct RetryAfter {
     backoff: Backoff,
     /// The current delay, and when it expires. Until then, every failed item gets this same delay.
-    /// It expires when the first of those items have been retried.
+    /// The delay expires once the gateway has had time to retry the first item that got it.
     current: Option<(Duration, Instant)>,
 }
 

@@ -25,8 +25,7 @@ use crate::{
 /// Sends items to the store. The concurrency limit bounds the number of items in flight.
 pub(crate) struct Router {
     pub(super) store: Client,
-    /// The tasks of all streams and of the store client use the queue. Each holds the lock only for
-    /// a short change.
+    /// Shared by the tasks of all streams and of the store client. The lock is held only briefly.
     queue: Mutex<StoreQueue>,
     pub(super) dispatcher: Arc<PushDispatcher>,
     /// `None` if wake-ups are not configured.
@@ -161,9 +160,9 @@ impl Router {
 
     /// For each message with `to_own_devices` set, stores a copy for the sender's other devices.
     ///
-    /// Calls `on_complete` once for each store node, with all messages whose senders have their
-    /// mailboxes on that node. If a copy has to be sent again, its message is sent again too. The
-    /// store then detects the message as a duplicate.
+    /// Groups the messages by the store node that has the sender's mailboxes, and calls
+    /// `on_complete` once per group. If a copy has to be sent again, its message is sent again too.
+    /// The store then detects the message as a duplicate.
     pub(super) fn store_own_copies(
         self: &Arc<Self>,
         call: Vec<QueuedSend>,

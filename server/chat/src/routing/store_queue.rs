@@ -73,7 +73,7 @@ mod tests {
     use super::{super::concurrency_limit::CallAdmission, *};
     use crate::limits::STORE_ITEMS_INITIAL;
 
-    fn call(items: usize) -> QueuedEnqueue {
+    fn call_with_items(items: usize) -> QueuedEnqueue {
         let items = vec![enqueue_request::Item::default(); items];
         QueuedEnqueue { items, on_results: Box::new(|_| {}) }
     }
@@ -84,9 +84,9 @@ mod tests {
         let mut queue = StoreQueue::new(Duration::from_millis(100));
         assert_eq!(queue.limit.admit(STORE_ITEMS_INITIAL), CallAdmission::Start);
         assert_eq!(queue.limit.admit(1), CallAdmission::Wait);
-        queue.new_calls.push_back(call(1));
+        queue.new_calls.push_back(call_with_items(1));
         assert!(!queue.limit.start_priority(2), "there is no room");
-        queue.priority_calls.push_back(call(2));
+        queue.priority_calls.push_back(call_with_items(2));
         assert!(queue.take_next().is_none());
         queue.limit.complete(STORE_ITEMS_INITIAL, started_at, false, started_at);
         for items in [2, 1] {

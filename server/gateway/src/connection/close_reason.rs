@@ -50,8 +50,9 @@ impl CloseReason {
     /// Whether the session is released when the connection ends.
     ///
     /// The session of a redirected device is not released. This saves one write for each device
-    /// during a drain. The device's next claim replaces the session. If a chat pushes a message
-    /// before this claim, the gateway finds no connection for the push and releases the session.
+    /// during a drain. The device's next claim replaces the session. If a chat process pushes a
+    /// message before this claim, the gateway finds no connection for the push and releases the
+    /// session.
     pub(crate) fn releases_session(&self) -> bool {
         !matches!(self, Self::Redirect { .. })
     }

@@ -158,9 +158,9 @@ impl Delivery {
         self.unacked.front().map(|message| message.seq)
     }
 
-    /// Whether a message that was stored during this session is still unwritten or unacknowledged.
-    /// `user` is the owner of the device. An unwritten message counts even if it is a receipt or a
-    /// copy, because its kind is not known yet.
+    /// Whether the device has not yet received or acknowledged a message stored during this
+    /// session. `user` is the owner of the device. An unwritten message counts even if it is a
+    /// receipt or a copy, because its kind is not known yet.
     ///
     /// Messages from before the session do not count, because they have already woken the device
     /// up. If they counted, a device that cannot handle a message would be woken up again and

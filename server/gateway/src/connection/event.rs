@@ -16,8 +16,8 @@ pub(crate) enum ConnectionEvent {
     Input(ConversationInput),
     /// A chat pushed a message for the session with this epoch.
     Push { epoch: u64, message: Message },
-    /// Another connection has replaced the session with this epoch. `is_successor_gone` says that
-    /// this other connection has already ended.
+    /// Another connection has replaced the session with this epoch. `is_successor_gone` is true if
+    /// the newer connection has ended too.
     Replaced { epoch: u64, is_successor_gone: bool },
     /// The login of the session with this epoch was revoked.
     Revoked { epoch: u64 },

@@ -6,7 +6,7 @@ use switchboard_api::{
     v1::{DeviceRef, Message, message::Kind},
 };
 
-/// The part of a claim's answer that delivery needs.
+/// What delivery needs to know about a session that the store has just granted.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ClaimedSession {
     pub(crate) epoch: u64,
@@ -35,7 +35,7 @@ pub(crate) struct FetchedPage {
     pub(crate) tail: u64,
 }
 
-/// The fields of a written message that are needed when the device acknowledges it.
+/// What the gateway remembers of a delivered message, to handle the device's acknowledgement.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct DeliveredMessage {
     pub(crate) seq: u64,
@@ -60,7 +60,7 @@ impl DeliveredMessage {
         }
     }
 
-    /// Whether the message is a copy of a message that a device of `user` has sent.
+    /// Whether this is a copy of a message that `user` sent from another device.
     pub(crate) fn is_own_copy(&self, user: &[u8]) -> bool {
         self.from.user == user && own_copy::original(&self.message_id).is_some()
     }

@@ -11,8 +11,8 @@ use crate::{clock::unix_ms, limits::IDLE_TIMEOUT_IN_TENTHS_OF_KEEPALIVE, tokens:
 
 /// Checks all connections ten times in each keepalive interval; never returns.
 ///
-/// One task checks all connections, because one timer per connection would add a tenth to the
-/// memory of an idle connection.
+/// One task checks all connections, because an idle connection with its own timer would use 10 %
+/// more memory.
 pub(crate) async fn close_overdue_connections(table: Arc<ConnectionTable>, keepalive: Duration) {
     let timeout = keepalive * IDLE_TIMEOUT_IN_TENTHS_OF_KEEPALIVE / 10;
     loop {

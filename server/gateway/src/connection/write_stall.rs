@@ -1,12 +1,11 @@
-//! Detects a device that reads too little of what is queued for it.
+//! Detects a device that has stopped reading, or reads too slowly.
 
 use std::time::Duration;
 
 use super::handle::CoarseInstant;
 use crate::limits::WRITE_PROGRESS_BYTES_MIN;
 
-/// Measures the time since the device last made [`WRITE_PROGRESS_BYTES_MIN`] bytes of progress in
-/// reading.
+/// Measures how long the device takes to read the next [`WRITE_PROGRESS_BYTES_MIN`] bytes.
 #[derive(Debug, Default)]
 pub(crate) struct WriteStallDetector {
     /// The time at which the device last read enough; `None` while nothing is queued.

@@ -22,35 +22,40 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
     pub(super) fn answer_key_request(&mut self, request: KeyRequest) {
         let KeyRequest { id, request } = request;
         let Some(request) = request else {
-            let error = error(Code::Invalid, "unknown kind of request about keys", Duration::ZERO);
-            return self.handle().send_input(answer(id, Response::Error(error)));
+            let error =
+                build_error(Code::Invalid, "unknown kind of request about keys", Duration::ZERO);
+            return self.handle().send_input(build_response_input(id, Response::Error(error)));
         };
         let now = now();
         let limiters = self.limiters.get_or_insert_with(|| ConnectionLimiters::boxed(now));
         let pause = self.registration.gateway.send_rate.pause(&mut limiters.sends, now);
         let handle = self.handle().clone();
-        let permit = self.gateway().store.key_request_permit();
+        let permit = self.gateway().store.acquire_key_request_permit();
         let (None, Some(permit)) = (pause, permit) else {
             let message = "too many requests about keys: repeat this one later";
-            let error = error(Code::RateLimited, message, pause.unwrap_or(Duration::from_secs(1)));
-            return handle.send_input(answer(id, Response::Error(error)));
+            let error =
+                build_error(Code::RateLimited, message, pause.unwrap_or(Duration::from_secs(1)));
+            return handle.send_input(build_response_input(id, Response::Error(error)));
         };
         let client = self.gateway().store.client().clone();
         tokio::spawn(async move {
             let response = ask_store(&client, handle.device_ref(), request).await;
             drop(permit);
-            handle.send_input(answer(id, response.unwrap_or_else(|error| refusal(&error))));
+            handle.send_input(build_response_input(
+                id,
+                response.unwrap_or_else(|error| response_from_store_error(&error)),
+            ));
         });
     }
 }
 
-fn answer(id: u64, response: Response) -> ConversationInput {
+fn build_response_input(id: u64, response: Response) -> ConversationInput {
     let response = KeyResponse { id, response: Some(response) };
     ConversationInput::FrameForDevice(Frame::KeyResponse(response))
 }
 
-/// Passes a request to the store. Overwrites the user that the request claims to act for, because a
-/// device may act only for its own user.
+/// Passes a request to the store. A device may act only for its own user, so that user replaces the
+/// requester named in the request.
 async fn ask_store(
     client: &Client,
     device: DeviceRef,
@@ -74,7 +79,7 @@ async fn ask_store(
     })
 }
 
-fn refusal(failure: &StoreError) -> Response {
+fn response_from_store_error(failure: &StoreError) -> Response {
     let (code, retry_after) = match failure {
         // The cluster still writes an older storage format. It accepts the request after its
         // upgrade.
@@ -84,10 +89,10 @@ fn refusal(failure: &StoreError) -> Response {
         StoreError::Rejected { .. } => (Code::Invalid, Duration::ZERO),
         _ => (Code::Unavailable, Duration::from_secs(1)),
     };
-    Response::Error(error(code, &failure.to_string(), retry_after))
+    Response::Error(build_error(code, &failure.to_string(), retry_after))
 }
 
-fn error(code: Code, message: &str, retry_after: Duration) -> Error {
+fn build_error(code: Code, message: &str, retry_after: Duration) -> Error {
     Error {
         code: code.into(),
         message: message.to_owned(),

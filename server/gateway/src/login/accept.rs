@@ -34,8 +34,8 @@ use crate::{
     transport::{DeviceSocket, Listener, ListenerProtocol, TlsStream, read_proxy_header, upgrade},
 };
 
-/// The first bytes of a WebSocket handshake. No frame begins with them: the second byte would be
-/// the tag of a field that no frame has.
+/// The first bytes of a WebSocket handshake. No frame of the device protocol begins with them,
+/// because `E` is not a valid field tag in a frame.
 const WEBSOCKET_PREFIX: &[u8] = b"GE";
 
 /// Accepts connections until the gateway shuts down.
@@ -43,14 +43,14 @@ pub(crate) async fn accept_tcp(login: Arc<LoginService>, listener: Listener) {
     let Listener { name, socket, protocol } = listener;
     loop {
         let accepted = tokio::select! {
-            () = login.gateway.drain.shutdown_begins() => return,
+            () = login.gateway.drain.wait_for_shutdown() => return,
             accepted = socket.accept() => accepted,
         };
         match accepted {
             Ok((stream, address)) => {
                 let (task_login, protocol) = (login.clone(), protocol.clone());
                 login.gateway.tasks.spawn(async move {
-                    open_tcp(&task_login, stream, address, protocol).await;
+                    handle_tcp_connection(&task_login, stream, address, protocol).await;
                 });
             }
             Err(error) => {
@@ -70,7 +70,7 @@ struct ClientAddress {
     lacks_proxy_header: bool,
 }
 
-async fn open_tcp(
+async fn handle_tcp_connection(
     login: &Arc<LoginService>,
     mut stream: TcpStream,
     address: SocketAddr,
@@ -91,17 +91,17 @@ async fn open_tcp(
             log_in(login, DeviceSocket::delimited(stream), client, hello_deadline).await;
         }
         ListenerProtocol::WebSocket => {
-            Box::pin(open_websocket(login, stream, client, hello_deadline)).await;
+            Box::pin(handle_websocket_connection(login, stream, client, hello_deadline)).await;
         }
         ListenerProtocol::Tls(config) => {
-            Box::pin(open_tls(login, stream, config, client, hello_deadline)).await;
+            Box::pin(handle_tls_connection(login, stream, config, client, hello_deadline)).await;
         }
     }
 }
 
 fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
-    // By default, the kernel buffers megabytes for a slow device, which would hide from the gateway
+    // By default, the kernel buffers megabytes for a slow device. The gateway could then not tell
     // whether the device is reading.
     #[cfg(target_os = "linux")]
     socket2::SockRef::from(stream).set_tcp_notsent_lowat(TCP_UNSENT_BYTES_MAX)?;
@@ -126,7 +126,7 @@ async fn identify_client(
     Ok(ClientAddress { ip, slot, lacks_proxy_header: is_proxy && header.is_none() })
 }
 
-async fn open_tls(
+async fn handle_tls_connection(
     login: &Arc<LoginService>,
     stream: TcpStream,
     config: Arc<ServerConfig>,
@@ -152,13 +152,13 @@ async fn open_tls(
             }
         };
     if is_http {
-        open_websocket(login, stream, client, hello_deadline).await;
+        handle_websocket_connection(login, stream, client, hello_deadline).await;
     } else {
         log_in(login, DeviceSocket::delimited(stream), client, hello_deadline).await;
     }
 }
 
-async fn open_websocket<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
+async fn handle_websocket_connection<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     login: &Arc<LoginService>,
     mut stream: S,
     mut client: ClientAddress,
@@ -187,17 +187,20 @@ async fn open_websocket<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
 pub(crate) async fn accept_quic(login: Arc<LoginService>, endpoint: Endpoint) {
     loop {
         let incoming = tokio::select! {
-            () = login.gateway.drain.shutdown_begins() => break,
+            () = login.gateway.drain.wait_for_shutdown() => break,
             incoming = endpoint.accept() => incoming,
         };
         let Some(incoming) = incoming else { break };
         let task_login = login.clone();
-        login.gateway.tasks.spawn(async move { open_quic(&task_login, incoming).await });
+        login
+            .gateway
+            .tasks
+            .spawn(async move { handle_quic_connection(&task_login, incoming).await });
     }
     endpoint.set_server_config(None);
 }
 
-async fn open_quic(login: &Arc<LoginService>, incoming: Incoming) {
+async fn handle_quic_connection(login: &Arc<LoginService>, incoming: Incoming) {
     let hello_deadline = login.hello_deadline();
     let connection = match timeout_at(hello_deadline, incoming).await {
         Ok(Ok(connection)) => connection,

@@ -25,15 +25,15 @@ use crate::{
     connection::{ClaimedSession, CloseReason, ConnectionTable, Conversation},
     connection_task::socket_failure_reason,
     gateway::{Gateway, RegisteredConnection},
-    limits::{CLAIM_RETRY_AFTER, RELEASED_PUSH_TOKEN_BYTES_MAX},
+    limits::{CLAIM_RETRY_AFTER, LEGACY_PUSH_TOKEN_BYTES_MAX},
     metrics::GatewayMetrics,
     sessions::store_requests::SessionClaim,
     tokens::{TokenGrant, TokenRefusal},
     transport::{DeviceSocket, SocketError, SocketEvent},
 };
 
-/// Logs a device in, if its Hello arrives by `hello_deadline`. Its Welcome is queued, not written
-/// yet.
+/// Logs a device in, if its Hello arrives by `hello_deadline`. The Welcome frame is only queued,
+/// not written.
 pub(super) async fn log_in<S: AsyncRead + AsyncWrite + Unpin + Send>(
     login: &LoginService,
     socket: &mut DeviceSocket<S>,
@@ -59,7 +59,7 @@ async fn read_hello<S: AsyncRead + AsyncWrite + Unpin + Send>(
     socket: &mut DeviceSocket<S>,
     deadline: Instant,
 ) -> Result<Hello, CloseReason> {
-    match timeout_at(deadline, first_frame(socket)).await {
+    match timeout_at(deadline, read_first_frame(socket)).await {
         Ok(Ok(Some(client_frame::Frame::Hello(hello)))) => Ok(hello),
         Ok(Ok(Some(_))) => {
             let message = "unexpected first frame: it must be a Hello";
@@ -76,7 +76,7 @@ pub(super) fn hello_timeout_reason(limit: Duration) -> CloseReason {
     CloseReason::error(Code::HandshakeTimeout, message, Duration::ZERO)
 }
 
-async fn first_frame<S: AsyncRead + AsyncWrite + Unpin + Send>(
+async fn read_first_frame<S: AsyncRead + AsyncWrite + Unpin + Send>(
     socket: &mut DeviceSocket<S>,
 ) -> Result<Option<client_frame::Frame>, SocketError> {
     loop {
@@ -185,7 +185,7 @@ async fn claim_with_push_token(
     let length = claim.item.push_token.len();
     let retry_claim = claim.without_push_token();
     let mut result = gateway.store.claim(claim).await?;
-    if result.status() == ItemStatus::Invalid && length > RELEASED_PUSH_TOKEN_BYTES_MAX {
+    if result.status() == ItemStatus::Invalid && length > LEGACY_PUSH_TOKEN_BYTES_MAX {
         error = Some(format!("the store refused a push token of {length} bytes"));
         result = gateway.store.claim(retry_claim).await?;
     }

@@ -11,9 +11,8 @@ pub(super) fn is_trusted(proxies: &[IpNet], address: IpAddr) -> bool {
 
 /// Returns the address of the client whose request came from `peer` with these headers.
 ///
-/// Each proxy appends an address to `X-Forwarded-For`: the one from which it got the request. So
-/// the client is the last address that does not belong to a trusted proxy. The addresses before it
-/// may be forged.
+/// Each proxy appends the address of its own client to `X-Forwarded-For`. So the client is the last
+/// address that does not belong to a trusted proxy. The addresses before it may be forged.
 pub(super) fn client_of_request(proxies: &[IpNet], peer: IpAddr, headers: &HeaderMap) -> IpAddr {
     let mut client = peer;
     let values = headers.get_all("x-forwarded-for").iter().rev();

@@ -27,8 +27,8 @@ pub(super) struct ExplorationBounds {
     pub(super) detected_disconnects: u8,
     pub(super) acks: u8,
     pub(super) reconciliations: u8,
-    /// Whether every message between processes can be delayed. Otherwise, the less important
-    /// messages arrive at once, so that all orders of the other messages can be explored.
+    /// Whether every message between processes can be delayed. If false, the less important
+    /// messages arrive at once. This leaves few enough interleavings to explore them all.
     pub(super) all_messages_are_slow: bool,
 }
 

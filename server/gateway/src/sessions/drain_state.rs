@@ -34,7 +34,7 @@ impl DrainState {
     }
 
     /// Resolves when the shutdown begins.
-    pub(crate) fn shutdown_begins(&self) -> WaitForCancellationFuture<'_> {
+    pub(crate) fn wait_for_shutdown(&self) -> WaitForCancellationFuture<'_> {
         self.shutdown.cancelled()
     }
 }

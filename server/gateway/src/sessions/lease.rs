@@ -1,5 +1,5 @@
-//! Redirects all devices when this gateway has lost its lease, before the store lets other
-//! processes know that the gateway is gone.
+//! Redirects all devices when this gateway has lost its lease. This happens before the store tells
+//! other processes that the gateway is gone.
 
 use std::sync::Arc;
 

@@ -22,8 +22,8 @@ impl PeerGateway {
         Self { address, credentials, channel: None }
     }
 
-    /// Sends a request in a stream of its own. The other gateway would count a long-lived stream as
-    /// that of a chat.
+    /// Sends a request on a new stream. The stream is not kept open, because the other gateway
+    /// would then mistake this gateway for a chat process.
     pub(super) async fn send(&mut self, request: DeliverRequest) -> Result<(), Status> {
         let sending = async {
             let channel = match self.channel.take() {

@@ -1,9 +1,8 @@
-//! Finds messages whose push was lost, for example because a chat died after it had stored them:
-//! compares the tail of each mailbox at the store with what was delivered.
+//! Finds messages whose push was lost, for example because a chat process died after storing them.
+//! To find them, it compares the tail of each mailbox with what was delivered.
 //!
 //! Reconciliation runs periodically, and twice after the stream of a chat has ended. The second run
-//! finds messages from the chat's last requests, if the store has stored them only after the first
-//! run.
+//! is needed because the store may apply the chat's last requests after the first run.
 
 use std::{sync::Arc, time::Duration};
 

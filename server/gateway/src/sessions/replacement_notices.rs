@@ -17,8 +17,7 @@ use crate::{
     metrics::GatewayMetrics,
 };
 
-/// A session that was replaced. `is_successor_gone` says that the connection that replaced it has
-/// already ended.
+/// A session that was replaced. `is_successor_gone` is true if the newer connection has ended too.
 struct ReplacementNotice {
     session: SessionInfo,
     is_successor_gone: bool,

@@ -4,7 +4,8 @@
 //! connections ─▶ queue ─▶ Locate ─┬─▶ a connection of this gateway
 //!                                 └─▶ a queue for each other gateway ─▶ its DeliveryService
 //! ```
-//! Each other gateway has a task of its own, so a gateway that does not answer delays no other.
+//! There is one task per destination gateway, so an unresponsive gateway does not delay the signals
+//! for the others.
 
 use std::{collections::HashMap, sync::Arc};
 

@@ -81,7 +81,7 @@ impl StoreRequests {
 
     /// Acquires a permit for one key request. Returns `None` if `KEY_REQUESTS_IN_FLIGHT_MAX`
     /// requests are already in flight.
-    pub(crate) fn key_request_permit(&self) -> Option<OwnedSemaphorePermit> {
+    pub(crate) fn acquire_key_request_permit(&self) -> Option<OwnedSemaphorePermit> {
         self.key_requests.clone().try_acquire_owned().ok()
     }
 
@@ -164,8 +164,8 @@ fn failed_claim(status: ItemStatus) -> claim_response::Result {
 async fn send_claims(client: Client, claims: Vec<SessionClaim>) -> Vec<claim_response::Result> {
     let mut results = vec![None; claims.len()];
     let mut remaining: Vec<(usize, SessionClaim)> = claims.into_iter().enumerate().collect();
-    // All claims have the same incarnation, except just after the gateway has got a new
-    // incarnation.
+    // The claims of a batch all have the same incarnation, unless the gateway has just registered
+    // again.
     while let Some((_, first)) = remaining.first() {
         let (gateway_id, incarnation) = (first.gateway_id, first.incarnation);
         let (batch, others): (Vec<_>, Vec<_>) = remaining

@@ -20,7 +20,7 @@ pub(crate) struct TokenGrant {
 }
 
 impl TokenGrant {
-    /// The grant of each login at a gateway that checks no tokens.
+    /// The grant that every login gets if the gateway does not check tokens.
     pub(crate) const UNLIMITED: Self = Self { expires_at_s: 0, issued_at_ms: 0 };
 
     /// Whether the token expired more than [`CLOCK_SKEW_MAX`] ago. The margin allows for clock

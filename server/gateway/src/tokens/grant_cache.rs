@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use switchboard_api::device::v1::Hello;
 
 use super::claims::TokenGrant;
-use crate::limits::TOKENS_REMEMBERED_MAX;
+use crate::limits::TOKENS_CACHED_MAX;
 
 type Digest = [u8; 32];
 
@@ -29,7 +29,7 @@ pub(super) struct GrantCache(Mutex<LruCache<Digest, (TokenGrant, u64)>>);
 
 impl GrantCache {
     pub(super) fn new() -> Self {
-        let capacity = const { NonZeroUsize::new(TOKENS_REMEMBERED_MAX).unwrap() };
+        let capacity = const { NonZeroUsize::new(TOKENS_CACHED_MAX).unwrap() };
         Self(Mutex::new(LruCache::sparse(capacity)))
     }
 

@@ -76,8 +76,8 @@ pub(super) struct VerificationKey {
 }
 
 impl VerificationKey {
-    /// Reads public keys: one or more in PEM, a JWK, or a JWKS. Keys of a JWKS that are not for
-    /// tokens are left out.
+    /// Reads public keys: one or more in PEM, a JWK, or a JWKS. Skips the keys in a JWKS that
+    /// cannot verify tokens.
     pub(super) fn read_public(text: &str) -> Result<Vec<Self>, LoginKeyFault> {
         if text.contains("PRIVATE KEY-----") {
             return Err(LoginKeyFault::Private);
@@ -123,7 +123,7 @@ impl VerificationKey {
             (Algorithm::RS256, DecodingKey::from_rsa_pem(pem)),
         ];
         let (algorithm, key) = keys.into_iter().find_map(|(it, key)| Some((it, key.ok()?)))?;
-        Self { id: None, algorithm, key }.with_valid_size()
+        Self { id: None, algorithm, key }.keep_if_size_is_valid()
     }
 
     fn from_jwk(value: Value) -> Option<Self> {
@@ -145,10 +145,10 @@ impl VerificationKey {
         let is_for_tokens = common.key_algorithm.is_none_or(|it| it == algorithm.into())
             && common.public_key_use.is_none_or(|it| it == PublicKeyUse::Signature);
         let key = is_for_tokens.then_some(Self { id: common.key_id, algorithm, key })?;
-        key.with_valid_size()
+        key.keep_if_size_is_valid()
     }
 
-    fn with_valid_size(self) -> Option<Self> {
+    fn keep_if_size_is_valid(self) -> Option<Self> {
         let is_valid = match (self.algorithm, self.key.kind()) {
             (Algorithm::RS256, DecodingKeyKind::RsaModulusExponent { n, .. }) => {
                 n.len() >= RSA_BYTES_MIN
@@ -229,7 +229,7 @@ impl KeyRing {
     }
 
     /// Verifies the token of `hello` and checks its claims.
-    pub(super) fn check_new(
+    pub(super) fn check_uncached(
         &self,
         hello: &Hello,
         expected: &ExpectedClaims,

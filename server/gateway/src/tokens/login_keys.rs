@@ -145,9 +145,10 @@ impl LoginKeys {
 
     /// Checks the token of `hello`. If no current key has signed it, refreshes the keys from the
     /// URLs and checks again. Such a refresh happens at most once per
-    /// [`AUTH_KEYS_REFETCH_INTERVAL`]. If it is skipped or fails, a token issued after
-    /// `refreshed_at_ms` may be signed by a new key, so it gets `KeyNotLoaded` and the device
-    /// retries. An older token is refused, because its key is unknown or was removed.
+    /// [`AUTH_KEYS_REFETCH_INTERVAL`]. If the refresh is skipped or fails, the result depends on
+    /// the token's age. A token issued after `refreshed_at_ms` may be signed by a new key, so it
+    /// gets `KeyNotLoaded` and the device retries. An older token is refused, because its key is
+    /// unknown or was removed.
     pub(super) async fn check(
         &self,
         hello: &Hello,
@@ -190,7 +191,7 @@ impl LoginKeys {
             return checked;
         }
         let (ring, hello, expected) = (ring.clone(), hello.clone(), expected.clone());
-        self.signature_threads.run(move || ring.check_new(&hello, &expected, unix_ms())).await
+        self.signature_threads.run(move || ring.check_uncached(&hello, &expected, unix_ms())).await
     }
 
     /// Refreshes the keys from the URLs, unless another token has triggered a refresh within
@@ -203,7 +204,7 @@ impl LoginKeys {
             return false;
         }
         *requested_at = Some(now);
-        self.refresh_urls().await
+        self.refresh_keys_from_urls().await
     }
 
     /// Whether any URL has not been fetched successfully yet.
@@ -212,13 +213,13 @@ impl LoginKeys {
     }
 
     /// Loads the keys again when they change. Does not return. Files are checked for changes every
-    /// `interval`. URLs are fetched periodically, which also removes keys that they no longer
-    /// serve. SIGHUP reloads files and URLs at once.
+    /// `interval`. URLs are fetched periodically. A key that its URL no longer serves is removed.
+    /// SIGHUP reloads files and URLs at once.
     pub(super) async fn keep_current(self: Arc<Self>, interval: Duration) {
         let paths = self.sources.iter().filter_map(|source| source.path().cloned()).collect();
         let mut changes = FileChanges::watch(paths, interval);
         loop {
-            self.refresh_urls().await;
+            self.refresh_keys_from_urls().await;
             let interval = match self.lacks_keys() {
                 true => AUTH_KEYS_MISSING_INTERVAL,
                 false => AUTH_KEYS_REFRESH_INTERVAL,
@@ -246,13 +247,13 @@ impl LoginKeys {
 
     /// Asks all URLs for their keys, and returns whether all have answered. The current keys of a
     /// URL that does not answer stay valid.
-    async fn refresh_urls(&self) -> bool {
+    async fn refresh_keys_from_urls(&self) -> bool {
         let began_at_ms = unix_ms();
         let urls = self.sources.iter().enumerate().filter_map(|(index, source)| match source {
             KeySource::Url(url) => Some((index, url)),
             _ => None,
         });
-        let refreshed = join_all(urls.map(|(index, url)| self.refresh_url(index, url))).await;
+        let refreshed = join_all(urls.map(|(index, url)| self.refresh_keys_from(index, url))).await;
         let have_all_answered = refreshed.into_iter().all(|has_answered| has_answered);
         if have_all_answered {
             self.refreshed_at_ms.store(began_at_ms, Ordering::Release);
@@ -260,7 +261,7 @@ impl LoginKeys {
         have_all_answered
     }
 
-    async fn refresh_url(&self, index: usize, url: &Uri) -> bool {
+    async fn refresh_keys_from(&self, index: usize, url: &Uri) -> bool {
         match self.fetch_keys(url).await {
             Ok(keys) => {
                 self.replace_keys(index, keys);

@@ -32,7 +32,7 @@ use crate::{clock::unix_ms, config::GatewayConfig, limits::AUTH_KEYS_REFETCH_INT
 
 const SECRET: &str = "a shared secret of more than 32 bytes";
 
-fn checker(config: &GatewayConfig) -> TokenChecker {
+fn new_checker(config: &GatewayConfig) -> TokenChecker {
     TokenChecker::new(config, TokenVerifier::accept_any()).unwrap()
 }
 
@@ -50,7 +50,7 @@ fn now_s() -> u64 {
     unix_ms() / 1_000
 }
 
-fn request() -> TokenRequest {
+fn token_request() -> TokenRequest {
     let life = Duration::from_secs(60);
     TokenRequest { user: "alice".into(), device: None, life, issuer: None, audience: None }
 }
@@ -68,7 +68,7 @@ fn token_with(changes: &Value) -> String {
 #[tokio::test]
 async fn each_bad_token_is_refused_with_its_own_reason() {
     let dir = tempfile::tempdir().unwrap();
-    let checker = checker(&GatewayConfig {
+    let checker = new_checker(&GatewayConfig {
         auth_secret_file: Some(write_file(&dir, "secret", &format!("{SECRET}\n"))),
         auth_issuer: Some("app".to_owned()),
         auth_audience: Some("chat".to_owned()),
@@ -158,13 +158,13 @@ async fn tokens_of_all_algorithms_are_accepted_from_pem_and_jwk() {
     let names = [Algorithm::EdDSA, Algorithm::ES256, Algorithm::RS256];
     let all: String = names.iter().map(|name| read(&format!("{name:?}.key.pub"))).collect();
     let keys = write_file(&dir, "all.pem", &all);
-    let by_pem = checker(&GatewayConfig {
+    let by_pem = new_checker(&GatewayConfig {
         auth_keys: vec![keys.display().to_string()],
         ..GatewayConfig::default()
     });
     for algorithm in names {
         let path = dir.path().join(format!("{algorithm:?}.key"));
-        let token = SigningKey::read(&path).unwrap().mint(&request()).unwrap();
+        let token = SigningKey::read(&path).unwrap().mint(&token_request()).unwrap();
         by_pem.check(&hello(&token)).await.unwrap();
         // The second login hits the cache of verified tokens.
         by_pem.check(&hello(&token)).await.unwrap();
@@ -179,7 +179,7 @@ async fn tokens_of_all_algorithms_are_accepted_from_pem_and_jwk() {
         };
         let jwk = serde_json::to_string(&Jwk::from_encoding_key(&key.unwrap(), algorithm).unwrap());
         let jwk = write_file(&dir, "key.jwk", &jwk.unwrap());
-        let by_jwk = checker(&GatewayConfig {
+        let by_jwk = new_checker(&GatewayConfig {
             auth_keys: vec![jwk.display().to_string()],
             ..GatewayConfig::default()
         });
@@ -203,8 +203,8 @@ async fn an_rsa_key_in_pkcs_1_is_accepted_and_a_certificate_explained() {
     let private = AsDer::<Pkcs8V1Der<'_>>::as_der(&rsa).unwrap();
     let private = write_file(&dir, "private", &to_pem("PRIVATE", private.as_ref()));
     let public = write_file(&dir, "public", &to_pem("RSA PUBLIC", rsa.public_key().as_ref()));
-    let token = SigningKey::read(&private).unwrap().mint(&request()).unwrap();
-    checker(&config(public)).check(&hello(&token)).await.unwrap();
+    let token = SigningKey::read(&private).unwrap().mint(&token_request()).unwrap();
+    new_checker(&config(public)).check(&hello(&token)).await.unwrap();
 
     let pem = "-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----\n";
     let certificate = config(write_file(&dir, "certificate", pem));
@@ -220,10 +220,10 @@ async fn a_user_id_that_is_not_text_is_encoded() {
     let request = TokenRequest { user: user.clone(), device: Some(3), ..request() };
     let token = SigningKey::read(&secret).unwrap().mint(&request).unwrap();
     let checker =
-        checker(&GatewayConfig { auth_secret_file: Some(secret), ..GatewayConfig::default() });
+        new_checker(&GatewayConfig { auth_secret_file: Some(secret), ..GatewayConfig::default() });
     let hello = Hello { user, device: 3, ..hello(&token) };
     checker.check(&hello).await.unwrap();
-    // The base64 text of the id is itself a valid user name, but of another user.
+    // The base64 form of the id is itself a valid user name, which belongs to another user.
     let text = Hello { user: "/wA=".into(), ..hello };
     assert_eq!(checker.check(&text).await, Err(TokenRefusal::OtherUser));
 }
@@ -300,7 +300,7 @@ impl NamedKey {
 }
 
 /// Advances time until a token can trigger the next key fetch.
-async fn wait_for_next_request() {
+async fn advance_to_next_key_fetch() {
     tokio::time::pause();
     tokio::time::advance(AUTH_KEYS_REFETCH_INTERVAL).await;
     tokio::time::resume();
@@ -327,10 +327,10 @@ async fn a_new_key_of_a_url_is_loaded_by_its_first_token_even_beside_a_key_file(
     let file = SigningKey::create(&dir.path().join("own")).unwrap().display().to_string();
     let server = KeyServer::start(one.jwks()).await;
     let auth_keys = vec![file, server.url.clone()];
-    let checker = checker(&GatewayConfig { auth_keys, ..GatewayConfig::default() });
+    let checker = new_checker(&GatewayConfig { auth_keys, ..GatewayConfig::default() });
     checker.check(&one.hello()).await.unwrap();
     *server.served.lock() = Some(two.jwks());
-    wait_for_next_request().await;
+    advance_to_next_key_fetch().await;
     checker.check(&two.hello()).await.unwrap();
     assert_eq!(server.requests.load(Ordering::Relaxed), 2);
 }
@@ -341,7 +341,7 @@ async fn a_device_with_a_new_key_tries_again_after_a_stranger_or_an_outage() {
     let [one, two, stranger] = ["one", "two", "stranger"].map(|id| NamedKey::create(&dir, id));
     let server = KeyServer::start(one.jwks()).await;
     let auth_keys = vec![server.url.clone()];
-    let checker = checker(&GatewayConfig { auth_keys, ..GatewayConfig::default() });
+    let checker = new_checker(&GatewayConfig { auth_keys, ..GatewayConfig::default() });
     assert_eq!(checker.check(&stranger.hello()).await, Err(TokenRefusal::UnknownKey));
     *server.served.lock() = Some(two.jwks());
     // However many tokens have unknown keys, the keys are not requested again yet.
@@ -353,11 +353,11 @@ async fn a_device_with_a_new_key_tries_again_after_a_stranger_or_an_outage() {
     assert!(!TokenRefusal::KeyNotLoaded.retry_after().is_zero());
 
     *server.served.lock() = None;
-    wait_for_next_request().await;
+    advance_to_next_key_fetch().await;
     assert_eq!(checker.check(&two.hello()).await, Err(TokenRefusal::KeyNotLoaded));
     checker.check(&one.hello()).await.expect("the previous keys stay valid");
     *server.served.lock() = Some(two.jwks());
-    wait_for_next_request().await;
+    advance_to_next_key_fetch().await;
     checker.check(&two.hello()).await.unwrap();
 }
 
@@ -375,10 +375,10 @@ async fn devices_with_a_removed_key_are_refused_even_while_the_url_is_not_asked_
         [(by_keys, TokenRefusal::UnknownKey), (by_both, TokenRefusal::Rejected)]
     {
         *server.served.lock() = Some(one.jwks());
-        let checker = checker(&config);
+        let checker = new_checker(&config);
         checker.check(&old).await.unwrap();
         *server.served.lock() = Some(two.jwks());
-        wait_for_next_request().await;
+        advance_to_next_key_fetch().await;
         checker.check(&two.hello()).await.unwrap();
         let requests = server.requests.load(Ordering::Relaxed);
         for _ in 0..10 {
@@ -387,7 +387,7 @@ async fn devices_with_a_removed_key_are_refused_even_while_the_url_is_not_asked_
         assert_eq!(server.requests.load(Ordering::Relaxed), requests);
         // The keys fetched earlier stay in effect while the URL is down.
         *server.served.lock() = None;
-        wait_for_next_request().await;
+        advance_to_next_key_fetch().await;
         assert_eq!(checker.check(&old).await, Err(refusal));
     }
 }
@@ -396,8 +396,9 @@ async fn devices_with_a_removed_key_are_refused_even_while_the_url_is_not_asked_
 async fn without_keys_and_without_an_answer_the_device_tries_again_later() {
     let url = serve(Router::new()).await;
     let by_keys =
-        checker(&GatewayConfig { auth_keys: vec![url.clone()], ..GatewayConfig::default() });
-    let by_service = checker(&GatewayConfig { auth_url: Some(url), ..GatewayConfig::default() });
+        new_checker(&GatewayConfig { auth_keys: vec![url.clone()], ..GatewayConfig::default() });
+    let by_service =
+        new_checker(&GatewayConfig { auth_url: Some(url), ..GatewayConfig::default() });
     let token = token_with(&json!({}));
     for checker in [by_keys, by_service] {
         let refusal = checker.check(&hello(&token)).await.unwrap_err();
@@ -427,7 +428,7 @@ async fn a_service_of_the_application_checks_opaque_tokens() {
     ))
     .await;
     let dir = tempfile::tempdir().unwrap();
-    let checker = checker(&GatewayConfig {
+    let checker = new_checker(&GatewayConfig {
         auth_url: Some(url),
         auth_secret_file: Some(write_file(&dir, "secret", SECRET)),
         ..GatewayConfig::default()
@@ -447,7 +448,7 @@ async fn a_service_of_the_application_checks_opaque_tokens() {
 async fn a_changed_file_replaces_the_keys() {
     let dir = tempfile::tempdir().unwrap();
     let secret = write_file(&dir, "secret", "the first secret, with more than 32 bytes");
-    let checker = Arc::new(checker(&GatewayConfig {
+    let checker = Arc::new(new_checker(&GatewayConfig {
         auth_secret_file: Some(secret.clone()),
         ..GatewayConfig::default()
     }));

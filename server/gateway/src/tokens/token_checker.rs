@@ -29,7 +29,7 @@ pub enum TokenCheckerError {
 }
 
 impl TokenCheckerError {
-    /// Whether a restart can succeed only after a setting or the content of a file is corrected.
+    /// Whether an operator must correct a setting or the content of a file before a restart.
     pub(crate) fn is_configuration_error(&self) -> bool {
         match self {
             Self::Keys(LoginKeyError::Keys { .. }) | Self::Url(_) => true,

@@ -18,7 +18,8 @@ pub enum TokenError {
 type TokenCheck = dyn Fn(&Hello) -> Result<(), TokenError> + Send + Sync;
 
 /// Checks that the token of a Hello is valid for its user and device. A device that renews its
-/// token sends no Hello. The check then gets a Hello that the gateway has made, with the new token.
+/// token sends no Hello. So the gateway builds a Hello with the new token and passes it to the
+/// check.
 ///
 /// If the configuration has keys for tokens, a token must pass this check and also be verified by
 /// those keys.

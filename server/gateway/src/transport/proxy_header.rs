@@ -21,8 +21,8 @@ const CHUNK_BYTES: usize = 536;
 /// A complete header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct ProxyHeader {
-    /// The address of the client. `None` if the proxy connects without a client, as in a health
-    /// check, or does not know its client.
+    /// The address of the client. `None` if the proxy does not know the address, or connects on its
+    /// own behalf, as in a health check.
     pub(crate) client: Option<IpAddr>,
 }
 
@@ -94,7 +94,7 @@ impl ConnectionStart {
             ["TCP6", from, to, ref ports @ ..] => parse_fields::<Ipv6Addr>(from, to, ports),
             _ => None,
         };
-        Self::header(header, end + 2)
+        Self::from_header(header, end + 2)
     }
 
     /// Parses a version 2 header. `bytes` start after the signature: version and command (1 byte),
@@ -119,10 +119,10 @@ impl ConnectionStart {
             (0x21, 0x00..=0x02 | 0x10 | 0x20 | 0x30..=0x32) => Some(ProxyHeader::WITHOUT_CLIENT),
             _ => None,
         };
-        Self::header(header, BINARY_SIGNATURE.len() + 4 + length)
+        Self::from_header(header, BINARY_SIGNATURE.len() + 4 + length)
     }
 
-    fn header(header: Option<ProxyHeader>, length: usize) -> Self {
+    fn from_header(header: Option<ProxyHeader>, length: usize) -> Self {
         header.map_or(Self::Other, |header| Self::Header { header, length })
     }
 }
@@ -146,13 +146,13 @@ mod tests {
 
     use super::*;
 
-    fn binary(command: u8, family: u8, rest: &[u8]) -> Vec<u8> {
+    fn binary_header(command: u8, family: u8, rest: &[u8]) -> Vec<u8> {
         let length = u16::try_from(rest.len()).unwrap().to_be_bytes();
         [BINARY_SIGNATURE, &[command, family], &length, rest].concat()
     }
 
     /// Parses a header, which must be complete, and returns its client address.
-    fn client(bytes: &[u8]) -> Option<String> {
+    fn parse_client_address(bytes: &[u8]) -> Option<String> {
         for length in 0..bytes.len() {
             assert_eq!(
                 ConnectionStart::parse(&bytes[..length]),
@@ -171,27 +171,40 @@ mod tests {
     #[test]
     fn both_versions_name_the_client() {
         let v4 = b"PROXY TCP4 203.0.113.7 10.0.0.1 56324 443\r\n";
-        assert_eq!(client(v4).unwrap(), "203.0.113.7");
+        assert_eq!(parse_client_address(v4).unwrap(), "203.0.113.7");
         let v6 = b"PROXY TCP6 2001:db8::7 2001:db8::1 56324 443\r\n";
-        assert_eq!(client(v6).unwrap(), "2001:db8::7");
+        assert_eq!(parse_client_address(v6).unwrap(), "2001:db8::7");
         let addresses = [203, 0, 113, 7, 10, 0, 0, 1, 220, 4, 1, 187];
-        assert_eq!(client(&binary(0x21, 0x11, &addresses)).unwrap(), "203.0.113.7");
+        assert_eq!(
+            parse_client_address(&binary_header(0x21, 0x11, &addresses)).unwrap(),
+            "203.0.113.7"
+        );
         // An extension of type NOOP follows the addresses.
         let extended = [&addresses[..], &[4, 0, 2, 0, 0]].concat();
-        assert_eq!(client(&binary(0x21, 0x11, &extended)).unwrap(), "203.0.113.7");
+        assert_eq!(
+            parse_client_address(&binary_header(0x21, 0x11, &extended)).unwrap(),
+            "203.0.113.7"
+        );
         let mapped = [&[0; 10][..], &[255, 255, 203, 0, 113, 7], &[0; 20]].concat();
-        assert_eq!(client(&binary(0x21, 0x21, &mapped)).unwrap(), "203.0.113.7");
+        assert_eq!(
+            parse_client_address(&binary_header(0x21, 0x21, &mapped)).unwrap(),
+            "203.0.113.7"
+        );
     }
 
     #[test]
     fn a_proxy_may_speak_for_itself_or_not_know_its_client() {
         let longest = format!("PROXY UNKNOWN {0} {0} 65535 65535\r\n", ["ffff"; 8].join(":"));
         assert_eq!(longest.len(), TEXT_BYTES_MAX);
-        assert_eq!(client(longest.as_bytes()), None);
-        assert_eq!(client(b"PROXY UNKNOWN\r\n"), None);
-        assert_eq!(client(&binary(0x20, 0x00, &[])), None);
-        assert_eq!(client(&binary(0x20, 0x11, &[])), None, "LOCAL ignores the family");
-        assert_eq!(client(&binary(0x21, 0x31, &[0; 216])), None);
+        assert_eq!(parse_client_address(longest.as_bytes()), None);
+        assert_eq!(parse_client_address(b"PROXY UNKNOWN\r\n"), None);
+        assert_eq!(parse_client_address(&binary_header(0x20, 0x00, &[])), None);
+        assert_eq!(
+            parse_client_address(&binary_header(0x20, 0x11, &[])),
+            None,
+            "LOCAL ignores the family"
+        );
+        assert_eq!(parse_client_address(&binary_header(0x21, 0x31, &[0; 216])), None);
     }
 
     #[test]
@@ -204,10 +217,10 @@ mod tests {
             b"PROXY TCP4 2001:db8::7 2001:db8::1 1 2\r\n".to_vec(),
             b"PROXY UDP4 203.0.113.7 10.0.0.1 1 2\r\n".to_vec(),
             no_end.into_bytes(),
-            binary(0x31, 0x11, &[0; 12]),
-            binary(0x22, 0x11, &[0; 12]),
-            binary(0x21, 0x41, &[0; 12]),
-            binary(0x21, 0x11, &[0; 11]),
+            binary_header(0x31, 0x11, &[0; 12]),
+            binary_header(0x22, 0x11, &[0; 12]),
+            binary_header(0x21, 0x41, &[0; 12]),
+            binary_header(0x21, 0x11, &[0; 11]),
             b"GET / HTTP/1.1\r\n".to_vec(),
             b"PUT".to_vec(),
             b"\r\n\r\nx".to_vec(),
@@ -222,7 +235,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut proxy = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         let (mut stream, _) = listener.accept().await.unwrap();
-        let long = binary(0x21, 0x11, &[7; 3 * CHUNK_BYTES]);
+        let long = binary_header(0x21, 0x11, &[7; 3 * CHUNK_BYTES]);
         let (first, second) = long.split_at(3);
         proxy.write_all(first).await.unwrap();
         let reading = async { read_proxy_header(&mut stream).await.unwrap().unwrap().client };

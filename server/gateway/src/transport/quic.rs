@@ -23,12 +23,12 @@ pub(super) fn bind(
 ) -> io::Result<Endpoint> {
     let crypto = QuicServerConfig::try_from(tls).map_err(io::Error::other)?;
     let mut config = ServerConfig::with_crypto(Arc::new(crypto));
-    config.transport_config(Arc::new(transport_config(keepalive)));
+    config.transport_config(Arc::new(build_transport_config(keepalive)));
     let socket = UdpSocket::bind(address)?;
     Endpoint::new(EndpointConfig::default(), Some(config), socket, Arc::new(TokioRuntime))
 }
 
-fn transport_config(keepalive: Duration) -> TransportConfig {
+fn build_transport_config(keepalive: Duration) -> TransportConfig {
     let idle_timeout = (keepalive * QUIC_IDLE_TIMEOUT_IN_KEEPALIVES).max(QUIC_IDLE_TIMEOUT_MIN);
     let mut config = TransportConfig::default();
     let window = VarInt::from_u32(QUIC_RECEIVE_WINDOW);
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     /// Makes the configuration of a gateway, and the configuration of a device that trusts it.
-    fn tls_configs() -> (rustls::ServerConfig, ClientConfig) {
+    fn build_tls_configs() -> (rustls::ServerConfig, ClientConfig) {
         let dir = tempfile::tempdir().unwrap();
         let authority = CertificateAuthority::create(dir.path(), "Test CA", 1).unwrap();
         let request = CertificateRequest {
@@ -80,7 +80,7 @@ mod tests {
     #[tokio::test]
     async fn a_connection_stays_open_between_two_pings_of_the_longest_keepalive() {
         let keepalive = Duration::from_secs(3_600);
-        let (gateway_config, mut device_config) = tls_configs();
+        let (gateway_config, mut device_config) = build_tls_configs();
         // As in `Trust::quic_config` of the device crate.
         let mut transport = TransportConfig::default();
         transport

@@ -188,7 +188,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream<S> {
                 }
                 ConnectionState::EncodeTlsData(mut data) => {
                     let outgoing = &mut buffers.get_or_insert_default().outgoing;
-                    append(outgoing, |out| match data.encode(out) {
+                    append_output(outgoing, |out| match data.encode(out) {
                         Err(EncodeError::InsufficientSize(short)) => Err(Some(short.required_size)),
                         other => other.map_err(|_| None),
                     })?;
@@ -199,7 +199,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream<S> {
                     continues = false;
                     if !matches!(write, TlsWrite::Nothing) {
                         let outgoing = &mut buffers.get_or_insert_default().outgoing;
-                        append(outgoing, |out| encrypt(&mut traffic, write, out))?;
+                        append_output(outgoing, |out| encrypt(&mut traffic, write, out))?;
                     }
                 }
                 ConnectionState::PeerClosed => *has_ended = true,
@@ -233,7 +233,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream<S> {
 fn append_alert(tls: &mut UnbufferedServerConnection, outgoing: &mut BytesMut) {
     while let Ok(ConnectionState::EncodeTlsData(mut data)) = tls.process_tls_records(&mut []).state
     {
-        let _ = append(outgoing, |out| match data.encode(out) {
+        let _ = append_output(outgoing, |out| match data.encode(out) {
             Err(EncodeError::InsufficientSize(short)) => Err(Some(short.required_size)),
             other => other.map_err(|_| None),
         });
@@ -258,7 +258,7 @@ fn encrypt(
 
 /// Appends the output of `write`. The first call of `write` gets an empty buffer and fails with the
 /// size that it needs. The second call gets a buffer of this size.
-fn append(
+fn append_output(
     out: &mut BytesMut,
     mut write: impl FnMut(&mut [u8]) -> Result<usize, Option<usize>>,
 ) -> io::Result<()> {

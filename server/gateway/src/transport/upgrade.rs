@@ -41,8 +41,8 @@ pub(crate) async fn upgrade<S: AsyncRead + AsyncWrite + Unpin>(
         Ok(Ok(_)) => return Ok(()),
         // The handshake has already sent this response.
         Ok(Err(WebSocketError::Http(refusal))) => return Err(refusal.status()),
-        Ok(Err(error)) => refusal_of(&error),
-        Err(_) => refusal(StatusCode::REQUEST_TIMEOUT, "the request is incomplete"),
+        Ok(Err(error)) => refusal_from_error(&error),
+        Err(_) => build_refusal(StatusCode::REQUEST_TIMEOUT, "the request is incomplete"),
     };
     let mut bytes = Vec::new();
     if write_response(&mut bytes, &refusal).is_ok() {
@@ -60,7 +60,7 @@ fn check_headers(headers: &HeaderMap, allowed_origins: &[String]) -> Result<(), 
         && !allowed_origins.iter().any(|it| it.as_bytes().eq_ignore_ascii_case(origin.as_bytes()))
     {
         let reason = "pages of this origin may not connect: see `allowed_origins` of the gateway";
-        return Err(refusal(StatusCode::FORBIDDEN, reason));
+        return Err(build_refusal(StatusCode::FORBIDDEN, reason));
     }
     let is_offered = headers
         .get_all(header::SEC_WEBSOCKET_PROTOCOL)
@@ -70,15 +70,15 @@ fn check_headers(headers: &HeaderMap, allowed_origins: &[String]) -> Result<(), 
         .any(|name| name.trim() == SUBPROTOCOL);
     if !is_offered {
         let reason = "WebSocket subprotocol missing: offer switchboard.v1";
-        return Err(refusal(StatusCode::BAD_REQUEST, reason));
+        return Err(build_refusal(StatusCode::BAD_REQUEST, reason));
     }
     Ok(())
 }
 
-fn refusal_of(error: &WebSocketError) -> ErrorResponse {
+fn refusal_from_error(error: &WebSocketError) -> ErrorResponse {
     let WebSocketError::Protocol(error) = error else {
         let reason = "the request is invalid or too large";
-        return refusal(StatusCode::BAD_REQUEST, reason);
+        return build_refusal(StatusCode::BAD_REQUEST, reason);
     };
     let (status, reason) = match error {
         ProtocolError::WrongHttpMethod => {
@@ -105,10 +105,10 @@ fn refusal_of(error: &WebSocketError) -> ErrorResponse {
         }
         _ => (StatusCode::BAD_REQUEST, "the request is not valid HTTP"),
     };
-    refusal(status, reason)
+    build_refusal(status, reason)
 }
 
-fn refusal(status: StatusCode, reason: &str) -> ErrorResponse {
+fn build_refusal(status: StatusCode, reason: &str) -> ErrorResponse {
     let body = format!("{reason}\n");
     let length = HeaderValue::from(body.len());
     let mut refusal = ErrorResponse::new(Some(body));

@@ -35,9 +35,9 @@ pub(super) struct WebSocket<S> {
     /// A frame that [`WebSocket::has_ended`] has read ahead. `poll_next` returns it first.
     next_frame: Option<Box<ClientFrame>>,
     queued_bytes: usize,
-    /// The stream's count of written bytes at the last change of `queued_bytes`.
+    /// How many bytes the stream had written when `queued_bytes` last changed.
     bytes_written: u32,
-    /// The stream's count of read bytes when the last frame was returned.
+    /// How many bytes the stream had read when the last frame was returned.
     bytes_read: u32,
 }
 
@@ -68,8 +68,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
         Ok(())
     }
 
-    /// Subtracts the bytes written since the last call from `queued_bytes`. Leaves it at 1 or more,
-    /// because only a completed flush proves that the queue is empty.
+    /// Subtracts the bytes written since the last call from `queued_bytes`. `queued_bytes` stays at
+    /// least 1, because only a completed flush proves that the queue is empty.
     fn update_queued_bytes(&mut self) {
         let bytes_written = self.bytes_written();
         let new = bytes_written.wrapping_sub(self.bytes_written) as usize;

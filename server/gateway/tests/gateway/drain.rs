@@ -7,7 +7,7 @@ use switchboard_api::v1::{DrainRequest, DrainResponse, drain_service_client::Dra
 use tonic::{Code, Streaming};
 
 async fn drain(cluster: &TestCluster, rate_per_s: u32) -> Streaming<DrainResponse> {
-    let address = cluster.gateway.socket("gateway-grpc");
+    let address = cluster.gateway.listener_address("gateway-grpc");
     let mut gateway = DrainServiceClient::connect(format!("http://{address}")).await.unwrap();
     gateway.drain(DrainRequest { rate_per_s }).await.unwrap().into_inner()
 }
@@ -39,7 +39,7 @@ async fn a_drained_gateway_has_no_devices_and_accepts_none() {
     let gateways = vec![cluster.gateway.tcp_address(), other.tcp_address()];
     let mut late = TestDevice::start("late", gateways);
     late.wait_until_online().await;
-    let address = cluster.gateway.socket("gateway-grpc");
+    let address = cluster.gateway.listener_address("gateway-grpc");
     let mut gateway = DrainServiceClient::connect(format!("http://{address}")).await.unwrap();
     let again = gateway.drain(DrainRequest::default()).await.unwrap_err();
     assert_eq!(again.code(), Code::FailedPrecondition);

@@ -10,7 +10,7 @@ use std::{
 
 use crate::support::{
     TestCluster, TestDevice,
-    login_tokens::{secret_file, token},
+    login_tokens::{token, write_secret_file},
     outgoing, with_timeout,
 };
 use switchboard_device::{
@@ -165,7 +165,7 @@ async fn no_message_is_lost_repeated_or_reordered_when_connections_break() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_device_gets_its_tokens_from_the_application_and_renews_them() {
     let dir = tempfile::tempdir().unwrap();
-    let secret = secret_file(dir.path());
+    let secret = write_secret_file(dir.path());
     let cluster = TestCluster::start_with(|config| config.auth_secret_file = Some(secret)).await;
     let calls = Arc::new(AtomicUsize::new(0));
     let counted = calls.clone();

@@ -135,7 +135,7 @@ async fn connections_from_one_address_are_limited() {
     config.connections_per_address_max = LIMIT;
     config.limit_loopback = true;
     let second = crate::support::start_gateway(config).await;
-    let address = second.socket("gateway-tcp");
+    let address = second.listener_address("gateway-tcp");
     let (mut open, mut refused) = (Vec::new(), 0);
     for n in 0..2_000_u32 {
         let mut raw =
@@ -215,7 +215,7 @@ async fn devices_behind_a_trusted_proxy_are_limited_by_their_own_addresses() {
     for (number, (scheme, listener)) in
         [("tcp", "tcp"), ("tls", "tls"), ("ws", "ws"), ("wss", "tls")].into_iter().enumerate()
     {
-        let gateway = cluster.gateway.socket(&format!("gateway-{listener}"));
+        let gateway = cluster.gateway.listener_address(&format!("gateway-{listener}"));
         for client in [2 * number, 2 * number + 1] {
             let header = format!("PROXY TCP4 203.0.113.{client} 10.0.0.1 56324 443\r\n");
             let proxy = format!("{scheme}://{}", start_proxy(gateway, header).await);
@@ -228,8 +228,10 @@ async fn devices_behind_a_trusted_proxy_are_limited_by_their_own_addresses() {
     }
     // Without a header the address of the device is unknown.
     for scheme in ["tcp", "tls"] {
-        let gateway =
-            format!("{scheme}://{}", cluster.gateway.socket(&format!("gateway-{scheme}")));
+        let gateway = format!(
+            "{scheme}://{}",
+            cluster.gateway.listener_address(&format!("gateway-{scheme}"))
+        );
         let unnamed = log_in(&gateway, &certificates.trust, "carol").await;
         assert_eq!(unnamed.unwrap_err(), Code::Protocol, "{scheme}");
     }

@@ -19,7 +19,7 @@ async fn wait_until_all_online(devices: &mut [&mut TestDevice]) {
 }
 
 /// The messages that a device receives, up to the one with this text.
-async fn messages_until(device: &mut TestDevice, text: &str) -> Vec<Incoming> {
+async fn receive_messages_until(device: &mut TestDevice, text: &str) -> Vec<Incoming> {
     let mut messages = Vec::new();
     loop {
         messages.push(device.next_message().await);
@@ -90,14 +90,14 @@ async fn copies_wait_for_an_offline_device_and_never_reach_the_sending_one() {
         with_timeout("Accepted", alice1.device.send_and_copy(send)).await.unwrap();
     }
     alice2.device.go_online();
-    let found = messages_until(&mut alice2, "99").await;
+    let found = receive_messages_until(&mut alice2, "99").await;
     let expected: Vec<_> = (0..100).map(|n: u32| n.to_string().into_bytes()).collect();
     assert_eq!(found.iter().map(|m| m.body.as_ref()).collect::<Vec<_>>(), expected);
     // The sending device has received no copies, so this is its first message.
     let bob = start_device("bob", 1, &cluster);
     bob.send_text("alice", "the end");
-    assert_eq!(messages_until(&mut alice1, "the end").await.len(), 1);
-    assert_eq!(messages_until(&mut alice2, "the end").await.len(), 1);
+    assert_eq!(receive_messages_until(&mut alice1, "the end").await.len(), 1);
+    assert_eq!(receive_messages_until(&mut alice2, "the end").await.len(), 1);
     cluster.shutdown().await;
 }
 

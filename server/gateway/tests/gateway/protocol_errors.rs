@@ -3,7 +3,7 @@
 
 use crate::support::{
     TestCluster, TestDevice,
-    login_tokens::{secret_file, token},
+    login_tokens::{token, write_secret_file},
     raw_device::{RawDevice, hello},
     with_timeout,
 };
@@ -124,7 +124,7 @@ async fn invalid_websocket_messages_get_their_error_codes() {
     let url = cluster.gateway.web_socket_address().to_string();
     let connect = async |protocol: &str| {
         let request = ClientRequestBuilder::new(url.parse().unwrap()).with_sub_protocol(protocol);
-        let address = cluster.gateway.socket("gateway-ws");
+        let address = cluster.gateway.listener_address("gateway-ws");
         let stream = TcpStream::connect(address).await.unwrap();
         tokio_tungstenite::client_async(request, stream).await
     };
@@ -159,8 +159,9 @@ async fn invalid_websocket_messages_get_their_error_codes() {
 }
 
 /// Sends `request` to the WebSocket listener, and returns the HTTP response.
-async fn http_answer(cluster: &TestCluster, request: &str) -> String {
-    let mut stream = TcpStream::connect(cluster.gateway.socket("gateway-ws")).await.unwrap();
+async fn send_http_request(cluster: &TestCluster, request: &str) -> String {
+    let mut stream =
+        TcpStream::connect(cluster.gateway.listener_address("gateway-ws")).await.unwrap();
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut answer = Vec::new();
     with_timeout("an answer", async {
@@ -192,7 +193,7 @@ async fn a_request_that_cannot_become_a_websocket_gets_a_status_and_a_reason() {
         ("switchboard.v1", "mqtt", 400, "switchboard.v1"),
         ("\r\n\r\n", "\r\n\r\nhello", 400, "wait for the response"),
     ] {
-        let answer = http_answer(&cluster, &valid.replace(part, replacement)).await;
+        let answer = send_http_request(&cluster, &valid.replace(part, replacement)).await;
         let answer = answer.to_lowercase();
         assert!(answer.starts_with(&format!("http/1.1 {status} ")), "{replacement}: {answer}");
         assert!(answer.contains(&reason.to_lowercase()), "{replacement}: {answer}");
@@ -205,9 +206,9 @@ async fn a_connection_without_a_hello_is_closed() {
     let cluster = TestCluster::start_with(|config| config.hello_timeout_ms = 50).await;
     let mut silent = RawDevice::connect(&cluster).await;
     silent.expect_close(Code::HandshakeTimeout).await;
-    let answer = http_answer(&cluster, "GET / HTTP/1.1\r\n").await;
+    let answer = send_http_request(&cluster, "GET / HTTP/1.1\r\n").await;
     assert!(answer.starts_with("HTTP/1.1 408 "), "{answer}");
-    let stream = TcpStream::connect(cluster.gateway.socket("gateway-ws")).await.unwrap();
+    let stream = TcpStream::connect(cluster.gateway.listener_address("gateway-ws")).await.unwrap();
     let url = cluster.gateway.web_socket_address().to_string();
     let request =
         ClientRequestBuilder::new(url.parse().unwrap()).with_sub_protocol("switchboard.v1");
@@ -235,7 +236,7 @@ async fn a_refused_token_gets_its_error_code() {
         ("", Some(Code::Unauthenticated)),
         ("guessed", Some(Code::Unauthenticated)),
     ] {
-        let stream = TcpStream::connect(strict.socket("gateway-tcp")).await.unwrap();
+        let stream = TcpStream::connect(strict.listener_address("gateway-tcp")).await.unwrap();
         let mut raw = RawDevice::from_stream(stream);
         let hello = Hello { token: token.to_owned(), ..hello("alice") };
         raw.write_frame(client_frame::Frame::Hello(hello)).await;
@@ -251,7 +252,7 @@ async fn a_refused_token_gets_its_error_code() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_login_and_its_renewals_need_valid_tokens() {
     let dir = tempfile::tempdir().unwrap();
-    let secret = secret_file(dir.path());
+    let secret = write_secret_file(dir.path());
     let cluster = TestCluster::start_with(|config| config.auth_secret_file = Some(secret)).await;
     let log_in = async |token: String| {
         let mut raw = RawDevice::connect(&cluster).await;
@@ -293,7 +294,7 @@ async fn a_login_and_its_renewals_need_valid_tokens() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_revoked_token_is_refused_and_a_later_one_is_accepted() {
     let dir = tempfile::tempdir().unwrap();
-    let secret = secret_file(dir.path());
+    let secret = write_secret_file(dir.path());
     let cluster = TestCluster::start_with(|config| config.auth_secret_file = Some(secret)).await;
     let store = [cluster.store_address.to_string()];
     let client = Client::connect(&store, ClientOptions::default()).unwrap();

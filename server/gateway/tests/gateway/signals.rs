@@ -53,7 +53,7 @@ async fn a_signal_reaches_the_connected_devices_that_accept_signals_and_is_not_s
         let send = async || alice.write_frame(signal("bob", body.clone())).await;
         assert_eq!(repeat_until(send, bob.next_event()).await, expected);
     }
-    // Neither has got a frame, and Carol's mailbox is empty.
+    // Neither Alice nor the device without signals has got a frame, and Carol's mailbox is empty.
     alice.check_gateway_answers().await;
     without_signals.check_gateway_answers().await;
     drop((alice, without_signals, RawDevice::connect_as(&cluster, "carol").await));

@@ -72,7 +72,7 @@ async fn a_revoked_or_erased_user_is_disconnected_before_the_call_returns() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_device_replaced_by_an_ended_connection_connects_again() {
     let cluster = TestCluster::start().await;
-    let address = cluster.gateway.socket("gateway-grpc");
+    let address = cluster.gateway.listener_address("gateway-grpc");
     let mut gateway = DeliveryServiceClient::connect(format!("http://{address}")).await.unwrap();
     for (is_successor_gone, reason) in [(true, Reason::LeaseLost), (false, Reason::Replaced)] {
         let mut bob = RawDevice::connect_as(&cluster, "bob").await;

@@ -104,22 +104,22 @@ pub(crate) struct TestGateway {
 }
 
 impl TestGateway {
-    pub(crate) fn socket(&self, name: &str) -> SocketAddr {
+    pub(crate) fn listener_address(&self, name: &str) -> SocketAddr {
         address_of(&self.server.addresses(), name)
     }
 
     pub(crate) fn tcp_address(&self) -> GatewayAddress {
-        GatewayAddress::Tcp(self.socket("gateway-tcp").to_string())
+        GatewayAddress::Tcp(self.listener_address("gateway-tcp").to_string())
     }
 
     /// The address for the scheme `tls`, `quic` or `wss`.
     pub(crate) fn secure_address(&self, scheme: &str) -> GatewayAddress {
         let name = if scheme == "quic" { "gateway-quic" } else { "gateway-tls" };
-        format!("{scheme}://{}", self.socket(name)).parse().unwrap()
+        format!("{scheme}://{}", self.listener_address(name)).parse().unwrap()
     }
 
     pub(crate) fn web_socket_address(&self) -> GatewayAddress {
-        format!("ws://{}", self.socket("gateway-ws")).parse().unwrap()
+        format!("ws://{}", self.listener_address("gateway-ws")).parse().unwrap()
     }
 }
 
@@ -138,14 +138,14 @@ impl TestCluster {
     }
 
     pub(crate) async fn start_with(change: impl FnOnce(&mut GatewayConfig)) -> Self {
-        Self::start_changed(change, |_| {}).await
+        Self::start_with_changes(change, |_| {}).await
     }
 
     pub(crate) async fn start_with_store(change: impl FnOnce(&mut StoreConfig)) -> Self {
-        Self::start_changed(|_| {}, change).await
+        Self::start_with_changes(|_| {}, change).await
     }
 
-    async fn start_changed(
+    async fn start_with_changes(
         change: impl FnOnce(&mut GatewayConfig),
         change_store: impl FnOnce(&mut StoreConfig),
     ) -> Self {

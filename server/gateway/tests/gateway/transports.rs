@@ -210,7 +210,7 @@ async fn invalid_silent_and_replayed_tls_connections_are_closed() {
         config.hello_timeout_ms = 1_000;
     })
     .await;
-    let address = cluster.gateway.socket("gateway-tls");
+    let address = cluster.gateway.listener_address("gateway-tls");
 
     // Bytes that are not TLS get an alert, a record of type 21.
     let mut garbage = TcpStream::connect(address).await.unwrap();
@@ -241,7 +241,7 @@ async fn invalid_silent_and_replayed_tls_connections_are_closed() {
     let mut config = gateway_config(cluster.store_address, "gateway-2");
     certificates.configure(&mut config);
     let second = crate::support::start_gateway(config).await;
-    let address = second.socket("gateway-tls");
+    let address = second.listener_address("gateway-tls");
     let (recorded, recorder) = start_recording_relay(address).await;
     let through = GatewayAddress::Tls(recorded);
     let (mut alice, _) = log_in(&through, &certificates, "alice").await;

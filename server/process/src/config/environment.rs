@@ -28,8 +28,7 @@ const COMMAND_VARIABLES: &[&str] = &[
 ];
 
 /// Kubernetes and Docker set variables for a service, such as `SWITCHBOARD_SERVICE_HOST` and
-/// `SWITCHBOARD_STORE_PORT_7400_TCP`. Such a variable is recognised by one of these substrings in
-/// its name.
+/// `SWITCHBOARD_STORE_PORT_7400_TCP`. Their names contain one of these substrings.
 const SERVICE_VARIABLE_PARTS: &[&str] = &["_SERVICE_HOST_", "_SERVICE_PORT_", "_PORT_"];
 
 /// The content of the `SWITCHBOARD_*` variables.
@@ -48,26 +47,26 @@ pub(super) fn read(variables: &BTreeMap<String, String>, valid_keys: &Dict) -> E
         let Some(short_name) = name.strip_prefix(PREFIX) else { continue };
         let path: Vec<String> =
             short_name.split(SECTION_SEPARATOR).map(str::to_lowercase).collect();
-        match find(valid_keys, &path) {
+        match find_default_value(valid_keys, &path) {
             Some(Value::Dict(..)) | None if COMMAND_VARIABLES.contains(&short_name) => {}
             Some(Value::Dict(..)) => read.ignored.push(format!("{name} (a section, not a key)")),
             None => read.ignored.push(describe_unknown(name, &path, valid_keys)),
             Some(_) if is_service_address(text) => {
                 read.ignored.push(format!("{name} (`{text}` is the address of a Service)"));
             }
-            Some(default) => insert(&mut read.values, &path, parse(text, default)),
+            Some(default) => insert_at_path(&mut read.values, &path, parse(text, default)),
         }
     }
     read
 }
 
-/// Whether `text` has the form in which Kubernetes and Docker give the address of a service. No
-/// setting has such values.
+/// Whether `text` looks like a service address from Kubernetes or Docker. No setting has such
+/// values.
 fn is_service_address(text: &str) -> bool {
     ["tcp://", "udp://", "sctp://"].iter().any(|scheme| text.starts_with(scheme))
 }
 
-/// Returns the name of an unknown variable, with the valid name that was probably meant.
+/// Returns the name of an unknown variable, with a suggestion if a valid name is similar.
 fn describe_unknown(name: &str, path: &[String], valid_keys: &Dict) -> String {
     let keys = schema::keys(valid_keys);
     let is_of_service = SERVICE_VARIABLE_PARTS.iter().any(|part| format!("{name}_").contains(part));
@@ -81,7 +80,7 @@ fn variable_name(key: &str) -> String {
     format!("{PREFIX}{}", key.replace('.', SECTION_SEPARATOR).to_uppercase())
 }
 
-fn find<'a>(valid_keys: &'a Dict, path: &[String]) -> Option<&'a Value> {
+fn find_default_value<'a>(valid_keys: &'a Dict, path: &[String]) -> Option<&'a Value> {
     let (last, sections) = path.split_last()?;
     let mut dict = valid_keys;
     for section in sections {
@@ -108,7 +107,7 @@ fn parse(text: &str, default: &Value) -> Value {
     }
 }
 
-fn insert(values: &mut Dict, path: &[String], value: Value) {
+fn insert_at_path(values: &mut Dict, path: &[String], value: Value) {
     let Some((name, rest)) = path.split_first() else { return };
     if rest.is_empty() {
         values.insert(name.clone(), value);
@@ -117,6 +116,6 @@ fn insert(values: &mut Dict, path: &[String], value: Value) {
     let inner =
         values.entry(name.clone()).or_insert_with(|| Value::Dict(Tag::Default, Dict::new()));
     if let Value::Dict(_, inner) = inner {
-        insert(inner, rest, value);
+        insert_at_path(inner, rest, value);
     }
 }

@@ -49,8 +49,8 @@ where
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let ended = self.ended.clone();
         // A service may also wait for further requests, which would keep the connection open. So
-        // the stream of requests ends too, but only after the response. If the requests ended
-        // first, the service could end the response itself, with the status OK.
+        // the request stream is ended too, but only after the response has ended. If the requests
+        // ended first, the service could end the response itself, with the status OK.
         let response_ended = CancellationToken::new();
         let request = request.map(|body| {
             let frames = BodyStream::new(body);

@@ -110,7 +110,7 @@ mod tests {
 
     /// The rows of the table in the documentation. Consecutive rpcs of one service share a row if
     /// they have the same roles.
-    fn documented_rows() -> String {
+    fn render_table_rows() -> String {
         let mut rows: Vec<(&str, Vec<&str>, &[CertificateRole])> = Vec::new();
         for (path, roles) in PERMISSIONS {
             let (service, rpc) = path.trim_start_matches('/').rsplit_once('/').unwrap();
@@ -136,7 +136,7 @@ mod tests {
     fn the_documentation_has_the_same_table() {
         let page = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/security.md");
         let page = std::fs::read_to_string(page).unwrap();
-        let rows = documented_rows();
+        let rows = render_table_rows();
         assert!(page.contains(&rows), "docs/security.md must contain:\n{rows}");
     }
 }

@@ -6,8 +6,8 @@ use std::fs;
 
 use crate::open_files;
 
-/// The unit of CPU times in `/proc/self/stat` (`USER_HZ`). It is 100 on all architectures of Rust's
-/// tier 1.
+/// The unit of CPU times in `/proc/self/stat` (`USER_HZ`). It is 100 on all of Rust's tier 1
+/// architectures.
 const CPU_TICKS_PER_SECOND: f64 = 100.0;
 
 /// The unit of memory sizes in `/proc/self/status`.
@@ -22,7 +22,7 @@ pub(super) fn describe() {
 /// Returns the CPU time in the text format of Prometheus. The recorder cannot be used, because its
 /// counters are integers, without fractions of a second.
 pub(super) fn render_cpu_seconds() -> Option<String> {
-    let ticks = cpu_ticks(&fs::read_to_string("/proc/self/stat").ok()?)?;
+    let ticks = parse_cpu_ticks(&fs::read_to_string("/proc/self/stat").ok()?)?;
     Some(format!(
         "# HELP process_cpu_seconds_total User and system CPU time spent.\n\
          # TYPE process_cpu_seconds_total counter\n\
@@ -34,7 +34,7 @@ pub(super) fn render_cpu_seconds() -> Option<String> {
 /// Updates the gauges.
 pub(super) fn update() {
     let status = fs::read_to_string("/proc/self/status").ok();
-    if let Some(kb) = status.as_deref().and_then(resident_memory_kb) {
+    if let Some(kb) = status.as_deref().and_then(parse_resident_memory_kb) {
         metrics::gauge!("process_resident_memory_bytes").set(kb * BYTES_PER_KB);
     }
     if let Ok(entries) = fs::read_dir("/proc/self/fd") {
@@ -43,14 +43,14 @@ pub(super) fn update() {
     metrics::gauge!("process_max_fds").set(open_files::limit().map_or(f64::INFINITY, |n| n as f64));
 }
 
-fn resident_memory_kb(status: &str) -> Option<f64> {
+fn parse_resident_memory_kb(status: &str) -> Option<f64> {
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
     line.split_whitespace().next()?.parse().ok()
 }
 
 /// Returns the sum of the fields `utime` (14) and `stime` (15). Fields are counted from the end of
 /// the command name (2), which may contain spaces.
-fn cpu_ticks(stat: &str) -> Option<f64> {
+fn parse_cpu_ticks(stat: &str) -> Option<f64> {
     let (_, fields) = stat.rsplit_once(')')?;
     let mut fields = fields.split_whitespace().skip(11);
     let user: f64 = fields.next()?.parse().ok()?;
@@ -65,10 +65,10 @@ mod tests {
     #[test]
     fn proc_files_are_parsed() {
         let status = "Name:\tx\nVmRSS:\t    1234 kB\nThreads: 1\n";
-        assert_eq!(resident_memory_kb(status), Some(1234.0));
-        assert_eq!(resident_memory_kb("Name: x"), None);
+        assert_eq!(parse_resident_memory_kb(status), Some(1234.0));
+        assert_eq!(parse_resident_memory_kb("Name: x"), None);
         let stat = "7 (a ) b) S 1 7 7 0 -1 4194560 100 0 0 0 30 12 0 0 20 0 4 0 100 1 1";
-        assert_eq!(cpu_ticks(stat), Some(42.0));
-        assert_eq!(cpu_ticks("nothing"), None);
+        assert_eq!(parse_cpu_ticks(stat), Some(42.0));
+        assert_eq!(parse_cpu_ticks("nothing"), None);
     }
 }

@@ -1,8 +1,8 @@
 //! Writes events to the text log. All lines of an event except the first are indented, so that a
 //! reader sees where each event begins.
 //!
-//! An event may contain names that users have chosen. Without the indentation, a user could put a
-//! line break into a name, and then text that looks like an event of the server.
+//! An event may contain names that users have chosen. Without the indentation, a user could forge a
+//! log event by putting a line break into a name.
 
 use std::io::{self, Write};
 
@@ -43,8 +43,7 @@ fn indent_event(event: &str) -> String {
     marked + "\n"
 }
 
-/// Whether `text`, which follows an escape character, starts with the rest of an ANSI colour
-/// sequence.
+/// Whether an escape character followed by `text` begins an ANSI colour sequence.
 fn sets_colour(text: &str) -> bool {
     let parameters = text.strip_prefix('[').unwrap_or_default();
     let command = parameters.trim_start_matches(|c: char| c.is_ascii_digit() || c == ';');

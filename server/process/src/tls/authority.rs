@@ -101,7 +101,7 @@ impl CertificateAuthority {
         refuse_existing(&[&certificate, &key])?;
         let pair = KeyPair::generate()?;
         let mut params = CertificateParams::default();
-        params.distinguished_name = subject(name);
+        params.distinguished_name = build_subject(name);
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         set_validity(&mut params, days);
@@ -148,7 +148,7 @@ impl CertificateAuthority {
         for role in &request.roles {
             params.subject_alt_names.push(SanType::URI(role.uri().try_into()?));
         }
-        params.distinguished_name = subject(&request.name);
+        params.distinguished_name = build_subject(&request.name);
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         // A server is also a client of other servers, and uses the same certificate for both.
         params.extended_key_usages = match request.roles[..] {
@@ -168,7 +168,7 @@ impl IssuedCertificate {
     /// # Errors
     /// See [`CertificateError`].
     pub fn save(&self, dir: &Path, name: &str) -> Result<(PathBuf, PathBuf), CertificateError> {
-        let (certificate, key) = paths(dir, name)?;
+        let (certificate, key) = certificate_and_key_paths(dir, name)?;
         refuse_existing(&[&certificate, &key])?;
         write_new(&key, &self.key_pem, 0o600)?;
         write_new(&certificate, &self.certificate_pem, 0o644)?;
@@ -182,7 +182,7 @@ impl IssuedCertificate {
     /// # Errors
     /// See [`CertificateError`].
     pub fn replace(&self, dir: &Path, name: &str) -> Result<(PathBuf, PathBuf), CertificateError> {
-        let (certificate, key) = paths(dir, name)?;
+        let (certificate, key) = certificate_and_key_paths(dir, name)?;
         for (path, text, mode) in
             [(&key, &self.key_pem, 0o600), (&certificate, &self.certificate_pem, 0o644)]
         {
@@ -194,7 +194,10 @@ impl IssuedCertificate {
     }
 }
 
-fn paths(dir: &Path, name: &str) -> Result<(PathBuf, PathBuf), CertificateError> {
+fn certificate_and_key_paths(
+    dir: &Path,
+    name: &str,
+) -> Result<(PathBuf, PathBuf), CertificateError> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
     if name.is_empty() || name.starts_with('.') || !name.chars().all(is_allowed) || name == "ca" {
         return Err(CertificateError::Name(name.to_owned()));
@@ -202,7 +205,7 @@ fn paths(dir: &Path, name: &str) -> Result<(PathBuf, PathBuf), CertificateError>
     Ok((dir.join(format!("{name}.pem")), dir.join(format!("{name}.key"))))
 }
 
-fn subject(name: &str) -> DistinguishedName {
+fn build_subject(name: &str) -> DistinguishedName {
     let mut subject = DistinguishedName::new();
     subject.push(DnType::CommonName, name);
     subject

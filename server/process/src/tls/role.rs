@@ -1,4 +1,4 @@
-//! The role of the holder of a certificate.
+//! The role that a certificate gives its holder.
 
 use std::{fmt, str::FromStr};
 

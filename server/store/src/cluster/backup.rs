@@ -72,13 +72,13 @@ impl StoreNode {
         let first = v1::BackupResponse { content: Some(Content::Manifest(manifest)) };
         messages.send(Ok(first)).await.map_err(|_| errors::shutting_down())?;
         for group in groups {
-            self.wait_for_read_point(&group).await?;
+            self.catch_up_with_leader(&group).await?;
             let id = group.id();
             let (shard, export) = (group.shard().clone(), GroupExport::new(id, messages.clone()));
             let exported = tokio::task::spawn_blocking(move || export.run(&shard)).await;
             exported.map_err(|error| errors::internal(error.to_string()))?.map_err(|error| {
                 tracing::warn!(group = id, %error, "group not backed up");
-                errors::not_backed_up(id, &error)
+                errors::backup_failed(id, &error)
             })?;
         }
         Ok(())
@@ -86,7 +86,7 @@ impl StoreNode {
 
     /// Waits until this node's replica has applied everything that was acknowledged before this
     /// call.
-    pub(crate) async fn wait_for_read_point(&self, group: &Group) -> Result<(), Status> {
+    pub(crate) async fn catch_up_with_leader(&self, group: &Group) -> Result<(), Status> {
         let deadline = Instant::now() + limits::READ_POINT_TIMEOUT;
         let request = v1::ReadPointRequest { group: group.id() };
         let read_point = loop {
@@ -99,16 +99,17 @@ impl StoreNode {
             }
         };
         let waited = group.wait_applied(read_point.index, deadline).await;
-        waited.map_err(|error| errors::behind(group.id(), &error))
+        waited.map_err(|error| errors::replica_behind(group.id(), &error))
     }
 
     /// Returns the last index that a group has applied. This node must lead the group.
-    pub(crate) async fn read_point(
+    pub(crate) async fn query_applied_index(
         &self,
         request: v1::ReadPointRequest,
     ) -> Result<v1::ReadPointResponse, Status> {
         let group = self.local_group(request.group)?;
-        let fresh = group.barrier(Consistency::Lease).await.map_err(|e| errors::barrier(&e))?;
+        let fresh =
+            group.barrier(Consistency::Lease).await.map_err(|e| errors::from_barrier_error(&e))?;
         Ok(v1::ReadPointResponse { index: fresh.applied.map_or(0, |log_id| log_id.index) })
     }
 
@@ -210,8 +211,8 @@ impl GroupExport {
         self.send(Content::End(v1::backup_response::PartEnd { bytes }))
     }
 
-    /// Sends the buffered bytes as a chunk. The first chunk is preceded by the export's log id,
-    /// which is parsed from the header in that chunk.
+    /// Sends the buffered bytes as a chunk. Before the first chunk, sends the log id from the
+    /// export's header.
     fn send_chunk(&mut self) -> io::Result<()> {
         if self.chunk.is_empty() {
             return Ok(());

@@ -49,14 +49,17 @@ impl StoreNode {
             }
         };
         let saved = self.peers.set_membership(membership.clone(), self.raft_node.disk_id()).await;
-        saved.map_err(|error| errors::membership_file(&error))?;
+        saved.map_err(|error| errors::from_membership_file_error(&error))?;
         let bootstrapped =
             self.raft_node.bootstrap_cluster(membership.cluster_id, shards, &membership.members);
-        bootstrapped.await.map_err(|error| errors::bootstrap(&error))?;
+        bootstrapped.await.map_err(|error| errors::from_bootstrap_error(&error))?;
         for member in membership.members.iter().filter(|m| m.node_id != self.raft_node.node_id()) {
             self.invite_node(member, &membership).await?;
         }
-        self.raft_node.add_cluster_members().await.map_err(|error| errors::bootstrap(&error))?;
+        self.raft_node
+            .add_cluster_members()
+            .await
+            .map_err(|error| errors::from_bootstrap_error(&error))?;
         // A new cluster never has to roll back to an older release, so it starts with the newest
         // format that all its nodes read.
         if let Err(status) = self.upgrade(v1::UpgradeRequest::default()).await {
@@ -67,7 +70,7 @@ impl StoreNode {
     }
 
     /// Asks each node of a new cluster for its identity. Fails if one belongs to another cluster.
-    /// Returns the members and, if some other node has already joined this cluster, that node's id.
+    /// Returns the members. If another node has already joined this cluster, also returns its id.
     async fn identify_members(
         &self,
         nodes: &[v1::NodeInfo],

@@ -30,13 +30,14 @@ impl StoreNode {
         let mut shards = Vec::new();
         for shard in selected {
             let nodes = || self.replicas_of(shard);
-            let (outcome, replicas) = compare(nodes, |node| self.replica_hash(node, shard)).await;
+            let (outcome, replicas) =
+                compare(nodes, |node| self.query_replica_hash(node, shard)).await;
             shards.push(Shard { shard, outcome: outcome.into(), replicas });
         }
         Ok(v1::CompareReplicasResponse { shards })
     }
 
-    async fn replica_hash(&self, node_id: NodeId, shard: u32) -> Replica {
+    async fn query_replica_hash(&self, node_id: NodeId, shard: u32) -> Replica {
         let response = self.ask_node(node_id, v1::StateHashRequest { shard }).await;
         // Any other error means that the node answers but has no replica: the shard has moved.
         let unreachable = response.as_ref().is_err_and(|status| status.code() == Code::Unavailable);
@@ -45,7 +46,7 @@ impl StoreNode {
     }
 
     /// Hashes the state of this node's replica.
-    pub(crate) async fn state_hash(
+    pub(crate) async fn compute_state_hash(
         &self,
         request: v1::StateHashRequest,
     ) -> Result<v1::StateHashResponse, Status> {

@@ -26,7 +26,7 @@ impl StoreNode {
             |error| {
                 // The membership of one of the two nodes may be outdated.
                 self.peers.invalidate_membership();
-                errors::handshake(error.reason(), &error)
+                errors::from_handshake_error(error.reason(), &error)
             },
         )
     }
@@ -57,7 +57,8 @@ impl StoreNode {
 
     /// Joins the cluster of the node that has sent the request.
     pub(crate) async fn join_cluster(&self, request: v1::JoinRequest) -> Result<(), Status> {
-        let refused = |error: HandshakeError| Err(errors::handshake(error.reason(), &error));
+        let refused =
+            |error: HandshakeError| Err(errors::from_handshake_error(error.reason(), &error));
         if request.protocol != PROTOCOL {
             return refused(HandshakeError::Version { found: request.protocol });
         }
@@ -75,8 +76,8 @@ impl StoreNode {
         if !known.is_empty() && known != request.cluster_id {
             return refused(HandshakeError::OtherCluster);
         }
-        // A node with log entries but no saved membership already belongs to another cluster, even
-        // if it has not applied the entry with that cluster's id yet.
+        // A node with log entries but no saved membership already belongs to another cluster. It
+        // may not have applied the entry with that cluster's id yet.
         let has_entries = self.raft_node.log().group_state(META_GROUP).last.is_some();
         if has_entries && self.peers.membership().is_none() {
             return refused(HandshakeError::OtherCluster);
@@ -84,7 +85,7 @@ impl StoreNode {
         self.peers
             .set_membership(membership, self.raft_node.disk_id())
             .await
-            .map_err(|error| errors::membership_file(&error))
+            .map_err(|error| errors::from_membership_file_error(&error))
     }
 }
 
@@ -138,7 +139,7 @@ pub(crate) fn identified_member(
     response: &v1::IdentifyResponse,
 ) -> Result<NodeInfo, Status> {
     if response.protocol != PROTOCOL || response.node_id != node_id {
-        return Err(errors::other_node(node_id, address, response.node_id));
+        return Err(errors::unexpected_node(node_id, address, response.node_id));
     }
     let disk_id = <[u8; 16]>::try_from(&response.disk_id[..]);
     let disk_id = disk_id.map_err(|error| errors::invalid_peer_message(&error))?;

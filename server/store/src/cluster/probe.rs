@@ -40,7 +40,7 @@ impl StoreNode {
             self.raft_node.known_nodes().into_iter().filter(|member| member.node_id != own_id);
         let peers = join_all(others.map(|member| self.probe_peer(member.node_id))).await;
         let sync_us = disk.await.map_err(|error| errors::internal(error.to_string()))?;
-        let sync_us = sync_us.map_err(|error| errors::not_probed(own_id, &error))?;
+        let sync_us = sync_us.map_err(|error| errors::probe_failed(own_id, &error))?;
         Ok(v1::ProbeResponse { node_id: own_id, sync_us, peers })
     }
 

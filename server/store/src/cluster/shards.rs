@@ -11,7 +11,7 @@ use super::nodes::node_infos;
 use crate::{
     errors, limits,
     store_node::StoreNode,
-    streams::{StreamSender, end_by_shutdown},
+    streams::{StreamSender, end_with_shutdown_error},
 };
 
 impl StoreNode {
@@ -57,7 +57,7 @@ impl StoreNode {
                 return;
             }
             tokio::select! {
-                () = token.cancelled() => return end_by_shutdown(&maps).await,
+                () = token.cancelled() => return end_with_shutdown_error(&maps).await,
                 () = maps.closed() => return,
                 Ok(()) = changes.changed() => map = changes.borrow_and_update().clone(),
             }
@@ -111,7 +111,7 @@ impl StoreNode {
         let group = self.raft_node.group(group_of_shard(request.shard));
         let group = group.ok_or_else(|| errors::unknown_shard(request.shard))?;
         let transferred = group.transfer_leader(request.to_node_id).await;
-        transferred.map_err(|error| errors::transfer(&error))?;
+        transferred.map_err(|error| errors::from_transfer_error(&error))?;
         Ok(v1::TransferLeaderResponse {})
     }
 }

@@ -1,8 +1,8 @@
 //! `cluster upgrade` raises the format that the cluster writes. Every node must be able to read the
 //! new format.
 //!
-//! A node may be downgraded after it was asked for its formats and before the new format is
-//! committed. It then stops when it applies the change, and does not start again with the old
+//! An operator may downgrade a node between the check of its formats and the commit of the new
+//! format. That node stops when it applies the change, and does not start again with the old
 //! release.
 
 use switchboard_api::v1;
@@ -24,7 +24,7 @@ impl StoreNode {
         let v1::UpgradeRequest { to_format, dry_run } = request;
         // Catches up with the meta group first: nodes may have been added while this node was down,
         // and their formats must be checked too.
-        self.wait_for_read_point(self.raft_node.meta()).await?;
+        self.catch_up_with_leader(self.raft_node.meta()).await?;
         let nodes = self.list_nodes().await.nodes.into_iter();
         let (infos, statuses): (Vec<_>, Vec<MemberStatus>) = nodes
             .map(|node| {
@@ -35,7 +35,7 @@ impl StoreNode {
             .unzip();
         let before = self.active_format();
         let to = choose_format(before, to_format, &statuses);
-        let to = to.map_err(|error| errors::upgrade(&error))?;
+        let to = to.map_err(|error| errors::from_upgrade_error(&error))?;
         if to > before && !dry_run {
             self.ask_meta_leader(v1::RaiseFormatRequest { to }).await?;
             tracing::info!(before, to, "cluster format raised");

@@ -38,7 +38,7 @@ pub(super) fn follow_all(store: &Arc<StoreNode>) {
     // missed.
     let table = store.raft_node.shard_table();
     for (group, shard) in table.iter().zip(0..) {
-        let entries = group.as_deref().and_then(applied_entries);
+        let entries = group.as_deref().and_then(subscribe_to_applied_entries);
         spawn(store, follow_shard(store.clone(), shard, entries));
     }
     if table.is_empty() {
@@ -65,18 +65,18 @@ async fn follow_after_bootstrap(store: Arc<StoreNode>) {
 
 /// Subscribes to the entries that a replica applies from now on. Returns `None` for a learner,
 /// which is still catching up on old entries.
-fn applied_entries(group: &Group) -> Option<AppliedEntries> {
+fn subscribe_to_applied_entries(group: &Group) -> Option<AppliedEntries> {
     (!group.is_learner()).then(|| group.applied_events())
 }
 
-/// Adds the session events of a shard to the event log. They come from the replica on this node or,
-/// if it has none, from another node. If the caller has already subscribed to the replica on this
-/// node, `entries` is this subscription.
+/// Adds the session events of a shard to the event log. They come from the local replica or,
+/// without one, from another node. `entries` is the caller's subscription to the local replica, if
+/// there is one.
 async fn follow_shard(store: Arc<StoreNode>, shard: u32, mut entries: Option<AppliedEntries>) {
     loop {
         let subscribe = || {
             let group = store.raft_node.group(group_of_shard(shard))?;
-            let entries = applied_entries(&group)?;
+            let entries = subscribe_to_applied_entries(&group)?;
             store.events.compact();
             Some(entries)
         };
@@ -127,7 +127,7 @@ pub(crate) fn stream_shard_events(
 ) -> Result<ResponseStream<WatchResponse>, Status> {
     let group = store.raft_node.group(group_of_shard(shard));
     let group = group.filter(|group| group.id() != META_GROUP);
-    let entries = group.as_deref().and_then(applied_entries);
+    let entries = group.as_deref().and_then(subscribe_to_applied_entries);
     let mut entries = entries.ok_or_else(|| errors::no_leader(shard))?;
     let (responses, receiver) = mpsc::channel(limits::STREAM_RESPONSES_MAX);
     spawn(store, async move {

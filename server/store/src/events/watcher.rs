@@ -15,7 +15,7 @@ use super::sources;
 use crate::{
     limits,
     store_node::StoreNode,
-    streams::{StreamSender, end_by_shutdown},
+    streams::{StreamSender, end_with_shutdown_error},
 };
 
 impl StoreNode {
@@ -38,9 +38,9 @@ impl StoreNode {
         if send_marker(Change::Started, version).await.is_err() {
             return;
         }
-        // If an incarnation ended while the client was disconnected, the sessions of the
-        // incarnation may have been removed already. This node then does not know their devices,
-        // and the client has to locate its users again.
+        // If a gateway incarnation ended while the client was disconnected, its sessions may have
+        // been removed already. This node then cannot tell which devices were affected, so the
+        // client has to locate its users again.
         let mut must_restart = self.events.has_incarnation_end_after(version);
         let mut watcher = SessionWatcher::new(request);
         watcher.load_sessions(&self).await;
@@ -58,14 +58,14 @@ impl StoreNode {
             };
             if events.is_empty() {
                 tokio::select! {
-                    () = token.cancelled() => return end_by_shutdown(&responses).await,
+                    () = token.cancelled() => return end_with_shutdown_error(&responses).await,
                     () = responses.closed() => return,
                     changed = latest_version.changed() => if changed.is_err() { return },
                 }
             }
             for event in events {
                 version = event.version;
-                for event in watcher.select(event) {
+                for event in watcher.events_for_client(event) {
                     if responses.send(Ok(event)).await.is_err() {
                         return;
                     }
@@ -79,9 +79,9 @@ impl StoreNode {
 struct SessionWatcher {
     users: HashSet<Bytes>,
     gateway_id: u32,
-    /// The live sessions of the watched users by user and device. The end of an incarnation is a
-    /// single event in the log, and this map is needed to find the sessions that it ends. The size
-    /// is bounded by the limits on users per request and devices per user.
+    /// The live sessions of the watched users by user and device. The log has only one event for
+    /// the end of an incarnation, so the affected sessions are looked up in this map. The size is
+    /// bounded by the limits on users per request and devices per user.
     sessions: BTreeMap<(Bytes, u32), SessionInfo>,
 }
 
@@ -106,7 +106,7 @@ impl SessionWatcher {
     }
 
     /// Converts an event of the log to the events that the client gets.
-    fn select(&mut self, event: WatchResponse) -> Vec<WatchResponse> {
+    fn events_for_client(&mut self, event: WatchResponse) -> Vec<WatchResponse> {
         let Some(session) = &event.session else { return Vec::new() };
         if self.users.is_empty() {
             let is_watched = session.gateway_id == self.gateway_id;

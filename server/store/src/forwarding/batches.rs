@@ -160,7 +160,7 @@ impl<T> MergedResults<T> {
 }
 
 impl StoreNode {
-    /// Gets the result of each item of a batch from the leader of its user's shard.
+    /// Has each item answered by the leader of its user's shard.
     pub(crate) async fn answer_by_leaders<R: BatchRequest>(
         &self,
         request: R,
@@ -188,7 +188,7 @@ impl StoreNode {
     }
 
     /// Splits the batch between this node and `leaders`, and merges the results. If a node fails,
-    /// only its items fail, unless it had the entire batch: then the call fails.
+    /// only its items fail. If that node had all items, the whole call fails.
     async fn answer_divided<R: BatchRequest>(
         &self,
         mut request: R,

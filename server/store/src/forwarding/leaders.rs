@@ -1,10 +1,10 @@
 //! Which node leads each shard.
 //!
 //! A replica learns its leader from Raft. While a replica is being added or removed, its group may
-//! not know the leader. For such shards, and for shards without a replica on this node, this node
-//! polls the nodes that have a replica: each reports the shards that it leads. Between two polls
-//! the result may be outdated. A request sent to the wrong node then fails with UNAVAILABLE, which
-//! triggers the next poll at once.
+//! not know the leader. This node finds the leaders of such shards, and of shards without a local
+//! replica, by polling other nodes. Each of them reports the shards that it leads. Between two
+//! polls the result may be outdated. A request sent to the wrong node then fails with UNAVAILABLE,
+//! which triggers the next poll at once.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -128,9 +128,9 @@ impl StoreNode {
         (node, response.ok().and_then(Result::ok).unwrap_or_default())
     }
 
-    /// Whether this node's replica is being added or removed, so that it may not know its leader. A
-    /// new replica counts too, because it can exist before this node has applied the meta group's
-    /// record of the move.
+    /// Whether this node's replica is being added or removed. Such a replica may not know its
+    /// leader. A new replica counts even before this node has applied the meta group's record of
+    /// the move.
     fn is_in_transition(&self, group: &Group) -> bool {
         group.is_new() || self.leaders.is_in_transition(group.id() - 1)
     }
@@ -164,8 +164,8 @@ impl StoreNode {
         })
     }
 
-    /// Returns the nodes to poll for leaders: those that host, or are about to host, a shard whose
-    /// leader this node cannot learn from a local replica.
+    /// Returns the nodes to poll for the leaders that no local replica can tell. These are the
+    /// current and future hosts of the shards concerned.
     fn nodes_to_poll(&self) -> BTreeSet<NodeId> {
         let table = self.raft_node.shard_table();
         let knows_leader =

@@ -72,7 +72,8 @@ node_requests! {
         |store, request| store.publish_keys(request).await,
     ClaimKeys(ClaimKeysRequest) -> ClaimKeysResponse:
         |store, request| store.claim_keys(request).await,
-    Devices(DevicesRequest) -> DevicesResponse: |store, request| store.devices(request).await,
+    Devices(DevicesRequest) -> DevicesResponse:
+        |store, request| store.read_device_list(request).await,
     RemoveDevice(RemoveDeviceRequest) -> RemoveDeviceResponse:
         |store, request| store.remove_device(request).await,
     Locate(LocateRequest) -> LocateResponse:
@@ -111,9 +112,9 @@ node_requests! {
     Status(StatusRequest) -> StatusResponse: |store, _request| Ok(store.status()),
     Leads(LeadsRequest) -> LeadsResponse: |store, _request| Ok(store.led_shards()),
     ReadPoint(ReadPointRequest) -> ReadPointResponse:
-        |store, request| store.read_point(request).await,
+        |store, request| store.query_applied_index(request).await,
     StateHash(StateHashRequest) -> StateHashResponse:
-        |store, request| store.state_hash(request).await,
+        |store, request| store.compute_state_hash(request).await,
     Clock(ClockRequest) -> ClockResponse:
         |store, _request| Ok(v1::ClockResponse { unix_ms: store.clock.unix_ms() }),
 }

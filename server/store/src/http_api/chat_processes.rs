@@ -38,7 +38,7 @@ impl ChatProcesses {
         message: route_request::Send,
     ) -> Result<ItemStatus, ProblemDetails> {
         let mut is_repeated = false;
-        for address in self.choose(store) {
+        for address in self.choose_addresses(store) {
             let result =
                 timeout(limits::ROUTE_TIMEOUT, self.route(store, &address, message.clone()));
             match result.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer"))) {
@@ -70,7 +70,7 @@ impl ChatProcesses {
 
     /// Picks the addresses of up to two live chat processes, in round-robin order to spread the
     /// load.
-    fn choose(&self, store: &StoreNode) -> Vec<String> {
+    fn choose_addresses(&self, store: &StoreNode) -> Vec<String> {
         let mut addresses: Vec<String> = store.raft_node.meta().shard().meta(|meta| {
             let live = meta.gateways().filter(|chat| chat.kind == GatewayKind::Chat && chat.live);
             live.map(|chat| chat.address.clone()).collect()
@@ -91,7 +91,7 @@ impl ChatProcesses {
         address: &str,
         message: route_request::Send,
     ) -> Result<route_response::Result, Status> {
-        let mut chat = ChatServiceClient::new(self.channel(store, address)?);
+        let mut chat = ChatServiceClient::new(self.get_or_open_channel(store, address)?);
         let request = RouteRequest { sends: vec![message], ..RouteRequest::default() };
         let mut responses = chat.route(stream::iter([request])).await?.into_inner();
         while let Some(response) = responses.message().await? {
@@ -102,7 +102,7 @@ impl ChatProcesses {
         Err(Status::unavailable("the chat process ended the stream without an answer"))
     }
 
-    fn channel(&self, store: &StoreNode, address: &str) -> Result<Channel, Status> {
+    fn get_or_open_channel(&self, store: &StoreNode, address: &str) -> Result<Channel, Status> {
         if let Some(channel) = self.channels.lock().get(address) {
             return Ok(channel.clone());
         }
@@ -127,7 +127,7 @@ fn check_result(
         ItemStatus::Duplicate if is_repeated => Ok(ItemStatus::Ok),
         durable @ (ItemStatus::Ok | ItemStatus::Duplicate) => Ok(durable),
         refused => {
-            let problem = ProblemDetails::item(refused);
+            let problem = ProblemDetails::from_item_status(refused);
             let wait = std::time::Duration::from_millis(result.retry_after_ms);
             Err(if wait.is_zero() { problem } else { problem.retry_after(wait) })
         }

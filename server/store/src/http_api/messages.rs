@@ -44,7 +44,7 @@ pub(super) async fn send(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
         .unwrap_or(Bytes::from_static(SYSTEM_USER));
     let body = text_or_base64("text", text, "body_base64", body_base64)?
         .ok_or_else(|| ProblemDetails::missing_field("text", "body_base64"))?;
-    let message_id = message_id(id, &to, api.store.active_format())?;
+    let message_id = derive_message_id(id, &to, api.store.active_format())?;
     let message = route_request::Send {
         id: 1,
         from: Some(DeviceRef { user: from, device: 1 }),
@@ -70,13 +70,17 @@ pub(super) async fn send(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
 }
 
 /// Derives a message id from the caller's `id`, or generates one if `id` is `None`. A UUID is used
-/// unchanged. Any other string is hashed together with the recipient. The store deduplicates by
-/// sender and message id only, so it would otherwise drop a message with the same `id` to a second
-/// user in the same shard.
+/// unchanged. Any other string is hashed together with the recipient. The recipient is included
+/// because a shard deduplicates by sender and message id only. If two users of one shard got the
+/// same message id, the second message would be dropped.
 ///
 /// Nodes that cannot read [`FORMAT_DEVICE_KEYS`] hash `id` without the recipient. While the cluster
 /// may have such nodes, all nodes omit the recipient, because a retry may reach any node.
-fn message_id(id: Option<String>, to: &[u8], active_format: u32) -> Result<Uuid, ProblemDetails> {
+fn derive_message_id(
+    id: Option<String>,
+    to: &[u8],
+    active_format: u32,
+) -> Result<Uuid, ProblemDetails> {
     let Some(id) = id else { return Ok(Uuid::now_v7()) };
     let (field, length, min, max) = ("id", id.len(), 1, REQUEST_ID_BYTES_MAX);
     if !(min..=max).contains(&length) {
@@ -102,7 +106,7 @@ mod tests {
     use super::*;
 
     fn message_id_in(active_format: u32, text: &str, to: &str) -> String {
-        message_id(Some(text.to_owned()), to.as_bytes(), active_format).unwrap().to_string()
+        derive_message_id(Some(text.to_owned()), to.as_bytes(), active_format).unwrap().to_string()
     }
 
     #[test]
@@ -114,10 +118,10 @@ mod tests {
         assert_ne!(id("order 4711", "bob"), id("order 4712", "bob"));
         assert_ne!(id("order 4711", "bob"), id("order 4711", "carol"));
         assert_ne!(id("1x", "bob"), id("x", "bob1"));
-        let new_id = || message_id(None, b"bob", FORMAT_DEVICE_KEYS).unwrap();
+        let new_id = || derive_message_id(None, b"bob", FORMAT_DEVICE_KEYS).unwrap();
         assert_ne!(new_id(), new_id());
         for text in ["", &"x".repeat(REQUEST_ID_BYTES_MAX + 1)] {
-            let invalid = message_id(Some(text.to_owned()), b"bob", FORMAT_DEVICE_KEYS);
+            let invalid = derive_message_id(Some(text.to_owned()), b"bob", FORMAT_DEVICE_KEYS);
             assert!(invalid.is_err(), "{}", text.len());
         }
     }

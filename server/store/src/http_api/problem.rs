@@ -113,11 +113,11 @@ impl ProblemDetails {
 
     // The content of the request
 
-    pub(super) fn json(error: &serde_json::Error) -> Self {
+    pub(super) fn invalid_json(error: &serde_json::Error) -> Self {
         Self::new(StatusCode::BAD_REQUEST, "INVALID_JSON", format!("invalid JSON body: {error}"))
     }
 
-    pub(super) fn base64(field: &str, error: &base64::DecodeError) -> Self {
+    pub(super) fn invalid_base64(field: &str, error: &base64::DecodeError) -> Self {
         let detail = format!("`{field}` is not valid base64: {error}");
         Self::new(StatusCode::BAD_REQUEST, "INVALID_BASE64", detail)
     }
@@ -148,7 +148,7 @@ impl ProblemDetails {
     }
 
     /// A message or another item was not processed.
-    pub(super) fn item(status: ItemStatus) -> Self {
+    pub(super) fn from_item_status(status: ItemStatus) -> Self {
         let (code, detail) = match status {
             ItemStatus::MailboxFull => {
                 (StatusCode::CONFLICT, "the mailbox is full: the user has to connect first")

@@ -39,7 +39,7 @@ impl ApiRequest {
 
     /// Parses the body as JSON.
     pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, ProblemDetails> {
-        serde_json::from_slice(&self.body).map_err(|error| ProblemDetails::json(&error))
+        serde_json::from_slice(&self.body).map_err(|error| ProblemDetails::invalid_json(&error))
     }
 }
 
@@ -63,7 +63,7 @@ pub(super) fn text_or_base64(
         (Some(text), None) => Ok(Some(text.into())),
         (None, Some(encoded)) => match STANDARD.decode(encoded) {
             Ok(bytes) => Ok(Some(bytes.into())),
-            Err(error) => Err(ProblemDetails::base64(base64_field, &error)),
+            Err(error) => Err(ProblemDetails::invalid_base64(base64_field, &error)),
         },
         (None, None) => Ok(None),
     }

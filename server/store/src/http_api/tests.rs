@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::{OPENAPI, ROUTES};
 use crate::api_keys::Scope;
 
-fn description() -> Value {
+fn parse_openapi_document() -> Value {
     serde_json::from_str(OPENAPI).unwrap()
 }
 
@@ -33,7 +33,7 @@ fn the_description_has_the_same_routes_as_the_server() {
         (route.path.to_owned(), route.method.to_string(), route.scope.name().to_owned())
     });
     let own = ("/v1/openapi.json".to_owned(), "GET".to_owned(), String::new());
-    assert_eq!(described_routes(&description()), served.chain([own]).collect());
+    assert_eq!(described_routes(&parse_openapi_document()), served.chain([own]).collect());
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn every_scope_is_needed_by_a_route() {
 
 #[test]
 fn examples_are_valid() {
-    let description = description();
+    let description = parse_openapi_document();
     let mut examples = 0;
     for (name, schema) in description["components"]["schemas"].as_object().unwrap() {
         for example in schema["examples"].as_array().into_iter().flatten() {

@@ -26,7 +26,7 @@ pub(super) async fn describe(api: Arc<HttpApi>, request: ApiRequest) -> ApiResul
     let located = api.store.locate_users(locate).await.into_response().results;
     let located = located.into_iter().next().unwrap_or_default();
     if located.status() != ItemStatus::Ok {
-        return Err(ProblemDetails::item(located.status()));
+        return Err(ProblemDetails::from_item_status(located.status()));
     }
     let item = |device: &u32| stat_request::Item {
         device: Some(DeviceRef { user: user.clone(), device: *device }),
@@ -37,7 +37,7 @@ pub(super) async fn describe(api: Arc<HttpApi>, request: ApiRequest) -> ApiResul
     let mut devices = Vec::with_capacity(mailboxes.len());
     for (device, mailbox) in located.devices.iter().zip(&mailboxes) {
         if mailbox.status() != ItemStatus::Ok {
-            return Err(ProblemDetails::item(mailbox.status()));
+            return Err(ProblemDetails::from_item_status(mailbox.status()));
         }
         let seen = (mailbox.last_seen_ms > 0).then_some(mailbox.last_seen_ms);
         devices.push(json!({
@@ -86,7 +86,7 @@ pub(super) async fn revoke(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult 
             "revoked_at_ms": result.revoked_at_ms,
         })),
         ItemStatus::Unavailable if is_answer(&result) => Err(ProblemDetails::still_connected()),
-        status => Err(ProblemDetails::item(status)),
+        status => Err(ProblemDetails::from_item_status(status)),
     }
 }
 
@@ -103,7 +103,7 @@ pub(super) async fn erase(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
     match result.status() {
         ItemStatus::Ok => Ok(json!({ "devices": result.devices, "messages": result.messages })),
         ItemStatus::Unavailable if is_answer(&result) => Err(ProblemDetails::still_connected()),
-        status => Err(ProblemDetails::item(status)),
+        status => Err(ProblemDetails::from_item_status(status)),
     }
 }
 

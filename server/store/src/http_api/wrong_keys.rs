@@ -12,13 +12,13 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Counts invalid API keys in one-second windows.
 #[derive(Default)]
-pub(super) struct WrongKeys {
+pub(super) struct WrongKeyCounter {
     /// The start of the current window, and the number of invalid keys in it. Locked only while a
     /// key is counted.
     current: Mutex<Option<(Instant, u32)>>,
 }
 
-impl WrongKeys {
+impl WrongKeyCounter {
     /// Counts a request with an invalid key and returns the error response for it.
     pub(super) fn count(&self) -> ProblemDetails {
         metrics::counter!("switchboard_store_http_api_wrong_keys_total").increment(1);
@@ -45,7 +45,7 @@ mod tests {
 
     #[test]
     fn each_second_has_its_own_limit() {
-        let (keys, now) = (WrongKeys::default(), Instant::now());
+        let (keys, now) = (WrongKeyCounter::default(), Instant::now());
         for second in 0..3 {
             let now = now + second * SECOND;
             let refused = (0..2 * WRONG_KEYS_PER_S).filter(|_| keys.exceeds_limit(now)).count();

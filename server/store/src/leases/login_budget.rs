@@ -11,7 +11,11 @@ use crate::{limits, store_node::StoreNode};
 impl StoreNode {
     /// How many logins per second one gateway may accept now.
     pub(super) fn login_budget(&self, now: Duration) -> u32 {
-        budget_per_gateway(self.logins_per_s, self.proposer_fullness(), self.active_gateways(now))
+        budget_per_gateway(
+            self.logins_per_s,
+            self.proposal_queue_fullness(),
+            self.active_gateways(now),
+        )
     }
 
     /// The number of gateways that renewed their lease recently. A gateway that missed its last
@@ -27,7 +31,7 @@ impl StoreNode {
     }
 
     /// Returns the highest utilization of any proposal queue on this node, from 0 to 1.
-    fn proposer_fullness(&self) -> f64 {
+    fn proposal_queue_fullness(&self) -> f64 {
         let options = self.raft_node.options();
         let fullness = |waiting: usize, max: usize| waiting as f64 / max.max(1) as f64;
         let groups = self.raft_node.groups();

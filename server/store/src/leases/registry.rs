@@ -12,7 +12,7 @@ use crate::{
     convert, errors, limits,
     response_size::fit_processes,
     store_node::StoreNode,
-    streams::{StreamSender, end_by_shutdown},
+    streams::{StreamSender, end_with_shutdown_error},
 };
 
 impl StoreNode {
@@ -62,7 +62,7 @@ impl StoreNode {
         request: v1::KeepAliveRequest,
     ) -> Result<v1::KeepAliveResponse, Status> {
         let is_leader = self.raft_node.meta().barrier(Consistency::Lease).await;
-        is_leader.map_err(|error| errors::barrier(&error))?;
+        is_leader.map_err(|error| errors::from_barrier_error(&error))?;
         let v1::KeepAliveRequest { gateway_id, incarnation, connections, load, alarms } = request;
         // A response without a lease tells the process that its incarnation has ended.
         let ended = v1::KeepAliveResponse::default();
@@ -115,7 +115,7 @@ impl StoreNode {
                 }
             }
             tokio::select! {
-                () = token.cancelled() => return end_by_shutdown(&lists).await,
+                () = token.cancelled() => return end_with_shutdown_error(&lists).await,
                 () = lists.closed() => return,
                 changed = applied.changed() => if changed.is_err() { return },
             }

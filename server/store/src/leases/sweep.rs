@@ -21,7 +21,7 @@ type SweptIncarnations = HashMap<(GroupId, u32), u64>;
 pub(crate) async fn run(store: Arc<StoreNode>) {
     let token = store.shutdown.token();
     let mut applied = store.raft_node.meta().watch_applied();
-    // Regular checks find shards that this node has begun to lead, and whose previous leader did
+    // The checks are periodic, because this node may take over a shard whose previous leader did
     // not finish the sweep.
     let mut checks = tokio::time::interval(limits::SWEEP_CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -26,7 +26,7 @@ impl StoreNode {
         &self,
         request: v1::EnqueueRequest,
     ) -> Result<v1::EnqueueResponse, Status> {
-        let replies = self.propose_enqueues(request).replies().await.for_call()?;
+        let replies = self.propose_enqueues(request).replies().await.into_call_replies()?;
         Ok(self.enqueue_response(replies))
     }
 
@@ -51,12 +51,15 @@ impl StoreNode {
         async move {
             if forwarded.is_empty() {
                 let replies = batch.replies().await;
-                let replies =
-                    if is_on_stream { replies.for_stream() } else { replies.for_call()? };
+                let replies = if is_on_stream {
+                    replies.into_stream_replies()
+                } else {
+                    replies.into_call_replies()?
+                };
                 return Ok(self.enqueue_response(replies));
             }
             let (replies, responses) = tokio::join!(batch.replies(), join_all(forwarded));
-            let local_response = self.enqueue_response(replies.for_stream());
+            let local_response = self.enqueue_response(replies.into_stream_replies());
             results.insert(&local.positions, local_response.results);
             for (positions, response) in responses {
                 if let Ok(response) = response {
@@ -118,8 +121,8 @@ fn enqueue_result(enqueued: EnqueueReply, is_live: impl Fn(&Session) -> bool) ->
         metrics::counter!("switchboard_store_dropped_oldest_total")
             .increment(enqueued.dropped.into());
     }
-    // Counted here, because the sender learns of a full mailbox only if the mailboxes of all
-    // devices are full.
+    // A metric counts each full mailbox, because the sender gets an error only if all of the
+    // recipient's mailboxes are full.
     let refused = enqueued.stored.iter().filter(|s| s.status == CommandStatus::MailboxFull).count();
     if refused > 0 {
         metrics::counter!("switchboard_store_mailbox_full_total").increment(refused as u64);

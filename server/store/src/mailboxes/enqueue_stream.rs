@@ -28,8 +28,8 @@ impl StoreNode {
     ) {
         let mut in_flight = FuturesUnordered::new();
         let mut items_in_flight = 0;
-        // Set when no more requests are read. An error is sent to the client after the last
-        // response.
+        // Set once no more requests are read. If it holds an error, the client gets that error
+        // after the last response.
         let mut end: Option<Result<(), Status>> = None;
         let token = self.shutdown.token();
         while end.is_none() || !in_flight.is_empty() {

@@ -19,7 +19,10 @@ impl StoreNode {
     ) -> Result<v1::FetchResponse, Status> {
         let device = convert::device_id(request.device);
         let group = self.replica_for_user(&device.user)?;
-        group.barrier(Consistency::Lease).await.map_err(|error| errors::barrier(&error))?;
+        group
+            .barrier(Consistency::Lease)
+            .await
+            .map_err(|error| errors::from_barrier_error(&error))?;
         // Clients learn a position only after a leader has applied it. After the barrier, this
         // leader has applied what all earlier leaders had applied. So a position beyond its last
         // applied entry is invalid.

@@ -55,7 +55,7 @@ impl HandshakeError {
 }
 
 /// Builds the `PeerHello` with which this node opens a stream to another member.
-pub(crate) fn hello(
+pub(crate) fn build_hello(
     membership: &Membership,
     node_id: NodeId,
     disk_id: [u8; 16],
@@ -124,7 +124,7 @@ mod tests {
         let members = (1..=3).map(member).collect();
         let membership = Membership { cluster_id: [7; 16], as_of: 0, members };
         let formats = Formats { oldest: 1, newest: 1 };
-        let valid = hello(&membership, 1, [1; 16], formats, &member(2));
+        let valid = build_hello(&membership, 1, [1; 16], formats, &member(2));
         let check = |hello: &PeerHello| check_hello(hello, Some(&membership), 2, [2; 16], 1);
         assert_eq!(check(&valid), Ok(()));
         let no_cluster = check_hello(&valid, None, 2, [2; 16], 1);

@@ -1,4 +1,4 @@
-//! A link: one connection to a peer, which is another node, with one long-lived `Exchange` stream.
+//! A link is one connection to another node (a peer). It carries one long-lived `Exchange` stream.
 //! The link reconnects until it is stopped.
 //!
 //! Without a stream every call fails at once. When the stream breaks, all calls in flight fail:
@@ -43,18 +43,18 @@ impl PeerTarget {
 pub(super) struct PeerLink {
     target: PeerTarget,
     source: Arc<RequestSource<PeerCallQueue>>,
-    refusal: Refusal,
+    refusal: RefusalReason,
 }
 
 /// The peer's reason for refusing this node. It is removed when the peer answers a call. The lock
 /// is held for one access.
-type Refusal = Arc<Mutex<Option<String>>>;
+type RefusalReason = Arc<Mutex<Option<String>>>;
 
 impl PeerLink {
     /// Connects, and reconnects until `stop` is cancelled.
     pub(super) fn start(target: PeerTarget, stop: CancellationToken) -> Self {
         let source = RequestSource::new(PeerCallQueue::default());
-        let refusal = Refusal::default();
+        let refusal = RefusalReason::default();
         let (connecting, calls, refused) = (target.clone(), source.clone(), refusal.clone());
         tokio::spawn(async move {
             let _ = stop.run_until_cancelled(keep_connected(&connecting, &calls, &refused)).await;
@@ -110,7 +110,7 @@ impl Drop for AnswerReceiver {
 async fn keep_connected(
     target: &PeerTarget,
     source: &Arc<RequestSource<PeerCallQueue>>,
-    refusal: &Refusal,
+    refusal: &RefusalReason,
 ) {
     let endpoint = match target.endpoint() {
         Ok(endpoint) => endpoint,
@@ -143,7 +143,7 @@ async fn keep_connected(
 async fn exchange(
     target: &PeerTarget,
     source: &Arc<RequestSource<PeerCallQueue>>,
-    refusal: &Refusal,
+    refusal: &RefusalReason,
     channel: Channel,
 ) -> Status {
     let mut client = PeerServiceClient::new(channel)

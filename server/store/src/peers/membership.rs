@@ -1,8 +1,8 @@
 //! `peers.json`: the cluster that a node belongs to and the addresses of its members.
 //!
-//! The meta group has the same data. But after a restart, a node can trust its replica of the meta
-//! group only when it has reached a majority of the nodes. It needs this file to know their
-//! addresses. The file is an object:
+//! The meta group has the same data. But after a restart, a node must reach a majority of the nodes
+//! before it can trust its replica of the meta group. This file gives it their addresses. The file
+//! is an object:
 //!
 //! ```json
 //! {"version": 1, "cluster_id": "<32 hex digits>",

@@ -1,4 +1,4 @@
-//! The calls to a peer that wait to be sent and those in flight. Does no I/O.
+//! Tracks the queued and the in-flight calls to a peer. Does no I/O.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -35,7 +35,7 @@ impl PeerCallQueue {
     }
 
     /// Refuses further calls and drops those that wait to be sent. Returns the senders of the
-    /// pending answers. The caller must release the queue's lock before it drops them.
+    /// pending answers. Release the queue's lock before dropping these senders.
     #[must_use]
     pub(super) fn close(&mut self) -> PendingAnswers {
         let closed = std::mem::take(self);
@@ -116,7 +116,7 @@ mod tests {
         peer_call::Call::Raft(RaftCall { group: 1, request: vec![0; bytes].into() })
     }
 
-    fn ids(message: Option<PeerCalls>) -> Vec<u64> {
+    fn call_ids(message: Option<PeerCalls>) -> Vec<u64> {
         message.into_iter().flat_map(|calls| calls.calls).map(|call| call.id).collect()
     }
 
@@ -134,7 +134,7 @@ mod tests {
         }
         let first = queue.next_request().unwrap();
         assert!(first.hello.is_some());
-        assert_eq!(ids(Some(first)), [1, 2, 3, 4]);
+        assert_eq!(call_ids(Some(first)), [1, 2, 3, 4]);
         assert_eq!(queue.next_request(), None);
     }
 
@@ -144,10 +144,10 @@ mod tests {
         for _ in 0..3 {
             queue.push(call(limits::PEER_MESSAGE_BYTES)).unwrap();
         }
-        assert_eq!(ids(queue.next_request()), [1]);
+        assert_eq!(call_ids(queue.next_request()), [1]);
         while queue.push(call(1 << 20)).is_some() {}
         assert!(queue.waiting_bytes <= limits::LINK_BYTES_MAX);
-        assert_eq!(ids(queue.next_request()), [2]);
+        assert_eq!(call_ids(queue.next_request()), [2]);
         assert!(queue.push(call(1 << 20)).is_some(), "there is room again");
     }
 

@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 use super::PeerNodes;
 
 impl PeerNodes {
-    /// Raises an alarm while other nodes have fewer open streams to this node than this node has to
-    /// them. Does not return.
+    /// Raises an alarm while this node has fewer incoming than outgoing streams to other nodes.
+    /// Does not return.
     pub(crate) async fn watch_reachability(&self) {
         let report = |missing: usize| {
             let was_unreachable = self.is_unreachable.swap(missing > 0, Ordering::Relaxed);
@@ -14,12 +14,12 @@ impl PeerNodes {
                 tracing::warn!("{}", self.unreachable_alarm());
             }
         };
-        self.inbound.report_missing(|| self.open_links(), report).await;
+        self.inbound.report_missing(|| self.open_link_count(), report).await;
     }
 
     /// The number of open links to other nodes, without the links for urgent calls. The other nodes
     /// should have as many links to this node.
-    fn open_links(&self) -> usize {
+    fn open_link_count(&self) -> usize {
         let table = self.table.read();
         let links = table.links.values().flat_map(|links| [&links.entries, &links.requests]);
         links.filter(|link| link.is_open()).count()
@@ -36,8 +36,7 @@ impl PeerNodes {
         )
     }
 
-    /// The problems between this node and other nodes that an operator has to correct: nodes that
-    /// refuse this node or cannot reach it.
+    /// Returns alarms for the operator if other nodes refuse this node or cannot reach it.
     pub(crate) fn alarms(&self) -> Vec<String> {
         let unreached =
             self.is_unreachable.load(Ordering::Relaxed).then(|| self.unreachable_alarm());

@@ -41,8 +41,8 @@ impl PartialSnapshots {
         partial.map_or(0, |(_, partial)| partial.bytes())
     }
 
-    /// Removes the partial snapshot of a group. Returns it if it belongs to the same snapshot and
-    /// ends at `offset`, where the sender continues.
+    /// Removes the partial snapshot of a group. Returns it only if the sender can continue it: it
+    /// must have this `id` and end at `offset`.
     fn take(&self, group: GroupId, id: SnapshotId, offset: u64) -> Option<PartialSnapshot> {
         let (known, partial) = self.0.lock().remove(&group)?;
         (known == id && partial.bytes() == offset).then_some(partial)

@@ -32,7 +32,10 @@ impl StoreNode {
             Some(Change::BeginMoves(request)) => self.begin_moves(request).await?,
             Some(Change::AbortMove(request)) => self.abort_move(request.shard).await?,
             None => {
-                return Err(errors::placement("INVALID", "the request has no change".to_owned()));
+                return Err(errors::placement_refused(
+                    "INVALID",
+                    "the request has no change".to_owned(),
+                ));
             }
         }
         let meta = self.raft_node.meta().shard();

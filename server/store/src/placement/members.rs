@@ -24,7 +24,7 @@ impl StoreNode {
         let v1::NodeInfo { node_id, address } = request.node.unwrap_or_default();
         if node_id == 0 || address.is_empty() {
             let message = "the node needs an id above 0 and an address".to_owned();
-            return Err(errors::placement("INVALID", message));
+            return Err(errors::placement_refused("INVALID", message));
         }
         let (cluster, is_placed, role) = self.raft_node.meta().shard().meta(|meta| {
             let is_placed = |shard: u32| meta.placement().replicas(shard).is_some();
@@ -40,7 +40,7 @@ impl StoreNode {
                 "node {node_id} was removed, and its id cannot be used again: start it with \
                  another --node-id and an empty --data"
             );
-            return Err(errors::placement("NODE_REMOVED", message));
+            return Err(errors::placement_refused("NODE_REMOVED", message));
         }
         let member = self.identify_new_member(node_id, &address, cluster.cluster_id).await?;
         let known = self.raft_node.known_nodes().into_iter().find(|known| known.node_id == node_id);
@@ -81,7 +81,7 @@ impl StoreNode {
                  node add {node_id} {} --lost-disk`",
                 member.address
             );
-            return Err(errors::placement("OTHER_DISK", message));
+            return Err(errors::placement_refused("OTHER_DISK", message));
         }
         if has_new_disk && self.poll_status(node_id).await.is_some() {
             let message = format!(
@@ -89,7 +89,7 @@ impl StoreNode {
                  not lost. If the node at {} is a new one, start it with another --node-id",
                 known.address, member.address
             );
-            return Err(errors::placement("NOT_LOST", message));
+            return Err(errors::placement_refused("NOT_LOST", message));
         }
         // The old disk stays recorded until `ReadmitNode` replaces it.
         let (address, disk_id) = (member.address.clone(), known.disk_id);
@@ -101,7 +101,7 @@ impl StoreNode {
                     "shards of node {node_id} are moving: repeat the command when `switchboard \
                      shard list` shows no moves of them"
                 );
-                return Err(errors::placement("MOVE_UNDER_WAY", message));
+                return Err(errors::placement_refused("MOVE_UNDER_WAY", message));
             }
             Reply::Done(status) => errors::check_applied(status)?,
             other => return Err(errors::internal(format!("unexpected reply: {other:?}"))),
@@ -128,7 +128,7 @@ impl StoreNode {
         }
         if nodes == 1 {
             let message = format!("node {node_id} is the last one: all data would be lost");
-            return Err(errors::placement("LAST_NODE", message));
+            return Err(errors::placement_refused("LAST_NODE", message));
         }
         if !shards.is_empty() {
             let message = format!(
@@ -136,7 +136,7 @@ impl StoreNode {
                  one: run `switchboard node drain {node_id}` first to move them to other nodes",
                 shards.len()
             );
-            return Err(errors::placement("HAS_REPLICAS", message));
+            return Err(errors::placement_refused("HAS_REPLICAS", message));
         }
         self.remove_meta_voter(node_id).await?;
         let role = SetNodeState { node_id, state: NodeState::Removed, zone };
@@ -167,7 +167,7 @@ impl StoreNode {
                  first with `switchboard node add`",
                 stuck.len()
             );
-            return Err(errors::placement("NOWHERE_TO_GO", message));
+            return Err(errors::placement_refused("NOWHERE_TO_GO", message));
         }
         let state = if undo { NodeState::Active } else { NodeState::Draining };
         self.change_meta(Command::SetNodeState(SetNodeState { node_id, state, zone })).await
@@ -189,7 +189,7 @@ impl StoreNode {
         let active = self.active_format();
         if !formats.reads(active) {
             let error = HandshakeError::Format { node: node_id, active, formats };
-            return Err(errors::handshake(error.reason(), &error));
+            return Err(errors::from_handshake_error(error.reason(), &error));
         }
         Ok(member)
     }

@@ -102,7 +102,7 @@ impl StoreNode {
                  a majority of nodes {voters:?}, and in a small cluster also node {node_id}: make \
                  sure that they are running"
             );
-            errors::placement("VOTES", message)
+            errors::placement_refused("VOTES", message)
         })
     }
 }

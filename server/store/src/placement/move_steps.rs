@@ -70,23 +70,23 @@ impl StoreNode {
     ) -> StepResult {
         let Some(progress) = group.replication_progress(to) else {
             group.add_learner(to).await.map_err(|error| error.to_string())?;
-            return Ok(at_step(MoveStep::MoveCatchingUp));
+            return Ok(response_at_step(MoveStep::MoveCatchingUp));
         };
         if !progress.is_near(CATCH_UP_ENTRIES_MAX) {
             return Ok(v1::AdvanceMoveResponse {
                 matched_index: progress.matched.unwrap_or(0),
                 last_index: progress.last,
-                snapshot_bytes: self.peers.snapshot_bytes(to, group.id()),
+                snapshot_bytes: self.peers.snapshot_bytes_sent(to, group.id()),
                 ..at_step(MoveStep::MoveCatchingUp)
             });
         }
         if allowed < MoveStep::MoveChanging {
-            return Ok(at_step(MoveStep::MoveChanging));
+            return Ok(response_at_step(MoveStep::MoveChanging));
         }
         voters.insert(to);
         match group.change_voters(&voters).await {
-            Ok(()) => Ok(at_step(MoveStep::MoveHandingOver)),
-            Err(MembershipError::TooNew { .. }) => Ok(at_step(MoveStep::MoveCatchingUp)),
+            Ok(()) => Ok(response_at_step(MoveStep::MoveHandingOver)),
+            Err(MembershipError::TooNew { .. }) => Ok(response_at_step(MoveStep::MoveCatchingUp)),
             Err(error) => Err(error.to_string()),
         }
     }
@@ -105,11 +105,11 @@ impl StoreNode {
         let is_leader = from == self.raft_node.node_id();
         let next = if is_leader { MoveStep::MoveHandingOver } else { MoveStep::MoveRemoving };
         if allowed < next {
-            return Ok(at_step(next));
+            return Ok(response_at_step(next));
         }
         if is_leader {
-            transfer_to_best(group, to, &voters).await?;
-            return Ok(at_step(MoveStep::MoveRemoving));
+            transfer_leadership(group, to, &voters).await?;
+            return Ok(response_at_step(MoveStep::MoveRemoving));
         }
         let is_current = |node: &NodeId| {
             group
@@ -124,7 +124,7 @@ impl StoreNode {
             ));
         }
         group.change_voters(&voters).await.map_err(|error| error.to_string())?;
-        Ok(at_step(MoveStep::MoveRemoving))
+        Ok(response_at_step(MoveStep::MoveRemoving))
     }
 
     /// Removes the new replica, which is usually a learner. It is a voter if its node lost its disk
@@ -135,8 +135,8 @@ impl StoreNode {
             0 => Ok(()),
             _ if !voters.remove(&to) => group.remove_learner(to).await,
             _ if to == self.raft_node.node_id() => {
-                transfer_to_best(group, 0, &voters).await?;
-                return Ok(at_step(MoveStep::MoveCatchingUp));
+                transfer_leadership(group, 0, &voters).await?;
+                return Ok(response_at_step(MoveStep::MoveCatchingUp));
             }
             _ => group.change_voters(&voters).await,
         };
@@ -145,10 +145,10 @@ impl StoreNode {
     }
 }
 
-/// Transfers the leadership of a shard to the preferred node if that node has nearly caught up, or
-/// else to the most up-to-date voter. The shard accepts no writes until the new leader has all
-/// entries.
-async fn transfer_to_best(
+/// Transfers the leadership of a shard to the preferred node. If that node lags too far behind,
+/// chooses the most up-to-date voter instead. The shard accepts no writes until the new leader has
+/// all entries.
+async fn transfer_leadership(
     group: &Group,
     preferred: NodeId,
     voters: &BTreeSet<NodeId>,
@@ -168,6 +168,6 @@ async fn transfer_to_best(
     group.transfer_leader(best).await.map_err(|error| error.to_string())
 }
 
-fn at_step(step: MoveStep) -> v1::AdvanceMoveResponse {
+fn response_at_step(step: MoveStep) -> v1::AdvanceMoveResponse {
     v1::AdvanceMoveResponse { step: step.into(), ..Default::default() }
 }

@@ -87,8 +87,8 @@ impl StoreNode {
         v1::MovesResponse { moves: moves.into_iter().map(info).collect() }
     }
 
-    /// The moves that can continue. A move to a node that is being readmitted after it lost its
-    /// disk has to wait, unless the move is being aborted.
+    /// The moves that can continue. A move waits while its destination is being readmitted after a
+    /// disk loss. An abort does not wait.
     fn possible_moves(&self) -> Vec<ActiveMove> {
         self.raft_node.meta().shard().meta(|meta| {
             let placement = meta.placement();
@@ -109,7 +109,11 @@ impl StoreNode {
             let group = self.raft_node.group(group_of_shard(shard));
             let replicas = group.map(|group| group.status().voters).unwrap_or_default();
             if !replicas.is_empty() {
-                self.record(Command::SetPlacement(SetPlacement { shard, replicas })).await;
+                self.propose_placement_change(Command::SetPlacement(SetPlacement {
+                    shard,
+                    replicas,
+                }))
+                .await;
             }
         }
     }
@@ -131,13 +135,17 @@ impl StoreNode {
         }
         let (placement_version, moves) = plan(&self.find_nodes_without_room().await);
         if !moves.is_empty() {
-            self.record(Command::BeginMoves(BeginMoves { placement_version, moves })).await;
+            self.propose_placement_change(Command::BeginMoves(BeginMoves {
+                placement_version,
+                moves,
+            }))
+            .await;
         }
     }
 
     /// Proposes a change of the placement. Returns whether it was applied. If not, the next round
     /// of the mover tries again.
-    async fn record(&self, command: Command) -> bool {
+    async fn propose_placement_change(&self, command: Command) -> bool {
         match self.propose_meta(command).await {
             Ok(Reply::Done(CommandStatus::Ok)) => true,
             Ok(refused) => {
@@ -180,7 +188,10 @@ impl StoreNode {
         let idle = self.move_progress.update(moving, &response);
         if response.done {
             let end = if moving.aborting { MoveEnd::Aborted } else { MoveEnd::Done };
-            if self.record(Command::EndMove(EndMove { shard, id: moving.id, end })).await {
+            if self
+                .propose_placement_change(Command::EndMove(EndMove { shard, id: moving.id, end }))
+                .await
+            {
                 tracing::info!(shard, ?end, "move ended");
                 self.move_progress.remove(moving);
             }
@@ -192,11 +203,11 @@ impl StoreNode {
             return false;
         }
         let note = NoteMove { shard, id: moving.id, step, stalled };
-        self.record(Command::NoteMove(note)).await && step != moving.step
+        self.propose_placement_change(Command::NoteMove(note)).await && step != moving.step
     }
 
-    /// Why the destination cannot receive the replica now. `None` if it can, or if the move
-    /// has already passed the step in which the destination receives data.
+    /// Why the destination cannot receive the replica now. `None` if it can, or if the data has
+    /// already been copied.
     async fn find_obstacle(&self, moving: &ActiveMove) -> Option<String> {
         let to = moving.replica.to;
         if to == 0 || moving.aborting || moving.step > MoveStep::CatchingUp {

@@ -29,9 +29,9 @@ impl StoreNode {
             Reply::Done(CommandStatus::Fenced) => Err(errors::outdated_plan(placement_version)),
             Reply::Done(CommandStatus::Duplicate) => {
                 let message = "one of the shards is already moving: see `switchboard shard list`";
-                Err(errors::placement("MOVE_UNDER_WAY", message.to_owned()))
+                Err(errors::placement_refused("MOVE_UNDER_WAY", message.to_owned()))
             }
-            _ => Err(errors::placement("INVALID", "the moves are not possible".to_owned())),
+            _ => Err(errors::placement_refused("INVALID", "the moves are not possible".to_owned())),
         }
     }
 
@@ -46,11 +46,11 @@ impl StoreNode {
                     "node {from} has no replica of shard {shard}: its replicas are on nodes \
                      {replicas:?}"
                 );
-                return Err(errors::placement("NO_REPLICA", message));
+                return Err(errors::placement_refused("NO_REPLICA", message));
             }
             if to != 0 && replicas.contains(&to) {
                 let message = format!("node {to} already has a replica of shard {shard}");
-                return Err(errors::placement("HAS_REPLICA", message));
+                return Err(errors::placement_refused("HAS_REPLICA", message));
             }
             if to != 0 && !meta.nodes().any(|node| node.node_id == to) {
                 return Err(errors::unknown_node(to));
@@ -60,7 +60,7 @@ impl StoreNode {
                     "the replica on node {from} is the last one of shard {shard}: its data would \
                      be lost"
                 );
-                return Err(errors::placement("LAST_REPLICA", message));
+                return Err(errors::placement_refused("LAST_REPLICA", message));
             }
             Ok(())
         })
@@ -87,7 +87,7 @@ impl StoreNode {
                      not answer, so it would have no majority and accept no writes: restart those \
                      nodes first"
                 );
-                return Err(errors::placement("NO_MAJORITY", message));
+                return Err(errors::placement_refused("NO_MAJORITY", message));
             }
         }
         Ok(())
@@ -97,7 +97,7 @@ impl StoreNode {
         let meta = self.raft_node.meta().shard();
         let id = meta.meta(|meta| meta.placement().move_of(shard).map(|moving| moving.id));
         let id = id.ok_or_else(|| {
-            errors::placement("NO_MOVE", format!("shard {shard} is not being moved"))
+            errors::placement_refused("NO_MOVE", format!("shard {shard} is not being moved"))
         })?;
         let abort = Command::EndMove(EndMove { shard, id, end: MoveEnd::Abort });
         match self.propose_meta(abort).await? {
@@ -107,7 +107,7 @@ impl StoreNode {
                     "the voters of shard {shard} are already changing, so the move cannot be \
                      aborted: move the replica back when the move has ended"
                 );
-                Err(errors::placement("TOO_LATE", message))
+                Err(errors::placement_refused("TOO_LATE", message))
             }
         }
     }

@@ -14,7 +14,7 @@ use switchboard_raft::NodeId;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PlacementNode {
     pub(super) node_id: NodeId,
-    /// Nodes in one zone may fail together. A node with an empty zone is a zone of its own.
+    /// Nodes in one zone may fail together. A node without a zone name counts as a separate zone.
     pub(super) zone: String,
     /// False for draining nodes.
     pub(super) keeps_replicas: bool,
@@ -47,7 +47,7 @@ pub(super) fn collect_input(
     let node = |node: &NodeInfo| {
         let (node_id, role) = (node.node_id, placement.role(node.node_id));
         let keeps_replicas = role.state == NodeState::Active;
-        // A node that lost its disk takes no new replicas until it has its previous replicas again.
+        // After a disk loss, a node takes no new replicas until its old ones are restored.
         let refuses_replicas = without_room.contains(&node_id) || placement.is_returning(node_id);
         PlacementNode { node_id, zone: role.zone, keeps_replicas, refuses_replicas }
     };
@@ -143,7 +143,7 @@ impl ReplicaLayout {
     }
 
     /// The nodes that can take a replica of a shard.
-    fn targets(&self, shard: u32) -> Vec<NodeId> {
+    fn possible_targets(&self, shard: u32) -> Vec<NodeId> {
         let has_replica =
             |node: &NodeId| self.replicas.get(&shard).is_some_and(|all| all.contains(node));
         let nodes = self.nodes.values().filter(|node| node.takes_replicas());
@@ -172,7 +172,7 @@ impl ReplicaLayout {
         for shard in self.movable_shards() {
             let mut replicas = self.replicas.get(&shard).into_iter().flatten().copied();
             let Some(from) = replicas.find(|node| !self.keeps_replicas(*node)) else { continue };
-            let best = self.targets(shard).into_iter().max_by_key(|to| {
+            let best = self.possible_targets(shard).into_iter().max_by_key(|to| {
                 let emptiest = std::cmp::Reverse((self.replica_count(*to), *to));
                 (self.zone_count_after(shard, from, *to), emptiest)
             });
@@ -185,7 +185,7 @@ impl ReplicaLayout {
     fn spread_over_zones(&mut self) {
         for shard in self.movable_shards() {
             let replicas = self.replicas.get(&shard).cloned().unwrap_or_default();
-            let targets = self.targets(shard);
+            let targets = self.possible_targets(shard);
             let pairs = replicas.iter().flat_map(|from| targets.iter().map(move |to| (*from, *to)));
             let best = pairs.max_by_key(|(from, to)| {
                 let emptiest = std::cmp::Reverse(self.replica_count(*to));
@@ -200,7 +200,7 @@ impl ReplicaLayout {
     }
 
     /// Plans moves that even out the replica counts of the nodes. The loop terminates, because each
-    /// move reduces the sum of the squares of the replica counts.
+    /// move reduces the sum of the squared replica counts.
     fn balance_counts(&mut self) {
         while let Some((shard, from, to)) = self.find_balancing_move() {
             self.add_move(shard, from, to);

@@ -11,14 +11,14 @@ use super::planner;
 use crate::{
     convert, limits,
     store_node::StoreNode,
-    streams::{StreamSender, end_by_shutdown},
+    streams::{StreamSender, end_with_shutdown_error},
 };
 
 impl StoreNode {
     /// Plans the moves that would balance the cluster. Catches up with the meta group first: a plan
     /// for an older placement would be refused, or would lack moves.
     pub(crate) async fn plan_rebalance(&self) -> Result<v1::PlanRebalanceResponse, Status> {
-        self.wait_for_read_point(self.raft_node.meta()).await?;
+        self.catch_up_with_leader(self.raft_node.meta()).await?;
         let without_room = self.find_nodes_without_room().await;
         Ok(self.raft_node.meta().shard().meta(|meta| {
             let (nodes, shards) = planner::collect_input(meta, &without_room);
@@ -63,7 +63,7 @@ impl StoreNode {
                 }
             }
             tokio::select! {
-                () = token.cancelled() => return end_by_shutdown(&progress).await,
+                () = token.cancelled() => return end_with_shutdown_error(&progress).await,
                 () = progress.closed() => return,
                 () = tokio::time::sleep(limits::MOVE_CHECK_INTERVAL) => {}
             }

@@ -41,13 +41,13 @@ impl StoreServer {
         let request = v1::CreateApiKeyRequest { name: name.to_owned(), ..Default::default() };
         let created = self.store.make_api_key(request).await;
         let refused = |status: tonic::Status| ApiKeyFileError::Refused(status.message().to_owned());
-        replace(path, &created.map_err(refused)?.secret)
+        replace_key_file(path, &created.map_err(refused)?.secret)
             .map_err(|source| ApiKeyFileError::File { path: path.to_owned(), source })
     }
 }
 
 /// Replaces the file by a rename, so that the key is never in a file that other users can read.
-fn replace(path: &Path, key: &str) -> io::Result<()> {
+fn replace_key_file(path: &Path, key: &str) -> io::Result<()> {
     let temporary = path.with_extension("new");
     // A crash may have left the temporary file behind.
     let _ = fs::remove_file(&temporary);

@@ -36,7 +36,7 @@ pub(super) async fn open_node(
     if peers.membership().is_some() {
         return Ok(node);
     }
-    match open_single(&node, config).await {
+    match open_single_node_cluster(&node, config).await {
         Ok(()) => Ok(node),
         Err(error) => {
             node.shutdown().await;
@@ -47,14 +47,18 @@ pub(super) async fn open_node(
 
 /// Creates or reopens a one-node cluster. Does nothing on a new node that is to join a larger
 /// cluster.
-async fn open_single(node: &Node, config: &StoreConfig) -> Result<(), StoreStartError> {
+async fn open_single_node_cluster(
+    node: &Node,
+    config: &StoreConfig,
+) -> Result<(), StoreStartError> {
     let is_new = node.log().group_state(META_GROUP).last.is_none() && node.shard_count().is_none();
     if is_new && !config.single {
         tracing::info!("no cluster yet: waiting for `switchboard cluster init`");
         return Ok(());
     }
-    // An existing cluster keeps its number of shards, which may be unknown until its log is
-    // applied. The first call then fails, and its error contains the right number.
+    // An existing cluster keeps its shard count, but the count may be unknown until the log is
+    // applied. If the configured count differs, the first bootstrap fails with an error that
+    // contains the right count.
     match node.bootstrap_single_node(node.shard_count().unwrap_or(config.shards)).await {
         Err(BootstrapError::OtherShardCount { found, .. }) => {
             node.bootstrap_single_node(found).await?

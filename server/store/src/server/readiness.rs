@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use crate::{limits, store_node::StoreNode};
 
 /// Waits until this node can answer requests for every user.
-pub(super) async fn wait(store: &StoreNode) {
+pub(super) async fn wait_until_ready(store: &StoreNode) {
     while !is_every_group_led(store) {
         sleep(limits::READY_CHECK_INTERVAL).await;
     }
@@ -17,9 +17,9 @@ pub(super) async fn wait(store: &StoreNode) {
 
 /// Keeps `readiness` up to date until the shutdown. The node stays ready during an election,
 /// because requests wait for the new leader.
-pub(super) async fn update(store: Arc<StoreNode>, readiness: Readiness) {
+pub(super) async fn keep_up_to_date(store: Arc<StoreNode>, readiness: Readiness) {
     let update = async {
-        wait(&store).await;
+        wait_until_ready(&store).await;
         let mut led_at = Instant::now();
         loop {
             if is_every_group_led(&store) {

@@ -25,7 +25,7 @@ impl GatewayService for StoreApi {
         };
         check_roles(&request, &[role, CertificateRole::Operator], call)?;
         let request = request.into_inner();
-        validate::register(&request).map_err(|fault| errors::invalid(&fault))?;
+        validate::register(&request).map_err(|fault| errors::invalid_request(&fault))?;
         self.0.ask_meta_leader(request).await.map(Response::new)
     }
 

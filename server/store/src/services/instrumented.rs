@@ -44,15 +44,15 @@ where
         let started = Instant::now();
         let path = request.uri().path().to_owned();
         let response = self.inner.call(request);
-        // The shutdown waits for the call until its response begins. A stream of responses has a
-        // task of its own, for which the shutdown waits too.
+        // The shutdown waits for the call until its response begins. A streaming response runs in a
+        // separate task, and the shutdown waits for that task too.
         let call = self.shutdown.hold();
         Box::pin(async move {
             let response = response.await?;
             drop(call);
             let status = response.headers().get("grpc-status");
-            // Only a response without a body has its status in the headers. A response with a body
-            // has begun without an error.
+            // The headers contain the status only if the response has no body. A response with a
+            // body counts as successful.
             let code = status.map_or(Code::Ok, |status| Code::from_bytes(status.as_bytes()));
             if code == Code::Unimplemented {
                 // The path is arbitrary client input, which must not become a label of a metric.

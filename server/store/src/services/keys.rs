@@ -16,7 +16,7 @@ impl KeyService for StoreApi {
         request: Request<v1::PublishKeysRequest>,
     ) -> GrpcResult<v1::PublishKeysResponse> {
         let request = request.into_inner();
-        validate::publish_keys(&request).map_err(|fault| errors::invalid(&fault))?;
+        validate::publish_keys(&request).map_err(|fault| errors::invalid_request(&fault))?;
         self.0.check_format_supports_keys()?;
         let leader = self.0.node_for_user(user_of(&request.device))?;
         self.0.ask_node(leader, request).await.map(Response::new)
@@ -27,7 +27,7 @@ impl KeyService for StoreApi {
         request: Request<v1::ClaimKeysRequest>,
     ) -> GrpcResult<v1::ClaimKeysResponse> {
         let request = request.into_inner();
-        validate::claim_keys(&request).map_err(|fault| errors::invalid(&fault))?;
+        validate::claim_keys(&request).map_err(|fault| errors::invalid_request(&fault))?;
         self.0.check_format_supports_keys()?;
         let leader = self.0.node_for_user(&request.user)?;
         self.0.ask_node(leader, request).await.map(Response::new)
@@ -38,7 +38,7 @@ impl KeyService for StoreApi {
         request: Request<v1::DevicesRequest>,
     ) -> GrpcResult<v1::DevicesResponse> {
         let request = request.into_inner();
-        validate::user(&request.user).map_err(|fault| errors::invalid(&fault))?;
+        validate::user(&request.user).map_err(|fault| errors::invalid_request(&fault))?;
         self.0.check_format_supports_keys()?;
         let leader = self.0.node_for_user(&request.user)?;
         self.0.ask_node(leader, request).await.map(Response::new)
@@ -49,7 +49,7 @@ impl KeyService for StoreApi {
         request: Request<v1::RemoveDeviceRequest>,
     ) -> GrpcResult<v1::RemoveDeviceResponse> {
         let request = request.into_inner();
-        validate::remove_device(&request).map_err(|fault| errors::invalid(&fault))?;
+        validate::remove_device(&request).map_err(|fault| errors::invalid_request(&fault))?;
         self.0.check_format_supports_keys()?;
         let leader = self.0.node_for_user(user_of(&request.device))?;
         self.0.ask_node(leader, request).await.map(Response::new)

@@ -17,7 +17,7 @@ impl MailboxService for StoreApi {
         request: Request<v1::EnqueueRequest>,
     ) -> GrpcResult<v1::EnqueueResponse> {
         let request = request.into_inner();
-        validate::enqueue_request(&request).map_err(|fault| errors::invalid(&fault))?;
+        validate::enqueue_request(&request).map_err(|fault| errors::invalid_request(&fault))?;
         self.0.clone().enqueue(request, false).await.map(Response::new)
     }
 
@@ -36,7 +36,7 @@ impl MailboxService for StoreApi {
     async fn fetch(&self, request: Request<v1::FetchRequest>) -> GrpcResult<v1::FetchResponse> {
         let request = request.into_inner();
         validate::device("device", request.device.as_ref())
-            .map_err(|fault| errors::invalid(&fault))?;
+            .map_err(|fault| errors::invalid_request(&fault))?;
         let leader = self.0.node_for_user(user_of(&request.device))?;
         self.0.ask_node(leader, request).await.map(Response::new)
     }
@@ -60,7 +60,7 @@ impl MailboxService for StoreApi {
         let request = request.into_inner();
         validate::device("device", request.device.as_ref())
             .and_then(|_| validate::purge_reason(&request.reason))
-            .map_err(|fault| errors::invalid(&fault))?;
+            .map_err(|fault| errors::invalid_request(&fault))?;
         let leader = self.0.node_for_user(user_of(&request.device))?;
         self.0.ask_node(leader, request).await.map(Response::new)
     }

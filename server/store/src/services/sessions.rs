@@ -73,10 +73,10 @@ impl SessionService for StoreApi {
         let request = request.into_inner();
         validate::at_most("users", request.users.len(), contract::WATCH_USERS_MAX)
             .and_then(|()| request.users.iter().try_for_each(|user| validate::user(user)))
-            .map_err(|fault| errors::invalid(&fault))?;
+            .map_err(|fault| errors::invalid_request(&fault))?;
         if request.users.is_empty() && request.gateway_id == 0 {
             let fault = validate::ValidationError::Empty { field: "users" };
-            return Err(errors::invalid(&fault));
+            return Err(errors::invalid_request(&fault));
         }
         let permit = self.0.acquire_watch_permit()?;
         Ok(self.stream(limits::STREAM_RESPONSES_MAX, async move |store, responses| {

@@ -26,7 +26,7 @@ type PositionsByShard = BTreeMap<u32, Vec<usize>>;
 /// The users that are located by other nodes: for each node, their positions in the request.
 type PositionsByNode = BTreeMap<NodeId, Vec<usize>>;
 
-/// The replica of a shard on this node, and the positions of the shard's users in the request.
+/// A shard's local replica, and where the shard's users are in the request.
 type LocalPart = (Arc<Group>, Vec<usize>);
 
 impl StoreNode {
@@ -151,7 +151,7 @@ async fn check_freshness(parts: Vec<LocalPart>, consistency: Consistency) -> (Ve
         .collect();
     let (mut readable, mut staleness_ms) = (Vec::new(), 0);
     while let Some((part, checked)) = checks.next().await {
-        // The users of all other parts keep the status UNAVAILABLE.
+        // If the check of a part fails, its users keep the status UNAVAILABLE.
         if let Ok(staleness) = checked {
             staleness_ms = staleness_ms.max(staleness.ms.unwrap_or(u64::MAX));
             readable.push(part);

@@ -14,7 +14,7 @@ use super::located_users::LocateResults;
 use crate::{
     errors,
     store_node::StoreNode,
-    streams::{StreamSender, end_by_shutdown, end_with_error},
+    streams::{StreamSender, end_with_error, end_with_shutdown_error},
 };
 
 impl StoreNode {
@@ -27,7 +27,7 @@ impl StoreNode {
         let token = self.shutdown.token();
         loop {
             let request = tokio::select! {
-                () = token.cancelled() => return end_by_shutdown(&responses).await,
+                () = token.cancelled() => return end_with_shutdown_error(&responses).await,
                 request = requests.message() => request,
             };
             let v1::LocateStreamRequest { id, request } = match request {

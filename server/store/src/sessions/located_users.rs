@@ -54,10 +54,11 @@ impl UserSessions {
         match self {
             Self::Refused(status) => varint_field_len(*status as u64),
             Self::PrimaryOnly(session) => {
-                let session = session.map_or(0, |session| nested_len(session_len(&session, user)));
+                let session =
+                    session.map_or(0, |session| nested_field_len(session_len(&session, user)));
                 varint_field_len(ItemStatus::Ok as u64)
                     + session
-                    + nested_len(encoded_len_varint(u64::from(PRIMARY_DEVICE)))
+                    + nested_field_len(encoded_len_varint(u64::from(PRIMARY_DEVICE)))
             }
             Self::Response(result) => result.encoded_len(),
         }
@@ -69,10 +70,10 @@ impl UserSessions {
             Self::PrimaryOnly(session) => {
                 put_varint(STATUS, ItemStatus::Ok as u64, out);
                 if let Some(session) = session {
-                    put_nested(SESSIONS, session_len(session, user), out);
+                    put_nested_header(SESSIONS, session_len(session, user), out);
                     put_session(session, user, out);
                 }
-                put_nested(DEVICES, encoded_len_varint(u64::from(PRIMARY_DEVICE)), out);
+                put_nested_header(DEVICES, encoded_len_varint(u64::from(PRIMARY_DEVICE)), out);
                 encode_varint(u64::from(PRIMARY_DEVICE), out);
             }
             Self::Response(result) => result.encode_raw(out),
@@ -106,10 +107,10 @@ impl LocateResults {
     pub(super) fn encode(&self) -> Bytes {
         let each = || self.located.iter().zip(&self.users);
         let lens: Vec<usize> = each().map(|(located, user)| located.encoded_len(user)).collect();
-        let results: usize = lens.iter().map(|len| nested_len(*len)).sum();
+        let results: usize = lens.iter().map(|len| nested_field_len(*len)).sum();
         let mut out = BytesMut::with_capacity(results + varint_field_len(self.staleness_ms));
         for ((located, user), len) in each().zip(lens) {
-            put_nested(RESULTS, len, &mut out);
+            put_nested_header(RESULTS, len, &mut out);
             located.encode(user, &mut out);
         }
         put_varint(STALENESS_MS, self.staleness_ms, &mut out);
@@ -139,18 +140,18 @@ fn session_integers(session: &SessionRecord) -> [(u32, u64); 5] {
 }
 
 fn device_len(user: &Bytes) -> usize {
-    nested_len(user.len()) + varint_field_len(u64::from(PRIMARY_DEVICE))
+    nested_field_len(user.len()) + varint_field_len(u64::from(PRIMARY_DEVICE))
 }
 
 fn session_len(session: &SessionRecord, user: &Bytes) -> usize {
     let integers = session_integers(session).into_iter().map(|(_, value)| varint_field_len(value));
-    nested_len(device_len(user)) + integers.sum::<usize>()
+    nested_field_len(device_len(user)) + integers.sum::<usize>()
 }
 
 fn put_session(session: &SessionRecord, user: &Bytes, out: &mut BytesMut) {
-    put_nested(SESSION_DEVICE, device_len(user), out);
+    put_nested_header(SESSION_DEVICE, device_len(user), out);
     // Protobuf would omit an empty user, but validation has refused empty users.
-    put_nested(DEVICE_USER, user.len(), out);
+    put_nested_header(DEVICE_USER, user.len(), out);
     out.put_slice(user);
     put_varint(DEVICE_NUMBER, u64::from(PRIMARY_DEVICE), out);
     for (field, value) in session_integers(session) {
@@ -164,7 +165,7 @@ fn varint_field_len(value: u64) -> usize {
     if value == 0 { 0 } else { 1 + encoded_len_varint(value) }
 }
 
-fn nested_len(len: usize) -> usize {
+fn nested_field_len(len: usize) -> usize {
     1 + encoded_len_varint(len as u64) + len
 }
 
@@ -176,7 +177,7 @@ fn put_varint(field: u32, value: u64, out: &mut BytesMut) {
 }
 
 /// Writes the key and length of a nested message of `len` bytes.
-fn put_nested(field: u32, len: usize, out: &mut BytesMut) {
+fn put_nested_header(field: u32, len: usize, out: &mut BytesMut) {
     encode_key(field, WireType::LengthDelimited, out);
     encode_varint(len as u64, out);
 }

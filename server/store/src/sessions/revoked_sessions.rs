@@ -74,9 +74,9 @@ fn find_revoked_sessions(
     by_gateway
 }
 
-/// Asks a gateway to close the connections of sessions, and releases the sessions that the gateway
-/// does not release. If some sessions remain, pauses before it returns, because the caller then
-/// tries again.
+/// Asks a gateway to close the connections of `sessions`. Releases any session that the gateway
+/// leaves behind. If some sessions remain, pauses before it returns, because the caller then tries
+/// again.
 async fn close_sessions(
     store: &StoreNode,
     gateway: Incarnation,
@@ -116,8 +116,8 @@ fn build_notice((sessions, id): (&[Session], u64)) -> DeliverRequest {
     for Session { device, connection_id, epoch, .. } in sessions {
         let (device, connection_id) = (Some(convert::device_ref(device.clone())), *connection_id);
         revoked.push(Revoked { device: device.clone(), connection_id, epoch: *epoch });
-        // Older gateways ignore `revoked`, so an entry in `replaced` makes them close the
-        // connection.
+        // Older gateways ignore `revoked`. The session is also listed in `replaced`, so that they
+        // close the connection too.
         replaced.push(Replaced { device, connection_id, epoch: *epoch, gone: false });
     }
     DeliverRequest { id, revoked, replaced, ..DeliverRequest::default() }

@@ -21,8 +21,8 @@ pub(crate) fn session_event(change: Change, session: SessionInfo) -> WatchRespon
     WatchResponse { version: 0, change: change.into(), session: Some(session) }
 }
 
-/// Makes the event for the end of a gateway's incarnation and of all earlier ones. The event names
-/// no device, because it applies to all sessions of these incarnations.
+/// Builds the event that ends a gateway's incarnations up to and including `incarnation`. The event
+/// names no device, because it applies to all sessions of these incarnations.
 pub(crate) fn incarnation_end(gateway_id: u32, incarnation: u64) -> WatchResponse {
     let session = SessionInfo { gateway_id, incarnation, ..Default::default() };
     session_event(Change::Expired, session)

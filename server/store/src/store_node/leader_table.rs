@@ -1,5 +1,4 @@
-//! The leaders that other nodes report. They are used for shards whose leader this node does not
-//! know from a replica of its own.
+//! The leaders that other nodes report. They are used when no local replica knows a shard's leader.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -32,8 +31,8 @@ impl LeaderTable {
         self.reported.read().get(&shard).map(|(_, node)| *node)
     }
 
-    /// Returns the leader with the later term: the reported one, or `known_here`, which is the
-    /// leader that this node's replica knows.
+    /// Compares the reported leader with `known_here`, and returns the one with the later term.
+    /// `known_here` is the leader according to this node's replica.
     pub(crate) fn latest(&self, shard: u32, known_here: Option<(u64, NodeId)>) -> Option<NodeId> {
         let reported = self.reported.read().get(&shard).copied();
         // If the terms are equal, the report wins, because it comes from the leader itself.

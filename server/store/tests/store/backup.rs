@@ -95,7 +95,7 @@ async fn a_backup_under_load_restores_every_message() {
         before.push(store.fetch(device(&user(n), 1)).await.messages);
     }
     // This message and this registration are not in the backup. The restored cluster must assign
-    // higher positions than theirs.
+    // higher positions than these two writes had.
     let last = store.enqueue(message("alice", "user-0", 7_777_777, b"lost")).await;
     let last_seq = last.stored[0].seq;
     let later = store.register("gateway-1", Kind::Gateway).await;

@@ -122,7 +122,7 @@ pub(crate) async fn send_through(mailboxes: &mut MailboxServiceClient<Channel>, 
 }
 
 /// The ids of the messages in a mailbox, as [`send`] assigns them.
-pub(crate) async fn message_ids(store: &mut TestStore, user: &str) -> Vec<u64> {
+pub(crate) async fn fetch_message_ids(store: &mut TestStore, user: &str) -> Vec<u64> {
     let mut messages: Vec<v1::Message> = Vec::new();
     let mut more = true;
     while more {
@@ -155,13 +155,13 @@ async fn any_node_answers_for_every_user() {
     for (n, user) in (0..).zip(&users) {
         for store in &mut nodes.stores {
             assert_eq!(store.locate(user.as_bytes()).await.sessions.len(), 1);
-            assert_eq!(message_ids(store, user).await, [n]);
+            assert_eq!(fetch_message_ids(store, user).await, [n]);
         }
         let page = nodes.stores[0].fetch(device(user, 1)).await;
         let through = &mut nodes.stores[2];
         let acked = through.ack(device(user, 1), 0, page.tail).await;
         assert_status(acked.status, ItemStatus::Ok);
-        assert_eq!(message_ids(&mut nodes.stores[1], user).await, [0; 0]);
+        assert_eq!(fetch_message_ids(&mut nodes.stores[1], user).await, [0; 0]);
     }
     nodes.assert_equal_replicas().await;
     nodes.shutdown().await;
@@ -187,7 +187,7 @@ async fn no_message_is_lost_when_a_node_restarts() {
         send(&mut nodes.stores[(n % 3) as usize], "bob", n).await;
     }
     for store in &mut nodes.stores {
-        let found = message_ids(store, "bob").await;
+        let found = fetch_message_ids(store, "bob").await;
         assert_eq!(found, (0..150).collect::<Vec<_>>());
     }
     nodes.assert_equal_replicas().await;
@@ -294,8 +294,8 @@ async fn a_cluster_is_made_only_of_nodes_without_one() {
     nodes.shutdown().await;
 }
 
-/// The first node stopped during the bootstrap, and the command is repeated on another one. That
-/// must not create a second cluster.
+/// The first node stopped during the bootstrap, and `cluster init` is repeated on another node.
+/// That must not create a second cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bootstrap_cannot_be_completed_on_another_node() {
     let mut nodes = TestStores::start_unjoined().await;

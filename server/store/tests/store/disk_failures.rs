@@ -91,8 +91,8 @@ impl FileHandle for GatedFile {
     }
 }
 
-/// Whether a request was refused without an effect. Otherwise it timed out while it waited for the
-/// disk.
+/// Returns true if a request was refused without an effect, and false if it timed out while it
+/// waited for the disk.
 fn is_overloaded(error: &Status) -> bool {
     if error.code() == Code::Unavailable {
         return false;
@@ -170,7 +170,8 @@ async fn requests_above_the_queue_limit_are_refused_with_a_retry_delay() {
 /// The power fails at many different points. Messages without a response may or may not be stored.
 #[tokio::test(flavor = "multi_thread")]
 async fn no_acknowledged_message_is_lost_in_a_power_failure() {
-    // Each run mostly waits for the request that the failure has interrupted.
+    // The runs are concurrent, because each spends most of its time waiting for the interrupted
+    // request.
     futures::stream::iter(0..12).for_each_concurrent(4, cut_power_and_restart).await;
 }
 

@@ -11,7 +11,7 @@ use tonic::Code;
 
 use crate::harness::{TestStore, assert_error, assert_status, device, message, single, start};
 
-async fn fill(store: &mut TestStore, count: u64, body: &[u8]) -> Vec<u64> {
+async fn fill_mailbox(store: &mut TestStore, count: u64, body: &[u8]) -> Vec<u64> {
     let items = (0..count).map(|n| message("alice", "bob", n, body)).collect();
     let response = store.mailboxes.enqueue(v1::EnqueueRequest { items }).await.unwrap();
     response.into_inner().results.iter().map(|result| result.stored[0].seq).collect()
@@ -26,7 +26,7 @@ async fn stat(store: &mut TestStore) -> v1::stat_response::Result {
 async fn pages_are_consecutive_and_within_their_limits() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = start(dir.path()).await;
-    let seqs = fill(&mut store, 100, &[b'x'; 1000]).await;
+    let seqs = fill_mailbox(&mut store, 100, &[b'x'; 1000]).await;
     let mut fetch = async |after_seq, messages_max, bytes_max| {
         let request = v1::FetchRequest {
             device: Some(device("bob", 1)),
@@ -88,7 +88,7 @@ async fn acknowledged_messages_are_removed() {
     let gateway = store.register("one", Kind::Gateway).await;
     let epoch = store.claim(gateway, device("bob", 1), 1).await.epoch;
     assert_eq!(stat(&mut store).await, v1::stat_response::Result::default());
-    let seqs = fill(&mut store, 10, &[b'x'; 100]).await;
+    let seqs = fill_mailbox(&mut store, 10, &[b'x'; 100]).await;
     let full = stat(&mut store).await;
     assert_eq!((full.messages, full.bytes, full.tail), (10, 1_000, seqs[9]));
     assert!(full.oldest_at_ms > 0 && full.ack_floor < seqs[0]);
@@ -148,7 +148,7 @@ async fn a_fetch_returns_everything_up_to_its_min_position() {
     store.server.shutdown().await;
 }
 
-async fn connection_and_push_token(store: &mut TestStore) -> (bool, String) {
+async fn query_connected_and_push_token(store: &mut TestStore) -> (bool, String) {
     let item = stat_request::Item { device: Some(device("bob", 1)), with_push_token: true };
     let request = v1::StatRequest { items: vec![item] };
     let result = single(store.mailboxes.stat(request).await.unwrap().into_inner().results);
@@ -174,11 +174,11 @@ async fn a_stat_returns_the_push_token_on_request() {
         "without the token by default"
     );
 
-    assert_eq!(connection_and_push_token(&mut store).await, (true, "bob's phone".to_owned()));
+    assert_eq!(query_connected_and_push_token(&mut store).await, (true, "bob's phone".to_owned()));
     let ended = v1::DeregisterRequest { gateway_id, incarnation };
     store.gateways.deregister(ended).await.unwrap();
     assert_eq!(
-        connection_and_push_token(&mut store).await,
+        query_connected_and_push_token(&mut store).await,
         (false, "bob's phone".to_owned()),
         "the gateway has ended"
     );

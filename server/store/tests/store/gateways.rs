@@ -16,7 +16,11 @@ async fn next_list(lists: &mut Streaming<v1::WatchGatewaysResponse>) -> (u64, Ve
     (list.version, list.gateways.iter().map(|g| (g.gateway_id, g.incarnation)).collect())
 }
 
-async fn list(store: &mut TestStore, kind: Kind, include_ended: bool) -> Vec<v1::GatewayInfo> {
+async fn list_processes(
+    store: &mut TestStore,
+    kind: Kind,
+    include_ended: bool,
+) -> Vec<v1::GatewayInfo> {
     let request = v1::ListRequest { kind: kind.into(), include_ended };
     store.gateways.list(request).await.unwrap().into_inner().gateways
 }
@@ -47,7 +51,7 @@ async fn processes_are_listed_by_kind_and_renew_their_leases() {
     requests.send(renewal((one.0, one.1 + 1), 0)).await.unwrap();
     assert_eq!(answers.message().await.unwrap().unwrap().lease_ms_left, 0);
 
-    let gateways = list(&mut store, Kind::Gateway, false).await;
+    let gateways = list_processes(&mut store, Kind::Gateway, false).await;
     assert_eq!(gateways.len(), 1);
     let info = &gateways[0];
     assert_eq!((info.gateway_id, info.incarnation, info.live), (one.0, one.1, true));
@@ -55,14 +59,14 @@ async fn processes_are_listed_by_kind_and_renew_their_leases() {
     assert_eq!((info.connections, info.load), (42, 0.25));
     assert_eq!(info.alarms, ["é".repeat(256)], "a long alarm is shortened");
     assert!(info.lease_ms_left <= 10_000 && info.registered_at_ms > 0);
-    assert_eq!(list(&mut store, Kind::Chat, false).await[0].gateway_id, chat.0);
+    assert_eq!(list_processes(&mut store, Kind::Chat, false).await[0].gateway_id, chat.0);
 
     let request = v1::DeregisterRequest { gateway_id: one.0, incarnation: one.1 };
     store.gateways.deregister(request).await.unwrap();
     requests.send(renewal(one, 1)).await.unwrap();
     assert_eq!(answers.message().await.unwrap().unwrap().lease_ms_left, 0);
-    assert!(list(&mut store, Kind::Gateway, false).await.is_empty());
-    let ended = list(&mut store, Kind::Gateway, true).await;
+    assert!(list_processes(&mut store, Kind::Gateway, false).await.is_empty());
+    let ended = list_processes(&mut store, Kind::Gateway, true).await;
     assert_eq!((ended.len(), ended[0].live, ended[0].lease_ms_left), (1, false, 0));
 
     let request = v1::DeregisterRequest { gateway_id: 99, incarnation: 1 };
@@ -142,7 +146,7 @@ async fn leases_survive_a_night_in_which_the_machine_slept() {
     let gateway = store.register("one", Kind::Gateway).await;
     clock.advance(Duration::from_secs(8 * 3600));
     wait_for("a check of the leases", async || {
-        let listed = list(&mut store, Kind::Gateway, true).await.remove(0);
+        let listed = list_processes(&mut store, Kind::Gateway, true).await.remove(0);
         assert!(listed.live, "{listed:?}");
         (listed.lease_ms_left > 0).then_some(())
     })

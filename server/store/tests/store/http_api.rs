@@ -54,7 +54,7 @@ impl BackEnd {
     }
 
     /// Sends a request that must fail, and returns its HTTP status and reason.
-    async fn refusal(&self, method: &str, path: &str, body: &str) -> (u16, String) {
+    async fn expect_refusal(&self, method: &str, path: &str, body: &str) -> (u16, String) {
         let response = self.request(method, path, body).await;
         let ApiResponse { status, head, json } = response;
         assert!(head.contains("content-type: application/problem+json"), "{head}");
@@ -143,7 +143,7 @@ async fn a_user_is_revoked_and_erased() {
         assert_valid("Revoked", &revoked.json);
         assert!(revoked.status == 200 && revoked.json["sessions"] == 0, "{}", revoked.json);
     }
-    let refusal = shop.refusal("POST", "/v1/users/bob/revoke", r#"{"device":0}"#).await;
+    let refusal = shop.expect_refusal("POST", "/v1/users/bob/revoke", r#"{"device":0}"#).await;
     assert_eq!(refusal, (400, "DEVICE_RANGE".to_owned()));
     let erased = shop.request("DELETE", "/v1/users/bob", "").await;
     assert_valid("Erased", &erased.json);
@@ -192,7 +192,7 @@ async fn invalid_requests_get_a_problem_with_a_reason() {
         (&too_long, 413, "BODY_TOO_LARGE"),
         (&"x".repeat(600_000), 413, "REQUEST_TOO_LARGE"),
     ] {
-        let found = shop.refusal("POST", "/v1/messages", body).await;
+        let found = shop.expect_refusal("POST", "/v1/messages", body).await;
         assert_eq!(found, (status, reason.to_owned()), "{}", &body[..body.len().min(60)]);
     }
     assert_eq!(shop.request("POST", "/v1/messages", &escaped).await.status, 200);
@@ -202,7 +202,11 @@ async fn invalid_requests_get_a_problem_with_a_reason() {
         ("GET", "/v1/nothing", 404, "UNKNOWN_ROUTE"),
         ("PUT", "/v1/messages", 405, "METHOD_NOT_ALLOWED"),
     ] {
-        assert_eq!(shop.refusal(method, path, "").await, (status, reason.to_owned()), "{path}");
+        assert_eq!(
+            shop.expect_refusal(method, path, "").await,
+            (status, reason.to_owned()),
+            "{path}"
+        );
     }
     store.server.shutdown().await;
 }
@@ -215,7 +219,7 @@ async fn a_key_allows_only_its_scopes_and_wrong_keys_are_limited() {
     let cluster = monitor.request("GET", "/v1/cluster", "").await;
     assert_valid("Cluster", &cluster.json);
     assert_eq!((cluster.status, &cluster.json["healthy"]), (200, &json!(true)));
-    let refusal = monitor.refusal("GET", "/v1/users/bob", "").await;
+    let refusal = monitor.expect_refusal("GET", "/v1/users/bob", "").await;
     assert_eq!(refusal, (403, "MISSING_SCOPE".to_owned()));
     assert_eq!(monitor.request("GET", "/v1/openapi.json", "").await.status, 200);
 
@@ -227,7 +231,7 @@ async fn a_key_allows_only_its_scopes_and_wrong_keys_are_limited() {
         wrong.head
     );
     wait_until("wrong keys are limited", async || {
-        let (status, _) = stranger.refusal("GET", "/v1/cluster", "").await;
+        let (status, _) = stranger.expect_refusal("GET", "/v1/cluster", "").await;
         status == 429
     })
     .await;

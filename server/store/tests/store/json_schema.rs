@@ -49,8 +49,12 @@ fn check(description: &Value, schema: &Value, value: &Value, at: &str, faults: &
                 }
                 true
             }
-            "minLength" => length(value).is_none_or(|length| length >= rule.as_u64().unwrap()),
-            "maxLength" => length(value).is_none_or(|length| length <= rule.as_u64().unwrap()),
+            "minLength" => {
+                string_length(value).is_none_or(|length| length >= rule.as_u64().unwrap())
+            }
+            "maxLength" => {
+                string_length(value).is_none_or(|length| length <= rule.as_u64().unwrap())
+            }
             "minimum" => value.as_f64().is_none_or(|number| number >= rule.as_f64().unwrap()),
             "maximum" => value.as_f64().is_none_or(|number| number <= rule.as_f64().unwrap()),
             "const" => value == rule,
@@ -76,7 +80,7 @@ fn is_type(value: &Value, name: &Value) -> bool {
     }
 }
 
-fn length(value: &Value) -> Option<u64> {
+fn string_length(value: &Value) -> Option<u64> {
     value.as_str().map(|text| text.chars().count() as u64)
 }
 

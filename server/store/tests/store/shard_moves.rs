@@ -22,7 +22,7 @@ use switchboard_store::StoreConfig;
 use tonic::{Code, Streaming};
 
 use crate::{
-    cluster::{TestStores, message_ids, restart, send_through},
+    cluster::{TestStores, fetch_message_ids, restart, send_through},
     disk_failures::GatedFiles,
     harness::{
         TestStore, address, assert_error, config, device, member_config, message, start,
@@ -134,13 +134,13 @@ async fn plan_moves(store: &mut TestStore, moves: usize) -> v1::PlanRebalanceRes
     plan
 }
 
-async fn node_ids(store: &mut TestStore) -> BTreeSet<u64> {
+async fn list_node_ids(store: &mut TestStore) -> BTreeSet<u64> {
     let listed = store.cluster.list_nodes(v1::ListNodesRequest {}).await.unwrap().into_inner();
     listed.nodes.into_iter().filter_map(|node| Some(node.node?.node_id)).collect()
 }
 
 /// The first message id of a sender. The ids of two senders are far apart, so they never overlap.
-fn first_id(sender: u64) -> u64 {
+fn first_message_id(sender: u64) -> u64 {
     sender * 1_000_000
 }
 
@@ -162,7 +162,7 @@ impl SendLoad {
             tokio::spawn(async move {
                 let mut sent = 0;
                 while !stop.load(Ordering::Relaxed) {
-                    send_through(&mut client, user, first_id(at as u64) + sent).await;
+                    send_through(&mut client, user, first_message_id(at as u64) + sent).await;
                     sent += 1;
                     // Leaves processor time for the moves.
                     tokio::time::sleep(Duration::from_millis(5)).await;
@@ -178,11 +178,11 @@ impl SendLoad {
         self.stop.store(true, Ordering::Relaxed);
         let senders = self.senders.into_iter().zip(0..);
         for ((sender, at), user) in senders.zip(USERS) {
-            let first = first_id(at);
+            let first = first_message_id(at);
             let sent = sender.await.expect("only errors that permit a retry");
             assert!(sent > 0);
             for store in &mut *stores {
-                let found = message_ids(store, user).await;
+                let found = fetch_message_ids(store, user).await;
                 assert_eq!(found, (first..first + sent).collect::<Vec<_>>(), "{user}");
             }
         }
@@ -211,7 +211,7 @@ async fn no_message_is_lost_when_shards_move_under_load() {
 }
 
 /// The leader of a shard and its term, as the leader reports them.
-async fn leader_and_term(nodes: &mut TestStores, shard: u32) -> (u64, u64) {
+async fn query_leader_and_term(nodes: &mut TestStores, shard: u32) -> (u64, u64) {
     wait_for("a leader", async || {
         for store in &mut nodes.stores {
             let status = store.cluster.status(v1::StatusRequest {}).await.unwrap().into_inner();
@@ -233,14 +233,14 @@ async fn a_node_that_gets_a_replica_continues_to_forward_to_the_leader() {
     let user = (0..).map(|n| format!("user-{n}")).find(|user| shard_of(user.as_bytes(), 4) == 0);
     let user = user.expect("some user is in shard 0");
     loop {
-        let before = leader_and_term(&mut nodes, 0).await;
+        let before = query_leader_and_term(&mut nodes, 0).await;
         let from = (1..=3).find(|node| *node != before.0).expect("a follower");
         let mut client = nodes.stores[3].mailboxes.clone();
         let (stop, user, term) = (Arc::new(AtomicBool::new(false)), user.clone(), before.1);
         let stopped = stop.clone();
         let sender = tokio::spawn(async move {
             let mut refused = Vec::new();
-            for n in first_id(term).. {
+            for n in first_message_id(term).. {
                 let items = vec![message("alice", &user, n, b"hello")];
                 let answer = client.enqueue(v1::EnqueueRequest { items }).await;
                 let answer = answer.map(|answer| answer.into_inner().results[0].status());
@@ -256,7 +256,7 @@ async fn a_node_that_gets_a_replica_continues_to_forward_to_the_leader() {
         move_shard(&mut nodes.stores[2], replica_move(0, from, 4)).await;
         stop.store(true, Ordering::Relaxed);
         let refused = sender.await.expect("the sender ends");
-        let is_same = leader_and_term(&mut nodes, 0).await == before;
+        let is_same = query_leader_and_term(&mut nodes, 0).await == before;
         move_shard(&mut nodes.stores[2], replica_move(0, 4, from)).await;
         // A leader change may briefly cause refusals, so the attempt is repeated if the leader
         // changed.
@@ -301,7 +301,7 @@ async fn a_node_is_drained_under_load_and_removed() {
         .await;
     load.assert_nothing_lost(others).await;
     wait_until("node 1 is no longer listed", async || {
-        node_ids(&mut others[0]).await == BTreeSet::from([2, 3, 4])
+        list_node_ids(&mut others[0]).await == BTreeSet::from([2, 3, 4])
     })
     .await;
     // The id of a removed node cannot be used again.
@@ -350,7 +350,7 @@ async fn one_of_two_nodes_can_be_removed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn moves_continue_when_the_leader_of_the_meta_group_restarts() {
     let mut nodes = start_with_spare_node().await;
-    let leader = meta_leader(&mut nodes.stores[3]).await;
+    let leader = find_meta_leader_position(&mut nodes.stores[3]).await;
     let others = nodes.stores.iter().enumerate().filter(|(at, _)| *at != leader);
     let load = SendLoad::start(others.map(|(_, store)| store));
     let plan = plan_moves(&mut nodes.stores[3], 3).await;
@@ -456,7 +456,7 @@ async fn a_node_without_replicas_answers_every_request() {
         let claimed = through.claim(gateway, device(user, 1), n).await;
         assert_eq!(claimed.status(), ItemStatus::Ok);
         send_through(&mut through.mailboxes, user, n).await;
-        assert_eq!(message_ids(through, user).await, [n]);
+        assert_eq!(fetch_message_ids(through, user).await, [n]);
         let item = stat_request::Item { device: Some(device(user, 1)), ..Default::default() };
         let stat = v1::StatRequest { items: vec![item] };
         let status = wait_for("a final result", async || {
@@ -538,7 +538,7 @@ async fn the_last_replica_of_a_shard_is_not_removed() {
 }
 
 /// The position of the node that leads the meta group.
-async fn meta_leader(store: &mut TestStore) -> usize {
+async fn find_meta_leader_position(store: &mut TestStore) -> usize {
     wait_for("a leader of the meta group", async || {
         let status = store.cluster.status(v1::StatusRequest {}).await.unwrap().into_inner();
         status.meta_leader_node_id.checked_sub(1).map(|at| at as usize)

@@ -20,7 +20,9 @@ async fn watch(
 }
 
 /// The change, device, connection and version of the next event.
-async fn next(events: &mut Streaming<v1::WatchResponse>) -> (Change, Option<DeviceRef>, u64, u64) {
+async fn next_event(
+    events: &mut Streaming<v1::WatchResponse>,
+) -> (Change, Option<DeviceRef>, u64, u64) {
     let event = events.message().await.unwrap().expect("the stream continues");
     let session = event.session.clone().unwrap_or_default();
     (event.change(), session.device, session.connection_id, event.version)
@@ -37,28 +39,28 @@ async fn a_watch_of_users_resumes_at_its_last_version() {
     let mut store = start(dir.path()).await;
     let gateway = store.register("one", Kind::Gateway).await;
     let mut events = watch(&mut store, &["bob"], 0, 0).await;
-    let (change, session, _, started) = next(&mut events).await;
+    let (change, session, _, started) = next_event(&mut events).await;
     assert_eq!((change, session), (Change::Started, None));
 
     store.claim(gateway, device("carol", 1), 5).await;
     store.claim(gateway, device("bob", 1), 6).await;
-    let (change, who, connection, first) = next(&mut events).await;
+    let (change, who, connection, first) = next_event(&mut events).await;
     assert_eq!((change, who, connection), (Change::Claimed, Some(device("bob", 1)), 6));
     assert!(first > started);
     let newer = store.claim(gateway, device("bob", 1), 7).await;
-    assert_eq!(next(&mut events).await.0, Change::Released);
-    let (change, _, connection, _) = next(&mut events).await;
+    assert_eq!(next_event(&mut events).await.0, Change::Released);
+    let (change, _, connection, _) = next_event(&mut events).await;
     assert_eq!((change, connection), (Change::Claimed, 7));
     drop(events);
     release(&mut store, device("bob", 1), newer.epoch).await;
 
     let mut events = watch(&mut store, &["bob"], 0, first).await;
-    let (change, _, _, version) = next(&mut events).await;
+    let (change, _, _, version) = next_event(&mut events).await;
     assert_eq!((change, version), (Change::Started, first));
     // The claim of connection 7 is left out if the session was already released when the watch
     // began.
     loop {
-        let (change, _, connection, version) = next(&mut events).await;
+        let (change, _, connection, version) = next_event(&mut events).await;
         assert!(version > first);
         if (change, connection) == (Change::Released, 7) {
             break;
@@ -66,10 +68,10 @@ async fn a_watch_of_users_resumes_at_its_last_version() {
     }
     // If the version is too old, the watch continues at the latest version.
     let mut events = watch(&mut store, &["bob"], 0, 1).await;
-    assert_eq!(next(&mut events).await.0, Change::Started);
-    assert_eq!(next(&mut events).await.0, Change::Compacted);
+    assert_eq!(next_event(&mut events).await.0, Change::Started);
+    assert_eq!(next_event(&mut events).await.0, Change::Compacted);
     store.claim(gateway, device("bob", 1), 9).await;
-    let (change, _, connection, _) = next(&mut events).await;
+    let (change, _, connection, _) = next_event(&mut events).await;
     assert_eq!((change, connection), (Change::Claimed, 9));
 
     store.server.shutdown().await;
@@ -86,16 +88,16 @@ async fn the_end_of_an_incarnation_expires_its_watched_sessions() {
     store.claim(two, device("carol", 1), 2).await;
     let mut by_user = watch(&mut store, &["bob", "carol"], 0, 0).await;
     let mut by_gateway = watch(&mut store, &[], one.0, 0).await;
-    let (.., started) = next(&mut by_user).await;
-    assert_eq!(next(&mut by_gateway).await.0, Change::Started);
+    let (.., started) = next_event(&mut by_user).await;
+    assert_eq!(next_event(&mut by_gateway).await.0, Change::Started);
     store.claim(one, device("bob", 2), 3).await;
-    assert_eq!(next(&mut by_user).await.1, Some(device("bob", 2)));
-    assert_eq!(next(&mut by_gateway).await.1, Some(device("bob", 2)));
+    assert_eq!(next_event(&mut by_user).await.1, Some(device("bob", 2)));
+    assert_eq!(next_event(&mut by_gateway).await.1, Some(device("bob", 2)));
 
     let request = v1::DeregisterRequest { gateway_id: one.0, incarnation: one.1 };
     store.gateways.deregister(request).await.unwrap();
     for number in [1, 2] {
-        let (change, who, ..) = next(&mut by_user).await;
+        let (change, who, ..) = next_event(&mut by_user).await;
         assert_eq!((change, who), (Change::Expired, Some(device("bob", number))));
     }
     let event = by_gateway.message().await.unwrap().unwrap();
@@ -104,11 +106,11 @@ async fn the_end_of_an_incarnation_expires_its_watched_sessions() {
     assert_eq!(session.device, None, "all sessions of the incarnation, in one event");
     assert_eq!((session.gateway_id, session.incarnation), one);
 
-    // A watch cannot resume at a version before the end of an incarnation, because the sessions of
-    // the incarnation may have been removed.
+    // A watch cannot resume across the end of an incarnation, because that incarnation's sessions
+    // may have been removed.
     let mut resumed = watch(&mut store, &["bob"], 0, started).await;
-    assert_eq!(next(&mut resumed).await.0, Change::Started);
-    assert_eq!(next(&mut resumed).await.0, Change::Compacted);
+    assert_eq!(next_event(&mut resumed).await.0, Change::Started);
+    assert_eq!(next_event(&mut resumed).await.0, Change::Compacted);
     store.server.shutdown().await;
 }
 

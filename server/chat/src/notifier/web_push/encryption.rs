@@ -70,10 +70,10 @@ fn encrypt_with(
         Ok(Salt::new(HKDF_SHA256, &keys.auth_secret).extract(secret))
     })?;
     let info = [&b"WebPush: info\0"[..], &keys.public_key, sender_public_key.as_ref()];
-    let material: [u8; 32] = expand(&prk, &info)?;
+    let material: [u8; 32] = expand_key(&prk, &info)?;
     let prk = Salt::new(HKDF_SHA256, &salt).extract(&material);
-    let key: [u8; KEY_BYTES] = expand(&prk, &[b"Content-Encoding: aes128gcm\0"])?;
-    let nonce: [u8; NONCE_BYTES] = expand(&prk, &[b"Content-Encoding: nonce\0"])?;
+    let key: [u8; KEY_BYTES] = expand_key(&prk, &[b"Content-Encoding: aes128gcm\0"])?;
+    let nonce: [u8; NONCE_BYTES] = expand_key(&prk, &[b"Content-Encoding: nonce\0"])?;
 
     let mut record = plaintext.to_vec();
     record.push(LAST_RECORD_DELIMITER);
@@ -98,7 +98,7 @@ impl KeyType for KeyLength {
     }
 }
 
-fn expand<const N: usize>(prk: &Prk, info: &[&[u8]]) -> Result<[u8; N], Unspecified> {
+fn expand_key<const N: usize>(prk: &Prk, info: &[&[u8]]) -> Result<[u8; N], Unspecified> {
     let mut out = [0; N];
     prk.expand(info, KeyLength(N))?.fill(&mut out)?;
     Ok(out)
@@ -132,10 +132,10 @@ pub(crate) mod tests {
         .unwrap();
         let own = private.compute_public_key().unwrap();
         let material: [u8; 32] =
-            expand(&prk, &[&b"WebPush: info\0"[..], own.as_ref(), sender]).unwrap();
+            expand_key(&prk, &[&b"WebPush: info\0"[..], own.as_ref(), sender]).unwrap();
         let prk = Salt::new(HKDF_SHA256, salt).extract(&material);
-        let key: [u8; KEY_BYTES] = expand(&prk, &[b"Content-Encoding: aes128gcm\0"]).unwrap();
-        let nonce = expand(&prk, &[b"Content-Encoding: nonce\0"]).unwrap();
+        let key: [u8; KEY_BYTES] = expand_key(&prk, &[b"Content-Encoding: aes128gcm\0"]).unwrap();
+        let nonce = expand_key(&prk, &[b"Content-Encoding: nonce\0"]).unwrap();
         let key = LessSafeKey::new(UnboundKey::new(&AES_128_GCM, &key).unwrap());
         let (nonce, mut record) = (Nonce::assume_unique_for_key(nonce), record.to_vec());
         let plain = key.open_in_place(nonce, Aad::empty(), &mut record).unwrap();

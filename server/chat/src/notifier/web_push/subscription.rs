@@ -60,7 +60,7 @@ impl Subscription {
 }
 
 /// Whether `allowed` permits the host and port of `authority`. `allowed` names a host, and permits
-/// its subdomains too. A `*` in its first label matches any characters except a dot.
+/// its subdomains too. A `*` in the first label of `allowed` matches any characters except a dot.
 fn is_allowed(authority: &Authority, allowed: &str) -> bool {
     let host = authority.host().to_ascii_lowercase();
     let (allowed_host, allowed_port) = match allowed.split_once(':') {
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
     use crate::limits::WEB_PUSH_HOSTS;
 
-    fn json(endpoint: &str, auth: &[u8]) -> String {
+    fn subscription_json(endpoint: &str, auth: &[u8]) -> String {
         serde_json::json!({
             "endpoint": endpoint,
             "expirationTime": null,
@@ -108,23 +108,25 @@ mod tests {
 
     #[test]
     fn the_json_of_a_browser_is_parsed() {
-        let text = json("https://fcm.googleapis.com/fcm/send/abc?d=e", &[9; 16]);
+        let text = subscription_json("https://fcm.googleapis.com/fcm/send/abc?d=e", &[9; 16]);
         let subscription = parse(&text).expect(&text);
         assert_eq!(subscription.origin, "https://fcm.googleapis.com");
         assert_eq!(subscription.endpoint.path(), "/fcm/send/abc");
         assert_eq!(subscription.keys.auth_secret, [9; 16]);
         for endpoint in ["https://a.push.example.org:443/x", "https://a.dev.example.org:99/x"] {
-            assert!(parse(&json(endpoint, &[9; 16])).is_some(), "{endpoint}");
+            assert!(parse(&subscription_json(endpoint, &[9; 16])).is_some(), "{endpoint}");
         }
-        let subscription = parse(&json("https://FCM.googleapis.com:443/x", &[9; 16])).unwrap();
+        let subscription =
+            parse(&subscription_json("https://FCM.googleapis.com:443/x", &[9; 16])).unwrap();
         assert_eq!(subscription.origin, "https://fcm.googleapis.com");
     }
 
     #[test]
     fn the_push_services_of_all_browsers_are_allowed_by_default() {
         let hosts = WEB_PUSH_HOSTS.map(str::to_owned);
-        let is_allowed =
-            |host: &str| Subscription::parse(&json(&format!("https://{host}/x"), &[9; 16]), &hosts);
+        let is_allowed = |host: &str| {
+            Subscription::parse(&subscription_json(&format!("https://{host}/x"), &[9; 16]), &hosts)
+        };
         for host in [
             "fcm.googleapis.com",
             "jmt17.google.com",
@@ -153,13 +155,13 @@ mod tests {
             "/push",
             "",
         ] {
-            assert_eq!(parse(&json(endpoint, &[9; 16])), None, "{endpoint}");
+            assert_eq!(parse(&subscription_json(endpoint, &[9; 16])), None, "{endpoint}");
         }
     }
 
     #[test]
     fn malformed_subscriptions_are_refused() {
-        assert_eq!(parse(&json("https://push.example.org/", &[9; 15])), None);
+        assert_eq!(parse(&subscription_json("https://push.example.org/", &[9; 15])), None);
         assert_eq!(parse("{\"endpoint\": 5}"), None);
     }
 }

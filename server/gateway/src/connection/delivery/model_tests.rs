@@ -54,7 +54,7 @@ enum PushFate {
     Lost,
 }
 
-fn op() -> impl Strategy<Value = DeliveryOp> {
+fn arbitrary_op() -> impl Strategy<Value = DeliveryOp> {
     let fate =
         prop_oneof![Just(PushFate::Immediate), Just(PushFate::Delayed), Just(PushFate::Lost)];
     prop_oneof![
@@ -306,7 +306,7 @@ proptest! {
 
     #[test]
     fn every_message_is_delivered_in_order_and_within_the_window(
-        ops in prop::collection::vec(op(), 0..120),
+        ops in prop::collection::vec(arbitrary_op(), 0..120),
     ) {
         let mut model = DeliveryModel::new();
         for op in &ops {

@@ -20,7 +20,7 @@ pub(super) fn message(seq: u64, prev_seq: u64) -> Message {
     }
 }
 
-fn delivery(tail: u64, window: u32) -> Delivery {
+fn new_delivery(tail: u64, window: u32) -> Delivery {
     Delivery::new(ClaimedSession { epoch: EPOCH, tail }, window, 1)
 }
 
@@ -35,7 +35,7 @@ struct DeliveryHarness {
 
 impl DeliveryHarness {
     fn new(tail: u64, window: u32) -> Self {
-        Self { delivery: delivery(tail, window), now: Instant::now() }
+        Self { delivery: new_delivery(tail, window), now: Instant::now() }
     }
 
     fn run(

@@ -4,7 +4,7 @@
 use proptest::prelude::*;
 
 use super::{
-    tests::{reply, send},
+    tests::{new_send, reply},
     *,
 };
 
@@ -47,7 +47,7 @@ enum SendOp {
     Reconnect,
 }
 
-fn op() -> impl Strategy<Value = SendOp> {
+fn arbitrary_op() -> impl Strategy<Value = SendOp> {
     let capacity = prop_oneof![Just(u8::MAX), any::<u8>()];
     let failure = (prop::option::weighted(0.4, 0..4_usize), any::<bool>());
     prop_oneof![
@@ -67,7 +67,7 @@ fn op() -> impl Strategy<Value = SendOp> {
 impl SendModel {
     fn new(messages: u32) -> Self {
         Self {
-            outbox: (0..messages).map(|n| send(n, u8::try_from(n % 3).unwrap())).collect(),
+            outbox: (0..messages).map(|n| new_send(n, u8::try_from(n % 3).unwrap())).collect(),
             next: 0,
             sends: VecDeque::new(),
             replies: VecDeque::new(),
@@ -201,7 +201,9 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 1_000, ..ProptestConfig::default() })]
 
     #[test]
-    fn messages_are_stored_in_the_order_of_sending(ops in prop::collection::vec(op(), 0..300)) {
+    fn messages_are_stored_in_the_order_of_sending(
+        ops in prop::collection::vec(arbitrary_op(), 0..300),
+    ) {
         let mut model = SendModel::new(30);
         for op in &ops {
             model.run(op);

@@ -59,8 +59,8 @@ impl OverloadControl {
     }
 
     /// Returns how long the device should wait before it repeats a refused send. The time is
-    /// random, from one to two times the duration of the overload so far, but between
-    /// `SEND_RETRY_AFTER` and `SEND_RETRY_AFTER_MAX`.
+    /// random: one to two times as long as the overload has lasted. It is at least
+    /// `SEND_RETRY_AFTER` and at most `SEND_RETRY_AFTER_MAX`.
     pub(super) fn retry_after(&mut self, now: Instant) -> Duration {
         let since = self.overloaded_since.unwrap_or(now);
         let lasted = now.saturating_duration_since(since);

@@ -27,7 +27,7 @@ struct AwaitedRepeat {
     deadline: Instant,
 }
 
-/// The ids of sends that became durable while the device may still repeat them.
+/// The ids of durable sends that the device may still repeat.
 #[derive(Debug)]
 struct StoredIds {
     message_ids: VecDeque<Bytes>,
@@ -62,13 +62,13 @@ impl RefusedSends {
             return Ok(());
         }
         if now >= awaited.deadline {
-            // The device has given up the refused send, or has not received the refusal. On a new
-            // connection, the device begins with its oldest message that was not accepted, which
-            // restores the order.
+            // The device has given up the refused send, or has not received the refusal. A new
+            // connection restores the order, because the device then begins with its oldest
+            // unaccepted message.
             return Err(SendReply::Close(awaited.code));
         }
         let pause = awaited.retry_at.saturating_duration_since(now).max(LATER_SEND_RETRY_AFTER);
-        Err(refusal(send, awaited.code, pause))
+        Err(build_refusal_reply(send, awaited.code, pause))
     }
 
     /// Tells the device to repeat a send after `pause`. Until it has done so, later sends to the
@@ -97,7 +97,7 @@ impl RefusedSends {
                 deadline: retry_at + REPEAT_GRACE,
             });
         }
-        refusal(send, code, pause)
+        build_refusal_reply(send, code, pause)
     }
 
     /// Accepts sends to `user` again, even if the device has not repeated the refused send.
@@ -134,7 +134,7 @@ impl RefusedSends {
     }
 }
 
-fn refusal(send: &Send, code: Code, pause: Duration) -> SendReply {
+fn build_refusal_reply(send: &Send, code: Code, pause: Duration) -> SendReply {
     let message = match code {
         Code::RateLimited => "too many messages; send this one and later ones again",
         Code::Overloaded => "the servers are busy; send this one and later ones again",

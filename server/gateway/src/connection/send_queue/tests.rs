@@ -5,7 +5,7 @@ use crate::limits::{
     LATER_SEND_RETRY_AFTER, REPEAT_GRACE, SEND_RETRY_AFTER, SEND_RETRY_AFTER_MAX, SENDS_PENDING_MAX,
 };
 
-pub(super) fn send(n: u32, to: u8) -> Send {
+pub(super) fn new_send(n: u32, to: u8) -> Send {
     Send {
         message_id: Bytes::copy_from_slice(&u128::from(n).to_be_bytes()),
         to_user: Bytes::copy_from_slice(&[to]),
@@ -18,7 +18,7 @@ pub(super) fn reply(status: ItemStatus) -> ChatReply {
 }
 
 /// The request ids of the sends that are handed to a chat now.
-fn next_ids(queue: &mut SendQueue, last_id: &mut u64, now: Instant) -> Vec<u64> {
+fn take_request_ids(queue: &mut SendQueue, last_id: &mut u64, now: Instant) -> Vec<u64> {
     let mut batches = Vec::new();
     queue.next_batches(last_id, now, &mut batches);
     batches.into_iter().flatten().map(|(id, _)| id).collect()
@@ -37,20 +37,20 @@ fn each_recipient_has_one_batch_in_flight_and_failed_sends_go_first() {
     let now = Instant::now();
     let (mut queue, mut last_id, mut replies) = (SendQueue::new(1), 0, Vec::new());
     for n in [1, 2] {
-        queue.push(send(n, 1), || None, now, &mut replies);
+        queue.push(new_send(n, 1), || None, now, &mut replies);
     }
-    queue.push(send(3, 2), || None, now, &mut replies);
-    assert_eq!(next_ids(&mut queue, &mut last_id, now), [1, 2, 3]);
-    queue.push(send(4, 1), || None, now, &mut replies);
-    assert!(next_ids(&mut queue, &mut last_id, now).is_empty());
+    queue.push(new_send(3, 2), || None, now, &mut replies);
+    assert_eq!(take_request_ids(&mut queue, &mut last_id, now), [1, 2, 3]);
+    queue.push(new_send(4, 1), || None, now, &mut replies);
+    assert!(take_request_ids(&mut queue, &mut last_id, now).is_empty());
     queue.handle_reply(1, reply(ItemStatus::Ok), now, &mut replies);
     assert!(matches!(replies[..], [SendReply::Accepted { duplicate: false, at_ms: 7, .. }]));
     queue.handle_reply(2, reply(ItemStatus::Unavailable), now, &mut replies);
-    assert!(next_ids(&mut queue, &mut last_id, now).is_empty());
+    assert!(take_request_ids(&mut queue, &mut last_id, now).is_empty());
     let at = queue.wake_at().unwrap();
     let mut batches = Vec::new();
     queue.next_batches(&mut last_id, at, &mut batches);
-    assert_eq!(batches, [[(4, send(2, 1)), (5, send(4, 1))]]);
+    assert_eq!(batches, [[(4, new_send(2, 1)), (5, new_send(4, 1))]]);
     // A second reply to the same request is ignored.
     queue.handle_reply(2, reply(ItemStatus::Ok), at, &mut replies);
     assert_eq!(replies.len(), 1);
@@ -61,16 +61,16 @@ fn later_sends_are_refused_until_the_refused_one_is_repeated() {
     let now = Instant::now();
     let (mut queue, mut replies) = (SendQueue::new(1), Vec::new());
     let pause = Duration::from_millis(10);
-    queue.push(send(1, 1), || Some(pause), now, &mut replies);
-    queue.push(send(2, 1), || None, now, &mut replies);
-    queue.push(send(3, 2), || None, now, &mut replies);
+    queue.push(new_send(1, 1), || Some(pause), now, &mut replies);
+    queue.push(new_send(2, 1), || None, now, &mut replies);
+    queue.push(new_send(3, 2), || None, now, &mut replies);
     assert_eq!(error_codes(&replies), [Code::RateLimited, Code::RateLimited]);
     let later = now + pause;
-    queue.push(send(2, 1), || None, later, &mut replies);
-    queue.push(send(1, 1), || None, later, &mut replies);
-    queue.push(send(2, 1), || None, later, &mut replies);
+    queue.push(new_send(2, 1), || None, later, &mut replies);
+    queue.push(new_send(1, 1), || None, later, &mut replies);
+    queue.push(new_send(2, 1), || None, later, &mut replies);
     assert_eq!(replies.len(), 3);
-    assert_eq!(next_ids(&mut queue, &mut 0, later).len(), 3);
+    assert_eq!(take_request_ids(&mut queue, &mut 0, later).len(), 3);
 }
 
 #[test]
@@ -78,26 +78,26 @@ fn a_repeat_of_a_pending_or_just_accepted_send_blocks_no_later_send() {
     let now = Instant::now();
     let (mut queue, mut last_id, mut replies) = (SendQueue::new(1), 0, Vec::new());
     let limited = || Some(Duration::from_millis(10));
-    queue.push(send(1, 1), limited, now, &mut replies);
-    queue.push(send(1, 1), || None, now, &mut replies);
+    queue.push(new_send(1, 1), limited, now, &mut replies);
+    queue.push(new_send(1, 1), || None, now, &mut replies);
     assert_eq!(error_codes(&replies), [Code::RateLimited]);
     // The device repeats a pending send: one reply answers both copies.
-    queue.push(send(1, 1), limited, now, &mut replies);
+    queue.push(new_send(1, 1), limited, now, &mut replies);
     assert_eq!(replies.len(), 1);
-    assert_eq!(next_ids(&mut queue, &mut last_id, now), [1]);
+    assert_eq!(take_request_ids(&mut queue, &mut last_id, now), [1]);
     queue.handle_reply(1, reply(ItemStatus::Ok), now, &mut replies);
     assert!(matches!(replies[1], SendReply::Accepted { .. }));
     // This repeat was written before the device received Accepted. The device will not repeat the
     // send once more.
-    queue.push(send(1, 1), limited, now, &mut replies);
-    queue.push(send(2, 1), || None, now, &mut replies);
+    queue.push(new_send(1, 1), limited, now, &mut replies);
+    queue.push(new_send(2, 1), || None, now, &mut replies);
     assert_eq!(error_codes(&replies), [Code::RateLimited, Code::RateLimited]);
-    assert_eq!(next_ids(&mut queue, &mut last_id, now), [2]);
+    assert_eq!(take_request_ids(&mut queue, &mut last_id, now), [2]);
     queue.handle_reply(2, reply(ItemStatus::Ok), now, &mut replies);
     // Stored ids are forgotten when no repeat can arrive any more.
     let later = queue.wake_at().expect("the time to forget stored ids");
     assert_eq!(later, now + REPEAT_GRACE);
-    assert!(next_ids(&mut queue, &mut last_id, later).is_empty());
+    assert!(take_request_ids(&mut queue, &mut last_id, later).is_empty());
     assert!(queue.is_empty() && queue.wake_at().is_none());
 }
 
@@ -105,22 +105,22 @@ fn a_repeat_of_a_pending_or_just_accepted_send_blocks_no_later_send() {
 fn a_repeat_of_a_send_that_was_pending_for_long_blocks_no_later_send() {
     let start = Instant::now();
     let (mut queue, mut last_id, mut replies) = (SendQueue::new(1), 0, Vec::new());
-    queue.push(send(1, 1), || Some(Duration::from_millis(10)), start, &mut replies);
-    queue.push(send(2, 2), || None, start, &mut replies);
+    queue.push(new_send(1, 1), || Some(Duration::from_millis(10)), start, &mut replies);
+    queue.push(new_send(2, 2), || None, start, &mut replies);
     let late = start + 2 * REPEAT_GRACE;
-    assert_eq!(next_ids(&mut queue, &mut last_id, late), [1]);
+    assert_eq!(take_request_ids(&mut queue, &mut last_id, late), [1]);
     queue.handle_reply(1, reply(ItemStatus::Ok), late, &mut replies);
     // The device repeated both sends before it received Accepted for the second.
-    queue.push(send(2, 2), || Some(Duration::from_millis(10)), late, &mut replies);
-    assert_eq!(queue.awaited_ids().collect::<Vec<_>>(), [&send(1, 1).message_id]);
+    queue.push(new_send(2, 2), || Some(Duration::from_millis(10)), late, &mut replies);
+    assert_eq!(queue.awaited_ids().collect::<Vec<_>>(), [&new_send(1, 1).message_id]);
 }
 
 #[test]
 fn a_device_that_never_repeats_a_refused_send_has_to_reconnect() {
     let now = Instant::now();
     let (mut queue, mut replies) = (SendQueue::new(1), Vec::new());
-    queue.push(send(1, 1), || Some(Duration::ZERO), now, &mut replies);
-    queue.push(send(2, 1), || None, now + REPEAT_GRACE, &mut replies);
+    queue.push(new_send(1, 1), || Some(Duration::ZERO), now, &mut replies);
+    queue.push(new_send(2, 1), || None, now + REPEAT_GRACE, &mut replies);
     assert_eq!(error_codes(&replies), [Code::RateLimited]);
     assert_eq!(replies.last(), Some(&SendReply::Close(Code::RateLimited)));
 }
@@ -130,7 +130,7 @@ fn pending_sends_are_bounded() {
     let now = Instant::now();
     let (mut queue, mut replies) = (SendQueue::new(1), Vec::new());
     for n in 0..=u32::try_from(SENDS_PENDING_MAX).unwrap() {
-        queue.push(send(n, 1), || None, now, &mut replies);
+        queue.push(new_send(n, 1), || None, now, &mut replies);
     }
     assert_eq!(error_codes(&replies), [Code::Overloaded]);
 }
@@ -139,11 +139,11 @@ fn pending_sends_are_bounded() {
 fn after_long_failure_the_device_is_asked_to_retry() {
     let start = Instant::now();
     let (mut queue, mut last_id, mut replies) = (SendQueue::new(1), 0, Vec::new());
-    queue.push(send(1, 1), || None, start, &mut replies);
-    queue.push(send(2, 1), || None, start, &mut replies);
+    queue.push(new_send(1, 1), || None, start, &mut replies);
+    queue.push(new_send(2, 1), || None, start, &mut replies);
     let mut now = start;
     loop {
-        for id in next_ids(&mut queue, &mut last_id, now) {
+        for id in take_request_ids(&mut queue, &mut last_id, now) {
             queue.handle_reply(id, reply(ItemStatus::Unavailable), now, &mut replies);
         }
         if !replies.is_empty() {
@@ -154,8 +154,8 @@ fn after_long_failure_the_device_is_asked_to_retry() {
     assert_eq!(error_codes(&replies), [Code::Unavailable, Code::Unavailable]);
     assert!(now - start <= SEND_RETRY_TIMEOUT + RETRY_MAX);
     // The queue is usable again.
-    queue.push(send(1, 1), || None, now, &mut replies);
-    assert_eq!(next_ids(&mut queue, &mut last_id, now).len(), 1);
+    queue.push(new_send(1, 1), || None, now, &mut replies);
+    assert_eq!(take_request_ids(&mut queue, &mut last_id, now).len(), 1);
 }
 
 #[test]
@@ -163,20 +163,20 @@ fn overloaded_chats_are_offered_one_send_at_a_time() {
     let start = Instant::now();
     let (mut queue, mut last_id, mut replies) = (SendQueue::new(1), 0, Vec::new());
     for n in 0..40 {
-        queue.push(send(n, n as u8), || None, start, &mut replies);
+        queue.push(new_send(n, n as u8), || None, start, &mut replies);
     }
-    let offered = next_ids(&mut queue, &mut last_id, start);
+    let offered = take_request_ids(&mut queue, &mut last_id, start);
     assert_eq!(offered.len(), 40);
     for id in offered {
         queue.handle_reply(id, reply(ItemStatus::Overloaded), start, &mut replies);
     }
     // The pause of the connection applies even to a send whose own pause is shorter.
-    assert!(next_ids(&mut queue, &mut last_id, start).is_empty());
+    assert!(take_request_ids(&mut queue, &mut last_id, start).is_empty());
     let mut now = queue.wake_at().expect("a retry");
     assert!(now > start && now <= start + RETRY_MAX);
     let mut offered = 0;
     for _ in 0..5 {
-        let ids = next_ids(&mut queue, &mut last_id, now);
+        let ids = take_request_ids(&mut queue, &mut last_id, now);
         assert!(ids.len() <= 1, "{ids:?}");
         for id in ids {
             offered += 1;
@@ -186,13 +186,13 @@ fn overloaded_chats_are_offered_one_send_at_a_time() {
     }
     assert!(offered > 0);
     // The limit on pending sends is lower during an overload.
-    queue.push(send(99, 99), || None, now, &mut replies);
+    queue.push(new_send(99, 99), || None, now, &mut replies);
     assert_eq!(error_codes(&replies), [Code::Overloaded]);
     // Once chats accept sends again, each stored send allows one more in flight.
     let mut most_offered = 0;
     now += RETRY_MAX;
     for _ in 0..10 {
-        let offered = next_ids(&mut queue, &mut last_id, now);
+        let offered = take_request_ids(&mut queue, &mut last_id, now);
         most_offered = most_offered.max(offered.len());
         for id in offered {
             queue.handle_reply(id, reply(ItemStatus::Ok), now, &mut replies);
@@ -207,14 +207,14 @@ fn the_retry_time_grows_with_the_duration_of_the_overload() {
     let start = Instant::now();
     let (mut queue, mut last_id, mut replies) = (SendQueue::new(1), 0, Vec::new());
     for n in 0..20 {
-        queue.push(send(n, n as u8), || None, start, &mut replies);
+        queue.push(new_send(n, n as u8), || None, start, &mut replies);
     }
-    for id in next_ids(&mut queue, &mut last_id, start) {
+    for id in take_request_ids(&mut queue, &mut last_id, start) {
         queue.handle_reply(id, reply(ItemStatus::Overloaded), start, &mut replies);
     }
     let mut retry_after = |after: Duration, n: u32| {
         let mut replies = Vec::new();
-        queue.push(send(n, n as u8), || None, start + after, &mut replies);
+        queue.push(new_send(n, n as u8), || None, start + after, &mut replies);
         let [SendReply::Error(error)] = &replies[..] else { panic!("{replies:?}") };
         Duration::from_millis(error.retry_after_ms)
     };

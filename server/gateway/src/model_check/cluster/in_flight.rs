@@ -23,8 +23,9 @@ pub(super) enum InFlightMessage {
 }
 
 impl InFlightMessage {
-    /// Whether the message arrives at once, because its delay matters least for the checked
-    /// properties. If `all_messages_are_slow` is set, no message arrives at once.
+    /// Whether the model delivers this message without delay. These are the messages whose timing
+    /// matters least for the checked properties. If `all_messages_are_slow` is set, no message
+    /// arrives at once.
     pub(super) fn is_fast(&self) -> bool {
         !matches!(
             self,

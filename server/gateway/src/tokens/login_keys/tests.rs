@@ -10,7 +10,7 @@ use super::*;
 use crate::tokens::{SigningKey, TokenRequest};
 
 /// Login keys that accept the tokens of an Ed25519 key.
-fn login_keys(dir: &TempDir) -> (LoginKeys, SigningKey) {
+fn create_login_keys(dir: &TempDir) -> (LoginKeys, SigningKey) {
     let path = dir.path().join("key");
     let public = SigningKey::create(&path).unwrap();
     let http = Arc::new(HttpClient::new(tls_config([]).unwrap()));
@@ -28,7 +28,7 @@ fn hello(key: &SigningKey, user: String) -> Hello {
 #[tokio::test]
 async fn new_tokens_wait_for_a_thread_and_known_ones_do_not() {
     let dir = tempfile::tempdir().unwrap();
-    let (mut keys, key) = login_keys(&dir);
+    let (mut keys, key) = create_login_keys(&dir);
     keys.signature_threads = SignatureThreads::start(1).unwrap();
     let (known, new) = (hello(&key, "alice".to_owned()), hello(&key, "bob".to_owned()));
     let expected = ExpectedClaims::default();

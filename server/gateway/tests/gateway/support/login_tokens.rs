@@ -11,7 +11,7 @@ use serde_json::json;
 const SECRET: &[u8] = b"a shared secret of more than 32 bytes";
 
 /// Writes the secret of the tokens to a file.
-pub(crate) fn secret_file(dir: &Path) -> PathBuf {
+pub(crate) fn write_secret_file(dir: &Path) -> PathBuf {
     let path = dir.join("login-secret");
     std::fs::write(&path, SECRET).unwrap();
     path

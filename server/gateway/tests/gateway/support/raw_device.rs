@@ -23,7 +23,7 @@ pub(crate) struct RawDevice {
 
 impl RawDevice {
     pub(crate) async fn connect(cluster: &TestCluster) -> Self {
-        let address = cluster.gateway.socket("gateway-tcp");
+        let address = cluster.gateway.listener_address("gateway-tcp");
         let stream = TcpStream::connect(address).await.unwrap();
         Self::from_stream(stream)
     }
@@ -36,7 +36,7 @@ impl RawDevice {
     pub(crate) async fn with_receive_buffer(cluster: &TestCluster, bytes: u32) -> Self {
         let socket = TcpSocket::new_v4().unwrap();
         socket.set_recv_buffer_size(bytes).unwrap();
-        let address = cluster.gateway.socket("gateway-tcp");
+        let address = cluster.gateway.listener_address("gateway-tcp");
         Self::from_stream(socket.connect(address).await.unwrap())
     }
 

@@ -22,7 +22,7 @@ fn apply_moves(shards: &[PlacementShard], moves: &[ReplicaMove]) -> Vec<Placemen
     after
 }
 
-fn counts(nodes: &[PlacementNode], shards: &[PlacementShard]) -> Vec<usize> {
+fn count_replicas_per_node(nodes: &[PlacementNode], shards: &[PlacementShard]) -> Vec<usize> {
     let count =
         |node: &PlacementNode| shards.iter().filter(|s| s.replicas.contains(&node.node_id)).count();
     nodes.iter().map(count).collect()
@@ -53,7 +53,7 @@ fn a_balanced_cluster_gets_no_moves() {
 fn new_nodes_get_their_share_with_the_fewest_moves() {
     let nodes: Vec<PlacementNode> = (1..=5).map(|id| node(id, "")).collect();
     let (after, moved) = balance(&nodes, &shards(16, &[1, 2, 3]));
-    let mut counts = counts(&nodes, &after);
+    let mut counts = count_replicas_per_node(&nodes, &after);
     // Each move has given a replica to one of the two new nodes.
     assert_eq!(moved, counts[3] + counts[4]);
     counts.sort_unstable();
@@ -65,7 +65,7 @@ fn draining_nodes_are_emptied() {
     let mut nodes: Vec<PlacementNode> = (1..=4).map(|id| node(id, "")).collect();
     nodes[0].keeps_replicas = false;
     let (after, moved) = balance(&nodes, &shards(8, &[1, 2, 3]));
-    assert_eq!((counts(&nodes, &after)[0], moved), (0, 8));
+    assert_eq!((count_replicas_per_node(&nodes, &after)[0], moved), (0, 8));
     nodes[3].keeps_replicas = false;
     assert_eq!(stuck_shards(&nodes, &shards(2, &[1, 2, 3])), [0, 1]);
     assert_eq!(plan(&nodes, &shards(2, &[1, 2, 3])), []);
@@ -76,7 +76,7 @@ fn a_full_node_keeps_its_replicas_and_gets_no_more() {
     let mut nodes: Vec<PlacementNode> = (1..=5).map(|id| node(id, "")).collect();
     nodes[3].refuses_replicas = true;
     let (after, _) = balance(&nodes, &shards(8, &[1, 2, 3]));
-    assert_eq!(counts(&nodes, &after), [6, 6, 6, 0, 6]);
+    assert_eq!(count_replicas_per_node(&nodes, &after), [6, 6, 6, 0, 6]);
     nodes[0].keeps_replicas = false;
     nodes[4].refuses_replicas = true;
     assert_eq!(stuck_shards(&nodes, &shards(1, &[1, 2, 3])), [0]);
