@@ -92,7 +92,7 @@ impl Group {
         if !self.log().space().has_room_for(file.size().map_err(ReceiveError::Snapshot)?) {
             return Err(ReceiveError::DiskFull);
         }
-        let meta = file.meta().map_err(ReceiveError::Snapshot)?;
+        let meta = file.read_meta().map_err(ReceiveError::Snapshot)?;
         let snapshot = Snapshot { meta, snapshot: SnapshotData::File(file) };
         let installed = self.raft().install_full_snapshot(vote, snapshot).boxed().await;
         installed.map(|response| response.vote).map_err(|_| ReceiveError::Stopped)

@@ -222,7 +222,7 @@ fn readers_never_see_a_mix_of_two_sessions() {
                 let mut n = thread;
                 while !is_done.load(Relaxed) {
                     n = (n + 7) % USERS;
-                    let name = user_name(n);
+                    let name = name(n);
                     if let Some(found) = primary_session(map, name.as_flattened()) {
                         assert_eq!(found.connection_id % USERS, n, "session of another user");
                         let round = found.connection_id / USERS;
@@ -236,8 +236,8 @@ fn readers_never_see_a_mix_of_two_sessions() {
         for round in 1..=ROUNDS {
             for n in 0..USERS {
                 let removed = (n + USERS / 2) % USERS;
-                map.write(user_name(removed).as_flattened(), |user| *user = UserRecord::default());
-                map.write(user_name(n).as_flattened(), |user| {
+                map.write(name(removed).as_flattened(), |user| *user = UserRecord::default());
+                map.write(name(n).as_flattened(), |user| {
                     let device = user.device_or_insert(1);
                     device.last_seen_ms = round;
                     device.session = Some(SessionRecord {
