@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{LocalCluster, wait_until};
 use crate::NodeId;
-use crate::background::checkpointer::checkpoint;
+use crate::background::checkpointer::take_checkpoint_and_purge;
 use crate::group::Group;
 use crate::openraft::transport::{PeerRequest, PeerResponse};
 use crate::openraft::types::RaftVote;
@@ -102,7 +102,7 @@ async fn a_node_with_a_new_disk_gets_all_its_replicas_back() {
     for id in GROUPS {
         let leader = cluster.wait_for_leader(id).await;
         wait_until("there is something to purge", || leader.shard().applied().is_some()).await;
-        while checkpoint(&leader, true).await.is_none() {}
+        while take_checkpoint_and_purge(&leader, true).await.is_none() {}
     }
     assert_eq!(cluster.node(3).meta().shard().applied(), None, "it receives nothing yet");
     cluster.readmit(3).await;

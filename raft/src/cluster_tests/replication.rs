@@ -9,7 +9,7 @@ use switchboard_engine::{META_GROUP, NodeInfo};
 use tokio::time::{sleep, timeout};
 
 use super::{LocalCluster, applied_index, set_node_command};
-use crate::background::checkpointer::{PurgeExtent, checkpoint};
+use crate::background::checkpointer::{PurgeExtent, take_checkpoint_and_purge};
 use crate::error::ProposeError;
 use crate::group::receive::ReceiveError;
 use crate::limits::SEGMENT_BYTES_MIN;
@@ -54,7 +54,7 @@ async fn a_replica_behind_the_purged_log_gets_a_snapshot() {
     let leader =
         if leader.meta().is_leader() { leader } else { cluster.wait_for_meta_leader().await };
     let (meta, at) = (leader.meta(), applied_index(&leader));
-    assert_eq!(checkpoint(meta, true).await, Some(PurgeExtent::ThisCheckpoint));
+    assert_eq!(take_checkpoint_and_purge(meta, true).await, Some(PurgeExtent::ThisCheckpoint));
     assert!(meta.status().purged.is_some_and(|purged| purged.index >= at));
 
     cluster.network.lose_snapshots(2);

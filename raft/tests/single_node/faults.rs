@@ -263,7 +263,7 @@ async fn an_almost_full_disk_refuses_messages_and_accepts_commands_that_free_spa
     disk.set_capacity(Some(disk.used() + (8 << 20)));
     let overloaded = send_until(&group, true, 1_000).await.expect("refused");
     assert_eq!(overloaded.reason, OverloadReason::DiskReserve);
-    let seqs = crate::support::seqs(&group, "alice");
+    let seqs = crate::support::fetch_seqs(&group, "alice");
     let ack = crate::support::ack("alice", *seqs.last().expect("at least one"));
     group.propose(vec![ack]).expect("accepted into the reserve").await.expect("applied");
     assert!(fetch_bodies(&group, "alice").is_empty());

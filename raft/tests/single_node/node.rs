@@ -57,7 +57,7 @@ async fn commands_are_applied_in_order_and_each_has_a_reply() {
     assert_eq!(enqueued.sessions.len(), 1, "the claim was applied first");
     let replies = second.await.expect("applied");
     let Reply::Enqueued(enqueued) = &replies[0] else { panic!("{replies:?}") };
-    let seqs = crate::support::seqs(&group, "alice");
+    let seqs = crate::support::fetch_seqs(&group, "alice");
     assert_eq!(seqs.len(), 2);
     assert_eq!((enqueued.stored[0].prev_seq, enqueued.stored[0].seq), (seqs[0], seqs[1]));
     node.shutdown().await;
@@ -138,7 +138,10 @@ async fn a_restarted_node_has_all_data_and_leads_again() {
         assert!(group.status().term > term, "it knows the last term, and starts a new one");
     }
     assert_eq!(
-        crate::support::bodies(&node.shard_for(b"bob").expect("a replica on this node"), "bob"),
+        crate::support::fetch_bodies(
+            &node.shard_for(b"bob").expect("a replica on this node"),
+            "bob"
+        ),
         ["hello", "again"]
     );
     node.shutdown().await;

@@ -189,7 +189,7 @@ async fn a_full_queue_refuses_a_proposal_as_a_whole_and_says_when_to_retry() {
     let _fits = proposer.propose((8..10).map(numbered_command).collect()).expect("10 fit");
     assert_eq!((proposer.stats().waiting_items, proposer.stats().overloaded), (10, 1));
 
-    let proposer = self::proposer(QueueBounds { commands_max: 10, bytes_max: 100_000 });
+    let proposer = new_proposer(QueueBounds { commands_max: 10, bytes_max: 100_000 });
     let _first = proposer.propose(vec![large_command(60_000)]).expect("room");
     proposer.propose(vec![large_command(60_000)]).expect_err("too many bytes");
 }
