@@ -88,6 +88,9 @@ pub struct GatewayConfig {
     pub window_default: u32,
     /// How often the gateway searches for messages whose push was lost, ms; 50 to 25,000.
     pub reconcile_ms: u64,
+    /// How long acknowledged messages wait to be removed from their mailbox together, ms; 0 to 250.
+    /// If the gateway dies meanwhile, they are delivered again.
+    pub ack_delay_ms: u64,
     /// How many sends one device may make per second, averaged over time; at least 1.
     pub sends_per_second: u32,
     /// How many sends one device may make at once; 1 to 512.
@@ -139,6 +142,7 @@ impl Default for GatewayConfig {
             write_stall_ms: 60_000,
             window_default: wire::WINDOW_DEFAULT,
             reconcile_ms: 20_000,
+            ack_delay_ms: limits::ACK_DELAY_MS_MAX,
             sends_per_second: wire::SENDS_PER_SECOND,
             sends_burst: wire::SENDS_BURST,
             connections_per_address_max: wire::CONNECTIONS_PER_ADDRESS_MAX,
@@ -201,6 +205,7 @@ impl Config for GatewayConfig {
         // With at most 25 s, a connected device gets every message within 30 s, even if a process
         // fails.
         faults.check_range("reconcile_ms", self.reconcile_ms, 50, 25_000);
+        faults.check_range("ack_delay_ms", self.ack_delay_ms, 0, limits::ACK_DELAY_MS_MAX);
         faults.check_range("sends_per_second", self.sends_per_second, 1, 1_000_000);
         let burst_max = u32::try_from(limits::SENDS_PENDING_MAX).unwrap_or(u32::MAX);
         faults.check_range("sends_burst", self.sends_burst, 1, burst_max);

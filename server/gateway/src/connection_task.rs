@@ -119,7 +119,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
 
     fn context(&self) -> ConversationContext {
         let queued_bytes = self.socket.queued_bytes();
-        ConversationContext { now: now(), unix_ms: unix_ms(), queued_bytes }
+        let ack_delay = Duration::from_millis(self.gateway().config.ack_delay_ms);
+        ConversationContext { now: now(), unix_ms: unix_ms(), queued_bytes, ack_delay }
     }
 
     /// Closes the connection, waits for its acknowledgements, and releases the session if

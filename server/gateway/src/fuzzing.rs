@@ -220,7 +220,8 @@ impl ConversationFuzzer {
     }
 
     fn context(&self) -> ConversationContext {
-        ConversationContext { now: self.now, unix_ms: 1, queued_bytes: 0 }
+        let ack_delay = Duration::from_millis(crate::limits::ACK_DELAY_MS_MAX);
+        ConversationContext { now: self.now, unix_ms: 1, queued_bytes: 0, ack_delay }
     }
 
     fn handle(&mut self, input: ConversationInput) {

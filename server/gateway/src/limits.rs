@@ -122,6 +122,10 @@ pub(crate) const EARLY_ACK_SEQS_MAX: usize = wire::ACK_SEQS_MAX;
 /// Maximum number of messages per connection that the device has acknowledged but the store has not
 /// removed yet. At the limit, delivery pauses.
 pub(crate) const MAILBOX_ACKS_PENDING_MAX: usize = 2_048;
+/// Number of acknowledged messages that are removed from a mailbox without waiting for further ones.
+pub(crate) const ACK_BATCH_MESSAGES: usize = 128;
+/// Default and maximum of `ack_delay_ms`.
+pub(crate) const ACK_DELAY_MS_MAX: u64 = 250;
 /// The first pause before an unacknowledged message is sent again, shortened at random by up to
 /// half. Transports lose nothing, so a resend helps only a device that has dropped a message. The
 /// pause is long enough for a dead connection to be closed, and for a slow link to transfer the
@@ -261,6 +265,8 @@ const _: () = {
     assert!(PAGE_BYTES_MAX <= wire::FETCH_BYTES_MAX as usize);
     // A device can acknowledge a whole window while the store still removes the previous one.
     assert!(MAILBOX_ACKS_PENDING_MAX >= 2 * wire::WINDOW_MAX as usize);
+    // Messages that wait for their ack never pause the delivery.
+    assert!(ACK_BATCH_MESSAGES <= wire::WINDOW_MAX as usize);
     // All sends of the largest burst that the rate limit allows can be pending.
     assert!(SENDS_PENDING_MAX >= wire::SENDS_BURST as usize);
     assert!(ROUTE_ITEMS_MAX <= wire::ROUTE_ITEMS_MAX);

@@ -7,6 +7,9 @@
 //! ```
 //! No receipt is sent for a receipt, or for a copy of a message from the user's other devices.
 //!
+//! Each ack is a replicated write, so ready messages wait for a short time and then share one ack.
+//! If the session ends without its last ack, the device gets these messages again and ignores them.
+//!
 //! Invariants:
 //! - A message is acknowledged at the store only after its *delivered* receipt is durable or
 //!   refused permanently. A crash between these two steps repeats the delivery, but never loses the
@@ -15,8 +18,8 @@
 //!   not wait for a receipt.
 
 use std::{
-    collections::{BTreeSet, HashMap},
-    time::Instant,
+    collections::BTreeSet,
+    time::{Duration, Instant},
 };
 
 use switchboard_api::{
@@ -26,7 +29,7 @@ use switchboard_api::{
 
 use super::mailbox::DeliveredMessage;
 use crate::{
-    limits::{MAILBOX_ACKS_PENDING_MAX, RETRY_MAX, RETRY_MIN},
+    limits::{ACK_BATCH_MESSAGES, MAILBOX_ACKS_PENDING_MAX, RETRY_MAX, RETRY_MIN},
     seeded_backoff::SeededBackoff,
 };
 
@@ -49,6 +52,8 @@ pub(crate) struct AckQueue {
     /// The id of the ack request in flight, and the seqs that it covers.
     in_flight: Option<(u64, Vec<u64>)>,
     last_ack_id: u64,
+    /// The time at which the messages in `ready` stop waiting for others.
+    due_at: Option<Instant>,
     retry_at: Option<Instant>,
     retry_backoff: SeededBackoff,
 }
@@ -62,6 +67,7 @@ impl AckQueue {
             ready: BTreeSet::new(),
             in_flight: None,
             last_ack_id: 0,
+            due_at: None,
             retry_at: None,
             retry_backoff: SeededBackoff::new(RETRY_MIN, RETRY_MAX, seed),
         }
@@ -98,29 +104,26 @@ impl AckQueue {
     /// Adds messages that the device acknowledged. Returns the receipts that must be durable before
     /// the messages are removed.
     pub(crate) fn push(&mut self, messages: Vec<DeliveredMessage>) -> Vec<DueReceipts> {
-        let mut by_sender: HashMap<(bytes::Bytes, u32), DueReceipts> = HashMap::new();
-        let mut receipts = Vec::new();
+        let mut receipts: Vec<DueReceipts> = Vec::new();
         for message in messages {
             if message.kind == Kind::Receipt || message.is_own_copy(&self.device.user) {
                 self.ready.insert(message.seq);
                 continue;
             }
             self.awaiting_receipt.insert(message.seq);
-            let sender = (message.from.user.clone(), message.from.device);
-            let due = by_sender.entry(sender.clone()).or_insert_with(|| DueReceipts {
-                to: message.from,
-                message_ids: Vec::new(),
-                seqs: Vec::new(),
-            });
-            due.message_ids.push(message.message_id);
-            due.seqs.push(message.seq);
-            if due.seqs.len() >= RECEIPT_IDS_MAX {
-                receipts.extend(by_sender.remove(&sender));
+            // The window limits the number of messages, and so the cost of this search.
+            match receipts.iter_mut().rfind(|due| due.to == message.from) {
+                Some(due) if due.seqs.len() < RECEIPT_IDS_MAX => {
+                    due.message_ids.push(message.message_id);
+                    due.seqs.push(message.seq);
+                }
+                _ => receipts.push(DueReceipts {
+                    to: message.from,
+                    message_ids: vec![message.message_id],
+                    seqs: vec![message.seq],
+                }),
             }
         }
-        receipts.extend(by_sender.into_values());
-        // The order of a hash map differs between runs, but tests need a fixed order.
-        receipts.sort_by_key(|due| due.seqs.first().copied());
         receipts
     }
 
@@ -135,10 +138,12 @@ impl AckQueue {
     }
 
     /// Returns the next ack request and its id, if one is due. `lowest_unacked` is the lowest seq
-    /// that was written to the device and not acknowledged by it.
+    /// that was written to the device and not acknowledged by it. Ready messages wait for
+    /// `delay`, unless they fill a batch.
     pub(crate) fn next_ack(
         &mut self,
         lowest_unacked: Option<u64>,
+        delay: Duration,
         now: Instant,
     ) -> Option<(u64, ack_request::Item)> {
         if self.in_flight.is_some()
@@ -147,7 +152,13 @@ impl AckQueue {
         {
             return None;
         }
-        self.retry_at = None;
+        let due_at = self.due_at.map_or(now + delay, |at| at.min(now + delay));
+        let is_retry = self.retry_at.take().is_some();
+        if !is_retry && now < due_at && self.ready.len() < ACK_BATCH_MESSAGES {
+            self.due_at = Some(due_at);
+            return None;
+        }
+        self.due_at = None;
         let lowest_awaiting = self.awaiting_receipt.first().copied();
         let barrier = [lowest_unacked, lowest_awaiting].into_iter().flatten().min();
         let below_barrier = ..barrier.unwrap_or(u64::MAX);
@@ -182,17 +193,17 @@ impl AckQueue {
         false
     }
 
-    /// The time at which the next retry is due.
+    /// The time at which the next ack is due.
     pub(crate) fn wake_at(&self) -> Option<Instant> {
-        self.retry_at.filter(|_| self.in_flight.is_none() && !self.ready.is_empty())
+        self.retry_at.or(self.due_at).filter(|_| self.in_flight.is_none() && !self.ready.is_empty())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
+
+    const DELAY: Duration = Duration::from_millis(250);
 
     fn bobs_queue() -> AckQueue {
         AckQueue::new(DeviceRef { user: "bob".into(), device: 1 }, 7, 1)
@@ -205,7 +216,7 @@ mod tests {
 
     /// The id, `up_to_seq` and `seqs` of the next ack.
     fn next_ack(queue: &mut AckQueue, lowest_unacked: Option<u64>) -> Option<(u64, u64, Vec<u64>)> {
-        let (id, item) = queue.next_ack(lowest_unacked, Instant::now())?;
+        let (id, item) = queue.next_ack(lowest_unacked, Duration::ZERO, Instant::now())?;
         assert_eq!(item.epoch, 7);
         Some((id, item.up_to_seq, item.seqs))
     }
@@ -258,16 +269,46 @@ mod tests {
     }
 
     #[test]
+    fn messages_that_become_ready_within_the_delay_share_one_ack() {
+        let now = Instant::now();
+        let mut queue = bobs_queue();
+        for (seq, at) in [(10, now), (20, now + DELAY / 2)] {
+            queue.push(vec![message(seq, Kind::Receipt, "alice")]);
+            assert_eq!(queue.next_ack(None, DELAY, at), None);
+            assert_eq!(queue.wake_at(), Some(now + DELAY));
+        }
+        let (_, item) = queue.next_ack(None, DELAY, now + DELAY).unwrap();
+        assert_eq!(item.up_to_seq, 20);
+    }
+
+    #[test]
+    fn a_full_batch_does_not_wait() {
+        let mut queue = bobs_queue();
+        let seqs = 1..=ACK_BATCH_MESSAGES as u64;
+        queue.push(seqs.map(|seq| message(seq, Kind::Receipt, "alice")).collect());
+        assert!(queue.next_ack(None, DELAY, Instant::now()).is_some());
+    }
+
+    #[test]
+    fn a_shorter_delay_applies_to_messages_that_already_wait() {
+        let now = Instant::now();
+        let mut queue = bobs_queue();
+        queue.push(vec![message(10, Kind::Receipt, "alice")]);
+        assert_eq!(queue.next_ack(None, DELAY, now), None);
+        assert!(queue.next_ack(None, Duration::ZERO, now).is_some());
+    }
+
+    #[test]
     fn an_unanswered_ack_is_repeated_and_a_fenced_one_is_reported() {
         let now = Instant::now();
         let mut queue = bobs_queue();
         queue.push(vec![message(10, Kind::Receipt, "alice")]);
-        assert!(queue.next_ack(None, now).is_some());
+        assert!(queue.next_ack(None, Duration::ZERO, now).is_some());
         assert!(!queue.handle_status(1, ItemStatus::Unavailable, now));
-        assert!(queue.next_ack(None, now).is_none());
+        assert!(queue.next_ack(None, Duration::ZERO, now).is_none());
         let retry_at = queue.wake_at().unwrap();
         assert!(retry_at > now && retry_at <= now + Duration::from_secs(1));
-        assert!(queue.next_ack(None, retry_at).is_some());
+        assert!(queue.next_ack(None, DELAY, retry_at).is_some());
         assert!(
             !queue.handle_status(1, ItemStatus::Fenced, retry_at),
             "an answer to the first ack"

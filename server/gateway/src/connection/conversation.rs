@@ -72,13 +72,15 @@ pub(crate) enum ConversationAction {
     Close(CloseReason),
 }
 
-/// The current time and the number of queued bytes. A conversation needs both at each call.
+/// What a conversation needs to know about its surroundings at each call.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ConversationContext {
     pub(crate) now: Instant,
     pub(crate) unix_ms: u64,
     /// Bytes that wait to be written to the device.
     pub(crate) queued_bytes: usize,
+    /// How long acknowledged messages wait to be removed from the mailbox together.
+    pub(crate) ack_delay: Duration,
 }
 
 /// The state of a conversation without pending work. A resumed conversation does not reuse request
@@ -238,7 +240,9 @@ impl Conversation {
             }
             return;
         }
-        while let Some((id, item)) = self.acks.next_ack(self.delivery.lowest_unacked(), now) {
+        // After the connection has closed, a new login may fence the session at any time.
+        let delay = if self.is_closed { Duration::ZERO } else { context.ack_delay };
+        if let Some((id, item)) = self.acks.next_ack(self.delivery.lowest_unacked(), delay, now) {
             actions.push(ConversationAction::Ack { id, item });
         }
     }

@@ -47,7 +47,7 @@ impl ConnectionState {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
+    use std::time::{Duration, Instant};
 
     use switchboard_api::{
         device::v1::{Ack, Send, client_frame, redirect::Reason, server_frame::Frame},
@@ -77,11 +77,15 @@ mod tests {
         matches!(state, ConnectionState::Idle(_))
     }
 
+    fn context_at(now: Instant) -> ConversationContext {
+        ConversationContext { now, unix_ms: 1, queued_bytes: 0, ack_delay: Duration::ZERO }
+    }
+
     fn run(
         state: &mut ConnectionState,
         input: Option<ConversationInput>,
     ) -> Vec<ConversationAction> {
-        let context = ConversationContext { now: Instant::now(), unix_ms: 1, queued_bytes: 0 };
+        let context = context_at(Instant::now());
         let mut actions = Vec::new();
         let conversation = state.activate(device);
         if let Some(input) = input {
@@ -168,10 +172,28 @@ mod tests {
         let conversation = state.active().expect("the connection waits for a notice");
         let now = conversation.wake_at().expect("the wait is limited");
         let mut actions = Vec::new();
-        let context = ConversationContext { now, unix_ms: 1, queued_bytes: 0 };
+        let context = context_at(now);
         conversation.poll(context, &mut actions);
         let redirect = CloseReason::Redirect { reason: Reason::LeaseLost, retry_after_ms: 0 };
         assert_eq!(actions, [ConversationAction::Close(redirect)]);
+    }
+
+    #[test]
+    fn a_closed_connection_does_not_delay_its_last_ack() {
+        let mut state = new_state();
+        run(&mut state, Some(push(10, 0)));
+        let acked = run(&mut state, Some(ack(10)));
+        let [ConversationAction::RouteReceipts { id, .. }] = acked[..] else { panic!("{acked:?}") };
+        let context =
+            ConversationContext { ack_delay: Duration::from_secs(1), ..context_at(Instant::now()) };
+        let (conversation, mut actions) = (state.activate(device), Vec::new());
+        let replied = ConversationInput::ChatReplied { id, reply: STORED };
+        conversation.handle(replied, &mut || None, context, &mut actions);
+        conversation.poll(context, &mut actions);
+        assert_eq!(actions, []);
+        conversation.close();
+        conversation.poll(context, &mut actions);
+        assert!(matches!(actions[..], [ConversationAction::Ack { .. }]), "{actions:?}");
     }
 
     #[test]

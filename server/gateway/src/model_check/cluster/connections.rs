@@ -57,7 +57,13 @@ impl ClusterModel<'_> {
     }
 
     fn context(&self) -> ConversationContext {
-        ConversationContext { now: self.now, unix_ms: 1, queued_bytes: 0 }
+        // A delay would add no states, because the model already delays or loses each ack in flight.
+        ConversationContext {
+            now: self.now,
+            unix_ms: 1,
+            queued_bytes: 0,
+            ack_delay: Duration::ZERO,
+        }
     }
 
     fn handle_input(&mut self, index: usize, input: ConversationInput) {
