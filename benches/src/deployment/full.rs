@@ -24,7 +24,8 @@ const UNLIMITED_LOGINS: (&str, &str) = ("SWITCHBOARD_LOGINS_PER_SECOND", "100000
 pub struct FullDeployment {
     // Fields are dropped in declaration order, so the store stops last.
     gateways: Vec<SwitchboardProcess>,
-    chat: SwitchboardProcess,
+    /// `None` if each gateway runs its own chat.
+    chat: Option<SwitchboardProcess>,
     store: StoreCluster,
     files: SecurityFiles,
     security: DeploymentSecurity,
@@ -33,6 +34,20 @@ pub struct FullDeployment {
 impl FullDeployment {
     /// Starts all processes and waits until they are ready.
     pub fn start(run: &BenchRun, gateways: usize, security: DeploymentSecurity) -> Result<Self> {
+        Self::start_processes(run, gateways, security, false)
+    }
+
+    /// Starts a store node and one `gateway --with-chat`, and waits until they are ready.
+    pub fn start_gateway_with_chat(run: &BenchRun) -> Result<Self> {
+        Self::start_processes(run, 1, DeploymentSecurity::Open, true)
+    }
+
+    fn start_processes(
+        run: &BenchRun,
+        gateways: usize,
+        security: DeploymentSecurity,
+        is_chat_in_gateway: bool,
+    ) -> Result<Self> {
         let files = SecurityFiles::create(run, security)?;
         let environment = files.environment();
         let limits = match gateways {
@@ -46,13 +61,17 @@ impl FullDeployment {
         let addresses = store.addresses();
         let any_port = ["--listen", ANY_PORT, "--http", ANY_PORT];
         let chat = ["chat", "--name", "chat", "--store", &addresses];
-        let chat = start_ready_server(&[&chat[..], &any_port].concat(), &environment)?;
+        let start_chat = || start_ready_server(&[&chat[..], &any_port].concat(), &environment);
+        let chat = (!is_chat_in_gateway).then(start_chat).transpose()?;
         let start_gateway = |number: usize| {
             let name = format!("gateway-{number}");
             let mut arguments = vec!["gateway", "--name", &name, "--store", &addresses];
             arguments.extend(any_port);
             arguments.extend(["--listen-tcp", ANY_PORT, "--listen-ws", ANY_PORT]);
             arguments.extend(files.gateway_arguments());
+            if is_chat_in_gateway {
+                arguments.extend(["--with-chat", "--chat-port", "0"]);
+            }
             start_ready_server(&arguments, &[&[KEEPALIVE], &environment[..]].concat())
         };
         let gateways = (0..gateways).map(start_gateway).collect::<Result<_>>()?;
@@ -90,7 +109,7 @@ impl FullDeployment {
     /// The process ids of all servers.
     pub fn pids(&self) -> Vec<u32> {
         let mut pids = self.gateway_pids();
-        pids.push(self.chat.process().pid());
+        pids.extend(self.chat.iter().map(|chat| chat.process().pid()));
         pids.extend(self.store.pids());
         pids
     }

@@ -6,6 +6,7 @@
 //! | [`Credentials`] | certificates with which two processes prove who they are |
 //! | [`RequestSource`] | the requests of a long-lived stream, made when the transport can write |
 //! | [`open_stream`], [`for_each_response`] | the responses of a stream |
+//! | [`LocalNetwork`] | streams between servers in one process |
 //! | [`InboundStreams`] | whether other processes can reach this process |
 //! | [`Backoff`] | the waits between attempts |
 //!
@@ -18,6 +19,7 @@ mod backoff;
 mod credentials;
 mod endpoint;
 mod inbound_streams;
+mod local_network;
 mod request_source;
 mod responses;
 
@@ -25,5 +27,6 @@ pub use backoff::Backoff;
 pub use credentials::{CertificateFileError, Credentials, TLS_READ_BUFFER_BYTES, read_key_pair};
 pub use endpoint::{Endpoint, KeepAlive, endpoint};
 pub use inbound_streams::{InboundStream, InboundStreams};
+pub use local_network::{IncomingMessages, LocalNetwork, LocalStream};
 pub use request_source::{RequestQueue, RequestSource, RequestStream};
 pub use responses::{for_each_response, open_stream};

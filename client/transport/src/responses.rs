@@ -2,6 +2,7 @@
 
 use std::{future::Future, time::Duration};
 
+use futures::{Stream, StreamExt as _};
 use tokio::time::timeout;
 use tonic::{Response, Status, Streaming};
 
@@ -21,11 +22,11 @@ pub async fn open_stream<R>(
 
 /// Calls `on_response` for each response until the stream ends, and returns why it ended.
 pub async fn for_each_response<R>(
-    mut responses: Streaming<R>,
+    mut responses: impl Stream<Item = Result<R, Status>> + Unpin,
     mut on_response: impl FnMut(R),
 ) -> Status {
     loop {
-        match responses.message().await {
+        match responses.next().await.transpose() {
             Ok(Some(response)) => on_response(response),
             Ok(None) => return Status::unavailable("stream closed by the server"),
             Err(status) => return status,

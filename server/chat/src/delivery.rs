@@ -16,7 +16,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::RwLock;
 use switchboard_api::v1::{GatewayInfo, deliver_request::Push, enqueue_request, enqueue_response};
-use switchboard_transport::Credentials;
+use switchboard_transport::{Credentials, LocalNetwork};
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -38,6 +38,7 @@ pub(crate) struct PushDispatcher {
     senders: RwLock<HashMap<TargetGateway, Arc<PushSender>>>,
     gateways: GatewayWatch,
     credentials: Credentials,
+    local: LocalNetwork,
     metrics: Arc<PushMetrics>,
     notifier: Option<Arc<Notifier>>,
     stop: CancellationToken,
@@ -49,6 +50,7 @@ impl PushDispatcher {
     pub(crate) fn start(
         gateways: GatewayWatch,
         credentials: Credentials,
+        local: LocalNetwork,
         notifier: Option<Arc<Notifier>>,
         stop: CancellationToken,
     ) -> Arc<Self> {
@@ -56,6 +58,7 @@ impl PushDispatcher {
             senders: RwLock::new(HashMap::new()),
             gateways,
             credentials,
+            local,
             metrics: Arc::new(PushMetrics::new()),
             notifier,
             stop: stop.clone(),
@@ -139,7 +142,7 @@ impl PushDispatcher {
             Ok(Err(_)) | Err(_) => return,
         };
         tokio::select! {
-            () = sender.maintain_stream(&address, &self.credentials) => {}
+            () = sender.maintain_stream(&address, &self.credentials, &self.local) => {}
             _ = gateways.wait_for(|live| find_gateway(live, gateway).is_none()) => {}
         }
     }

@@ -29,4 +29,4 @@ mod server;
 
 pub use config::{ChatConfig, EventsConfig, PushConfig};
 pub use notifier::{NotifierStartError, REPLAY_WINDOW_S, SecretsError, VapidKeyError};
-pub use server::{ChatServer, ChatStartError, start};
+pub use server::{ChatServer, ChatStartError, start, start_in};

@@ -14,7 +14,7 @@ use switchboard_process::{
     tls::CredentialsError,
 };
 use switchboard_sdk::{Alarms, Client, ClientOptions, Lease, Load, Registration};
-use switchboard_transport::InboundStreams;
+use switchboard_transport::{InboundStreams, LocalNetwork};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::{server::NamedService as _, service::Routes};
@@ -87,6 +87,17 @@ pub struct ChatServer {
 /// # Errors
 /// See [`ChatStartError`]. An unreachable store is not an error.
 pub async fn start(config: ChatConfig) -> Result<ChatServer, ChatStartError> {
+    start_in(config, LocalNetwork::default()).await
+}
+
+/// Like [`start`], but exchanges messages with a gateway in the same process through `local`.
+///
+/// # Errors
+/// See [`ChatStartError`].
+pub async fn start_in(
+    config: ChatConfig,
+    local: LocalNetwork,
+) -> Result<ChatServer, ChatStartError> {
     let grpc_listener = bind("listen", config.listen)?;
     let http_listener = bind("http", config.http)?;
     let grpc_address = grpc_listener.local_addr()?;
@@ -102,8 +113,9 @@ pub async fn start(config: ChatConfig) -> Result<ChatServer, ChatStartError> {
     let notifier = Notifier::start(&config.push, store.clone(), &stop)?;
     let events = EventWebhook::start(&config)?;
     let gateways = store.watch_gateways(Kind::Gateway);
+    let local_streams = local.listen(&advertise);
     let dispatcher =
-        PushDispatcher::start(gateways, credentials.clone(), notifier.clone(), stop.clone());
+        PushDispatcher::start(gateways, credentials.clone(), local, notifier.clone(), stop.clone());
     let inbound = Arc::default();
     tokio::spawn(stop.clone().run_until_cancelled_owned(report_unreachable(
         store.alarms(),
@@ -119,7 +131,10 @@ pub async fn start(config: ChatConfig) -> Result<ChatServer, ChatStartError> {
         events.clone(),
         shutdown.token(),
     );
-    let api = ChatApi::new(Arc::new(router), shutdown.clone(), inbound);
+    let api = Arc::new(ChatApi::new(Arc::new(router), shutdown.clone(), inbound));
+    tokio::spawn(
+        shutdown.token().run_until_cancelled_owned(api.clone().serve_local(local_streams)),
+    );
     let accepted = AcceptedCallers { credentials, insecure: config.insecure };
     let grpc = grpc_server(api, &readiness, accepted)?;
     let failed = grpc.spawn(grpc_listener, &shutdown);
@@ -142,11 +157,11 @@ pub async fn start(config: ChatConfig) -> Result<ChatServer, ChatStartError> {
 }
 
 fn grpc_server(
-    api: ChatApi,
+    api: Arc<ChatApi>,
     readiness: &Readiness,
     accepted: AcceptedCallers,
 ) -> Result<GrpcServer, ReflectionError> {
-    let service = ChatServiceServer::new(api).max_decoding_message_size(REQUEST_BYTES_MAX);
+    let service = ChatServiceServer::from_arc(api).max_decoding_message_size(REQUEST_BYTES_MAX);
     let options = GrpcOptions {
         descriptors: FILE_DESCRIPTOR_SET,
         health_names: &[ChatServiceServer::<ChatApi>::NAME],

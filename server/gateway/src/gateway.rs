@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use switchboard_api::v1::{DeviceRef, ItemStatus, SessionInfo};
 use switchboard_sdk::{Client, Lease};
+use switchboard_transport::LocalNetwork;
 use tokio::sync::{Notify, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -46,6 +47,7 @@ impl Gateway {
     pub(crate) fn start(
         config: GatewayConfig,
         client: &Client,
+        local: LocalNetwork,
         lease: watch::Receiver<Lease>,
         connections: Arc<ConnectionTable>,
         tokens: Arc<TokenChecker>,
@@ -54,6 +56,7 @@ impl Gateway {
         let (metrics, chat_stream_ended) = (Arc::new(GatewayMetrics::new()), Arc::default());
         let chat_streams = ChatStreams::start(
             client,
+            local,
             Arc::clone(&chat_stream_ended),
             metrics.clone(),
             stop.clone(),
@@ -213,7 +216,18 @@ pub(crate) mod tests {
             reconnect_budget_per_s: 0,
         });
         let stop = CancellationToken::new();
-        (Gateway::start(config, &client, lease, Arc::default(), tokens, &stop), store)
+        (
+            Gateway::start(
+                config,
+                &client,
+                LocalNetwork::default(),
+                lease,
+                Arc::default(),
+                tokens,
+                &stop,
+            ),
+            store,
+        )
     }
 
     #[tokio::test]

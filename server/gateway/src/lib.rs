@@ -45,7 +45,7 @@ mod tokens;
 mod transport;
 
 pub use config::GatewayConfig;
-pub use server::{GatewayServer, start, start_with};
+pub use server::{GatewayServer, start, start_in, start_with};
 pub use start_error::GatewayStartError;
 pub use tokens::{
     LoginKeyError, LoginKeyFault, MintError, SigningKey, TokenCheckerError, TokenError,

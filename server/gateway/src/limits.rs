@@ -185,6 +185,8 @@ pub(crate) const RELEASE_RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Maximum number of send and receipt batches queued for one Route stream.
 pub(crate) const ROUTE_QUEUE_MAX: usize = 16_384;
+/// Maximum number of unread responses from a chat in the same process.
+pub(crate) const LOCAL_RESPONSES_QUEUED_MAX: usize = 64;
 /// Maximum number of items in one Route request.
 pub(crate) const ROUTE_ITEMS_MAX: usize = 512;
 /// Maximum total body size of a Route request that combines several batches.

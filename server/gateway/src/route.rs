@@ -19,7 +19,7 @@ use std::{collections::HashMap, sync::Arc};
 use parking_lot::RwLock;
 use switchboard_api::v1::{ConnectionChange, DeviceRef, GatewayInfo, register_request::Kind};
 use switchboard_sdk::Client;
-use switchboard_transport::{Credentials, KeepAlive, endpoint};
+use switchboard_transport::{Credentials, KeepAlive, LocalNetwork, endpoint};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
@@ -49,18 +49,21 @@ pub(crate) struct ChatStreams {
     broken: Arc<Notify>,
     metrics: Arc<GatewayMetrics>,
     credentials: Credentials,
+    local: LocalNetwork,
 }
 
 impl ChatStreams {
     /// Watches the list of chat processes until `stop` is cancelled.
     pub(crate) fn start(
         client: &Client,
+        local: LocalNetwork,
         broken: Arc<Notify>,
         metrics: Arc<GatewayMetrics>,
         stop: CancellationToken,
     ) -> Arc<Self> {
         let credentials = client.credentials().clone();
-        let streams = Arc::new(Self { streams: RwLock::default(), broken, metrics, credentials });
+        let streams =
+            Arc::new(Self { streams: RwLock::default(), broken, metrics, credentials, local });
         let mut chats = client.watch_gateways(Kind::Chat);
         let watching = streams.clone();
         tokio::spawn(async move {
@@ -82,11 +85,15 @@ impl ChatStreams {
         self.streams.read().iter().filter(|stream| stream.is_live()).count()
     }
 
-    /// Picks a live stream for a connection. Returns `None` if no stream is live.
+    /// Picks a live stream for a connection, and prefers the chat in this process. Returns `None` if no
+    /// stream is live.
     pub(crate) fn pick(&self, connection_id: u64) -> Option<Arc<ChatStream>> {
         let streams = self.streams.read();
         let live: Vec<&Arc<ChatStream>> =
             streams.iter().filter(|stream| stream.is_live()).collect();
+        if let Some(local) = live.iter().find(|stream| stream.is_local()) {
+            return Some(Arc::clone(local));
+        }
         let count = u64::try_from(live.len()).ok().filter(|count| *count > 0)?;
         let index = usize::try_from(connection_id % count).ok()?;
         live.get(index).map(|stream| Arc::clone(stream))
@@ -140,7 +147,8 @@ impl ChatStreams {
             }
             let stream_stop = stop.child_token();
             running.insert(key, stream_stop.clone());
-            let stream = Arc::new(ChatStream::new());
+            let local = self.local.has_listener(&chat.address).then(|| self.local.clone());
+            let stream = Arc::new(ChatStream::new(local));
             self.streams.write().push(stream.clone());
             let (streams, address) = (self.clone(), chat.address.clone());
             tokio::spawn(async move {

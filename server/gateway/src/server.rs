@@ -17,7 +17,7 @@ use switchboard_process::{
     http,
 };
 use switchboard_sdk::{Client, ClientOptions, Lease, Load, Registration};
-use switchboard_transport::InboundStreams;
+use switchboard_transport::LocalNetwork;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::{server::NamedService as _, service::Routes};
@@ -58,6 +58,17 @@ pub struct GatewayServer {
 /// # Errors
 /// See [`GatewayStartError`].
 pub async fn start(config: GatewayConfig) -> Result<GatewayServer, GatewayStartError> {
+    start_in(config, LocalNetwork::default()).await
+}
+
+/// Like [`start`], but exchanges messages with a chat in the same process through `local`.
+///
+/// # Errors
+/// See [`GatewayStartError`].
+pub async fn start_in(
+    config: GatewayConfig,
+    local: LocalNetwork,
+) -> Result<GatewayServer, GatewayStartError> {
     if config.tls_cert.is_some() && !config.checks_tokens() {
         for (key, address) in
             [("listen_tls", config.listen_tls), ("listen_quic", config.listen_quic)]
@@ -65,7 +76,7 @@ pub async fn start(config: GatewayConfig) -> Result<GatewayServer, GatewayStartE
             require_loopback(&config, key, address, "accepting every token")?;
         }
     }
-    start_with(config, TokenVerifier::accept_any()).await
+    launch(config, TokenVerifier::accept_any(), local)
 }
 
 /// Starts a gateway process. It listens at once and registers at the store in the background.
@@ -77,6 +88,14 @@ pub async fn start(config: GatewayConfig) -> Result<GatewayServer, GatewayStartE
 pub async fn start_with(
     config: GatewayConfig,
     token_verifier: TokenVerifier,
+) -> Result<GatewayServer, GatewayStartError> {
+    launch(config, token_verifier, LocalNetwork::default())
+}
+
+fn launch(
+    config: GatewayConfig,
+    token_verifier: TokenVerifier,
+    local: LocalNetwork,
 ) -> Result<GatewayServer, GatewayStartError> {
     let tokens = Arc::new(TokenChecker::new(&config, token_verifier)?);
     let listeners = Listeners::bind(&config)?;
@@ -100,11 +119,21 @@ pub async fn start_with(
     let connections = Arc::new(ConnectionTable::default());
     let counted = connections.clone();
     let load = move || Load { connections: counted.len() as u64, load: 0.0 };
+    let local_streams = local.listen(&advertise);
     let registration = Registration::start(client.clone(), &name, &advertise, Kind::Gateway, load)?;
     let lease = registration.lease();
-    let gateway = Gateway::start(config, &client, lease, connections, tokens, &stop);
+    let gateway = Gateway::start(config, &client, local, lease, connections, tokens, &stop);
     let inbound = Arc::default();
-    let grpc = grpc_server(&gateway, &readiness, accepted, &inbound, &stop)?;
+    let delivery = Arc::new(DeliveryServer {
+        connections: gateway.connections.clone(),
+        store: gateway.store.clone(),
+        metrics: gateway.metrics.clone(),
+        chat_stream_ended: gateway.chat_stream_ended.clone(),
+        streams: Arc::clone(&inbound),
+        stop: stop.clone(),
+    });
+    spawn_until(&stop, delivery.clone().serve_local(local_streams));
+    let grpc = grpc_server(&gateway, delivery, &readiness, accepted)?;
     let grpc_failed = grpc.spawn(grpc_listener, &shutdown);
     let reachability =
         reachability::run(client.clone(), gateway.clone(), inbound, advertise, readiness.clone());
@@ -159,23 +188,14 @@ fn spawn_until(stop: &CancellationToken, task: impl Future<Output = ()> + Send +
 /// Builds the gRPC server with the services that chat processes and operators call.
 fn grpc_server(
     gateway: &Gateway,
+    delivery: Arc<DeliveryServer>,
     readiness: &Readiness,
     accepted: AcceptedCallers,
-    inbound: &Arc<InboundStreams>,
-    stop: &CancellationToken,
 ) -> Result<GrpcServer, ReflectionError> {
-    let delivery = DeliveryServer {
-        connections: gateway.connections.clone(),
-        store: gateway.store.clone(),
-        metrics: gateway.metrics.clone(),
-        chat_stream_ended: gateway.chat_stream_ended.clone(),
-        streams: inbound.clone(),
-        stop: stop.clone(),
-    };
     let drain =
         DrainServer { connections: gateway.connections.clone(), state: gateway.drain.clone() };
     let delivery =
-        DeliveryServiceServer::new(delivery).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+        DeliveryServiceServer::from_arc(delivery).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
     let options = GrpcOptions {
         descriptors: FILE_DESCRIPTOR_SET,
         health_names: &[DeliveryServiceServer::<DeliveryServer>::NAME],

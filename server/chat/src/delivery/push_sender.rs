@@ -14,10 +14,11 @@ use switchboard_api::{
     },
 };
 use switchboard_transport::{
-    Backoff, Credentials, KeepAlive, RequestSource, endpoint, for_each_response, open_stream,
+    Backoff, Credentials, IncomingMessages, KeepAlive, LocalNetwork, RequestSource, endpoint,
+    for_each_response, open_stream,
 };
 use tokio::time::{Instant, sleep};
-use tonic::{Status, Streaming, transport::Channel};
+use tonic::{Status, transport::Channel};
 use tracing::{debug, warn};
 
 use super::{
@@ -25,7 +26,10 @@ use super::{
     push_queue::{PushQueue, device_to_wake_up},
 };
 use crate::{
-    limits::{BACKOFF_BASE, BACKOFF_MAX, GATEWAY_CONNECT_TIMEOUT, GATEWAY_KEEP_ALIVE},
+    limits::{
+        BACKOFF_BASE, BACKOFF_MAX, DELIVER_REQUESTS_IN_FLIGHT_MAX, GATEWAY_CONNECT_TIMEOUT,
+        GATEWAY_KEEP_ALIVE,
+    },
     notifier::Notifier,
 };
 
@@ -75,7 +79,12 @@ impl PushSender {
     ///
     /// The stream is opened before the first push, so that the gateway notices at once when this
     /// process ends.
-    pub(super) async fn maintain_stream(&self, address: &str, credentials: &Credentials) {
+    pub(super) async fn maintain_stream(
+        &self,
+        address: &str,
+        credentials: &Credentials,
+        local: &LocalNetwork,
+    ) {
         let keep_alive = KeepAlive { interval: GATEWAY_KEEP_ALIVE, timeout: GATEWAY_KEEP_ALIVE };
         let endpoint = match endpoint(address, GATEWAY_CONNECT_TIMEOUT, keep_alive, credentials) {
             Ok(endpoint) => endpoint,
@@ -87,7 +96,7 @@ impl PushSender {
         let channel = endpoint.connect_lazy();
         let mut backoff = Backoff::new(BACKOFF_BASE, BACKOFF_MAX);
         loop {
-            match self.open(channel.clone()).await {
+            match self.open(address, channel.clone(), local).await {
                 Ok(responses) => {
                     backoff.reset();
                     self.is_open.store(true, Ordering::Relaxed);
@@ -103,15 +112,23 @@ impl PushSender {
         }
     }
 
-    async fn open(&self, channel: Channel) -> Result<Streaming<DeliverResponse>, Status> {
+    async fn open(
+        &self,
+        address: &str,
+        channel: Channel,
+        local: &LocalNetwork,
+    ) -> Result<IncomingMessages<DeliverResponse>, Status> {
         let metrics = self.metrics.clone();
         let requests = self
             .source
             .begin_stream()
             .inspect(move |request| metrics.sent.increment(request.pushes.len() as u64));
+        if local.has_listener(address) {
+            return local.open(address, requests, DELIVER_REQUESTS_IN_FLIGHT_MAX);
+        }
         let mut client =
             DeliveryServiceClient::new(channel).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
-        open_stream(2 * GATEWAY_CONNECT_TIMEOUT, client.deliver(requests)).await
+        Ok(open_stream(2 * GATEWAY_CONNECT_TIMEOUT, client.deliver(requests)).await?.boxed())
     }
 
     fn receive(&self, response: &DeliverResponse) {

@@ -5,9 +5,10 @@ use std::sync::{
     atomic::{AtomicUsize, Ordering},
 };
 
+use futures::StreamExt as _;
 use switchboard_api::v1::{RouteRequest, RouteResponse, chat_service_server::ChatService};
 use switchboard_process::Shutdown;
-use switchboard_transport::InboundStreams;
+use switchboard_transport::{InboundStreams, IncomingMessages, LocalStream};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -31,6 +32,37 @@ impl ChatApi {
         inbound: Arc<InboundStreams>,
     ) -> Self {
         Self { router, shutdown, open_streams: Arc::default(), inbound }
+    }
+
+    /// Serves the streams that a gateway in this process opens.
+    pub(crate) async fn serve_local(
+        self: Arc<Self>,
+        mut streams: mpsc::Receiver<LocalStream<RouteRequest, RouteResponse>>,
+    ) {
+        while let Some(LocalStream { requests, responses }) = streams.recv().await {
+            if let Err(status) = self.spawn_stream(requests, responses.clone()) {
+                // Fails if the gateway has given up the stream.
+                let _ = responses.try_send(Err(status));
+            }
+        }
+    }
+
+    fn spawn_stream(
+        &self,
+        requests: IncomingMessages<RouteRequest>,
+        responses: mpsc::Sender<Result<RouteResponse, Status>>,
+    ) -> Result<(), Status> {
+        if self.shutdown.is_triggered() {
+            return Err(Status::unavailable("shutting down"));
+        }
+        let open_stream = OpenStream::new(self)
+            .ok_or_else(|| Status::resource_exhausted("too many Route streams"))?;
+        let (router, inbound) = (self.router.clone(), self.inbound.opened());
+        self.shutdown.spawn(async move {
+            route_stream::run(router, requests, responses).await;
+            drop((open_stream, inbound));
+        });
+        Ok(())
     }
 }
 
@@ -66,17 +98,8 @@ impl ChatService for ChatApi {
         &self,
         request: Request<Streaming<RouteRequest>>,
     ) -> Result<Response<Self::RouteStream>, Status> {
-        if self.shutdown.is_triggered() {
-            return Err(Status::unavailable("shutting down"));
-        }
-        let open_stream = OpenStream::new(self)
-            .ok_or_else(|| Status::resource_exhausted("too many Route streams"))?;
         let (sender, responses) = mpsc::channel(STREAM_RESPONSES_MAX);
-        let (router, inbound) = (self.router.clone(), self.inbound.opened());
-        self.shutdown.spawn(async move {
-            route_stream::run(router, request.into_inner(), sender).await;
-            drop((open_stream, inbound));
-        });
+        self.spawn_stream(request.into_inner().boxed(), sender)?;
         Ok(Response::new(ReceiverStream::new(responses)))
     }
 }

@@ -10,17 +10,19 @@
 
 use std::sync::Arc;
 
+use futures::StreamExt as _;
 use switchboard_api::{
     SYSTEM_USER,
     limits::ROUTE_ITEMS_MAX,
     v1::{ItemStatus, RouteRequest, RouteResponse, route_response::Result as SendAnswer},
     validate::{self, ValidationError},
 };
+use switchboard_transport::IncomingMessages;
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep_until},
 };
-use tonic::{Status, Streaming};
+use tonic::Status;
 use tracing::debug;
 
 use super::{
@@ -44,7 +46,7 @@ enum AnsweredCall {
 /// Answers all accepted requests before it returns, unless the stream is broken.
 pub(super) async fn run(
     router: Arc<Router>,
-    mut requests: Streaming<RouteRequest>,
+    mut requests: IncomingMessages<RouteRequest>,
     responses: RouteResponseSender,
 ) {
     // The channel needs no bound of its own, because the number of unanswered items is limited.
@@ -82,7 +84,7 @@ pub(super) async fn run(
                 is_reading = false;
                 stream.flush_receipts();
             }
-            request = requests.message(), if is_reading && stream.has_room() => match request {
+            request = requests.next(), if is_reading && stream.has_room() => match request.transpose() {
                 Ok(Some(request)) => {
                     if let Err(status) = stream.accept(request) {
                         let _ = responses.send(Err(status)).await;

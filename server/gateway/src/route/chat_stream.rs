@@ -13,7 +13,9 @@ use switchboard_api::{
         chat_service_client::ChatServiceClient,
     },
 };
-use switchboard_transport::{Backoff, Credentials, RequestSource, for_each_response};
+use switchboard_transport::{
+    Backoff, Credentials, IncomingMessages, LocalNetwork, RequestSource, for_each_response,
+};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -22,7 +24,7 @@ use tracing::{debug, info};
 use super::{batch::RouteBatch, connect_channel, queue::RouteQueue};
 use crate::{
     connection::ChatReply,
-    limits::{RETRY_MAX, RETRY_MIN, ROUTE_QUEUE_MAX, ROUTE_STALL_MAX},
+    limits::{LOCAL_RESPONSES_QUEUED_MAX, RETRY_MAX, RETRY_MIN, ROUTE_QUEUE_MAX, ROUTE_STALL_MAX},
     metrics::GatewayMetrics,
 };
 
@@ -30,6 +32,8 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct ChatStream {
     source: Arc<RequestSource<RouteQueue>>,
+    /// `Some` if the chat runs in this process.
+    local: Option<LocalNetwork>,
     is_live: AtomicBool,
     /// Whether the chat process has asked for reports of connects and disconnects on the open
     /// stream.
@@ -38,10 +42,11 @@ pub(crate) struct ChatStream {
 
 impl ChatStream {
     /// Creates a stream that is not connected yet. [`Self::run`] connects it.
-    pub(super) fn new() -> Self {
+    pub(super) fn new(local: Option<LocalNetwork>) -> Self {
         let source = RequestSource::new(RouteQueue::new(ROUTE_QUEUE_MAX));
         Self {
             source,
+            local,
             is_live: AtomicBool::default(),
             wants_connection_reports: AtomicBool::default(),
         }
@@ -49,6 +54,10 @@ impl ChatStream {
 
     pub(crate) fn is_live(&self) -> bool {
         self.is_live.load(Ordering::Acquire)
+    }
+
+    pub(super) fn is_local(&self) -> bool {
+        self.local.is_some()
     }
 
     pub(crate) fn wants_connection_reports(&self) -> bool {
@@ -111,18 +120,8 @@ impl ChatStream {
         credentials: &Credentials,
         metrics: &Arc<GatewayMetrics>,
     ) -> Status {
-        let channel = match connect_channel(address, credentials).await {
-            Ok(channel) => channel,
-            Err(error) => return Status::unavailable(error.to_string()),
-        };
-        let routed = metrics.clone();
-        let count = move |request: &RouteRequest| {
-            routed.routed.increment((request.sends.len() + request.receipts.len()) as u64);
-        };
-        let requests = self.source.begin_stream().inspect(count);
-        let mut chat = ChatServiceClient::new(channel).max_decoding_message_size(REQUEST_BYTES_MAX);
-        let responses = match chat.route(requests).await {
-            Ok(response) => response.into_inner(),
+        let responses = match self.open(address, credentials, metrics.clone()).await {
+            Ok(responses) => responses,
             Err(status) => return status,
         };
         self.source.with_queue(RouteQueue::open);
@@ -135,6 +134,25 @@ impl ChatStream {
                 Status::deadline_exceeded(format!("no response within {ROUTE_STALL_MAX:?}"))
             }
         }
+    }
+
+    async fn open(
+        &self,
+        address: &str,
+        credentials: &Credentials,
+        metrics: Arc<GatewayMetrics>,
+    ) -> Result<IncomingMessages<RouteResponse>, Status> {
+        let count = move |request: &RouteRequest| {
+            metrics.routed.increment((request.sends.len() + request.receipts.len()) as u64);
+        };
+        let requests = self.source.begin_stream().inspect(count);
+        if let Some(local) = &self.local {
+            return local.open(address, requests, LOCAL_RESPONSES_QUEUED_MAX);
+        }
+        let channel = connect_channel(address, credentials).await;
+        let channel = channel.map_err(|error| Status::unavailable(error.to_string()))?;
+        let mut chat = ChatServiceClient::new(channel).max_decoding_message_size(REQUEST_BYTES_MAX);
+        Ok(chat.route(requests).await?.into_inner().boxed())
     }
 
     fn handle_response(&self, response: &RouteResponse) {

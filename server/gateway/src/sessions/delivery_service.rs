@@ -7,13 +7,14 @@
 
 use std::sync::Arc;
 
+use futures::StreamExt as _;
 use switchboard_api::v1::{
     DeliverRequest, DeliverResponse, ItemStatus,
     deliver_request::{KeysLow, Push, Revoked},
     delivery_service_server::DeliveryService,
     release_request,
 };
-use switchboard_transport::InboundStreams;
+use switchboard_transport::{InboundStreams, IncomingMessages, LocalStream};
 use tokio::sync::{Notify, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
@@ -39,16 +40,22 @@ pub(crate) struct DeliveryServer {
     pub(crate) stop: CancellationToken,
 }
 
-#[tonic::async_trait]
-impl DeliveryService for DeliveryServer {
-    type DeliverStream = ReceiverStream<Result<DeliverResponse, Status>>;
+impl DeliveryServer {
+    /// Serves the streams that a chat in this process opens.
+    pub(crate) async fn serve_local(
+        self: Arc<Self>,
+        mut streams: mpsc::Receiver<LocalStream<DeliverRequest, DeliverResponse>>,
+    ) {
+        while let Some(LocalStream { requests, responses }) = streams.recv().await {
+            self.spawn_stream(requests, responses);
+        }
+    }
 
-    async fn deliver(
+    fn spawn_stream(
         &self,
-        request: Request<Streaming<DeliverRequest>>,
-    ) -> Result<Response<Self::DeliverStream>, Status> {
-        let mut requests = request.into_inner();
-        let (responses, outbound) = mpsc::channel(DELIVER_RESPONSES_QUEUED_MAX);
+        mut requests: IncomingMessages<DeliverRequest>,
+        responses: mpsc::Sender<Result<DeliverResponse, Status>>,
+    ) {
         let (connections, store) = (self.connections.clone(), self.store.clone());
         let (metrics, stop) = (self.metrics.clone(), self.stop.clone());
         let chat_stream_ended = self.chat_stream_ended.clone();
@@ -57,7 +64,7 @@ impl DeliveryService for DeliveryServer {
             // Returns whether the stream broke.
             let serve = async {
                 loop {
-                    let request = match requests.message().await {
+                    let request = match requests.next().await.transpose() {
                         Ok(Some(request)) => request,
                         Ok(None) => return false,
                         Err(_) => return true,
@@ -79,6 +86,19 @@ impl DeliveryService for DeliveryServer {
                 chat_stream_ended.notify_one();
             }
         });
+    }
+}
+
+#[tonic::async_trait]
+impl DeliveryService for DeliveryServer {
+    type DeliverStream = ReceiverStream<Result<DeliverResponse, Status>>;
+
+    async fn deliver(
+        &self,
+        request: Request<Streaming<DeliverRequest>>,
+    ) -> Result<Response<Self::DeliverStream>, Status> {
+        let (responses, outbound) = mpsc::channel(DELIVER_RESPONSES_QUEUED_MAX);
+        self.spawn_stream(request.into_inner().boxed(), responses);
         Ok(Response::new(ReceiverStream::new(outbound)))
     }
 }

@@ -2,6 +2,7 @@
 
 mod drain;
 mod end_to_end;
+mod local_chat;
 mod misbehaving_devices;
 mod multi_device;
 mod protocol_errors;

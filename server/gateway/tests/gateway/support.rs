@@ -25,7 +25,7 @@ pub(crate) async fn with_timeout<T>(step: &str, future: impl Future<Output = T>)
     }
 }
 
-fn free_loopback_address() -> SocketAddr {
+pub(crate) fn free_loopback_address() -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 0))
 }
 

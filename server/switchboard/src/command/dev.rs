@@ -23,6 +23,7 @@ use switchboard_process::tls::{
 };
 use switchboard_sdk::{Client, ClientOptions};
 use switchboard_store::{Environment, StoreConfig};
+use switchboard_transport::LocalNetwork;
 
 use super::auth_flags::AuthFlags;
 use super::block_on_with_shutdown_timeout;
@@ -335,7 +336,8 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
     let store_addresses = vec![store_address.to_string()];
     let vapid_key_file =
         config.push.vapid_key_file.clone().map_or_else(|| vapid_key::ensure_file(data), Ok)?;
-    let mut chat = switchboard_chat::start(ChatConfig {
+    let local = LocalNetwork::default();
+    let chat_config = ChatConfig {
         store: store_addresses.clone(),
         name: Some("dev".to_owned()),
         listen: config.listen_chat,
@@ -344,14 +346,15 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
         credentials: config.credentials.clone(),
         push: PushConfig { vapid_key_file: Some(vapid_key_file.clone()), ..config.push.clone() },
         ..ChatConfig::default()
-    })
-    .await
-    .map_err(|error| start_error("chat", &error, error.is_configuration_error()))?;
+    };
+    let mut chat = switchboard_chat::start_in(chat_config, local.clone())
+        .await
+        .map_err(|error| start_error("chat", &error, error.is_configuration_error()))?;
     let (certificate, key) =
         issue_certificate(config, data).context("cannot create a certificate")?;
     let mut gateway_config = config.gateway();
     let token_key = prepare_token_key(&mut gateway_config, data)?;
-    let mut gateway = switchboard_gateway::start(GatewayConfig {
+    let gateway_config = GatewayConfig {
         store: store_addresses.clone(),
         name: Some("dev".to_owned()),
         listen: config.listen_gateway,
@@ -363,9 +366,10 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
         tls_key: Some(key),
         http: config.http_gateway,
         ..gateway_config
-    })
-    .await
-    .map_err(|error| start_error("gateway", &error, error.is_configuration_error()))?;
+    };
+    let mut gateway = switchboard_gateway::start_in(gateway_config, local)
+        .await
+        .map_err(|error| start_error("gateway", &error, error.is_configuration_error()))?;
 
     if let Some(websocket) = address_of(&gateway.addresses(), "gateway-ws") {
         let credentials = config.credentials.load().context("cannot read the certificate")?;

@@ -1,5 +1,7 @@
 //! `gateway`: the process that devices connect to.
 
+mod with_chat;
+
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
@@ -7,6 +9,7 @@ use clap::Args;
 use serde::Serialize;
 use switchboard_gateway::GatewayConfig;
 
+use self::with_chat::{EmbeddedChatArgs, GatewayWithChat};
 use super::auth_flags::AuthFlags;
 use super::block_on_with_shutdown_timeout;
 use super::credentials::CredentialArgs;
@@ -24,12 +27,15 @@ use crate::output::CommandError;
       --listen-tcp 0.0.0.0:7410 --listen-ws 0.0.0.0:7412 --insecure
   switchboard gateway --name gateway-3 --tls-cert certs/gateway-3.pem \\
       --tls-key certs/gateway-3.key --auth-keys login-key.pub
+  switchboard gateway --name gateway-1 --with-chat
   switchboard gateway --name gateway-1 --print-config")]
 pub(crate) struct GatewayCommand {
     #[command(flatten)]
     config: ConfigArgs,
     #[command(flatten)]
     flags: GatewayFlags,
+    #[command(flatten)]
+    chat: EmbeddedChatArgs,
 }
 
 /// Flags that override the configuration. Field names are configuration keys.
@@ -90,6 +96,10 @@ impl GatewayCommand {
         else {
             return Ok(());
         };
+        if let Some(chat) = self.chat.load(&config)? {
+            let start = GatewayWithChat::start(config, chat);
+            return block_on_with_shutdown_timeout(run_server(start, |_| {}));
+        }
         block_on_with_shutdown_timeout(async {
             let start = async {
                 switchboard_gateway::start(config)

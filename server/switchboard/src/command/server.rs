@@ -47,7 +47,7 @@ impl ConfigArgs {
     }
 }
 
-fn config_error(error: &ConfigError) -> CommandError {
+pub(super) fn config_error(error: &ConfigError) -> CommandError {
     let command_error = CommandError::usage(error.to_string());
     match error {
         ConfigError::Invalid(_) => command_error.with_help(

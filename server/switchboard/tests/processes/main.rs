@@ -17,3 +17,4 @@ mod support;
 mod top;
 mod usage;
 mod web_chat;
+mod with_chat;
