@@ -51,10 +51,14 @@ impl StoreNode {
     pub(crate) async fn serve_shard_map(&self, maps: StreamSender<v1::WatchShardMapResponse>) {
         let token = self.shutdown.token();
         let mut changes = self.shard_map.subscribe();
-        let mut map = self.current_shard_map();
+        let (mut map, mut sent) = (self.current_shard_map(), None);
         loop {
-            if maps.send(Ok(v1::WatchShardMapResponse { map: Some(map) })).await.is_err() {
-                return;
+            // The first map may be published after it was sent.
+            if sent.as_ref() != Some(&map) {
+                sent = Some(map.clone());
+                if maps.send(Ok(v1::WatchShardMapResponse { map: sent.clone() })).await.is_err() {
+                    return;
+                }
             }
             tokio::select! {
                 () = token.cancelled() => return end_by_shutdown(&maps).await,
