@@ -91,6 +91,13 @@ pub struct Throughput {
 }
 
 impl Throughput {
+    /// Computes the median rate and the median CPU time of several runs.
+    pub fn median_of(runs: &[Self]) -> Self {
+        let middle =
+            |figure: fn(&Self) -> f64| median(&mut Vec::from_iter(runs.iter().map(figure)));
+        Self { per_second: middle(|run| run.per_second), cpu_us: middle(|run| run.cpu_us) }
+    }
+
     /// Computes the throughput of a run that processed `items` in `seconds` of wall-clock time and
     /// `cpu_seconds` of CPU time.
     pub fn new(items: u64, seconds: f64, cpu_seconds: f64) -> Self {

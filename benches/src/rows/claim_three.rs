@@ -34,9 +34,9 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let p99 = claims.number("latency_ms.p99");
     Ok(vec![
         compared_rate("C8.rate", "claims, three nodes, fsynced on a majority").target(80_000.0),
-        compared_rate("C8.times", "the same, relative to the peer").target_times_peer(10.0),
+        compared_rate("C8.times", "the same, relative to the peer").target_times_peer(25.0),
         cost("C8.cpu", "CPU of all nodes per claim", cpu, "us")
-            .target(20.0)
+            .target(11.0)
             .peer_throughput(ETCD, etcd),
         cost("C8.p99", "latency of a batch at that load, p99", p99, "ms"),
     ])

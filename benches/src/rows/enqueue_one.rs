@@ -51,7 +51,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
         (streamed.number("latency_ms.p99"), single.number("latency_ms.p50") * 1e3);
     let enqueued = "messages of 256 B enqueued by stream, one node, fsynced";
     Ok(vec![
-        rate("C6.rate", enqueued, per_second).target(300_000.0).peer_throughput(REDIS, redis),
+        rate("C6.rate", enqueued, per_second).peer_throughput(REDIS, redis).target_times_peer(2.5),
         cost("C6.cpu", "server CPU per message", cpu, "us")
             .target(4.0)
             .peer_throughput(REDIS, redis),

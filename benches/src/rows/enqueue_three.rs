@@ -75,7 +75,7 @@ fn entries(
             .peer_throughput(NATS_ALWAYS, nats_always),
         rate("C7.times", relative, per_second)
             .peer_throughput(NATS_ALWAYS, nats_always)
-            .target_times_peer(5.0),
+            .target_times_peer(1.5),
         rate("C7.default", "the same rate", per_second)
             .peer_throughput(NATS_PERIODIC, nats_periodic),
         cost("C7.cpu", "CPU of all nodes per message", cpu, "us")

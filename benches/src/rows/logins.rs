@@ -49,8 +49,8 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let ejabberd = measure_idle::<Ejabberd>(run, run.scaled(EJABBERD_LOGINS) as usize)?;
     let mut entries = vec![
         rate("C13.plain", "logins with a durable claim", plain.number("logins_per_second"))
-            .target(12_000.0)
-            .peer(MOSQUITTO, mosquitto.map(|idle| idle.logins_per_second)),
+            .peer(MOSQUITTO, mosquitto.map(|idle| idle.logins_per_second))
+            .target_times_peer(1.0),
         rate("C13.plain.xmpp", "the same rate", plain.number("logins_per_second"))
             .peer("ejabberd", ejabberd.map(|idle| idle.logins_per_second)),
         rate("C13.secured", "the same with signed tokens and certificates", security.secured)
@@ -85,7 +85,7 @@ fn storm_entries(storm: &BenchReport) -> [ReportEntry; 7] {
     let lookups = "look-ups of other devices meanwhile, p99 relative to before the kill";
     let messages = "messages of other devices meanwhile, p99 relative to before the kill";
     [
-        seconds("C13.storm", all, "back_ms.max").target(15.0),
+        seconds("C13.storm", all, "back_ms.max").target(12.0),
         seconds("C13.storm50", "time until half of them have reconnected", "back_ms.p50"),
         ratio("C13.lookups", lookups, "lookups.p99_ratio").target(2.0),
         ratio("C13.messages", messages, "messages.p99_ratio"),
