@@ -122,6 +122,10 @@ pub(crate) const EARLY_ACK_SEQS_MAX: usize = wire::ACK_SEQS_MAX;
 /// Maximum number of acknowledged messages, per connection, that the store has not removed yet. At
 /// the limit, delivery pauses.
 pub(crate) const MAILBOX_ACKS_PENDING_MAX: usize = 2_048;
+/// Acknowledged messages wait to be removed together only until there are this many.
+pub(crate) const ACK_BATCH_MESSAGES: usize = 128;
+/// Default and maximum of `ack_delay_ms`.
+pub(crate) const ACK_DELAY_MS_MAX: u64 = 250;
 /// The first pause before an unacknowledged message is sent again. Jitter shortens it by up to
 /// half. Transports lose nothing, so a resend helps only a device that has dropped a message. The
 /// pause is long enough for a dead connection to be closed, and for a slow link to transfer the
@@ -181,6 +185,8 @@ pub(crate) const RELEASE_RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Maximum number of send and receipt batches queued for one Route stream.
 pub(crate) const ROUTE_QUEUE_MAX: usize = 16_384;
+/// Maximum number of unread responses from a chat in the same process.
+pub(crate) const LOCAL_RESPONSES_QUEUED_MAX: usize = 64;
 /// Maximum number of items in one Route request.
 pub(crate) const ROUTE_ITEMS_MAX: usize = 512;
 /// Maximum total body size of a Route request that combines several batches.
@@ -262,6 +268,8 @@ const _: () = {
     assert!(PAGE_BYTES_MAX <= wire::FETCH_BYTES_MAX as usize);
     // A device can acknowledge a whole window while the store still removes the previous one.
     assert!(MAILBOX_ACKS_PENDING_MAX >= 2 * wire::WINDOW_MAX as usize);
+    // Messages that wait for their ack never pause the delivery.
+    assert!(ACK_BATCH_MESSAGES <= wire::WINDOW_MAX as usize);
     // All sends of the largest burst that the rate limit allows can be pending.
     assert!(SENDS_PENDING_MAX >= wire::SENDS_BURST as usize);
     assert!(ROUTE_ITEMS_MAX <= wire::ROUTE_ITEMS_MAX);
