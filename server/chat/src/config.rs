@@ -11,6 +11,7 @@ use switchboard_process::{
     config::{Config, Faults, is_host_port, string_list},
     telemetry::LogConfig,
     tls::CredentialFiles,
+    traces::TracesConfig,
 };
 
 pub use self::{events::EventsConfig, push::PushConfig};
@@ -50,6 +51,8 @@ pub struct ChatConfig {
     pub events: EventsConfig,
     /// Logging.
     pub log: LogConfig,
+    /// Which messages are traced, and where their spans go.
+    pub traces: TracesConfig,
 }
 
 impl Default for ChatConfig {
@@ -67,6 +70,7 @@ impl Default for ChatConfig {
             push: PushConfig::default(),
             events: EventsConfig::default(),
             log: LogConfig::default(),
+            traces: TracesConfig::default(),
         }
     }
 }
@@ -116,6 +120,7 @@ impl Config for ChatConfig {
         self.push.validate(self.insecure, faults);
         self.events.validate(self.insecure, faults);
         self.log.validate("log", faults);
+        self.traces.validate(self.insecure, faults);
     }
 }
 

@@ -14,6 +14,7 @@ use switchboard_process::{
     http_client::is_protected_url,
     telemetry::LogConfig,
     tls::CredentialFiles,
+    traces::TracesConfig,
 };
 
 use crate::limits;
@@ -109,6 +110,8 @@ pub struct GatewayConfig {
     pub allowed_origins: Vec<String>,
     /// Logging.
     pub log: LogConfig,
+    /// Which messages are traced, and where their spans go.
+    pub traces: TracesConfig,
 }
 
 impl Default for GatewayConfig {
@@ -146,6 +149,7 @@ impl Default for GatewayConfig {
             trusted_proxies: Vec::new(),
             allowed_origins: Vec::new(),
             log: LogConfig::default(),
+            traces: TracesConfig::default(),
         }
     }
 }
@@ -210,6 +214,7 @@ impl Config for GatewayConfig {
             faults.check(is_origin(origin), "allowed_origins", &message);
         }
         self.log.validate("log", faults);
+        self.traces.validate(self.insecure, faults);
     }
 }
 

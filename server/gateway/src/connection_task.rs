@@ -4,6 +4,7 @@
 mod key_requests;
 mod signals;
 mod token_renewal;
+mod traces;
 
 use std::{
     convert::Infallible,
@@ -20,6 +21,7 @@ use tokio::{
     time::{Sleep, sleep_until, timeout},
 };
 
+use self::traces::ConnectionTraces;
 use crate::{
     clock::{now, unix_ms},
     connection::{
@@ -46,6 +48,7 @@ struct ConnectionTask<S> {
     chat_stream: Option<Arc<ChatStream>>,
     write_stall: WriteStallDetector,
     is_renewing_token: bool,
+    traces: ConnectionTraces,
 }
 
 /// Spawns the task that serves a device after its login. Drops `guard` when the connection ends.
@@ -67,6 +70,7 @@ pub(crate) fn spawn<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         chat_stream: None,
         write_stall: WriteStallDetector::default(),
         is_renewing_token: false,
+        traces: ConnectionTraces::default(),
     };
     gateway.tasks.spawn(async move {
         let Err(reason) = task.serve().await;
@@ -239,6 +243,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
     }
 
     fn handle_input(&mut self, input: ConversationInput, actions: &mut Vec<ConversationAction>) {
+        self.traces.observe_input(&input);
         let context = self.context();
         let RegisteredConnection { gateway, handle, .. } = &self.registration;
         let limiters = &mut self.limiters;
@@ -252,6 +257,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
 
     fn execute(&mut self, actions: &mut Vec<ConversationAction>) -> Result<(), CloseReason> {
         for action in actions.drain(..) {
+            self.traces.observe_action(&action);
             match action {
                 ConversationAction::Write(frame) => {
                     match &frame {

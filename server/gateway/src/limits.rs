@@ -249,6 +249,9 @@ pub(crate) const SIGNALS_PER_CONNECTION_MAX: usize = 64;
 /// A device gets no signals while this many bytes are queued for it.
 pub(crate) const SIGNAL_WRITE_QUEUE_BYTES_MAX: usize = 32 * 1024;
 
+/// Open spans of one connection. Further steps of traced messages get no span.
+pub(crate) const OPEN_SPANS_MAX: usize = 64;
+
 const _: () = {
     // A page with one message fits into the empty queue of a connection.
     assert!(WRITE_QUEUE_BYTES_MAX >= wire::DEVICE_FRAME_BYTES_MAX);

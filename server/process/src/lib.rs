@@ -8,6 +8,7 @@
 //! - [`Shutdown`] handles signals and ends a server gracefully.
 //! - [`open_files`] raises the limit of open files.
 //! - [`telemetry`] writes logs to standard error. [`metrics`] collects metrics for Prometheus.
+//! - [`traces`] follows single messages through all processes.
 //! - [`announce`], [`ready`] and [`addresses`] tell scripts where a server listens.
 //!
 //! Several servers can run in one process (`switchboard dev`). They share the log and the metrics,
@@ -30,6 +31,7 @@ mod readiness;
 mod shutdown;
 pub mod telemetry;
 pub mod tls;
+pub mod traces;
 
 pub use announce::{announce, ready};
 pub use bind::{BindError, bind};

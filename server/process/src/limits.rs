@@ -59,4 +59,29 @@ pub const SHUTDOWN_MAX: Duration = Duration::from_secs(25);
 /// reads the metrics.
 pub const METRICS_UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
+/// By default, one in this many messages is traced.
+pub const TRACE_ONE_IN_DEFAULT: u32 = 10_000;
+/// The default of `traces.spans_per_second_max`. By default, journald keeps 333 lines a second.
+pub const SPANS_PER_SECOND_DEFAULT: u32 = 200;
+/// The highest value of `traces.spans_per_second_max`.
+pub const SPANS_PER_SECOND_MAX: u32 = 100_000;
+/// Spans that wait for the collector. Further spans are dropped and counted.
+pub const SPANS_QUEUED_MAX: usize = 4096;
+/// Spans in one request to the collector.
+pub const EXPORT_SPANS_MAX: usize = 512;
+/// How long a span waits for others to share its request. Also the first wait before a retry.
+pub const EXPORT_DELAY: Duration = Duration::from_millis(250);
+/// How long the collector may take to answer.
+pub const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
+/// The size of a response of the collector.
+pub const EXPORT_RESPONSE_BYTES_MAX: usize = 64 * 1024;
+/// How often a request is sent to the collector before its spans are dropped.
+pub const EXPORT_ATTEMPTS_MAX: usize = 4;
+/// The wait before a request to the collector is repeated.
+pub const EXPORT_RETRY_MAX: Duration = Duration::from_secs(30);
+/// How often the log warns about spans that the collector has not accepted.
+pub const EXPORT_WARNING_INTERVAL: Duration = Duration::from_secs(60);
+/// How long a process that exits waits until its last spans are exported.
+pub const EXPORT_FLUSH_MAX: Duration = Duration::from_secs(1);
+
 const _: () = assert!(HTTP_CONNECTIONS_MAX > 0 && HTTP_CONNECTIONS_MAX <= LISTEN_BACKLOG as usize);

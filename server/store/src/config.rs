@@ -9,6 +9,7 @@ use switchboard_process::{
     config::{Config, Faults},
     telemetry::LogConfig,
     tls::CredentialFiles,
+    traces::TracesConfig,
 };
 
 use crate::limits::LOGINS_PER_CORE_PER_S;
@@ -58,6 +59,8 @@ pub struct StoreConfig {
     pub limits: LimitsConfig,
     /// What the process logs to standard error.
     pub log: LogConfig,
+    /// Which messages are traced, and where their spans go.
+    pub traces: TracesConfig,
     /// The formats that the node reads. Not configurable: only tests change them.
     #[serde(skip)]
     pub formats: Formats,
@@ -113,6 +116,7 @@ impl Default for StoreConfig {
             limits: LimitsConfig::default(),
             // openraft logs every election of every group at INFO, so only its errors are logged.
             log: LogConfig { filter: "info,openraft=error".to_owned(), ..LogConfig::default() },
+            traces: TracesConfig::default(),
             formats: Formats::OF_THIS_BUILD,
         }
     }
@@ -206,5 +210,6 @@ impl Config for StoreConfig {
         );
         self.limits.validate(faults);
         self.log.validate("log", faults);
+        self.traces.validate(self.insecure, faults);
     }
 }

@@ -23,6 +23,7 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => error.report(),
     };
+    switchboard_process::traces::flush();
     switchboard_process::telemetry::flush();
     exit_code
 }

@@ -1,8 +1,9 @@
 //! Makes the pushes for a stored message.
 
 use switchboard_api::v1::{
-    ItemStatus, Message, deliver_request::Push, enqueue_request, enqueue_response,
+    ItemStatus, Message, deliver_request::Push, enqueue_request, enqueue_response, message::Kind,
 };
+use switchboard_process::traces::{TraceSpan, TraceStep, TracedItem};
 
 /// One incarnation of a gateway.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -50,6 +51,14 @@ pub(crate) fn make_pushes<'a>(
         };
         Some((gateway, push))
     })
+}
+
+/// Begins the span of a push, if its message is traced.
+pub(super) fn begin_span(push: &Push) -> Option<TraceSpan> {
+    let message = push.message.as_ref()?;
+    let is_receipt = message.kind() == Kind::Receipt;
+    let item = TracedItem::in_mailbox(is_receipt, &message.message_id, &message.body)?;
+    Some(TraceSpan::begin(TraceStep::Push, item))
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ use tracing::{debug, warn};
 
 use super::{
     metrics::PushMetrics,
+    push::begin_span,
     push_queue::{PushQueue, device_to_wake_up},
 };
 use crate::{
@@ -51,7 +52,12 @@ impl PushSender {
 
     /// Queues a push. If the queue is full, drops and counts the push. Never blocks.
     pub(super) fn push(&self, push: Push) {
-        if let Some(dropped) = self.source.with_queue(|queue| queue.push(push)) {
+        let span = begin_span(&push);
+        let dropped = self.source.with_queue(|queue| queue.push(push));
+        if let Some(span) = span {
+            span.end(if dropped.is_some() { "DROPPED" } else { "OK" });
+        }
+        if let Some(dropped) = dropped {
             self.metrics.dropped.increment(1);
             self.wake_up(device_to_wake_up(&dropped).into_iter().collect());
         }

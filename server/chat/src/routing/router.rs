@@ -70,7 +70,7 @@ impl Router {
         on_results: impl FnOnce(Vec<enqueue_response::Result>) + Send + 'static,
     ) {
         let count = items.len();
-        let call = QueuedEnqueue { items, on_results: Box::new(on_results) };
+        let call = QueuedEnqueue::new(items, on_results);
         let mut queue = self.queue.lock();
         match queue.limit.admit(count) {
             CallAdmission::Wait => queue.new_calls.push_back(call),
@@ -94,7 +94,7 @@ impl Router {
         items: Vec<enqueue_request::Item>,
         on_results: impl FnOnce(Vec<enqueue_response::Result>) + Send + 'static,
     ) {
-        let call = QueuedEnqueue { items, on_results: Box::new(on_results) };
+        let call = QueuedEnqueue::new(items, on_results);
         let mut queue = self.queue.lock();
         if !queue.limit.start_priority(call.items.len()) {
             return queue.priority_calls.push_back(call);

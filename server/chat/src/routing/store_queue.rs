@@ -9,7 +9,8 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use switchboard_api::v1::{enqueue_request, enqueue_response};
+use switchboard_api::v1::{enqueue_request, enqueue_response, message::Kind};
+use switchboard_process::traces::{BatchSpans, TraceStep, TracedItem};
 use tokio::time::Instant;
 
 use super::concurrency_limit::ConcurrencyLimit;
@@ -18,6 +19,24 @@ use super::concurrency_limit::ConcurrencyLimit;
 pub(super) struct QueuedEnqueue {
     pub(super) items: Vec<enqueue_request::Item>,
     pub(super) on_results: Box<dyn FnOnce(Vec<enqueue_response::Result>) + Send>,
+}
+
+impl QueuedEnqueue {
+    /// Creates a call, and begins the spans of its traced items.
+    pub(super) fn new(
+        items: Vec<enqueue_request::Item>,
+        on_results: impl FnOnce(Vec<enqueue_response::Result>) + Send + 'static,
+    ) -> Self {
+        let traced = items.iter().map(|item| {
+            TracedItem::in_mailbox(item.kind() == Kind::Receipt, &item.message_id, &item.body)
+        });
+        let spans = BatchSpans::begin(TraceStep::Route, traced);
+        let on_results = Box::new(move |results: Vec<enqueue_response::Result>| {
+            spans.end(&results, |result| result.status().as_str_name());
+            on_results(results);
+        });
+        Self { items, on_results }
+    }
 }
 
 /// The waiting calls, and the limit that decides when they start.
@@ -75,7 +94,7 @@ mod tests {
 
     fn call(items: usize) -> QueuedEnqueue {
         let items = vec![enqueue_request::Item::default(); items];
-        QueuedEnqueue { items, on_results: Box::new(|_| {}) }
+        QueuedEnqueue::new(items, |_| {})
     }
 
     #[test]

@@ -13,6 +13,7 @@ use switchboard_api::v1::{
     enqueue_request, message::Kind, route_request, route_response,
 };
 use switchboard_engine::GatewayKind;
+use switchboard_process::traces::{TraceSpan, TraceStep, TracedItem};
 use switchboard_transport::{KeepAlive, endpoint};
 use tokio::time::timeout;
 use tonic::{Status, transport::Channel};
@@ -37,12 +38,19 @@ impl ChatProcesses {
         store: &std::sync::Arc<StoreNode>,
         message: route_request::Send,
     ) -> Result<ItemStatus, ProblemDetails> {
+        let traced = TracedItem::message(&message.message_id);
+        let span = traced.map(|item| TraceSpan::begin(TraceStep::Post, item));
         let mut is_repeated = false;
         for address in self.choose(store) {
             let result =
                 timeout(limits::ROUTE_TIMEOUT, self.route(store, &address, message.clone()));
             match result.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer"))) {
-                Ok(result) => return check_result(&result, is_repeated),
+                Ok(result) => {
+                    if let Some(span) = span {
+                        span.end(result.status().as_str_name());
+                    }
+                    return check_result(&result, is_repeated);
+                }
                 Err(error) => {
                     tracing::debug!(address, %error, "chat process not reached");
                     is_repeated = true;

@@ -11,6 +11,7 @@ use switchboard_engine::{
     Command, CommandStatus, Enqueue, EnqueueForDevices, EnqueueReply, FORMAT_DEVICE_KEYS, Reply,
     Session,
 };
+use switchboard_process::traces::{BatchSpans, TraceStep, TracedItem};
 use tonic::Status;
 
 use crate::{
@@ -26,8 +27,9 @@ impl StoreNode {
         &self,
         request: v1::EnqueueRequest,
     ) -> Result<v1::EnqueueResponse, Status> {
+        let spans = begin_spans(&request);
         let replies = self.propose_enqueues(request).replies().await.for_call()?;
-        Ok(self.enqueue_response(replies))
+        Ok(self.enqueue_response(replies, spans))
     }
 
     /// Enqueues messages for any users. All of them are proposed or forwarded when this method is
@@ -40,6 +42,7 @@ impl StoreNode {
     ) -> impl Future<Output = Result<v1::EnqueueResponse, Status>> + Send {
         let mut results = MergedResults::new(request.items.len());
         let DividedBatch { local, remote } = divide(request, &self.remote_leaders());
+        let spans = begin_spans(&local.request);
         let batch = self.propose_enqueues(local.request);
         let forwarded: Vec<_> = remote
             .into_iter()
@@ -53,10 +56,11 @@ impl StoreNode {
                 let replies = batch.replies().await;
                 let replies =
                     if is_on_stream { replies.for_stream() } else { replies.for_call()? };
-                return Ok(self.enqueue_response(replies));
+                return Ok(self.enqueue_response(replies, spans));
             }
-            let (replies, responses) = tokio::join!(batch.replies(), join_all(forwarded));
-            let local_response = self.enqueue_response(replies.for_stream());
+            let respond =
+                async { self.enqueue_response(batch.replies().await.for_stream(), spans) };
+            let (local_response, responses) = tokio::join!(respond, join_all(forwarded));
             results.insert(&local.positions, local_response.results);
             for (positions, response) in responses {
                 if let Ok(response) = response {
@@ -100,8 +104,8 @@ impl StoreNode {
         BatchProposal::propose(&self.raft_node, commands)
     }
 
-    fn enqueue_response(&self, replies: Vec<ItemReply>) -> v1::EnqueueResponse {
-        let results = self.raft_node.meta().shard().meta(|meta| {
+    fn enqueue_response(&self, replies: Vec<ItemReply>, spans: BatchSpans) -> v1::EnqueueResponse {
+        let results: Vec<EnqueueResult> = self.raft_node.meta().shard().meta(|meta| {
             let is_live = |s: &Session| !meta.has_ended(s.gateway_id, s.incarnation);
             let result = |reply| match reply {
                 Ok(Reply::Enqueued(enqueued)) => enqueue_result(enqueued, is_live),
@@ -109,8 +113,17 @@ impl StoreNode {
             };
             replies.into_iter().map(result).collect()
         });
+        spans.end(&results, |result| result.status().as_str_name());
         v1::EnqueueResponse { results }
     }
+}
+
+fn begin_spans(request: &v1::EnqueueRequest) -> BatchSpans {
+    let traced = request.items.iter().map(|item| {
+        let is_receipt = item.kind() == v1::message::Kind::Receipt;
+        TracedItem::in_mailbox(is_receipt, &item.message_id, &item.body)
+    });
+    BatchSpans::begin(TraceStep::Commit, traced)
 }
 
 fn enqueue_result(enqueued: EnqueueReply, is_live: impl Fn(&Session) -> bool) -> EnqueueResult {

@@ -9,7 +9,7 @@ use switchboard_chat::ChatConfig;
 
 use super::block_on_with_shutdown_timeout;
 use super::credentials::CredentialArgs;
-use super::server::{ConfigArgs, is_unset, run_server, start_error};
+use super::server::{ConfigArgs, is_unset, run_server, start_error, start_traces};
 use crate::output::CommandError;
 
 /// Run a chat: a stateless router between gateways and the store
@@ -102,6 +102,8 @@ impl ChatCommand {
         let Some(config) = self.config.load(&self.flags, |config: &ChatConfig| &config.log)? else {
             return Ok(());
         };
+        let name = config.name.as_ref().or(config.advertise.as_ref());
+        start_traces(&config.traces, name.map_or(config.listen.to_string(), String::clone))?;
         block_on_with_shutdown_timeout(async {
             let start = async {
                 switchboard_chat::start(config)

@@ -21,6 +21,7 @@ use switchboard_process::telemetry::{self, LogConfig};
 use switchboard_process::tls::{
     CertificateAuthority, CertificateError, CertificateRequest, CertificateRole, CredentialFiles,
 };
+use switchboard_process::traces::TracesConfig;
 use switchboard_sdk::{Client, ClientOptions};
 use switchboard_store::{Environment, StoreConfig};
 
@@ -30,6 +31,7 @@ use super::credentials::{CredentialArgs, require_roles};
 use super::format::quote_argument;
 use super::server::{
     ConfigArgs, RunningServer, announce_addresses, is_unset, shutdown_on_signals, start_error,
+    start_traces,
 };
 use super::store::{start_store, write_addresses};
 use crate::output::{CommandError, ErrorContext};
@@ -158,6 +160,7 @@ struct DevConfig {
     /// Without `vapid_key_file`, `dev` keeps a key in the data directory.
     push: PushConfig,
     log: LogConfig,
+    traces: TracesConfig,
 }
 
 impl Default for DevConfig {
@@ -184,7 +187,12 @@ impl Default for DevConfig {
             insecure: false,
             credentials: CredentialFiles::default(),
             push: PushConfig { vapid_subject: VAPID_SUBJECT.to_owned(), ..PushConfig::default() },
-            log: LogConfig { filter: "warn,openraft=error".to_owned(), ..LogConfig::default() },
+            log: LogConfig {
+                filter: "warn,openraft=error,traces=info".to_owned(),
+                ..LogConfig::default()
+            },
+            // Only messages that ask for it are traced, so that the terminal stays quiet.
+            traces: TracesConfig { one_in: u32::MAX, ..TracesConfig::default() },
         }
     }
 }
@@ -216,6 +224,7 @@ impl Config for DevConfig {
         ChatConfig { push: self.push.clone(), insecure: self.insecure, ..ChatConfig::default() }
             .validate(faults);
         self.log.validate("log", faults);
+        self.traces.validate(self.insecure, faults);
     }
 }
 
@@ -300,6 +309,7 @@ impl DevCommand {
         else {
             return Ok(());
         };
+        start_traces(&config.traces, "dev".to_owned())?;
         config.ignore_certificate_for_commands();
         // The temporary directory is removed when this value is dropped, after all servers have
         // stopped.

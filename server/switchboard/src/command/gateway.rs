@@ -10,7 +10,7 @@ use switchboard_gateway::GatewayConfig;
 use super::auth_flags::AuthFlags;
 use super::block_on_with_shutdown_timeout;
 use super::credentials::CredentialArgs;
-use super::server::{ConfigArgs, is_unset, run_server, start_error};
+use super::server::{ConfigArgs, is_unset, run_server, start_error, start_traces};
 use crate::output::CommandError;
 
 /// Run a gateway, which devices connect to over TCP, WebSocket, TLS and QUIC
@@ -90,6 +90,8 @@ impl GatewayCommand {
         else {
             return Ok(());
         };
+        let name = config.name.as_ref().or(config.advertise.as_ref());
+        start_traces(&config.traces, name.map_or(config.listen.to_string(), String::clone))?;
         block_on_with_shutdown_timeout(async {
             let start = async {
                 switchboard_gateway::start(config)

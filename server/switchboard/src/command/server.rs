@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use clap::Args;
 use serde::Serialize;
 use switchboard_process::config::{self, Config, ConfigError, ConfigSources};
+use switchboard_process::traces::{self, TracesConfig};
 use switchboard_process::{Shutdown, announce, open_files, ready, telemetry};
 
 use crate::output::{CommandError, ErrorContext, print_line};
@@ -45,6 +46,11 @@ impl ConfigArgs {
         open_files::raise_limit();
         Ok(Some(config))
     }
+}
+
+/// Starts tracing. `instance` names this process at the collector.
+pub(super) fn start_traces(config: &TracesConfig, instance: String) -> Result<(), CommandError> {
+    traces::init(config, instance).context("cannot set up traces")
 }
 
 fn config_error(error: &ConfigError) -> CommandError {

@@ -11,7 +11,7 @@ use switchboard_store::{Environment, StoreConfig, StoreStartError};
 use super::block_on_with_shutdown_timeout;
 use super::credentials::CredentialArgs;
 use super::format::format_with_causes;
-use super::server::{ConfigArgs, is_unset, run_server, start_error};
+use super::server::{ConfigArgs, is_unset, run_server, start_error, start_traces};
 use crate::output::CommandError;
 
 /// Run a store node: durable mailboxes, the session directory, and the registry of gateways and
@@ -75,6 +75,7 @@ impl StoreCommand {
         else {
             return Ok(());
         };
+        start_traces(&config.traces, format!("node-{}", config.node_id))?;
         block_on_with_shutdown_timeout(async {
             let data = config.data.clone();
             let write = |bound: &[_]| write_addresses(&data, bound);

@@ -15,5 +15,6 @@ mod store_files;
 #[path = "../support/mod.rs"]
 mod support;
 mod top;
+mod traces;
 mod usage;
 mod web_chat;

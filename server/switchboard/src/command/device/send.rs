@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use switchboard_api::limits::BODY_BYTES_MAX;
 use switchboard_device::{Outgoing, new_message_id};
+use switchboard_process::traces::always_traced_id;
 use tokio::time::timeout;
 
 use super::{DeviceLogin, connect};
@@ -33,6 +34,9 @@ pub(super) struct SendFromDevice {
     /// How long to wait for the gateway to accept the message, in seconds
     #[arg(long, value_name = "S", default_value_t = 30)]
     pub(super) timeout: u32,
+    /// Make the servers trace this message; the trace id is its id without hyphens
+    #[arg(long)]
+    pub(super) trace: bool,
 }
 
 impl SendFromDevice {
@@ -51,6 +55,7 @@ impl SendFromDevice {
         // Messages that arrive meanwhile are not acknowledged, so they stay in the mailbox.
         tokio::spawn(async move { while events.recv().await.is_some() {} });
         let message_id = new_message_id();
+        let message_id = if self.trace { always_traced_id(message_id) } else { message_id };
         let answer = device.send(Outgoing {
             message_id,
             to_user: self.to.user,

@@ -41,6 +41,9 @@ impl EncryptedDevice {
             let error = "with --data, a message goes to all devices and waits for 30 days";
             return Err(CommandError::usage(error));
         }
+        if send.trace {
+            return Err(CommandError::usage("--trace works only without --data"));
+        }
         let id = self.messenger.send(send.to.user.to_vec(), send.text).await?;
         let wait = Duration::from_secs(send.timeout.into());
         let answered = timeout(wait, self.wait_until_answered(id)).await.unwrap_or_else(|_| {
