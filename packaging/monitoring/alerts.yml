@@ -20,6 +20,30 @@ groups:
           summary: "The {{ $labels.role }} process at {{ $labels.instance }} does not answer"
           runbook_url: docs/monitoring.md#a-process-does-not-answer
 
+      - alert: SwitchboardNotReady
+        expr: switchboard_ready == 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The {{ $labels.server }} process at {{ $labels.instance }} is not ready"
+          runbook_url: docs/monitoring.md#a-process-is-not-ready
+
+      - alert: SwitchboardNoneReady
+        expr: max by (server) (switchboard_ready) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "No {{ $labels.server }} process is ready"
+          runbook_url: docs/monitoring.md#a-process-is-not-ready
+
+      - alert: SwitchboardAlarmRaised
+        expr: switchboard_alarm == 1
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has the alarm `{{ $labels.alarm }}`"
+          runbook_url: docs/operations.md#alarms
+
       - alert: SwitchboardOpenFilesNearLimit
         expr: process_open_fds{job="switchboard"} / process_max_fds > 0.8
         for: 5m
@@ -35,8 +59,65 @@ groups:
           summary: "The certificate of {{ $labels.instance }} has less than 14 days left"
           runbook_url: docs/operations.md#certificates-between-processes
 
+      - alert: SwitchboardCallersRefused
+        expr: |
+          rate(switchboard_grpc_connections_refused_total[5m]) > 0
+          or rate(switchboard_grpc_calls_refused_total[5m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} refuses the certificates or the roles of its callers"
+          runbook_url: docs/operations.md#certificates-between-processes
+
+      - alert: SwitchboardSpansNotExported
+        expr: rate(switchboard_spans_dropped_total{reason=~"queue|collector"}[5m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} cannot export its traces"
+          runbook_url: docs/monitoring.md#spans-are-dropped
+
   - name: switchboard-store
     rules:
+      # During an upgrade, the leader may be a node whose release does not have this metric.
+      - alert: SwitchboardShardWithoutLeader
+        expr: |
+          max by (shard) (switchboard_store_leader) == 0
+          unless on () (switchboard_store_applied_index unless on (instance) switchboard_store_leader)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Shard {{ $labels.shard }} has no leader"
+          runbook_url: docs/operations.md#two-of-three-nodes-are-down
+
+      # Restarting all replicas of a shard one by one takes up to six elections.
+      - alert: SwitchboardElectionsFrequent
+        expr: |
+          max by (shard) (switchboard_store_term) - max by (shard) (switchboard_store_term offset 15m)
+            > 10
+        labels: { severity: warning }
+        annotations:
+          summary: "Shard {{ $labels.shard }} has had over 10 elections in 15 minutes"
+          runbook_url: docs/operations.md#a-disk-is-slow
+
+      - alert: SwitchboardReplicasMissing
+        expr: |
+          max by (shard) (switchboard_store_voters) < 3
+          and on () count(switchboard_ready{server="store"}) >= 3
+        for: 1h
+        labels: { severity: warning }
+        annotations:
+          summary: "Shard {{ $labels.shard }} has fewer than three replicas"
+          runbook_url: docs/operations.md#add-nodes
+
+      - alert: SwitchboardMoveStalled
+        expr: max(switchboard_store_moves_stalled) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A move of a replica is stalled"
+          runbook_url: docs/operations.md#a-move-is-stalled
+
       - alert: SwitchboardDiskFillsUp
         expr: |
           node_filesystem_avail_bytes{job="switchboard-disks"} / node_filesystem_size_bytes < 1 / 3
@@ -54,6 +135,13 @@ groups:
           summary: "Less than 1 GiB of {{ $labels.mountpoint }} is free on {{ $labels.instance }}"
           runbook_url: docs/operations.md#the-disk-is-full
 
+      - alert: SwitchboardDiskReserveReached
+        expr: switchboard_store_disk_almost_full == 1
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} refuses messages because its disk is full"
+          runbook_url: docs/operations.md#the-disk-is-full
+
       - alert: SwitchboardCommitsSlow
         expr: histogram_quantile(0.99, rate(switchboard_store_commit_seconds_bucket[5m])) > 0.1
         for: 10m
@@ -62,12 +150,12 @@ groups:
           summary: "Commits of {{ $labels.instance }} take over 100 ms at p99"
           runbook_url: docs/operations.md#a-disk-is-slow
 
-      # A replica that has moved away keeps its last index, so only changing indexes count.
+      # A node that applies nothing at all raises the next alert instead.
       - alert: SwitchboardReplicaLags
         expr: |
           switchboard_store_applied_index
             < on (shard) group_left max by (shard) (switchboard_store_applied_index offset 1m)
-          and changes(switchboard_store_applied_index[5m]) > 0
+          and on (instance) sum by (instance) (changes(switchboard_store_applied_index[5m])) > 0
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -185,6 +273,13 @@ groups:
 
   - name: switchboard-gateway
     rules:
+      - alert: SwitchboardDeviceCertificateExpires
+        expr: switchboard_gateway_certificate_expires_timestamp_seconds - time() < 14 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "The certificate for devices on {{ $labels.instance }} has under 14 days left"
+          runbook_url: docs/operations.md#tls-and-quic-for-devices
+
       # The gateway finds new messages only by asking the store.
       - alert: SwitchboardGatewayUnreachable
         expr: |

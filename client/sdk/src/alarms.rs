@@ -34,6 +34,12 @@ impl Alarms {
         }
     }
 
+    /// The names of all alarms.
+    #[must_use]
+    pub fn names(&self) -> Vec<&'static str> {
+        self.0.lock().keys().copied().collect()
+    }
+
     /// The texts of all alarms.
     #[must_use]
     pub fn list(&self) -> Vec<String> {
@@ -51,6 +57,7 @@ mod tests {
         alarms.set("clock", Some("one hour off".to_owned()));
         alarms.set("clock", Some("two hours off".to_owned()));
         assert_eq!(alarms.list(), ["two hours off"]);
+        assert_eq!(alarms.names(), ["clock"]);
         alarms.set("clock", None);
         alarms.set("clock", None);
         assert!(alarms.list().is_empty());

@@ -1,5 +1,5 @@
 # Tests of the alert rules, for `promtool test rules`. Samples are one minute apart. In each test,
-# the alert fires for the instance `bad`, and no alert fires for the other instances.
+# the listed alerts fire, usually for the instance `bad`, and no others.
 rule_files: [../alerts.yml]
 tests:
   - interval: 1m
@@ -112,15 +112,16 @@ tests:
         values: 0+50x30
       - series: switchboard_store_applied_index{shard="0",instance="close"}
         values: 90+100x30
-      - series: switchboard_store_applied_index{shard="0",instance="moved"}
+      - series: switchboard_store_applied_index{shard="0",instance="stuck"}
         values: 5x30
-      - series: switchboard_store_applied_index{shard="1",instance="moved"}
+      - series: switchboard_store_applied_index{shard="1",instance="stuck"}
         values: 0+1x30
     promql_expr_test:
       - expr: *firing
         eval_time: 30m
         exp_samples:
           - { labels: '{alertname="SwitchboardReplicaLags",instance="bad"}', value: 1 }
+          - { labels: '{alertname="SwitchboardReplicaLags",instance="stuck"}', value: 1 }
 
   - interval: 1m
     input_series:
@@ -379,3 +380,182 @@ tests:
         eval_time: 30m
         exp_samples:
           - { labels: '{alertname="SwitchboardSignalsDropped",instance="bad"}', value: 1 }
+
+  - interval: 1m
+    input_series:
+      - series: switchboard_ready{server="gateway",instance="bad"}
+        values: 1x20 0x9
+      - series: switchboard_ready{server="gateway",instance="draining"}
+        values: 1x27 0x2
+      - series: switchboard_ready{server="gateway",instance="good"}
+        values: 1x30
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="SwitchboardNotReady",instance="bad"}', value: 1 }
+
+  - interval: 1m
+    input_series:
+      - series: switchboard_ready{server="chat",instance="a"}
+        values: 1x27 0x2
+      - series: switchboard_ready{server="chat",instance="b"}
+        values: 1x27 0x2
+      - series: switchboard_ready{server="store",instance="good"}
+        values: 1x30
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="SwitchboardNoneReady"}', value: 1 }
+
+  - interval: 1m
+    input_series:
+      - series: switchboard_alarm{alarm="clock",instance="bad"}
+        values: _x26 1x4
+      - series: switchboard_alarm{alarm="chat",instance="starting"}
+        values: _x30 1
+      - series: switchboard_alarm{alarm="chat",instance="corrected"}
+        values: 1x28 stale
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="SwitchboardAlarmRaised",instance="bad"}', value: 1 }
+
+  - interval: 1m
+    input_series:
+      - series: switchboard_grpc_connections_refused_total{instance="bad"}
+        values: 0+60x30
+      - series: switchboard_grpc_calls_refused_total{instance="wrong-role"}
+        values: 0+60x30
+      - series: switchboard_grpc_calls_refused_total{instance="burst"}
+        values: 0x26 900x3
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="SwitchboardCallersRefused",instance="bad"}', value: 1 }
+          - { labels: '{alertname="SwitchboardCallersRefused",instance="wrong-role"}', value: 1 }
+
+  - interval: 1m
+    input_series:
+      - series: switchboard_spans_dropped_total{reason="collector",instance="bad"}
+        values: 0+60x30
+      - series: switchboard_spans_dropped_total{reason="rate",instance="busy"}
+        values: 0+60x30
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="SwitchboardSpansNotExported",instance="bad"}', value: 1 }
+
+  - interval: 1m
+    input_series:
+      - series: switchboard_store_leader{shard="0",instance="a"}
+        values: 1x27 0x2
+      - series: switchboard_store_leader{shard="0",instance="b"}
+        values: 0x30
+      - series: switchboard_store_leader{shard="1",instance="a"}
+        values: 1x27 0x2
+      - series: switchboard_store_leader{shard="1",instance="b"}
+        values: 0x27 1x2
+      - series: switchboard_store_leader{shard="meta",instance="a"}
+        values: 1x29 0
+      - series: switchboard_store_applied_index{shard="0",instance="a"}
+        values: 5x30
+    promql_expr_test:
+      - expr: &firing_shards group by (alertname, shard) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="SwitchboardShardWithoutLeader",shard="0"}', value: 1 }
+
+  - interval: 1m
+    input_series:
+      - series: switchboard_store_leader{shard="0",instance="upgraded"}
+        values: 0x30
+      - series: switchboard_store_applied_index{shard="0",instance="old-release"}
+        values: 5x30
+    promql_expr_test:
+      - expr: *firing_shards
+        eval_time: 30m
+        exp_samples: []
+
+  - interval: 1m
+    input_series:
+      - series: switchboard_store_term{shard="0",instance="a"}
+        values: 1+1x30
+      - series: switchboard_store_term{shard="1",instance="a"}
+        values: 50x20 56x9
+      - series: switchboard_store_term{shard="1",instance="new-replica"}
+        values: _x21 0 56x8
+    promql_expr_test:
+      - expr: *firing_shards
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="SwitchboardElectionsFrequent",shard="0"}', value: 1 }
+
+  - interval: 1m
+    input_series:
+      - series: switchboard_store_voters{shard="0",instance="a"}
+        values: 1x70
+      - series: switchboard_store_voters{shard="1",instance="a"}
+        values: 3x70
+      - series: switchboard_ready{server="store",instance="a"}
+        values: 1x70
+      - series: switchboard_ready{server="store",instance="b"}
+        values: 1x70
+      - series: switchboard_ready{server="store",instance="c"}
+        values: 1x70
+    promql_expr_test:
+      - expr: *firing_shards
+        eval_time: 70m
+        exp_samples:
+          - { labels: '{alertname="SwitchboardReplicasMissing",shard="0"}', value: 1 }
+
+  - interval: 1m
+    input_series:
+      - series: switchboard_store_voters{shard="0",instance="a"}
+        values: 1x70
+      - series: switchboard_ready{server="store",instance="a"}
+        values: 1x70
+    promql_expr_test:
+      - expr: *firing_shards
+        eval_time: 70m
+        exp_samples: []
+
+  - interval: 1m
+    input_series:
+      - series: switchboard_store_moves_stalled{instance="old-leader"}
+        values: 0x20 1x6 stale
+      - series: switchboard_store_moves_stalled{instance="new-leader"}
+        values: _x28 1x2
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="SwitchboardMoveStalled"}', value: 1 }
+
+  - interval: 1m
+    input_series:
+      - series: switchboard_store_disk_almost_full{instance="bad"}
+        values: 0x29 1
+      - series: switchboard_store_disk_almost_full{instance="good"}
+        values: 1x28 0x1
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="SwitchboardDiskReserveReached",instance="bad"}', value: 1 }
+
+  - interval: 1m
+    input_series:
+      - series: switchboard_gateway_certificate_expires_timestamp_seconds{instance="bad"}
+        values: 1123200x30
+      - series: switchboard_gateway_certificate_expires_timestamp_seconds{instance="good"}
+        values: 1296000x30
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30m
+        exp_samples:
+          - { labels: '{alertname="SwitchboardDeviceCertificateExpires",instance="bad"}', value: 1 }

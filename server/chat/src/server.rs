@@ -11,6 +11,7 @@ use switchboard_process::{
     BindError, Readiness, Shutdown, bind,
     grpc::{AcceptedCallers, GrpcOptions, GrpcServer, ReflectionError},
     http,
+    metrics::report_health,
     tls::CredentialsError,
 };
 use switchboard_sdk::{Alarms, Client, ClientOptions, Lease, Load, Registration};
@@ -99,6 +100,9 @@ pub async fn start(config: ChatConfig) -> Result<ChatServer, ChatStartError> {
     let (shutdown, stop) = (Shutdown::new(), CancellationToken::new());
     let readiness = Readiness::new();
     let http_address = http::serve(http_listener, &readiness, Default::default(), &shutdown)?;
+    let alarms = store.alarms();
+    let health = report_health("chat", readiness.clone(), move || alarms.names());
+    tokio::spawn(stop.clone().run_until_cancelled_owned(health));
     let notifier = Notifier::start(&config.push, store.clone(), &stop)?;
     let events = EventWebhook::start(&config)?;
     let gateways = store.watch_gateways(Kind::Gateway);

@@ -2,6 +2,7 @@
 
 use metrics::{Counter, Gauge, counter, describe_counter, describe_gauge, gauge};
 use switchboard_api::device::v1::redirect::Reason;
+use switchboard_process::tls::Identity;
 
 const COUNTERS: &[(&str, &str)] = &[
     ("switchboard_gateway_claims_total", "Logins, by outcome."),
@@ -102,6 +103,18 @@ impl GatewayMetrics {
             signals_rate_limited: signals("rate_limited"),
             signals_delivered: signals("delivered"),
             signals_dropped: signals("dropped"),
+        }
+    }
+
+    /// Reports when the certificate for devices expires.
+    pub(crate) fn report_expiry(identity: &Identity) {
+        describe_gauge!(
+            "switchboard_gateway_certificate_expires_timestamp_seconds",
+            "When the certificate for devices expires, in Unix seconds."
+        );
+        if let Some(expires_at) = identity.expires_at() {
+            gauge!("switchboard_gateway_certificate_expires_timestamp_seconds")
+                .set(expires_at as f64);
         }
     }
 

@@ -15,6 +15,7 @@ use switchboard_process::{
     Readiness, Shutdown, bind,
     grpc::{AcceptedCallers, GrpcOptions, GrpcServer, ReflectionError},
     http,
+    metrics::{report_at_scrapes, report_health},
 };
 use switchboard_sdk::{Client, ClientOptions, Lease, Load, Registration};
 use switchboard_transport::InboundStreams;
@@ -29,6 +30,7 @@ use crate::{
     gateway::Gateway,
     limits::{CALLER_KEEP_ALIVE, SHUTDOWN_TIMEOUT},
     login::{LoginService, accept_quic, accept_tcp},
+    metrics::GatewayMetrics,
     reachability,
     sessions::{
         delivery_service::DeliveryServer, drain_service::DrainServer, lease, reconciliation,
@@ -96,6 +98,8 @@ pub async fn start_with(
     let readiness = Readiness::new();
     let http_address = http::serve(http_listener, &readiness, Default::default(), &shutdown)?;
     addresses.push(("gateway-http", http_address));
+    let alarms = client.alarms();
+    spawn_until(&stop, report_health("gateway", readiness.clone(), move || alarms.names()));
 
     let connections = Arc::new(ConnectionTable::default());
     let counted = connections.clone();
@@ -147,7 +151,8 @@ fn accept_devices(gateway: &Arc<Gateway>, listeners: Listeners, stop: &Cancellat
     }
     if let Some(identity) = listeners.identity {
         let interval = Duration::from_millis(gateway.config.tls_reload_ms);
-        spawn_until(stop, identity.reload_on_change(interval));
+        spawn_until(stop, identity.clone().reload_on_change(interval));
+        spawn_until(stop, report_at_scrapes(move || GatewayMetrics::report_expiry(&identity)));
     }
 }
 

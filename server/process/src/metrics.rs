@@ -4,10 +4,13 @@
 //! process, `/metrics` of each server shows the metrics of all servers.
 
 mod process_metrics;
+mod source;
 
 use std::sync::OnceLock;
 
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+
+pub use self::source::{report_at_scrapes, report_health};
 
 /// Buckets of histograms whose name ends in `_seconds`: 50 µs to 10 s.
 const SECONDS_BUCKETS: &[f64] = &[
@@ -50,7 +53,9 @@ fn builder() -> PrometheusBuilder {
 pub fn render() -> String {
     let recorder = recorder();
     process_metrics::update();
-    recorder.render() + &process_metrics::render_cpu_seconds().unwrap_or_default()
+    recorder.render()
+        + &source::render()
+        + &process_metrics::render_cpu_seconds().unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -163,6 +163,7 @@ pub async fn start_with(
     let store = Arc::new(build_store_node(config, environment.clock, node, peers));
     spawn_background_tasks(&store);
     let readiness = Readiness::new();
+    store.shutdown.spawn(metrics::run(store.clone(), readiness.clone()));
     let pages =
         status_pages(store.clone()).merge(http_api::router(store.clone())).merge(environment.pages);
     let http_address = http::serve(http_listener, &readiness, pages, &store.shutdown)
@@ -209,7 +210,6 @@ fn spawn_background_tasks(store: &Arc<StoreNode>) {
     shutdown.spawn(shard_rules::run(store.clone()));
     shutdown.spawn(sweep::run(store.clone()));
     shutdown.spawn(revoked_sessions::run(store.clone()));
-    shutdown.spawn(metrics::run(store.clone()));
     shutdown.spawn(store.clone().poll_leaders());
     shutdown.spawn(store.clone().publish_shard_map());
     shutdown.spawn(store.clone().follow_membership());

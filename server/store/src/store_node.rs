@@ -69,6 +69,12 @@ impl StoreNode {
         self.raft_node.shard_table().iter().flatten().cloned().collect()
     }
 
+    /// Whether this replica believes that it leads, but has had no contact with a majority lately.
+    pub(crate) fn has_lost_majority(&self, group: &Group) -> bool {
+        let is_stale = |ms: u64| u128::from(ms) > crate::limits::LEADERLESS_MAX.as_millis();
+        !self.peers.is_alone() && group.is_leader() && group.staleness().ms.is_none_or(is_stale)
+    }
+
     /// Proposes a command to the meta group and returns its reply.
     pub(crate) async fn propose_meta(&self, command: Command) -> Result<Reply, Status> {
         propose(self.raft_node.meta(), command).await

@@ -17,6 +17,7 @@ use rustls::{
 use switchboard_transport::{CertificateFileError, read_key_pair};
 use tracing::{info, warn};
 
+use super::ProcessCertificate;
 use crate::FileChanges;
 
 /// The number of session tickets that a client gets after a handshake. A client resumes its session
@@ -50,6 +51,13 @@ impl Identity {
         let loaded = Arc::new(read_key_pair(&self.certificate, &self.key)?);
         *self.current.write() = loaded;
         Ok(())
+    }
+
+    /// When the current certificate expires, in Unix seconds. `None` if it cannot be parsed.
+    #[must_use]
+    pub fn expires_at(&self) -> Option<i64> {
+        let current = self.current.read().clone();
+        Some(ProcessCertificate::read(current.cert.first()?)?.expires_at)
     }
 
     /// Builds a rustls server configuration that uses this identity. `alpn` lists the application

@@ -43,19 +43,25 @@ impl StoreNode {
             uptime_ms: u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX),
             log_segments: log.segments as u64,
             log_bytes: log.bytes_total,
-            disk_almost_full: self.raft_node.log().space().level != SpaceLevel::Ample,
+            disk_almost_full: self.is_disk_almost_full(),
             nodes: self.raft_node.meta().shard().meta(node_infos),
             shards,
             format_oldest: formats.oldest,
             format_newest: formats.newest,
             format_active: self.active_format(),
             meta_leader_node_id: self.raft_node.meta().leader().unwrap_or(0),
-            alarms: self.alarms(),
+            alarms: self.alarms().into_iter().map(|(_, text)| text).collect(),
         }
     }
 
-    /// Returns the problems on this node that need an operator's attention.
-    fn alarms(&self) -> Vec<String> {
+    /// Whether the disk has only its reserve left, or less.
+    pub(crate) fn is_disk_almost_full(&self) -> bool {
+        self.raft_node.log().space().level != SpaceLevel::Ample
+    }
+
+    /// Returns the problems on this node that need an operator's attention, each with a name and a
+    /// text.
+    pub(crate) fn alarms(&self) -> Vec<(&'static str, String)> {
         let mut alarms = self.peers.alarms();
         let own = self
             .raft_node
@@ -66,17 +72,16 @@ impl StoreNode {
             address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified())
         };
         if let Some(address) = own.map(|own| own.address).filter(is_unspecified) {
-            alarms.push(format!(
+            let text = format!(
                 "other machines cannot connect to {address}, which this node advertises: set \
                  `advertise` to an address that they reach"
-            ));
+            );
+            alarms.push(("advertise", text));
         }
         if self.raft_node.meta().status().clock_leaping {
-            alarms.push(
-                "the clock of this machine differs from those of most nodes, or was set ahead: \
-                 synchronise all of them with a time server"
-                    .to_owned(),
-            );
+            let text = "the clock of this machine differs from those of most nodes, or was set \
+                        ahead: synchronise all of them with a time server";
+            alarms.push(("clock", text.to_owned()));
         }
         alarms
     }

@@ -37,13 +37,18 @@ impl PeerNodes {
     }
 
     /// The problems between this node and other nodes that an operator has to correct: nodes that
-    /// refuse this node or cannot reach it.
-    pub(crate) fn alarms(&self) -> Vec<String> {
-        let unreached =
-            self.is_unreachable.load(Ordering::Relaxed).then(|| self.unreachable_alarm());
+    /// refuse this node or cannot reach it. Each has a name and a text.
+    pub(crate) fn alarms(&self) -> Vec<(&'static str, String)> {
+        let unreached = self
+            .is_unreachable
+            .load(Ordering::Relaxed)
+            .then(|| ("advertise", self.unreachable_alarm()));
         let table = self.table.read();
         let refusals = table.links.iter().filter_map(|(node, links)| {
-            Some(format!("node {node} refuses this node: {}", links.entries.refusal()?))
+            Some((
+                "refused",
+                format!("node {node} refuses this node: {}", links.entries.refusal()?),
+            ))
         });
         refusals.chain(unreached).collect()
     }

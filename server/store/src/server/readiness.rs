@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use switchboard_process::Readiness;
-use switchboard_raft::Group;
 use tokio::time::{Instant, sleep};
 
 use crate::{limits, store_node::StoreNode};
@@ -22,7 +21,7 @@ pub(super) async fn update(store: Arc<StoreNode>, readiness: Readiness) {
         wait(&store).await;
         let mut led_at = Instant::now();
         loop {
-            if is_every_group_led(&store) {
+            if is_every_group_led(&store) && reaches_every_leader(&store) {
                 led_at = Instant::now();
             }
             readiness.set(led_at.elapsed() < limits::LEADERLESS_MAX);
@@ -37,11 +36,13 @@ fn is_every_group_led(store: &StoreNode) -> bool {
     let is_led = |shard| store.leader_of(shard).is_some();
     count > 0
         && (0..count).all(is_led)
-        && store.raft_node.groups().iter().all(|group| !has_lost_majority(store, group))
+        && store.raft_node.groups().iter().all(|group| !store.has_lost_majority(group))
 }
 
-/// Whether this replica believes that it leads, but has had no contact with a majority lately.
-fn has_lost_majority(store: &StoreNode, group: &Group) -> bool {
-    let is_stale = |ms: u64| u128::from(ms) > limits::LEADERLESS_MAX.as_millis();
-    !store.peers.is_alone() && group.is_leader() && group.staleness().ms.is_none_or(is_stale)
+/// Whether this node leads each shard or is connected to its leader. Without a majority there is no
+/// election, so a follower keeps naming a leader that is gone.
+fn reaches_every_leader(store: &StoreNode) -> bool {
+    let count = u32::try_from(store.raft_node.shard_table().len()).unwrap_or(0);
+    let is_reached = |node| node == store.raft_node.node_id() || store.peers.is_connected(node);
+    (0..count).all(|shard| store.leader_of(shard).is_some_and(is_reached))
 }

@@ -1,20 +1,12 @@
 //! Tests the pages of the web chat. `scripts/web-chat` tests it in a browser.
 
 use std::collections::BTreeSet;
-use std::io::{Read, Write};
-use std::net::TcpStream;
 
 use crate::dev::{DevServer, parse_json};
 
 /// Sends a GET request and returns the response's head and body.
 fn get(dev: &DevServer, path: &str) -> (String, String) {
-    let mut stream = TcpStream::connect(dev.address("store-http")).unwrap();
-    write!(stream, "GET {path} HTTP/1.0\r\n\r\n").unwrap();
-    let mut response = Vec::new();
-    stream.read_to_end(&mut response).unwrap();
-    let response = String::from_utf8_lossy(&response);
-    let (head, body) = response.split_once("\r\n\r\n").unwrap();
-    (head.to_lowercase(), body.to_owned())
+    crate::support::http_get(dev.address("store-http"), path)
 }
 
 /// The files that a page or a module loads.

@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use switchboard_loadgen::process::free_addresses;
 
 use super::network::{Namespace, TestNetwork};
-use super::{TestProcess, command, run_successfully};
+use super::{TestProcess, command, http_get, run_successfully};
 
 /// Maximum number of attempts to start a server. An attempt fails if another process takes one of
 /// its ports first.
@@ -70,6 +70,11 @@ impl TestServer {
     pub(crate) fn arg(&self, flag: &str) -> String {
         let index = self.args.iter().position(|arg| arg == flag).expect("the flag was passed");
         self.args[index + 1].clone()
+    }
+
+    /// The text of its `/metrics`.
+    pub(crate) fn metrics(&self) -> String {
+        http_get(self.arg("--http"), "/metrics").1
     }
 
     /// Sends SIGKILL.

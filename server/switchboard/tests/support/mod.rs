@@ -10,7 +10,7 @@ pub(crate) mod network;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{Read, Write};
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Output, Stdio};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -213,6 +213,17 @@ pub(crate) fn wait_until(condition: &str, mut is_met: impl FnMut() -> bool) {
         assert!(Instant::now() < deadline, "not within {TIMEOUT:?}: {condition}");
         std::thread::sleep(Duration::from_millis(100));
     }
+}
+
+/// Returns the head, in lower case, and the body of the response to an HTTP request.
+pub(crate) fn http_get(address: impl ToSocketAddrs, path: &str) -> (String, String) {
+    let mut stream = TcpStream::connect(address).expect("the server listens");
+    write!(stream, "GET {path} HTTP/1.0\r\n\r\n").expect("the server reads");
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).expect("the server answers");
+    let response = text(&response);
+    let (head, body) = response.split_once("\r\n\r\n").expect("a response has a head");
+    (head.to_lowercase(), body.to_owned())
 }
 
 /// Returns the arguments that run `switchboard dev` on free ports.

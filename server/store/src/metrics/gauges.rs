@@ -1,0 +1,105 @@
+//! The metrics that are read from the state of the node at each scrape.
+
+use std::time::Duration;
+
+use metrics::{counter, describe_counter, describe_gauge, gauge};
+use switchboard_raft::Group;
+
+use crate::store_node::StoreNode;
+
+const GAUGES: &[(&str, &str)] = &[
+    ("switchboard_store_sessions", "Sessions in a shard, including those of ended gateways."),
+    ("switchboard_store_mailbox_messages", "Messages in the mailboxes of a shard."),
+    ("switchboard_store_mailbox_bytes", "Bytes of message bodies in the mailboxes of a shard."),
+    ("switchboard_store_dedup_ids", "Message ids kept by a shard to detect duplicates."),
+    (
+        "switchboard_store_dedup_horizon_seconds",
+        "How far back a shard detects duplicate message ids.",
+    ),
+    ("switchboard_store_log_retained_bytes", "Bytes of log that a shard still needs."),
+    (
+        "switchboard_store_clock_alarms",
+        "Jumps of the clock that a shard has kept out of its log time.",
+    ),
+    (
+        "switchboard_store_applied_index",
+        "Log index of the last entry of a shard applied on this node.",
+    ),
+    (
+        "switchboard_store_checkpoint_index",
+        "Log index of the latest checkpoint of a shard on this node.",
+    ),
+    ("switchboard_store_revocations", "Revoked logins that a shard remembers."),
+    ("switchboard_store_processes", "Live gateway and chat processes."),
+    (
+        "switchboard_store_leader",
+        "1 if this node leads a shard or the meta group and reaches a majority, otherwise 0.",
+    ),
+    ("switchboard_store_term", "Term of a shard, which rises with each election."),
+    ("switchboard_store_voters", "Replicas of a shard that vote."),
+    ("switchboard_store_disk_almost_full", "1 while the disk has only its reserve left."),
+    (
+        "switchboard_store_moves",
+        "Unfinished moves. Only the leader of the meta group reports them.",
+    ),
+    (
+        "switchboard_store_moves_stalled",
+        "Stalled moves, as the leader of the meta group sees them.",
+    ),
+];
+
+pub(super) fn report(store: &StoreNode) {
+    GAUGES.iter().for_each(|(name, text)| describe_gauge!(*name, *text));
+    describe_counter!(
+        "switchboard_store_expired_total",
+        "Messages and receipts of a shard that expired before a device acknowledged them."
+    );
+    gauge!("switchboard_store_disk_almost_full").set(u8::from(store.is_disk_almost_full()));
+    let set_leader = |shard: String, is_leader: bool| {
+        gauge!("switchboard_store_leader", "shard" => shard).set(u8::from(is_leader));
+    };
+    let leads = |group: &Group| group.is_leader() && !store.has_lost_majority(group);
+    let shards = store.raft_node.shard_table();
+    // Shards without a replica here are reported too, because all their replicas may be down.
+    for (shard, replica) in shards.iter().enumerate() {
+        set_leader(shard.to_string(), replica.as_deref().is_some_and(leads));
+        if let Some(replica) = replica {
+            report_replica(&shard.to_string(), replica);
+        }
+    }
+    let leads_meta = leads(store.raft_node.meta());
+    if !shards.is_empty() {
+        set_leader("meta".to_owned(), leads_meta);
+    }
+    store.raft_node.meta().shard().meta(|meta| {
+        let live = meta.gateways().filter(|process| process.live).count();
+        gauge!("switchboard_store_processes").set(live as f64);
+        if leads_meta {
+            let moves = || meta.placement().moves();
+            let stalled = moves().filter(|moving| !moving.stalled.is_empty()).count();
+            gauge!("switchboard_store_moves").set(moves().count() as f64);
+            gauge!("switchboard_store_moves_stalled").set(stalled as f64);
+        }
+    });
+}
+
+fn report_replica(shard: &str, group: &Group) {
+    let (raft, state) = (group.status(), group.shard().stats());
+    let gauge = |name: &'static str| gauge!(name, "shard" => shard.to_owned());
+    let set = |name: &'static str, value: u64| gauge(name).set(value as f64);
+    set("switchboard_store_sessions", state.sessions);
+    set("switchboard_store_mailbox_messages", state.messages);
+    set("switchboard_store_mailbox_bytes", state.message_bytes);
+    counter!("switchboard_store_expired_total", "shard" => shard.to_owned())
+        .absolute(group.shard().expired_messages());
+    set("switchboard_store_dedup_ids", state.dedup_ids);
+    set("switchboard_store_revocations", group.shard().revocation_count() as u64);
+    let horizon = Duration::from_millis(state.dedup_horizon_ms);
+    gauge("switchboard_store_dedup_horizon_seconds").set(horizon.as_secs_f64());
+    set("switchboard_store_log_retained_bytes", raft.log_bytes);
+    set("switchboard_store_clock_alarms", raft.clock_alarms);
+    set("switchboard_store_applied_index", raft.applied.map_or(0, |id| id.index));
+    set("switchboard_store_checkpoint_index", raft.checkpoint.map_or(0, |id| id.index));
+    set("switchboard_store_term", raft.term);
+    set("switchboard_store_voters", raft.voters.len() as u64);
+}
