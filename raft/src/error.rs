@@ -137,6 +137,12 @@ pub enum NodeOpenError {
         /// What is wrong with its value.
         reason: String,
     },
+    /// A restore into the data directory is running or was interrupted.
+    #[error(
+        "the restore of a backup into the data directory is not finished: wait for it, or empty \
+         the directory and restore again"
+    )]
+    RestoreUnfinished,
     /// The log could not be opened: another process uses it, or it is damaged.
     #[error(transparent)]
     Log(#[from] LogOpenError),

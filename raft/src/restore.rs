@@ -1,7 +1,7 @@
 //! Verifies a backup, and restores a backup into a new data directory that no node uses yet.
 //!
 //! ```text
-//!  backup ─ group by group ─▶ Shard::restore in DIR.restoring ─▶ sync ─▶ rename to DIR
+//!  backup ─ group by group ─▶ Shard::restore in DIR ─▶ sync ─▶ remove DIR/restoring
 //!           (checksummed)      + a vote for the term of its last entry
 //! ```
 //! Each restored group has one voter, which is the node that will be started on the directory. The
@@ -9,11 +9,13 @@
 //! from the backup: each group gets a stored vote for the term of its last entry, so that no later
 //! entry has a lower term.
 //!
-//! The directory gets its final name when everything is durable, so a node never starts on an
-//! incomplete directory.
+//! A marker file is in the directory until everything is durable, and no node starts while it is
+//! there. The directory itself is never replaced: it may be a mount point, and keeps its owner.
 
 use std::collections::BTreeSet;
+use std::fs::DirEntry;
 use std::io::{self, Read};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -28,6 +30,9 @@ use switchboard_engine::{
 use crate::NodeId;
 use crate::openraft::codec::{encode_membership, encode_vote};
 use crate::openraft::types::RaftVote;
+
+/// The empty file that marks a directory as incomplete.
+const MARKER_FILE: &str = "restoring";
 
 /// Why a backup is invalid.
 #[derive(Debug, thiserror::Error)]
@@ -52,17 +57,17 @@ pub enum VerifyError {
     },
 }
 
-/// Why a backup was not restored. The data directory was not created.
+/// Why a backup was not restored. No node starts on what was written.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum RestoreError {
     /// The data directory contains files.
-    #[error("{} is not empty: restore the backup into a new directory", path.display())]
+    #[error("{} is not empty: restore the backup into a new or empty directory", path.display())]
     NotEmpty {
         /// The directory.
         path: PathBuf,
     },
-    /// The directory cannot be created, read, synced or renamed.
+    /// The directory cannot be created, read or synced.
     #[error("{}: {source}", path.display())]
     Directory {
         /// The directory.
@@ -165,52 +170,48 @@ pub fn restore(
     let (_, groups) = verify(&mut open().map_err(|e| at(dir, e))?, &mut on_progress)?;
     let highest = groups.iter().map(|group| group.part.generation).max().unwrap_or(0);
     let generation = options.generation.unwrap_or_else(|| highest.saturating_add(1));
-    let staging_dir = staging_dir(dir);
-    match std::fs::remove_dir_all(&staging_dir) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(at(&staging_dir, error));
-        }
-        _ => {}
-    }
-    std::fs::create_dir_all(&staging_dir).map_err(|error| at(&staging_dir, error))?;
     let mut cluster_id = [0; 16];
-    RealFiles.fill_random(&mut cluster_id).map_err(|error| at(&staging_dir, error))?;
+    RealFiles.fill_random(&mut cluster_id).map_err(|error| at(dir, error))?;
     let identity = ClusterIdentity { node_id: options.node_id, generation, cluster_id };
     let mut input = open().map_err(|error| at(dir, error))?;
-    let restored = restore_groups(&identity, &mut input, &staging_dir, &mut on_progress);
-    let manifest = restored.inspect_err(|_| {
-        // An incomplete directory is useless. If the removal fails, the next attempt removes it.
-        let _ = std::fs::remove_dir_all(&staging_dir);
-    })?;
-    rename_durably(&staging_dir, dir).map_err(|error| at(dir, error))?;
+    // A node may have been started on the directory while the backup was verified.
+    check_empty(dir)?;
+    create_marker(dir).map_err(|error| at(dir, error))?;
+    let manifest = restore_groups(&identity, &mut input, dir, &mut on_progress)?;
+    remove_marker(dir).map_err(|error| at(dir, error))?;
     Ok(RestoredCluster { manifest, cluster_id, generation, groups })
 }
 
+/// Whether a restore into `dir` is running or was interrupted.
+pub(crate) fn is_restore_unfinished(dir: &Path) -> bool {
+    dir.join(MARKER_FILE).exists()
+}
+
 fn check_empty(dir: &Path) -> Result<(), RestoreError> {
-    match std::fs::read_dir(dir) {
-        Ok(mut entries) => match entries.next() {
-            None => Ok(()),
-            Some(_) => Err(RestoreError::NotEmpty { path: dir.to_owned() }),
-        },
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(source) => Err(RestoreError::Directory { path: dir.to_owned(), source }),
+    // A new file system has `lost+found`.
+    let is_ignored =
+        |entry: io::Result<DirEntry>| entry.is_ok_and(|it| it.file_name() == "lost+found");
+    match std::fs::read_dir(dir).map(|mut entries| entries.all(is_ignored)) {
+        Ok(false) => Err(RestoreError::NotEmpty { path: dir.to_owned() }),
+        Err(source) if source.kind() != io::ErrorKind::NotFound => {
+            Err(RestoreError::Directory { path: dir.to_owned(), source })
+        }
+        _ => Ok(()),
     }
 }
 
-/// Returns the temporary path that is used until the restore into `dir` is complete.
-fn staging_dir(dir: &Path) -> PathBuf {
-    let mut name = dir.file_name().unwrap_or_default().to_owned();
-    name.push(".restoring");
-    dir.with_file_name(name)
+/// Creates the marker durably. A missing directory is created for its owner only.
+fn create_marker(dir: &Path) -> io::Result<()> {
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+    std::fs::File::create_new(dir.join(MARKER_FILE))?;
+    RealFiles.sync_dir(dir)?;
+    RealFiles.sync_dir(&dir.join(".."))
 }
 
-fn rename_durably(from: &Path, to: &Path) -> io::Result<()> {
-    std::fs::File::open(from)?.sync_all()?;
-    std::fs::rename(from, to)?;
-    match to.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-        Some(parent) => std::fs::File::open(parent)?.sync_all(),
-        None => std::fs::File::open(".")?.sync_all(),
-    }
+fn remove_marker(dir: &Path) -> io::Result<()> {
+    RealFiles.sync_dir(dir)?;
+    RealFiles.remove(&dir.join(MARKER_FILE))?;
+    RealFiles.sync_dir(dir)
 }
 
 /// The properties in which the restored cluster differs from the cluster that was backed up.

@@ -25,6 +25,7 @@ use crate::node::options::NodeOptions;
 use crate::openraft::snapshot::SnapshotDir;
 use crate::propose::admission::DiskAdmission;
 use crate::replicas::{disk_replacement, leadership, placement};
+use crate::restore::is_restore_unfinished;
 use crate::time::clocks::ClusterClocks;
 
 impl Node {
@@ -33,6 +34,9 @@ impl Node {
     /// Log and checkpoints are read on threads that may block.
     pub async fn open(options: NodeOptions) -> Result<Self, NodeOpenError> {
         options.check()?;
+        if is_restore_unfinished(&options.data_dir) {
+            return Err(NodeOpenError::RestoreUnfinished);
+        }
         let (log, snapshots) = open_files(&options).await?;
         let clocks = Arc::new(ClusterClocks::new(options.clock.clone()));
         let admission = Arc::new(DiskAdmission::default());

@@ -32,6 +32,8 @@ pub const HTTP2_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 pub const READY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// How often a node that was ready checks whether every shard still has a leader.
 pub const READINESS_INTERVAL: Duration = Duration::from_millis(250);
+/// A plan adds replicas to a shard until it has this many.
+pub const REPLICAS_PER_SHARD: usize = 3;
 /// A node stops being ready once a shard has had no leader for this long. An election takes less
 /// time.
 pub const LEADERLESS_MAX: Duration = Duration::from_secs(3);
@@ -41,8 +43,6 @@ pub const LOG_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a stopped node checks whether its data directory is released.
 pub const RELEASE_CHECK_INTERVAL: Duration = Duration::from_millis(2);
-/// How often gauges are updated.
-pub const GAUGE_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a leader compares the limits of its shards with its configuration.
 pub const RULES_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

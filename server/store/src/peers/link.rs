@@ -18,7 +18,7 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, transport::Channel};
 
-use super::queue::PeerCallQueue;
+use super::{handshake::HandshakeError, queue::PeerCallQueue};
 use crate::limits;
 
 /// The address of a peer, and the hello that begins each stream to it.
@@ -131,7 +131,12 @@ async fn keep_connected(
             let last = refusal.lock().replace(end.message().to_owned());
             if last.as_deref() != Some(end.message()) {
                 let (address, reason) = (&target.address, end.message());
-                tracing::error!(address, reason, "another node refuses this one");
+                if reason == HandshakeError::NoCluster.to_string() {
+                    // This is normal for a moment, while a node is being added.
+                    tracing::info!(address, "another node has not joined the cluster yet");
+                } else {
+                    tracing::error!(address, reason, "another node refuses this one");
+                }
             }
         }
         tracing::debug!(address = target.address, %end, "peer link ended");

@@ -10,6 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use switchboard_engine::{MetaState, NodeInfo, NodeState, ReplicaMove};
 use switchboard_raft::NodeId;
 
+use crate::limits::REPLICAS_PER_SHARD;
+
 /// A node that can have replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PlacementNode {
@@ -65,6 +67,23 @@ pub(super) fn plan(nodes: &[PlacementNode], shards: &[PlacementShard]) -> Vec<Re
     layout.move_from_draining_nodes();
     layout.spread_over_zones();
     layout.balance_counts();
+    layout.moves
+}
+
+/// Plans a further replica for each shard that has too few, as after a restore. Plans nothing if
+/// the cluster has too few nodes for all replicas.
+pub(super) fn plan_missing_replicas(
+    nodes: &[PlacementNode],
+    shards: &[PlacementShard],
+) -> Vec<ReplicaMove> {
+    let mut layout = ReplicaLayout::new(nodes, shards);
+    if nodes.iter().filter(|node| node.keeps_replicas).count() >= REPLICAS_PER_SHARD {
+        for shard in layout.movable_shards() {
+            if layout.replicas.get(&shard).map_or(0, Vec::len) < REPLICAS_PER_SHARD {
+                layout.move_to_best_node(shard, 0);
+            }
+        }
+    }
     layout.moves
 }
 
@@ -172,13 +191,19 @@ impl ReplicaLayout {
         for shard in self.movable_shards() {
             let mut replicas = self.replicas.get(&shard).into_iter().flatten().copied();
             let Some(from) = replicas.find(|node| !self.keeps_replicas(*node)) else { continue };
-            let best = self.targets(shard).into_iter().max_by_key(|to| {
-                let emptiest = std::cmp::Reverse((self.replica_count(*to), *to));
-                (self.zone_count_after(shard, from, *to), emptiest)
-            });
-            if let Some(to) = best {
-                self.add_move(shard, from, to);
-            }
+            self.move_to_best_node(shard, from);
+        }
+    }
+
+    /// Plans a move to the emptiest of the nodes that give the shard most zones, if there is one.
+    /// With `from` 0, the shard gets an additional replica.
+    fn move_to_best_node(&mut self, shard: u32, from: NodeId) {
+        let best = self.targets(shard).into_iter().max_by_key(|to| {
+            let emptiest = std::cmp::Reverse((self.replica_count(*to), *to));
+            (self.zone_count_after(shard, from, *to), emptiest)
+        });
+        if let Some(to) = best {
+            self.add_move(shard, from, to);
         }
     }
 

@@ -15,17 +15,18 @@ use crate::{
 };
 
 impl StoreNode {
-    /// Plans the moves that would balance the cluster. Catches up with the meta group first: a plan
-    /// for an older placement would be refused, or would lack moves.
+    /// Plans the moves that would add missing replicas, or else balance the cluster. Catches up with
+    /// the meta group first: a plan for an older placement would be refused, or would lack moves.
     pub(crate) async fn plan_rebalance(&self) -> Result<v1::PlanRebalanceResponse, Status> {
         self.wait_for_read_point(self.raft_node.meta()).await?;
         let without_room = self.find_nodes_without_room().await;
         Ok(self.raft_node.meta().shard().meta(|meta| {
             let (nodes, shards) = planner::collect_input(meta, &without_room);
-            let moves = planner::plan(&nodes, &shards).into_iter();
+            let missing = planner::plan_missing_replicas(&nodes, &shards);
+            let moves = if missing.is_empty() { planner::plan(&nodes, &shards) } else { missing };
             v1::PlanRebalanceResponse {
                 placement_version: meta.placement().version(),
-                moves: moves.map(convert::replica_move_message).collect(),
+                moves: moves.into_iter().map(convert::replica_move_message).collect(),
             }
         }))
     }

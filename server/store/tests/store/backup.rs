@@ -1,6 +1,7 @@
 //! Backups under load, restores into a new cluster, and verification.
 
 use std::io::Read;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,7 +11,7 @@ use switchboard_engine::LogId;
 use switchboard_engine::backup::{BackupWriter, Manifest, Part};
 use switchboard_store::{RestoreError, RestoreOptions, restore, verify};
 
-use crate::harness::{TestStore, assert_status, device, message, start};
+use crate::harness::{TestStore, assert_status, config, device, message, start};
 
 const USERS: u64 = 40;
 
@@ -143,6 +144,35 @@ async fn a_damaged_backup_is_refused_and_creates_no_directory() {
     let flipped = restore_into(&flipped, &data).unwrap_err().to_string();
     assert!(flipped.contains("at byte"), "{flipped}");
     assert!(!data.exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restore_keeps_its_directory_and_no_node_starts_on_an_unfinished_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = start(&dir.path().join("old")).await;
+    store.enqueue(message("alice", "bob", 1, b"hello")).await;
+    let bytes = back_up(&mut store).await;
+    store.server.shutdown().await;
+
+    // Like the mount point of a new file system, which cannot be replaced.
+    let volume = dir.path().join("volume");
+    std::fs::create_dir_all(volume.join("lost+found")).unwrap();
+    let inode = volume.metadata().unwrap().ino();
+    restore_into(&bytes, &volume).expect("restored");
+    assert_eq!(volume.metadata().unwrap().ino(), inode);
+    let mut store = start(&volume).await;
+    assert_eq!(store.fetch(device("bob", 1)).await.messages.len(), 1);
+    store.server.shutdown().await;
+
+    // The backup is whole when it is verified, and cut off when it is restored.
+    let data = dir.path().join("unfinished");
+    let options = RestoreOptions { data_dir: data.clone(), node_id: 1, generation: None };
+    let mut readings = vec![bytes[..bytes.len() / 2].to_vec(), bytes];
+    let open = || Ok(Box::new(std::io::Cursor::new(readings.pop().unwrap())) as Box<dyn Read>);
+    restore(open, &options, |_| {}).unwrap_err();
+    assert_eq!(data.metadata().unwrap().mode() & 0o077, 0, "only the owner reads messages");
+    let refused = switchboard_store::start(config(&data)).await.unwrap_err();
+    assert!(format!("{refused:?}").contains("RestoreUnfinished"), "{refused:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -97,14 +97,16 @@ struct WrittenCertificate {
 
 impl CertCommand {
     pub(crate) fn run(self, output: OutputFormat) -> Result<(), CommandError> {
-        let written = match self {
-            CertCommand::Init(init) => init.run(),
-            CertCommand::Issue(issue) => issue.run(),
+        let (written, help) = match self {
+            CertCommand::Init(init) => {
+                (init.run(), "use this CA with `cert issue`, or create another one with --dir")
+            }
+            CertCommand::Issue(issue) => {
+                (issue.run(), "`cert issue --replace` renews a certificate")
+            }
         };
         let written = written.map_err(|error| match error {
-            CertificateError::Exists { .. } => {
-                CommandError::new(error).with_help("`cert issue --replace` renews a certificate")
-            }
+            CertificateError::Exists { .. } => CommandError::new(error).with_help(help),
             _ => CommandError::new(error),
         })?;
         let row = row![
@@ -133,8 +135,8 @@ impl InitAuthority {
 
 impl IssueCertificate {
     fn run(self) -> Result<WrittenCertificate, CertificateError> {
-        // A gateway may also present this certificate to devices. There is no expiry warning for
-        // device-facing certificates, so gateway certificates are valid for longer.
+        // A gateway may also present this certificate to devices. The log does not warn before a
+        // certificate for devices expires, so gateway certificates are valid for longer.
         let days_default = if self.role == [CertificateRole::Gateway] { 365 } else { 90 };
         let request = CertificateRequest {
             name: self.name,

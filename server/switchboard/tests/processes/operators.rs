@@ -104,7 +104,11 @@ fn processes_with_certificates_serve_devices_and_log_nothing_secret() {
     );
     let admin = flags("admin");
     let admin: Vec<&str> = admin.iter().map(String::as_str).collect();
-    let mut stores = init_cluster(start_stores(&settings, dir.path()), 2, &admin);
+    let stores = start_stores(&settings, dir.path());
+    let first = stores[0].arg("--listen");
+    let refused = run(["cluster", "init", "--store", &first, "--peers", &format!("1={first}")]);
+    assert!(text(&refused.stderr).contains("--cluster-cert"), "{refused:?}");
+    let mut stores = init_cluster(stores, 2, &admin);
     let all = store_addresses(&stores);
 
     let start = |kind: &str, name: &str, more: &[&str]| {

@@ -120,6 +120,10 @@ fn a_cluster_grows_by_a_plan_and_shrinks_by_a_drain() {
     for shard in 0..SHARDS as usize {
         cluster.wait_for_replicas(shard, [2, 3, 4]);
     }
+    assert!(cluster.stores[1].metrics().contains("switchboard_store_applied_index{"));
+    support::wait_until("replicas that have moved away have no metrics", || {
+        !cluster.stores[0].metrics().contains("switchboard_store_applied_index{")
+    });
     cluster.run_json(&["node", "remove", "1"]);
     assert!(cluster.stores[0].process.terminate().success(), "it stops cleanly");
     cluster.addresses = store_addresses(&cluster.stores[1..]);
@@ -133,6 +137,28 @@ fn a_cluster_grows_by_a_plan_and_shrinks_by_a_drain() {
         let args = [&check[..], &["--store", &cluster.addresses]].concat();
         support::wait_until("the cluster is healthy", || run(&args).status.success());
     }
+}
+
+#[test]
+fn two_plans_turn_one_node_into_three_replicas() {
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("store-1").display().to_string();
+    let args = ["--single", "--shards", "1", "--data", &data];
+    let mut store = TestServer::start("store", &args, &["--listen", "--http"]);
+    store.process.wait_ready();
+    let mut cluster = ChangingCluster { addresses: store.arg("--listen"), stores: vec![store] };
+    cluster.add_node(dir.path(), 2);
+    cluster.add_node(dir.path(), 3);
+    let plan = dir.path().join("plan.json");
+    let plan = plan.to_str().unwrap();
+    for _ in 0..2 {
+        // A node that is slow to answer gets no replica.
+        support::wait_until("a plan adds a replica", || {
+            cluster.run_json(&["shard", "plan", "--output-file", plan])["moves"][0]["from"] == 0
+        });
+        cluster.run_json_lines(&["shard", "apply", plan]);
+    }
+    cluster.wait_for_replicas(0, [1, 2, 3]);
 }
 
 #[test]
@@ -155,12 +181,40 @@ fn a_move_survives_its_command_and_can_be_aborted() {
         &["shard", "move", "0", "--from", "2", "--to", "4"],
         &["MOVE_UNDER_WAY", "shard list"],
     );
+    support::wait_until("a metric shows the stalled move", || {
+        let is_stalled = |store: &TestServer| store.metrics().contains("store_moves_stalled 1\n");
+        cluster.stores[..3].iter().any(is_stalled)
+    });
     let aborted = cluster.run_json(&["shard", "abort"]);
     assert_eq!(aborted[0]["aborted"], true, "{aborted}");
     support::wait_until("the move is undone", || {
         cluster.run_json(&["shard", "list"])[0]["move"].is_null()
     });
     cluster.wait_for_replicas(0, [1, 2, 3]);
+}
+
+#[test]
+fn a_node_without_a_majority_is_not_ready_and_leads_no_shard() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut stores = start_cluster(dir.path(), 1);
+    let leads = |store: &TestServer, shard: &str| {
+        store.metrics().contains(&format!("switchboard_store_leader{{shard=\"{shard}\"}} 1\n"))
+    };
+    for survivor_leads in [true, false] {
+        let mut survivor = None;
+        support::wait_until("the shard has a leader", || {
+            let leader = stores.iter().position(|store| leads(store, "0"));
+            survivor = leader.map(|leader| (leader + usize::from(!survivor_leads)) % stores.len());
+            survivor.is_some()
+        });
+        stores.swap(0, survivor.unwrap());
+        stores[1..].iter_mut().for_each(TestServer::kill);
+        support::wait_until("the metrics show the loss of the majority", || {
+            let is_ready = !stores[0].metrics().contains("switchboard_ready{server=\"store\"} 0\n");
+            !is_ready && !leads(&stores[0], "0") && !leads(&stores[0], "meta")
+        });
+        stores[1..].iter_mut().for_each(TestServer::restart);
+    }
 }
 
 #[test]

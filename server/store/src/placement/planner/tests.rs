@@ -14,7 +14,7 @@ fn apply_moves(shards: &[PlacementShard], moves: &[ReplicaMove]) -> Vec<Placemen
     let mut after = shards.to_vec();
     for ReplicaMove { shard, from, to } in moves {
         let found = after.iter_mut().find(|known| known.shard == *shard).unwrap();
-        assert!(found.replicas.contains(from), "{from} has no replica of {shard}");
+        assert!(*from == 0 || found.replicas.contains(from), "{from} has no replica of {shard}");
         assert!(!found.replicas.contains(to), "{to} has a replica of {shard} already");
         found.replicas.retain(|node| node != from);
         found.replicas.push(*to);
@@ -58,6 +58,18 @@ fn new_nodes_get_their_share_with_the_fewest_moves() {
     assert_eq!(moved, counts[3] + counts[4]);
     counts.sort_unstable();
     assert_eq!(counts, [9, 9, 10, 10, 10]);
+}
+
+#[test]
+fn shards_with_one_replica_get_two_more_in_other_zones_once_there_are_three_nodes() {
+    let nodes = [node(1, "a"), node(2, "a"), node(3, "b"), node(4, "c")];
+    let mut all = shards(4, &[1]);
+    assert_eq!(plan_missing_replicas(&nodes[..2], &all), []);
+    for _ in 0..2 {
+        all = apply_moves(&all, &plan_missing_replicas(&nodes, &all));
+    }
+    assert_eq!(counts(&nodes, &all), [4, 0, 4, 4]);
+    assert_eq!(plan_missing_replicas(&nodes, &all), []);
 }
 
 #[test]

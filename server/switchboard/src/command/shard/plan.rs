@@ -20,7 +20,8 @@ use crate::output::{
     CommandError, ErrorContext, OutputFormat, object, print_json_line, row, table, write_json_file,
 };
 
-/// Plan moves that balance the cluster and empty drained nodes, without executing them
+/// Plan moves that add missing replicas, balance the cluster and empty drained nodes, without
+/// executing them
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard shard plan
@@ -79,7 +80,13 @@ impl PlanMoves {
 
     fn next_step(&self, plan: &MovePlan) -> String {
         let version = plan.placement_version;
-        match (plan.moves.len(), &self.output_file) {
+        let adds_replicas = plan.moves.iter().any(|planned| planned.from == 0);
+        let afterwards = if adds_replicas {
+            "\neach move adds one missing replica: plan again afterwards"
+        } else {
+            ""
+        };
+        let step = match (plan.moves.len(), &self.output_file) {
             (0, _) => "no moves needed: the cluster is balanced".to_owned(),
             (count, Some(path)) => format!(
                 "{count} moves for placement {version}; execute them with `switchboard shard apply \
@@ -90,7 +97,8 @@ impl PlanMoves {
                 "{count} moves for placement {version}; to execute them, write the plan to a file \
                  with --output-file PLAN"
             ),
-        }
+        };
+        step + afterwards
     }
 }
 
