@@ -13,7 +13,7 @@ use self::with_chat::{EmbeddedChatArgs, GatewayWithChat};
 use super::auth_flags::AuthFlags;
 use super::block_on_with_shutdown_timeout;
 use super::credentials::CredentialArgs;
-use super::server::{ConfigArgs, is_unset, run_server, start_error};
+use super::server::{ConfigArgs, is_unset, run_server, start_error, start_traces};
 use crate::output::CommandError;
 
 /// Run a gateway, which devices connect to over TCP, WebSocket, TLS and QUIC
@@ -96,6 +96,8 @@ impl GatewayCommand {
         else {
             return Ok(());
         };
+        let name = config.name.as_ref().or(config.advertise.as_ref());
+        start_traces(&config.traces, name.map_or(config.listen.to_string(), String::clone))?;
         if let Some(chat) = self.chat.load(&config)? {
             let start = GatewayWithChat::start(config, chat);
             return block_on_with_shutdown_timeout(run_server(start, |_| {}));

@@ -15,6 +15,7 @@ mod store_files;
 #[path = "../support/mod.rs"]
 mod support;
 mod top;
+mod traces;
 mod usage;
 mod web_chat;
 mod with_chat;
