@@ -55,9 +55,12 @@ impl StoreNode {
         let unaware = group.voters_without_latest_membership();
         if !unaware.is_empty() {
             let blocked = format!("nodes {unaware:?} have not received the new list of replicas");
-            return Ok(v1::AdvanceMoveResponse { blocked, ..at_step(MoveStep::MoveRemoving) });
+            return Ok(v1::AdvanceMoveResponse {
+                blocked,
+                ..response_at_step(MoveStep::MoveRemoving)
+            });
         }
-        Ok(v1::AdvanceMoveResponse { done: true, ..at_step(MoveStep::MoveRemoving) })
+        Ok(v1::AdvanceMoveResponse { done: true, ..response_at_step(MoveStep::MoveRemoving) })
     }
 
     /// Replicates to the new replica until it has nearly caught up, then promotes it to voter.
@@ -77,7 +80,7 @@ impl StoreNode {
                 matched_index: progress.matched.unwrap_or(0),
                 last_index: progress.last,
                 snapshot_bytes: self.peers.snapshot_bytes_sent(to, group.id()),
-                ..at_step(MoveStep::MoveCatchingUp)
+                ..response_at_step(MoveStep::MoveCatchingUp)
             });
         }
         if allowed < MoveStep::MoveChanging {
@@ -141,7 +144,7 @@ impl StoreNode {
             _ => group.change_voters(&voters).await,
         };
         undone.map_err(|error| error.to_string())?;
-        Ok(v1::AdvanceMoveResponse { done: true, ..at_step(MoveStep::MoveCatchingUp) })
+        Ok(v1::AdvanceMoveResponse { done: true, ..response_at_step(MoveStep::MoveCatchingUp) })
     }
 }
 

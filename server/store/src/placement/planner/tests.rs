@@ -68,7 +68,7 @@ fn shards_with_one_replica_get_two_more_in_other_zones_once_there_are_three_node
     for _ in 0..2 {
         all = apply_moves(&all, &plan_missing_replicas(&nodes, &all));
     }
-    assert_eq!(counts(&nodes, &all), [4, 0, 4, 4]);
+    assert_eq!(count_replicas_per_node(&nodes, &all), [4, 0, 4, 4]);
     assert_eq!(plan_missing_replicas(&nodes, &all), []);
 }
 
