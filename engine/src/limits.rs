@@ -56,9 +56,9 @@ pub const COMMAND_BYTES_MAX: usize = RECORD_BYTES_MAX + 1 + 10 + 3 + 1 + USER_BY
 pub const MAILBOX_MESSAGES_MAX: u32 = 10_000;
 /// Default limit for a mailbox's content messages, in total body bytes.
 pub const MAILBOX_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// Receipts have separate limits. Before
-/// [`FORMAT_FULL_RECEIPT_LIMITS`](crate::FORMAT_FULL_RECEIPT_LIMITS), the limits for receipts are
-/// the limits for content divided by this number.
+/// Receipts have separate limits. In formats older than
+/// [`FORMAT_FULL_RECEIPT_LIMITS`](crate::FORMAT_FULL_RECEIPT_LIMITS), each receipt limit is the
+/// content limit divided by this number.
 pub const MAILBOX_RECEIPTS_DIVISOR: u32 = 10;
 /// Maximum number of devices of a user, including the primary one.
 pub const DEVICES_MAX: u16 = 16;

@@ -113,7 +113,7 @@ pub const CLOCK_EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
 /// How often a node reads its peers' clocks while it knows fewer than a majority of the clocks, or
 /// has no peers yet.
 pub const CLOCK_EXCHANGE_RETRY: Duration = Duration::from_millis(100);
-/// How long a node waits for a peer's clock. A reading is wrong by at most half of this time.
+/// Timeout for reading a peer's clock. A reading is wrong by at most half of this time.
 pub const CLOCK_ANSWER_WAIT_MAX: Duration = Duration::from_millis(400);
 /// A reading older than this is ignored, because the clock may have been set since.
 pub const CLOCK_READING_AGE_MAX: Duration = Duration::from_secs(10);

@@ -139,7 +139,7 @@ async fn call(stream: &mut TcpStream, request: &str, expected: &str) -> Result<(
     timeout(ANSWER_TIMEOUT, read).await.with_context(|| format!("ejabberd sent no {expected}"))?
 }
 
-/// The value of the attribute that begins with `prefix`.
+/// Returns the attribute value that follows `prefix`, up to the closing quote.
 fn find_attribute<'a>(stanza: &'a [u8], prefix: &[u8]) -> Option<&'a [u8]> {
     let rest = &stanza[find(stanza, prefix)? + prefix.len()..];
     rest.split(|byte| *byte == b'\'').next()

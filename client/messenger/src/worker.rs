@@ -176,8 +176,9 @@ impl Worker {
         self.device.shutdown().await;
     }
 
-    /// Handles inputs and calls: stores their changes, and then carries out their actions. Repeats
-    /// the inputs while the database cannot be written. Returns false if the worker has to stop.
+    /// Handles inputs and calls: stores their changes, and then carries out their actions. If the
+    /// database cannot be written, retries the inputs until it can. Returns false if the worker has
+    /// to stop.
     async fn handle(&mut self, mut inputs: Vec<WorkerInput>, mut calls: VecDeque<Call>) -> bool {
         let mut has_failed = false;
         loop {

@@ -98,7 +98,11 @@ impl FaultSchedule {
         let prefer_leader = true;
         match self.random.below(6) {
             0..=1 => SimFault::ChangeVoters { group: self.draw_group() },
-            2..=3 => SimFault::Isolate { node, prefer_leader, neighbour: self.draw_neighbour() },
+            2..=3 => SimFault::Isolate {
+                node,
+                prefer_leader,
+                neighbour: self.draw_second_isolated_node(),
+            },
             4 => SimFault::Crash { node, prefer_leader, power_cut: false, restart_after_ms: 0 },
             _ => SimFault::HealNetwork,
         }
@@ -106,7 +110,7 @@ impl FaultSchedule {
 
     /// Randomly picks a second node to isolate along with the first, or none. Always `None` with
     /// three nodes, because two nodes would be the majority.
-    fn draw_neighbour(&mut self) -> Option<usize> {
+    fn draw_second_isolated_node(&mut self) -> Option<usize> {
         let has_neighbour = self.nodes > 3 && self.random.one_in(2);
         has_neighbour.then(|| self.random.below(self.nodes) as usize)
     }
@@ -119,7 +123,11 @@ impl FaultSchedule {
         let node = self.random.below(self.nodes) as usize;
         let prefer_leader = self.random.one_in(2);
         match self.random.below(112) {
-            0..=8 => SimFault::Isolate { node, prefer_leader, neighbour: self.draw_neighbour() },
+            0..=8 => SimFault::Isolate {
+                node,
+                prefer_leader,
+                neighbour: self.draw_second_isolated_node(),
+            },
             9..=13 => SimFault::CutIncoming { node, prefer_leader },
             14..=18 => SimFault::DegradeNetwork,
             19..=38 => SimFault::HealNetwork,

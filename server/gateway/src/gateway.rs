@@ -114,7 +114,8 @@ impl Gateway {
         } else if session.connection_id != successor.connection_id
             && let Some(replaced) = self.connections.get(session.connection_id)
         {
-            let event = replaced_event(successor.connection_id, &session, is_successor_gone);
+            let event =
+                build_replacement_event(successor.connection_id, &session, is_successor_gone);
             replaced.send_event(event);
         }
     }
@@ -126,7 +127,7 @@ impl Gateway {
 /// While the store is unreachable, claims wait. If the device connects again meanwhile, the older
 /// claim may be applied last and replace the session of the newer connection. No other claim will
 /// follow, so the device has to connect once more.
-fn replaced_event(
+fn build_replacement_event(
     successor_id: u64,
     session: &SessionInfo,
     is_successor_gone: bool,
@@ -253,14 +254,14 @@ pub(crate) mod tests {
     fn a_device_whose_newer_connection_was_replaced_by_a_late_claim_connects_again() {
         let session = SessionInfo { connection_id: 7, epoch: 40, ..SessionInfo::default() };
         let closes_with = |successor_id, is_successor_gone| {
-            let event = replaced_event(successor_id, &session, is_successor_gone);
+            let event = build_replacement_event(successor_id, &session, is_successor_gone);
             event.into_input(40).expect_err("the session was replaced")
         };
         let redirect = |reason| CloseReason::Redirect { reason, retry_after_ms: 0 };
         assert_eq!(closes_with(8, false), redirect(Reason::Replaced));
         assert_eq!(closes_with(6, false), redirect(Reason::LeaseLost));
         assert_eq!(closes_with(8, true), redirect(Reason::LeaseLost));
-        let event = replaced_event(6, &session, true);
+        let event = build_replacement_event(6, &session, true);
         assert!(matches!(event.into_input(41), Ok(None)), "the event is for an earlier session");
     }
 }

@@ -59,7 +59,8 @@ pub(crate) const SIGNATURES_QUEUED_MAX: usize = 1_024;
 /// A thread verifies at most this many signatures before it reports the results. That is 1 to 2 ms
 /// of work.
 pub(crate) const SIGNATURES_PER_BATCH_MAX: usize = 32;
-/// Minimum length of a shared secret: RFC 7518 requires the length of an HS256 signature.
+/// Minimum length of a shared secret. RFC 7518 requires that an HS256 key is at least as long as
+/// the hash.
 pub(crate) const AUTH_SECRET_BYTES_MIN: usize = 32;
 /// Maximum size of a response from a URL in `auth_keys`.
 pub(crate) const AUTH_KEYS_BYTES_MAX: usize = 256 * 1024;

@@ -66,9 +66,9 @@ pub const TRACE_ONE_IN_DEFAULT: u32 = 10_000;
 pub const SPANS_PER_SECOND_DEFAULT: u32 = 200;
 /// The highest value of `traces.spans_per_second_max`.
 pub const SPANS_PER_SECOND_MAX: u32 = 100_000;
-/// Spans that wait for the collector. Further spans are dropped and counted.
+/// Maximum number of spans queued for the collector. Further spans are dropped and counted.
 pub const SPANS_QUEUED_MAX: usize = 4096;
-/// Spans in one request to the collector.
+/// Maximum number of spans in one request to the collector.
 pub const EXPORT_SPANS_MAX: usize = 512;
 /// How long a span waits for others to share its request. Also the first wait before a retry.
 pub const EXPORT_DELAY: Duration = Duration::from_millis(250);

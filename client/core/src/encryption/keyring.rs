@@ -11,7 +11,7 @@ use super::envelope::{ContentKey, Envelope, WrappedKey};
 use super::error::{OpenError, SealError, SessionError, StoredStateError};
 use super::header::MessageHeader;
 use super::identity::{DeviceIdentity, OneTimeKey, signed_bytes};
-use super::ratchets::{Decrypted, Ratchets, StoredRatchets};
+use super::ratchets::{DecryptedPayload, Ratchets, StoredRatchets};
 use super::signal::SignalCipher;
 use crate::limits::ONE_TIME_KEYS_MAX;
 
@@ -237,7 +237,7 @@ impl Keyring {
                     self.account.create_inbound_session(CONFIG, sender.agreement_key, first);
                 let opened = started.map_err(|error| to_open_error(&error)).and_then(|started| {
                     let (plaintext, session) = (started.plaintext, started.session);
-                    let decrypted = Decrypted { plaintext, session, position: None };
+                    let decrypted = DecryptedPayload { plaintext, session, position: None };
                     Ok((open_content(&envelope, header, &decrypted, own_user)?, decrypted))
                 });
                 match opened {
@@ -256,7 +256,7 @@ impl Keyring {
         }
     }
 
-    fn accept(&mut self, peer: PeerDevice, decrypted: Decrypted) {
+    fn accept(&mut self, peer: PeerDevice, decrypted: DecryptedPayload) {
         self.ratchets.entry(peer.clone()).or_default().accept(decrypted);
         self.changed_ratchets.insert(peer);
     }
@@ -332,7 +332,7 @@ fn expect_json(json: serde_json::Result<Vec<u8>>) -> Vec<u8> {
 fn open_content(
     envelope: &Envelope,
     header: &MessageHeader<'_>,
-    decrypted: &Decrypted,
+    decrypted: &DecryptedPayload,
     own_user: &[u8],
 ) -> Result<Content, OpenError> {
     let key = ContentKey::from_bytes(&decrypted.plaintext).ok_or(OpenError::Content)?;

@@ -38,7 +38,7 @@ impl Ratchets {
 
     /// Decrypts a message without using up its key. When the whole message has proven to be
     /// authentic, the caller uses up the key with [`Self::accept`].
-    pub(crate) fn decrypt(&self, message: &OlmMessage) -> Result<Decrypted, OpenError> {
+    pub(crate) fn decrypt(&self, message: &OlmMessage) -> Result<DecryptedPayload, OpenError> {
         let mut is_repeated = false;
         for (position, session) in self.sessions.iter().enumerate() {
             if let OlmMessage::PreKey(first) = message
@@ -49,7 +49,7 @@ impl Ratchets {
             let mut session = Session::from_pickle(session.pickle());
             match session.decrypt(message) {
                 Ok(plaintext) => {
-                    return Ok(Decrypted { plaintext, session, position: Some(position) });
+                    return Ok(DecryptedPayload { plaintext, session, position: Some(position) });
                 }
                 Err(DecryptionError::MissingMessageKey(_)) => is_repeated = true,
                 // The message may belong to another session.
@@ -60,7 +60,7 @@ impl Ratchets {
     }
 
     /// Advances the session to the state in `decrypted`, which uses up the message's key.
-    pub(crate) fn accept(&mut self, decrypted: Decrypted) {
+    pub(crate) fn accept(&mut self, decrypted: DecryptedPayload) {
         if let Some(position) = decrypted.position {
             self.sessions.remove(position);
         }
@@ -77,7 +77,7 @@ impl Ratchets {
 }
 
 /// A decrypted message, and the session's state after the decryption.
-pub(crate) struct Decrypted {
+pub(crate) struct DecryptedPayload {
     pub(crate) plaintext: Vec<u8>,
     pub(crate) session: Session,
     /// The index of the session; `None` if the message has started the session.

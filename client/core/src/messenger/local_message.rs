@@ -102,7 +102,7 @@ pub struct LocalMessage {
     pub body: MessageBody,
 }
 
-/// The encoded form, without the state.
+/// The encoded form of a [`LocalMessage`], without its `state` field.
 #[derive(Clone, PartialEq, prost::Message)]
 struct MessageRecord {
     #[prost(bytes = "vec", tag = "1")]

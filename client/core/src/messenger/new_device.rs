@@ -300,8 +300,8 @@ impl MessengerState {
         }
         let contact = self.contacts.entry(user.clone()).or_default();
         let was_changed = contact.has_changed_key();
-        // An invalid list comes from a faulty device. This device then gets the list from the
-        // store.
+        // Only a faulty sender includes an invalid device list. Skip the contact, whose list is then
+        // fetched from the store.
         if contact.import_known(known, self.now_ms).is_err() {
             return;
         }

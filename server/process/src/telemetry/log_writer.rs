@@ -124,7 +124,7 @@ mod tests {
         let mut writer = LogWriter::start(TestPipe { permits, written }).unwrap();
         let line_count = LOG_LINES_MAX + 100;
         for n in 0..line_count {
-            // One line for each write, as the subscriber does.
+            // Write one line per call, like the `tracing` subscriber.
             writer.write_all(format!("{n}\n").as_bytes()).unwrap();
         }
         assert!(!LogWriter::flush(&writer, Duration::from_millis(1)));

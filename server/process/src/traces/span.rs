@@ -77,7 +77,7 @@ impl TraceSpan {
         let root_id = ((trace_id >> 64) as u64 ^ trace_id as u64).max(1);
         let (span_id, parent_id) = match self.step {
             TraceStep::Receive | TraceStep::Post => (root_id, None),
-            // Each `RandomState` has other keys.
+            // A random span id: each new `RandomState` hashes with different keys.
             _ => (RandomState::new().hash_one(trace_id).max(1), Some(root_id)),
         };
         let (server, verb) = self.step.server_and_verb();

@@ -11,7 +11,7 @@ use switchboard_api::v1;
 use switchboard_sdk::Error;
 
 use super::gateway_ctl::{RegisteredProcess, list_processes};
-use super::node::{NodeStatus, list_nodes, node_table};
+use super::node::{NodeStatus, build_node_table, list_nodes};
 use super::store_client::StoreArgs;
 use crate::output::{CommandError, OutputFormat, row, with_alarms};
 
@@ -150,7 +150,7 @@ impl ClusterStatusArgs {
             nodes,
         };
         output.print(&status, |status| {
-            with_alarms(&node_table(&status.nodes), status.alarms.iter().cloned())
+            with_alarms(&build_node_table(&status.nodes), status.alarms.iter().cloned())
         })?;
         match status.faults().as_slice() {
             [] => Ok(()),

@@ -70,7 +70,7 @@ impl NodeCommand {
         match self {
             NodeCommand::List(list) => {
                 let client = list.store.connect().await?;
-                output.print(&list_nodes(&client).await?, |nodes| node_table(nodes))
+                output.print(&list_nodes(&client).await?, |nodes| build_node_table(nodes))
             }
             NodeCommand::Add(add) => add.run(output).await,
             NodeCommand::Remove(remove) => remove.run(output).await,
@@ -155,7 +155,7 @@ pub(super) fn format_state(state: &str, fault: Option<&str>) -> String {
     fault.map_or_else(|| state.to_owned(), |fault| format!("{state}, {fault}"))
 }
 
-pub(super) fn node_table(nodes: &[NodeStatus]) -> Table {
+pub(super) fn build_node_table(nodes: &[NodeStatus]) -> Table {
     let mut table = table([
         "node", "address", "zone", "state", "version", "leads", "replicas", "messages", "log", "up",
     ]);
@@ -204,7 +204,7 @@ mod tests {
         let shard = ShardInfo { replica_node_ids: vec![1, 2], ..Default::default() };
         let unreachable = NodeStatus::new(node, &[shard]);
         assert_eq!((unreachable.replicas, unreachable.log_bytes), (1, None));
-        let text = node_table(&[unreachable]).to_string();
+        let text = build_node_table(&[unreachable]).to_string();
         assert!(text.contains(" - ") && !text.contains("0 MiB"), "{text}");
     }
 }

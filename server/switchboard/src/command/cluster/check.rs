@@ -87,7 +87,8 @@ impl ClusterCheckPerfArgs {
         let warnings = find_problems(&nodes, &load);
         let report = object! { nodes, load, warnings };
         output.print(&report, |report| {
-            let tables = format!("{}\n{}", node_table(&report.nodes), load_table(&report.load));
+            let tables =
+                format!("{}\n{}", build_node_table(&report.nodes), build_load_table(&report.load));
             match report.warnings.as_slice() {
                 [] => format!("{tables}\nno problems found"),
                 warnings => format!("{tables}\nwarning: {}", warnings.join("\nwarning: ")),
@@ -100,7 +101,7 @@ impl ClusterCheckPerfArgs {
     }
 }
 
-fn node_table(nodes: &[ProbedNode]) -> Table {
+fn build_node_table(nodes: &[ProbedNode]) -> Table {
     let mut table =
         table(["node", "sync p50, ms", "sync p99, ms", "round trip p50, ms", "clock offsets"]);
     for node in nodes {
@@ -122,7 +123,7 @@ fn node_table(nodes: &[ProbedNode]) -> Table {
     table
 }
 
-fn load_table(load: &[CheckedLoad]) -> Table {
+fn build_load_table(load: &[CheckedLoad]) -> Table {
     let mut table = table(["load", "per second", "p50, ms", "p99, ms", "refused"]);
     for load in load {
         table.add_row(row![
