@@ -217,7 +217,7 @@ async fn a_user_id_that_is_not_text_is_encoded() {
     let dir = tempfile::tempdir().unwrap();
     let secret = write_file(&dir, "secret", SECRET);
     let user = bytes::Bytes::from_static(&[0xff, 0]);
-    let request = TokenRequest { user: user.clone(), device: Some(3), ..request() };
+    let request = TokenRequest { user: user.clone(), device: Some(3), ..token_request() };
     let token = SigningKey::read(&secret).unwrap().mint(&request).unwrap();
     let checker =
         new_checker(&GatewayConfig { auth_secret_file: Some(secret), ..GatewayConfig::default() });

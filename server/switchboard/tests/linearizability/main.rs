@@ -137,7 +137,7 @@ async fn histories_are_linearizable_while_nodes_fail() {
             }
         };
         operations += history.operations.len();
-        unknown += history.unknown_outcomes();
+        unknown += history.count_unknown_outcomes();
         undecided += round_undecided;
         eprintln!(
             "round {number}: {operations} operations, {unknown} unknown, {undecided} undecided"
