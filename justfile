@@ -51,6 +51,10 @@ web:
 test-web:
     scripts/web-chat
 
+# The console in a browser, while shards move and nodes die.
+test-console:
+    scripts/console
+
 # All clients write to each other. Kotlin and Swift: just test-clients kotlin, just test-clients swift.
 test-clients *args:
     scripts/clients {{args}}

@@ -222,6 +222,13 @@ impl Shard {
         self.state().mailbox_stat(device)
     }
 
+    /// Up to `count` mailboxes with the most messages, the deepest first. May read every user, so
+    /// call it on a thread that may block. It locks one bucket of users at a time.
+    #[must_use]
+    pub fn deepest_mailboxes(&self, count: usize) -> Vec<(DeviceId, MailboxStat)> {
+        self.state().deepest_mailboxes(count)
+    }
+
     /// The time at which the device was last connected or disconnected, Unix milliseconds. 0 if the
     /// time is unknown, because the device has no record. A primary device has a record only while
     /// it has a session, a push token, messages or public keys.

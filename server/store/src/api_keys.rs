@@ -22,15 +22,17 @@ pub(crate) enum Scope {
     RevokeUsers = 2,
     EraseUsers = 3,
     ReadCluster = 4,
+    OperateCluster = 5,
 }
 
 impl Scope {
-    pub(crate) const ALL: [Self; 5] = [
+    pub(crate) const ALL: [Self; 6] = [
         Self::SendMessages,
         Self::ReadUsers,
         Self::RevokeUsers,
         Self::EraseUsers,
         Self::ReadCluster,
+        Self::OperateCluster,
     ];
 
     /// The scope's name, as used in requests and in the documentation.
@@ -41,6 +43,7 @@ impl Scope {
             Self::RevokeUsers => "users:revoke",
             Self::EraseUsers => "users:erase",
             Self::ReadCluster => "cluster:read",
+            Self::OperateCluster => "cluster:operate",
         }
     }
 
@@ -76,7 +79,9 @@ fn hash(key: &str) -> [u8; 32] {
 
 fn scope_bits(names: &[String]) -> Result<u32, Status> {
     if names.is_empty() {
-        return Ok(Scope::ALL.iter().map(|scope| scope.bit()).sum());
+        // A back end must not be able to drain nodes just because nobody has limited its key.
+        let defaults = Scope::ALL.into_iter().filter(|scope| *scope != Scope::OperateCluster);
+        return Ok(defaults.map(Scope::bit).sum());
     }
     names.iter().try_fold(0, |bits, name| {
         let scope = Scope::ALL.into_iter().find(|scope| scope.name() == name);
@@ -138,6 +143,12 @@ impl StoreNode {
         let keys =
             self.raft_node.meta().shard().meta(|meta| meta.api_keys().map(describe).collect());
         v1::ListApiKeysResponse { keys }
+    }
+
+    /// The name of a key; empty if the key has been revoked since its validation.
+    pub(crate) fn api_key_name(&self, key: &ValidApiKey) -> String {
+        let meta = self.raft_node.meta().shard();
+        meta.meta(|meta| meta.api_key(&key.id).map(|key| key.name.clone())).unwrap_or_default()
     }
 
     /// Removes a key. Called on the leader of the meta group.

@@ -7,15 +7,19 @@
 
 use std::{
     collections::BTreeMap,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use switchboard_api::v1::ItemStatus;
 use switchboard_engine::{Command, Reply};
-use switchboard_raft::{Node, Overloaded, PendingReplies, ProposeError, shard_of};
+use switchboard_raft::{Overloaded, PendingReplies, ProposeError, shard_of};
 use tonic::Status;
 
-use crate::errors;
+use crate::{
+    errors,
+    store_node::{StoreNode, activity_history::ActivityHistory},
+};
 
 /// The engine's reply to one item, or the status that says why there is no reply.
 pub(crate) type ItemReply = Result<Reply, ItemStatus>;
@@ -27,6 +31,7 @@ pub(crate) struct BatchProposal {
     proposals: Vec<(Vec<usize>, PendingReplies)>,
     refusal: Option<Status>,
     started: Instant,
+    activity: Arc<ActivityHistory>,
 }
 
 /// The replies to a batch, in the order of its items.
@@ -38,11 +43,11 @@ pub(crate) struct BatchReplies {
 impl BatchProposal {
     /// Proposes the command of each item to the shard of the item's user. If an item is an error,
     /// its status becomes the reply.
-    pub(crate) fn propose<I>(node: &Node, items: I) -> Self
+    pub(crate) fn propose<I>(store: &StoreNode, items: I) -> Self
     where
         I: IntoIterator<Item = Result<Command, ItemStatus>>,
     {
-        let shards = node.shard_table();
+        let shards = store.raft_node.shard_table();
         let count = u32::try_from(shards.len()).unwrap_or(0);
         let items = items.into_iter();
         let mut replies = Vec::with_capacity(items.size_hint().0);
@@ -62,8 +67,13 @@ impl BatchProposal {
             positions.push(position);
             commands.push(command);
         }
-        let mut batch =
-            Self { replies, proposals: Vec::new(), refusal: None, started: Instant::now() };
+        let mut batch = Self {
+            replies,
+            proposals: Vec::new(),
+            refusal: None,
+            started: Instant::now(),
+            activity: store.activity.clone(),
+        };
         let mut refused: Option<Overloaded> = None;
         for (shard, (positions, commands)) in by_shard {
             let Some(Some(group)) = shards.get(shard as usize) else { continue };
@@ -107,6 +117,7 @@ impl BatchProposal {
         if proposed_count > 0 {
             metrics::histogram!("switchboard_store_commit_seconds").record(self.started.elapsed());
         }
+        self.activity.record(self.replies.iter().flatten(), self.started, Instant::now());
         // The call fails as a whole only if no proposal was accepted.
         let refusal = self.refusal.filter(|_| rejected_count == proposed_count);
         BatchReplies { replies: self.replies, refusal }
@@ -130,12 +141,12 @@ impl BatchReplies {
 
 /// Proposes one command for each item and converts the replies to results.
 pub(crate) async fn propose_items<I, R>(
-    node: &Node,
+    store: &StoreNode,
     items: Vec<I>,
     command: impl Fn(I) -> Result<Command, ItemStatus>,
     result: impl Fn(ItemReply) -> R,
 ) -> Result<Vec<R>, Status> {
-    let batch = BatchProposal::propose(node, items.into_iter().map(command));
+    let batch = BatchProposal::propose(store, items.into_iter().map(command));
     Ok(batch.replies().await.for_call()?.into_iter().map(result).collect())
 }
 

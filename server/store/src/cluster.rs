@@ -7,5 +7,5 @@ pub(crate) mod joining;
 mod membership_updates;
 mod nodes;
 mod probe;
-mod shards;
+pub(crate) mod shards;
 mod upgrade;

@@ -31,7 +31,7 @@ pub struct StoreConfig {
     pub listen: SocketAddr,
     /// The host:port at which other processes reach the gRPC server. Default: the bound address.
     pub advertise: String,
-    /// The address for health checks, metrics, the status page and the HTTP API. Default
+    /// The address for health checks, metrics, the console and the HTTP API. Default
     /// 127.0.0.1:7401.
     pub http: SocketAddr,
     /// Serve unencrypted connections on addresses other than loopback, and let every client make

@@ -45,7 +45,7 @@ impl StoreNode {
         });
         let list = request.device_list.map(|list| set_device_list(user, list));
         let commands = keys.into_iter().chain(list).collect();
-        let replies = propose_items(&self.raft_node, commands, Ok, identity).await?;
+        let replies = propose_items(self, commands, Ok, identity).await?;
         let status = replies.iter().map(status_of).find(|status| *status != ItemStatus::Ok);
         let status = fail_if_retryable(status.unwrap_or(ItemStatus::Ok))?;
         Ok(v1::PublishKeysResponse { status: status.into() })
@@ -71,7 +71,7 @@ impl StoreNode {
                 Ok(Command::ClaimKey(ClaimKey { device, claimer, request_id }))
             };
             let items = devices.iter().collect();
-            let replies = propose_items(&self.raft_node, items, command, identity).await?;
+            let replies = propose_items(self, items, command, identity).await?;
             let mut replaced = Vec::new();
             for (number, reply) in devices.iter().zip(replies) {
                 match self.claimed_key(device(*number), reply).await? {
@@ -151,8 +151,7 @@ impl StoreNode {
         let device = convert::device_id(request.device.clone());
         let list = request.device_list.unwrap_or_default();
         let command = vec![set_device_list(device.user.clone(), list)];
-        let replies =
-            propose_items(&self.raft_node, command, Ok, |reply| status_of(&reply)).await?;
+        let replies = propose_items(self, command, Ok, |reply| status_of(&reply)).await?;
         let mut status = replies.first().copied().unwrap_or(ItemStatus::Unavailable);
         if status == ItemStatus::Ok {
             // The device's sessions end before the device is removed, so that no gateway still
@@ -163,7 +162,7 @@ impl StoreNode {
         }
         if status == ItemStatus::Ok {
             let command = vec![Command::Unregister(Unregister { device })];
-            let replies = propose_items(&self.raft_node, command, Ok, |reply| match reply {
+            let replies = propose_items(self, command, Ok, |reply| match reply {
                 Ok(Reply::Unregistered(removed)) => errors::item_status(removed.status),
                 other => status_of(&other),
             });

@@ -324,6 +324,18 @@ pub(crate) fn outdated_plan(planned_for: u64) -> Status {
     status(Code::FailedPrecondition, "PLACEMENT_MOVED_ON", message, None)
 }
 
+pub(crate) fn no_move(shard: u32) -> Status {
+    placement("NO_MOVE", format!("shard {shard} is not being moved"))
+}
+
+pub(crate) fn too_late_to_abort(shard: u32) -> Status {
+    let message = format!(
+        "the voters of shard {shard} are already changing, so the move cannot be aborted: move the \
+         replica back when the move has ended"
+    );
+    placement("TOO_LATE", message)
+}
+
 pub(crate) fn transfer(error: &TransferError) -> Status {
     let message = error.to_string();
     match error {

@@ -1,4 +1,5 @@
-//! The HTTP API for back ends. It uses JSON and serves the same state as the gRPC services.
+//! The HTTP API for back ends and the console. It uses JSON and serves the same state as the gRPC
+//! services.
 //!
 //! ```text
 //! request ─▶ key and scope ─▶ body ─▶ handler ─┬─ JSON
@@ -6,9 +7,16 @@
 //! ```
 //! `openapi.json` describes the API. A test compares this description with [`ROUTES`].
 
+mod actions;
+mod attention;
+mod caller;
 mod chat_processes;
 mod cluster;
+mod cluster_view;
+mod mailboxes;
 mod messages;
+mod overview;
+mod plans;
 mod problem;
 mod request;
 #[cfg(test)]
@@ -31,15 +39,16 @@ use futures::{FutureExt as _, StreamExt as _, future::BoxFuture};
 use serde_json::Value;
 use tokio::{sync::Semaphore, time::timeout};
 
+pub(crate) use self::caller::LocalAccess;
 use self::{
-    chat_processes::ChatProcesses, problem::ProblemDetails, request::ApiRequest,
+    caller::{ApiCaller, LOCAL_PREFIX, LOCAL_SCOPES},
+    chat_processes::ChatProcesses,
+    mailboxes::LastMailboxSearch,
+    problem::ProblemDetails,
+    request::ApiRequest,
     wrong_keys::WrongKeys,
 };
-use crate::{
-    api_keys::{Scope, ValidApiKey},
-    limits,
-    store_node::StoreNode,
-};
+use crate::{api_keys::Scope, limits, store_node::StoreNode};
 
 /// The OpenAPI document that describes all routes.
 const OPENAPI: &str = include_str!("http_api/openapi.json");
@@ -54,7 +63,7 @@ struct Route {
     answer: fn(Arc<HttpApi>, ApiRequest) -> BoxFuture<'static, ApiResult>,
 }
 
-static ROUTES: [Route; 5] = [
+static ROUTES: [Route; 9] = [
     Route {
         method: Method::POST,
         path: "/v1/messages",
@@ -85,6 +94,30 @@ static ROUTES: [Route; 5] = [
         scope: Scope::ReadCluster,
         answer: |api, _| cluster::describe(api).boxed(),
     },
+    Route {
+        method: Method::GET,
+        path: "/v1/cluster/overview",
+        scope: Scope::ReadCluster,
+        answer: |api, request| overview::describe(api, request).boxed(),
+    },
+    Route {
+        method: Method::GET,
+        path: "/v1/cluster/mailboxes",
+        scope: Scope::ReadUsers,
+        answer: |api, _| mailboxes::list_deepest(api).boxed(),
+    },
+    Route {
+        method: Method::POST,
+        path: "/v1/cluster/plans",
+        scope: Scope::ReadCluster,
+        answer: |api, request| actions::plan(api, request).boxed(),
+    },
+    Route {
+        method: Method::POST,
+        path: "/v1/cluster/actions",
+        scope: Scope::OperateCluster,
+        answer: |api, request| actions::execute(api, request).boxed(),
+    },
 ];
 
 /// The state that all requests share.
@@ -92,15 +125,20 @@ struct HttpApi {
     store: Arc<StoreNode>,
     chats: ChatProcesses,
     wrong_keys: WrongKeys,
+    local_access: LocalAccess,
+    last_mailbox_search: LastMailboxSearch,
     permits: Semaphore,
 }
 
-/// Builds the router for the paths under `/v1`.
-pub(crate) fn router(store: Arc<StoreNode>) -> Router {
+/// Builds the router for the paths under `/v1`, and for those that the console repeats under
+/// [`LOCAL_PREFIX`].
+pub(crate) fn router(store: Arc<StoreNode>, local_access: LocalAccess) -> Router {
     let api = Arc::new(HttpApi {
         store,
         chats: ChatProcesses::default(),
         wrong_keys: WrongKeys::default(),
+        local_access,
+        last_mailbox_search: LastMailboxSearch::default(),
         permits: Semaphore::new(limits::API_REQUESTS_MAX),
     });
     let openapi = async || ([(header::CONTENT_TYPE, "application/json")], OPENAPI);
@@ -112,6 +150,10 @@ pub(crate) fn router(store: Arc<StoreNode>) -> Router {
         let api = api.clone();
         let serve = move |request| api.clone().serve(route, request);
         let method = MethodFilter::try_from(route.method.clone()).unwrap_or(MethodFilter::GET);
+        if LOCAL_SCOPES.contains(&route.scope) {
+            let path = format!("{LOCAL_PREFIX}{}", route.path);
+            router = router.route(&path, on(method, serve.clone()));
+        }
         router = router.route(route.path, on(method, serve));
     }
     router.method_not_allowed_fallback(async || ProblemDetails::method_not_allowed())
@@ -136,16 +178,20 @@ impl HttpApi {
 
     async fn answer(self: Arc<Self>, route: &'static Route, request: Request) -> ApiResult {
         let (head, body) = request.into_parts();
-        let key = self.authenticate(&head.headers, route.scope).and_then(|key| {
+        let (path, caller) = match head.uri.path().strip_prefix(LOCAL_PREFIX) {
+            Some(path) => (path, self.local_access.admit(&head.headers, route.scope)),
+            None => (head.uri.path(), self.authenticate(&head.headers, route.scope)),
+        };
+        let caller = caller.and_then(|caller| {
             let permit = self.permits.try_acquire().map_err(|_| ProblemDetails::overloaded())?;
-            Ok((key, permit))
+            Ok((caller, permit))
         });
-        let bytes_max = if key.is_ok() { limits::API_REQUEST_BYTES_MAX } else { 0 };
+        let bytes_max = if caller.is_ok() { limits::API_REQUEST_BYTES_MAX } else { 0 };
         let body = timeout(limits::API_BODY_TIMEOUT, read_body(body, bytes_max)).await;
-        let (key, _permit) = key?;
+        let (caller, _permit) = caller?;
         let body = body.unwrap_or_else(|_| Err(ProblemDetails::slow_body()))?;
-        tracing::debug!(route = route.path, key = key.id(), "request of a back end");
-        let request = ApiRequest::new(&head.uri, body);
+        tracing::debug!(route = route.path, key = caller.key_id(), "request of a back end");
+        let request = ApiRequest::new(caller, path, body);
         let answer = (route.answer)(self.clone(), request);
         timeout(limits::API_ANSWER_TIMEOUT, answer)
             .await
@@ -157,13 +203,13 @@ impl HttpApi {
         &self,
         headers: &axum::http::HeaderMap,
         scope: Scope,
-    ) -> Result<ValidApiKey, ProblemDetails> {
+    ) -> Result<ApiCaller, ProblemDetails> {
         let value = headers.get(header::AUTHORIZATION).ok_or_else(ProblemDetails::missing_key)?;
         let credentials = value.to_str().ok().and_then(|value| value.split_once(' '));
         let key = credentials.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
         let key = key.and_then(|(_, key)| self.store.check_api_key(key.trim()));
         match key {
-            Some(key) if key.allows(scope) => Ok(key),
+            Some(key) if key.allows(scope) => Ok(ApiCaller::Key(key)),
             Some(_) => Err(ProblemDetails::missing_scope(scope.name())),
             None => Err(self.wrong_keys.count()),
         }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  services/                    one file per gRPC service: checks a request and passes it on
-//!  http_api/                    the same for back ends, over HTTP with API keys
+//!  http_api/                    the same for back ends and the console, over HTTP with API keys
 //!     ├─ sessions/  mailboxes/  what clients do with devices and messages
 //!     ├─ leases/  events/       gateway and chat processes; changes of sessions for watchers
 //!     ├─ placement/  cluster/   where replicas are and how they move; what operators do
@@ -20,6 +20,7 @@ mod api_keys;
 mod batch_proposal;
 mod cluster;
 pub mod config;
+mod console;
 mod convert;
 mod device_keys;
 mod errors;
@@ -38,7 +39,6 @@ mod server;
 mod services;
 mod sessions;
 mod shard_rules;
-mod status_page;
 mod store_node;
 mod streams;
 

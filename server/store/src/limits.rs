@@ -135,6 +135,26 @@ pub const ROUTE_TIMEOUT: Duration = Duration::from_secs(4);
 /// ones are told only that there are too many.
 pub const WRONG_KEYS_PER_S: u32 = 10;
 
+// The console
+
+/// Number of seconds for which a node remembers its rates and latencies.
+pub const ACTIVITY_SECONDS: usize = 120;
+/// Maximum number of operators' actions that a node keeps in memory. Its log has all of its own.
+pub const AUDIT_RECORDS_MAX: usize = 32;
+/// A replica that has yet to apply this many committed entries needs attention. Nodes report at
+/// different moments, so a busy replica always seems a few entries behind.
+pub const LAG_ATTENTION_ENTRIES: u64 = 1_000;
+/// Maximum number of nodes or shards that one sentence lists. The rest is counted.
+pub const LISTED_IDS_MAX: usize = 8;
+/// Maximum number of leadership transfers in flight when a node steps down.
+pub const TRANSFERS_AT_ONCE_MAX: usize = 64;
+/// Number of mailboxes in the list of the deepest.
+pub const DEEPEST_MAILBOXES_MAX: usize = 10;
+/// Maximum number of concurrent searches for the deepest mailboxes on one node. Further ones wait.
+pub const MAILBOX_SEARCHES_MAX: usize = 1;
+/// How long the list of the deepest mailboxes is reused, because a search may read every user.
+pub const MAILBOX_SEARCH_REUSE: Duration = Duration::from_secs(5);
+
 // Connections between nodes
 
 /// Timeout for connecting to another node and opening the stream.

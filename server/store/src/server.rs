@@ -7,7 +7,7 @@ mod readiness;
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
-use axum::{Router, response::Html, routing::get};
+use axum::Router;
 use switchboard_engine::{
     Clock, SystemClock,
     fs::{Files, RealFiles},
@@ -25,15 +25,17 @@ use tokio::{
 pub use self::api_key_file::ApiKeyFileError;
 use crate::{
     config::StoreConfig,
-    http_api,
+    console,
+    http_api::{self, LocalAccess},
     leases::sweep,
     limits, metrics,
     peers::{PeerNodes, membership::MembershipFileError},
     placement::mover,
     sessions::revoked_sessions,
-    shard_rules, status_page,
+    shard_rules,
     store_node::{
-        StoreNode, event_log::SessionEventLog, leader_table::LeaderTable, lease_table::LeaseTable,
+        StoreNode, activity_history::ActivityHistory, audit_trail::AuditTrail,
+        event_log::SessionEventLog, leader_table::LeaderTable, lease_table::LeaseTable,
         move_progress::MoveProgressTable,
     },
 };
@@ -155,17 +157,19 @@ pub async fn start_with(
     let grpc_listener = bind("listen", config.listen)?;
     let http_listener = bind("http", config.http)?;
     let grpc_address = grpc_listener.local_addr().map_err(|error| serve_error(&error))?;
+    let http_address = http_listener.local_addr().map_err(|error| serve_error(&error))?;
+    let local_access = LocalAccess::new(http_address, config.credentials.are_set());
     let credentials = config.credentials.load()?;
     let accepted = AcceptedCallers { credentials, insecure: config.insecure };
     let credentials = accepted.credentials.clone();
     let peers = PeerNodes::open(config.node_id, config.formats, config.data.clone(), credentials)?;
     let node = open_node::open_node(&config, &environment, &peers, grpc_address).await?;
-    let store = Arc::new(build_store_node(config, environment.clock, node, peers));
+    let store = Arc::new(build_store_node(config, environment.clock, node, peers, http_address));
     spawn_background_tasks(&store);
     let readiness = Readiness::new();
-    let pages =
-        status_pages(store.clone()).merge(http_api::router(store.clone())).merge(environment.pages);
-    let http_address = http::serve(http_listener, &readiness, pages, &store.shutdown)
+    let api = http_api::router(store.clone(), local_access);
+    let pages = console::router(store.clone()).merge(api).merge(environment.pages);
+    http::serve(http_listener, &readiness, pages, &store.shutdown)
         .map_err(|error| serve_error(&error))?;
     let grpc_server =
         grpc::build_server(&store, &readiness, accepted).map_err(|error| serve_error(&error))?;
@@ -180,6 +184,7 @@ fn build_store_node(
     clock: Arc<dyn Clock>,
     node: Node,
     peers: Arc<PeerNodes>,
+    http_address: SocketAddr,
 ) -> StoreNode {
     StoreNode {
         raft_node: node,
@@ -196,6 +201,10 @@ fn build_store_node(
         watch_permits: Arc::new(Semaphore::new(limits::WATCHES_MAX)),
         backup_permits: Arc::new(Semaphore::new(limits::BACKUPS_MAX)),
         probe_permits: Semaphore::new(limits::PROBES_MAX),
+        search_permits: Arc::new(Semaphore::new(limits::MAILBOX_SEARCHES_MAX)),
+        activity: Arc::new(ActivityHistory::new(std::time::Instant::now())),
+        audit: AuditTrail::default(),
+        http_address,
         data_dir: config.data,
         clock,
         shutdown: Shutdown::new(),
@@ -219,14 +228,6 @@ fn spawn_background_tasks(store: &Arc<StoreNode>) {
     shutdown.spawn(async move {
         token.run_until_cancelled(watched.peers.watch_reachability()).await;
     });
-}
-
-fn status_pages(store: Arc<StoreNode>) -> Router {
-    let page = move || {
-        let store = store.clone();
-        async move { Html(status_page::render(&store.status())) }
-    };
-    Router::new().route("/", get(page))
 }
 
 /// Resolves when the log has failed. The groups notice a failed log only when they append, which an

@@ -1,11 +1,13 @@
 //! The state that all services of one store node share.
 
+pub(crate) mod activity_history;
+pub(crate) mod audit_trail;
 pub(crate) mod event_log;
 pub(crate) mod leader_table;
 pub(crate) mod lease_table;
 pub(crate) mod move_progress;
 
-use std::{path::PathBuf, sync::Arc};
+use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
 use switchboard_api::v1::{self, DeviceRef};
 use switchboard_engine::{Clock, Command, MetaState, Reply};
@@ -15,8 +17,8 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tonic::Status;
 
 use self::{
-    event_log::SessionEventLog, leader_table::LeaderTable, lease_table::LeaseTable,
-    move_progress::MoveProgressTable,
+    activity_history::ActivityHistory, audit_trail::AuditTrail, event_log::SessionEventLog,
+    leader_table::LeaderTable, lease_table::LeaseTable, move_progress::MoveProgressTable,
 };
 use crate::{errors, peers::PeerNodes};
 
@@ -45,6 +47,11 @@ pub(crate) struct StoreNode {
     /// Limits the number of concurrent backups and verifications.
     pub(crate) backup_permits: Arc<Semaphore>,
     pub(crate) probe_permits: Semaphore,
+    /// Limits the number of concurrent searches for the deepest mailboxes.
+    pub(crate) search_permits: Arc<Semaphore>,
+    pub(crate) activity: Arc<ActivityHistory>,
+    pub(crate) audit: AuditTrail,
+    pub(crate) http_address: SocketAddr,
     pub(crate) data_dir: PathBuf,
     pub(crate) shutdown: Shutdown,
     pub(crate) started_at: tokio::time::Instant,

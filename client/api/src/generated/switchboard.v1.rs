@@ -5349,7 +5349,7 @@ pub struct ApiKey {
 pub struct CreateApiKeyRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Empty: all.
+    /// Empty: all but `cluster:operate`.
     #[prost(string, repeated, tag = "2")]
     pub scopes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// The SHA-256 hash of a random key that the caller has made. Empty: the store makes a key.
@@ -7028,7 +7028,7 @@ pub struct WatchShardRequest {
 pub struct ForwardedCall {
     #[prost(
         oneof = "forwarded_call::Call",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71"
     )]
     pub call: ::core::option::Option<forwarded_call::Call>,
 }
@@ -7104,6 +7104,10 @@ pub mod forwarded_call {
         ListApiKeys(super::ListApiKeysRequest),
         #[prost(message, tag = "52")]
         RevokeApiKey(super::RevokeApiKeyRequest),
+        #[prost(message, tag = "70")]
+        Activity(super::ActivityRequest),
+        #[prost(message, tag = "71")]
+        DeepestMailboxes(super::DeepestMailboxesRequest),
     }
 }
 /// Sent to the leader of a group.
@@ -7233,6 +7237,78 @@ pub struct StateHashResponse {
     #[prost(bytes = "bytes", tag = "2")]
     pub hash: ::prost::bytes::Bytes,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ActivityRequest {}
+/// What a node has done lately, for the console.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ActivityResponse {
+    /// What the node has committed as a leader. Each list has one value for each of the last seconds,
+    /// the oldest first.
+    #[prost(uint32, repeated, tag = "1")]
+    pub stored: ::prost::alloc::vec::Vec<u32>,
+    #[prost(uint32, repeated, tag = "2")]
+    pub acknowledged: ::prost::alloc::vec::Vec<u32>,
+    #[prost(uint32, repeated, tag = "3")]
+    pub logins: ::prost::alloc::vec::Vec<u32>,
+    /// 0: nothing was committed in that second.
+    #[prost(uint32, repeated, tag = "4")]
+    pub commit_p50_us: ::prost::alloc::vec::Vec<u32>,
+    #[prost(uint32, repeated, tag = "5")]
+    pub commit_p99_us: ::prost::alloc::vec::Vec<u32>,
+    /// The latest actions of operators that the node knows of.
+    #[prost(message, repeated, tag = "6")]
+    pub audit: ::prost::alloc::vec::Vec<AuditRecord>,
+    /// The address to which the node's HTTP port is bound.
+    #[prost(string, tag = "7")]
+    pub http_address: ::prost::alloc::string::String,
+}
+/// An action of an operator, and how it ended.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AuditRecord {
+    /// Unix milliseconds.
+    #[prost(uint64, tag = "1")]
+    pub at_ms: u64,
+    /// The node that received the request.
+    #[prost(uint64, tag = "2")]
+    pub node_id: u64,
+    #[prost(string, tag = "3")]
+    pub caller: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub summary: ::prost::alloc::string::String,
+    /// Empty: the action succeeded.
+    #[prost(string, tag = "5")]
+    pub error: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeepestMailboxesRequest {
+    #[prost(uint32, repeated, tag = "1")]
+    pub shards: ::prost::alloc::vec::Vec<u32>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DeepestMailboxesResponse {
+    /// The mailbox with the most messages is the first.
+    #[prost(message, repeated, tag = "1")]
+    pub mailboxes: ::prost::alloc::vec::Vec<deepest_mailboxes_response::Mailbox>,
+    /// The number of requested shards that the node has a replica of.
+    #[prost(uint32, tag = "2")]
+    pub shards_searched: u32,
+}
+/// Nested message and enum types in `DeepestMailboxesResponse`.
+pub mod deepest_mailboxes_response {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Mailbox {
+        #[prost(message, optional, tag = "1")]
+        pub device: ::core::option::Option<super::DeviceRef>,
+        #[prost(uint32, tag = "2")]
+        pub shard: u32,
+        #[prost(uint64, tag = "3")]
+        pub messages: u64,
+        #[prost(uint64, tag = "4")]
+        pub bytes: u64,
+        #[prost(uint64, tag = "5")]
+        pub oldest_at_ms: u64,
+    }
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PeerAnswers {
     #[prost(message, repeated, tag = "1")]
@@ -7263,7 +7339,7 @@ pub mod peer_answer {
 pub struct ForwardedAnswer {
     #[prost(
         oneof = "forwarded_answer::Answer",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71"
     )]
     pub answer: ::core::option::Option<forwarded_answer::Answer>,
 }
@@ -7340,6 +7416,10 @@ pub mod forwarded_answer {
         ListApiKeys(super::ListApiKeysResponse),
         #[prost(message, tag = "52")]
         RevokeApiKey(super::RevokeApiKeyResponse),
+        #[prost(message, tag = "70")]
+        Activity(super::ActivityResponse),
+        #[prost(message, tag = "71")]
+        DeepestMailboxes(super::DeepestMailboxesResponse),
     }
 }
 /// A gRPC status.

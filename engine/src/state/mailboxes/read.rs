@@ -4,8 +4,13 @@
 //! Like commands, reads use log time to decide which messages have expired. So both agree on which
 //! messages exist.
 
+use std::cmp::Reverse;
+
+use bytes::Bytes;
+
 use crate::{
     DeviceId, MessageKind,
+    limits::USER_BUCKETS,
     state::{ReplicatedState, users::QueuedMessage},
 };
 
@@ -59,6 +64,41 @@ impl ReplicatedState {
             }
             stat
         })
+    }
+
+    pub(crate) fn deepest_mailboxes(&self, count: usize) -> Vec<(DeviceId, MailboxStat)> {
+        // Descending by the number of messages.
+        let mut deepest: Vec<(u64, DeviceId)> = Vec::new();
+        // A mailbox needs more messages than this to enter the list.
+        let mut threshold = 0;
+        for index in 0..USER_BUCKETS {
+            self.users.read_bucket(index, |bucket| {
+                let bucket = bucket.filter(|bucket| bucket.totals().mailboxes.messages > threshold);
+                let Some(bucket) = bucket else { return };
+                bucket.for_each(|name, user| {
+                    for device in user.devices() {
+                        let messages = device.mailbox.usage().messages;
+                        if messages <= threshold {
+                            continue;
+                        }
+                        let id = DeviceId::new(Bytes::copy_from_slice(name), device.number);
+                        let at = deepest.partition_point(|(other, _)| *other >= messages);
+                        deepest.insert(at, (messages, id));
+                        if deepest.len() > count {
+                            threshold = deepest.pop().map_or(0, |(messages, _)| messages);
+                        }
+                    }
+                });
+            });
+        }
+        // The search has counted messages that have expired but are not dropped yet.
+        let stats = deepest.into_iter().map(|(_, device)| {
+            let stat = self.mailbox_stat(&device);
+            (device, stat)
+        });
+        let mut stats: Vec<_> = stats.filter(|(_, stat)| stat.messages > 0).collect();
+        stats.sort_by_key(|(_, stat)| Reverse(stat.messages));
+        stats
     }
 
     pub(crate) fn content_expires_at_ms(&self, device: &DeviceId) -> u64 {

@@ -81,7 +81,6 @@ impl Deref for SlotName {
 }
 
 impl LockedBucket<'_> {
-    #[cfg(test)]
     pub(crate) fn totals(&self) -> UserTotals {
         self.contents.totals
     }

@@ -85,26 +85,45 @@ impl StoreNode {
     pub(crate) async fn list_nodes(&self) -> v1::ListNodesResponse {
         let members = self.raft_node.known_nodes();
         let nodes = members.into_iter().map(|member| async move {
-            let node_id = member.node_id;
-            let status = self.ask_node(node_id, v1::StatusRequest {}).await.ok();
-            let (role, returning) = self.raft_node.meta().shard().meta(|meta| {
-                (meta.placement().role(node_id), meta.placement().is_returning(node_id))
-            });
-            let state = match role.state {
-                NodeState::Active => v1::NodeState::NodeActive,
-                NodeState::Draining => v1::NodeState::NodeDraining,
-                NodeState::Removed => v1::NodeState::NodeRemoved,
-            };
-            list_nodes_response::Node {
-                node: Some(v1::NodeInfo { node_id, address: member.address }),
-                status,
-                state: state.into(),
-                zone: role.zone,
-                returning,
-                meta_voter: self.raft_node.meta().status().voters.contains(&node_id),
-            }
+            let status = self.ask_node(member.node_id, v1::StatusRequest {}).await.ok();
+            self.describe_member(member, status)
         });
         v1::ListNodesResponse { nodes: join_all(nodes).await }
+    }
+
+    /// Adds what the meta group knows of a member to the status that the member has reported.
+    pub(crate) fn describe_member(
+        &self,
+        member: NodeInfo,
+        status: Option<v1::StatusResponse>,
+    ) -> list_nodes_response::Node {
+        let node_id = member.node_id;
+        let (role, returning) =
+            self.raft_node.meta().shard().meta(|meta| {
+                (meta.placement().role(node_id), meta.placement().is_returning(node_id))
+            });
+        let state = match role.state {
+            NodeState::Active => v1::NodeState::NodeActive,
+            NodeState::Draining => v1::NodeState::NodeDraining,
+            NodeState::Removed => v1::NodeState::NodeRemoved,
+        };
+        list_nodes_response::Node {
+            node: Some(v1::NodeInfo { node_id, address: member.address }),
+            status,
+            state: state.into(),
+            zone: role.zone,
+            returning,
+            meta_voter: self.raft_node.meta().status().voters.contains(&node_id),
+        }
+    }
+
+    /// The rates and latencies of this node, and the actions of operators that it knows of.
+    pub(crate) fn recent_activity(&self) -> v1::ActivityResponse {
+        v1::ActivityResponse {
+            audit: self.audit.records(),
+            http_address: self.http_address.to_string(),
+            ..self.activity.report(std::time::Instant::now())
+        }
     }
 
     /// Asks `node` for its status. Returns `None` on an error or after [`limits::STATUS_TIMEOUT`].

@@ -66,10 +66,17 @@ impl StoreNode {
 
     /// Lists every shard, with the status reported by each node that hosts one of its replicas.
     pub(crate) async fn list_shards(&self) -> v1::ListShardsResponse {
-        let nodes = self.list_nodes().await.nodes;
+        self.describe_shards(&self.list_nodes().await.nodes)
+    }
+
+    /// Lists every shard, with what `nodes` have reported of their replicas.
+    pub(crate) fn describe_shards(
+        &self,
+        nodes: &[v1::list_nodes_response::Node],
+    ) -> v1::ListShardsResponse {
         let status_of = |node: NodeId, shard: u32| {
             let node = nodes.iter().find(|n| n.node.as_ref().is_some_and(|n| n.node_id == node))?;
-            node.status.as_ref()?.shards.iter().find(|status| status.shard == shard)
+            replica_status(node, shard)
         };
         let count = u32::try_from(self.raft_node.shard_table().len()).unwrap_or(0);
         let shards = (0..count).map(|shard| {
@@ -114,4 +121,14 @@ impl StoreNode {
         transferred.map_err(|error| errors::transfer(&error))?;
         Ok(v1::TransferLeaderResponse {})
     }
+}
+
+/// What a node has reported of its replica of a shard.
+pub(crate) fn replica_status(
+    node: &v1::list_nodes_response::Node,
+    shard: u32,
+) -> Option<&v1::ShardStatus> {
+    // A node lists its replicas in the order of their shards.
+    let replicas = &node.status.as_ref()?.shards;
+    replicas.get(replicas.binary_search_by_key(&shard, |status| status.shard).ok()?)
 }

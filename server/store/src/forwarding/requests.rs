@@ -109,6 +109,9 @@ node_requests! {
         |store, request| store.revoke_api_key(request).await,
     // What any node reports about itself.
     Status(StatusRequest) -> StatusResponse: |store, _request| Ok(store.status()),
+    Activity(ActivityRequest) -> ActivityResponse: |store, _request| Ok(store.recent_activity()),
+    DeepestMailboxes(DeepestMailboxesRequest) -> DeepestMailboxesResponse:
+        |store, request| store.find_deepest_mailboxes(request).await,
     Leads(LeadsRequest) -> LeadsResponse: |store, _request| Ok(store.led_shards()),
     ReadPoint(ReadPointRequest) -> ReadPointResponse:
         |store, request| store.read_point(request).await,

@@ -79,6 +79,18 @@ impl ProblemDetails {
         Self::new(StatusCode::FORBIDDEN, "MISSING_SCOPE", detail)
     }
 
+    /// A request without a key does not come from the console on the node's own machine.
+    pub(super) fn not_local(cause: &str) -> Self {
+        let detail = format!("{cause}: use an API key");
+        Self::new(StatusCode::UNAUTHORIZED, "UNAUTHENTICATED", detail)
+    }
+
+    pub(super) fn scope_needs_key(scope: &str) -> Self {
+        let detail =
+            format!("this cluster has certificates: use an API key with the scope `{scope}`");
+        Self::new(StatusCode::FORBIDDEN, "MISSING_SCOPE", detail)
+    }
+
     pub(super) fn overloaded() -> Self {
         let max = limits::API_REQUESTS_MAX;
         let detail = format!("this node is already answering {max} requests: try again");
@@ -145,6 +157,11 @@ impl ProblemDetails {
         let detail = "the login tokens are revoked, but a gateway has not closed all connections \
                       yet: the store continues to close them";
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "STILL_CONNECTED", detail)
+    }
+
+    pub(super) fn outdated_plan() -> Self {
+        let detail = "the cluster has changed since the plan was made: make a new plan";
+        Self::new(StatusCode::CONFLICT, "PLAN_OUTDATED", detail)
     }
 
     /// A message or another item was not processed.

@@ -2,7 +2,6 @@
 
 use std::borrow::Cow;
 
-use axum::http::Uri;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use percent_encoding::percent_decode_str;
@@ -10,21 +9,22 @@ use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use switchboard_api::validate;
 
-use super::problem::ProblemDetails;
+use super::{caller::ApiCaller, problem::ProblemDetails};
 
 /// The parts of a request that a handler needs.
 pub(super) struct ApiRequest {
+    pub(super) caller: ApiCaller,
     /// The decoded user in the path. Empty if the route has no user.
     user: Bytes,
     body: Bytes,
 }
 
 impl ApiRequest {
-    pub(super) fn new(uri: &Uri, body: Bytes) -> Self {
+    pub(super) fn new(caller: ApiCaller, path: &str, body: Bytes) -> Self {
         // The path is parsed by hand, because axum's extractors reject user ids that are not UTF-8.
-        let user = uri.path().strip_prefix("/v1/users/").and_then(|rest| rest.split('/').next());
+        let user = path.strip_prefix("/v1/users/").and_then(|rest| rest.split('/').next());
         let user = Cow::from(percent_decode_str(user.unwrap_or_default()));
-        Self { user: Bytes::copy_from_slice(&user), body }
+        Self { caller, user: Bytes::copy_from_slice(&user), body }
     }
 
     /// Returns the user id from the URL path.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use switchboard_api::{
+    shard_of,
     v1::{self, DeviceRef, ItemStatus, erase_response, revoke_response, stat_request},
     validate,
 };
@@ -40,21 +41,32 @@ pub(super) async fn describe(api: Arc<HttpApi>, request: ApiRequest) -> ApiResul
             return Err(ProblemDetails::item(mailbox.status()));
         }
         let seen = (mailbox.last_seen_ms > 0).then_some(mailbox.last_seen_ms);
+        let is_of_device = |session: &&v1::SessionInfo| {
+            session.device.as_ref().is_some_and(|own| own.device == *device)
+        };
         devices.push(json!({
             "device": device,
             "connected": mailbox.connected,
             "last_seen_ms": seen,
             "messages": mailbox.messages,
+            "gateway": located.sessions.iter().find(is_of_device).and_then(|s| gateway_name(&api.store, s)),
         }));
     }
     let mut object = Map::new();
     insert_user(&mut object, &user);
     let connected = mailboxes.iter().any(|mailbox| mailbox.connected);
     let messages: u64 = mailboxes.iter().map(|mailbox| mailbox.messages).sum();
+    let shard = api.store.raft_node.shard_count().map(|count| shard_of(&user, count));
+    object.insert("shard".to_owned(), shard.into());
     object.insert("connected".to_owned(), connected.into());
     object.insert("messages".to_owned(), messages.into());
     object.insert("devices".to_owned(), devices.into());
     Ok(Value::Object(object))
+}
+
+fn gateway_name(store: &StoreNode, session: &v1::SessionInfo) -> Option<String> {
+    let meta = store.raft_node.meta().shard();
+    meta.meta(|meta| meta.gateway(session.gateway_id).map(|gateway| gateway.name.clone()))
 }
 
 #[derive(Default, Deserialize)]

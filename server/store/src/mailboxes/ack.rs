@@ -18,7 +18,7 @@ impl StoreNode {
             let v1::ack_request::Item { device, epoch, up_to_seq, seqs } = item;
             Ok(Command::Ack(Ack { device: convert::device_id(device), epoch, up_to_seq, seqs }))
         };
-        let results = propose_items(&self.raft_node, request.items, command, |reply| match reply {
+        let results = propose_items(self, request.items, command, |reply| match reply {
             Ok(Reply::Acked(acked)) => v1::ack_response::Result {
                 status: errors::item_status(acked.status).into(),
                 ack_floor: acked.ack_floor,

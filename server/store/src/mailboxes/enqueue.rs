@@ -97,7 +97,7 @@ impl StoreNode {
                 }
             })
         });
-        BatchProposal::propose(&self.raft_node, commands)
+        BatchProposal::propose(self, commands)
     }
 
     fn enqueue_response(&self, replies: Vec<ItemReply>) -> v1::EnqueueResponse {

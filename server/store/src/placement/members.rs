@@ -1,11 +1,9 @@
 //! Adding, draining and removing nodes, on the leader of the meta group.
 
-use std::collections::BTreeSet;
-
 use switchboard_api::v1;
 use switchboard_engine::{
-    Command, CommandStatus, NodeInfo, NodeRole, NodeState, ReadmitNode, Reply, SetNode,
-    SetNodeState,
+    Command, CommandStatus, NodeInfo, NodeRole, NodeState, ReadmitNode, ReplicaMove, Reply,
+    SetNode, SetNodeState,
 };
 use switchboard_raft::NodeId;
 use tonic::Status;
@@ -147,20 +145,35 @@ impl StoreNode {
     /// to other nodes.
     pub(super) async fn drain_node(&self, request: v1::DrainNodeRequest) -> Result<(), Status> {
         let v1::DrainNodeRequest { node_id, undo } = request;
-        let without_room =
-            if undo { BTreeSet::new() } else { self.find_nodes_without_room().await };
-        let (is_member, zone, stuck) = self.raft_node.meta().shard().meta(|meta| {
-            let (mut nodes, mut shards) = planner::collect_input(meta, &without_room);
-            let node = nodes.iter_mut().find(|node| node.node_id == node_id);
-            let is_member = node.map(|node| node.keeps_replicas = false).is_some();
-            shards.retain(|shard| shard.replicas.contains(&node_id));
-            let zone = meta.placement().role(node_id).zone;
-            (is_member, zone, planner::stuck_shards(&nodes, &shards))
-        });
-        if !is_member {
-            return Err(errors::unknown_node(node_id));
+        self.check_member(node_id)?;
+        if !undo {
+            self.plan_drain(node_id).await?;
         }
-        if !undo && !stuck.is_empty() {
+        let zone = self.raft_node.meta().shard().meta(|meta| meta.placement().role(node_id).zone);
+        let state = if undo { NodeState::Active } else { NodeState::Draining };
+        self.change_meta(Command::SetNodeState(SetNodeState { node_id, state, zone })).await
+    }
+
+    /// Refuses a node that does not belong to the cluster.
+    pub(crate) fn check_member(&self, node_id: NodeId) -> Result<(), Status> {
+        let is_member = self.raft_node.known_nodes().iter().any(|node| node.node_id == node_id);
+        if is_member { Ok(()) } else { Err(errors::unknown_node(node_id)) }
+    }
+
+    /// Plans the moves that a drain of a member would begin with. Fails if some of its replicas
+    /// have nowhere to go.
+    pub(crate) async fn plan_drain(&self, node_id: NodeId) -> Result<Vec<ReplicaMove>, Status> {
+        let without_room = self.find_nodes_without_room().await;
+        let meta = self.raft_node.meta().shard();
+        let (mut nodes, mut shards) = meta.meta(|meta| planner::collect_input(meta, &without_room));
+        for node in &mut nodes {
+            node.keeps_replicas &= node.node_id != node_id;
+        }
+        let mut moves = planner::plan_drains(&nodes, &shards);
+        moves.retain(|planned| planned.from == node_id);
+        shards.retain(|shard| shard.replicas.contains(&node_id));
+        let stuck = planner::stuck_shards(&nodes, &shards);
+        if !stuck.is_empty() {
             let message = format!(
                 "no other node can take the replicas of {} shards ({stuck:?}): each replica of a \
                  shard needs a node of its own that answers and has free disk space. Add a node \
@@ -169,8 +182,7 @@ impl StoreNode {
             );
             return Err(errors::placement("NOWHERE_TO_GO", message));
         }
-        let state = if undo { NodeState::Active } else { NodeState::Draining };
-        self.change_meta(Command::SetNodeState(SetNodeState { node_id, state, zone })).await
+        Ok(moves)
     }
 
     /// Identifies a node that is to be added, and checks that it can join this cluster.

@@ -19,10 +19,7 @@ impl StoreNode {
         if placement_version != 0 && placement_version != current {
             return Err(errors::outdated_plan(placement_version));
         }
-        for replica_move in &moves {
-            self.check_move(*replica_move)?;
-        }
-        self.check_majorities(&moves).await?;
+        self.check_moves(&moves).await?;
         let begin = Command::BeginMoves(BeginMoves { placement_version, moves });
         match self.propose_meta(begin).await? {
             Reply::Done(CommandStatus::Ok) => Ok(()),
@@ -33,6 +30,14 @@ impl StoreNode {
             }
             _ => Err(errors::placement("INVALID", "the moves are not possible".to_owned())),
         }
+    }
+
+    /// Refuses moves that are impossible, or that would stop a shard.
+    pub(crate) async fn check_moves(&self, moves: &[ReplicaMove]) -> Result<(), Status> {
+        for replica_move in moves {
+            self.check_move(*replica_move)?;
+        }
+        self.check_majorities(moves).await
     }
 
     /// Makes the same checks as the engine, but returns an error that names the reason.
@@ -96,19 +101,11 @@ impl StoreNode {
     pub(super) async fn abort_move(&self, shard: u32) -> Result<(), Status> {
         let meta = self.raft_node.meta().shard();
         let id = meta.meta(|meta| meta.placement().move_of(shard).map(|moving| moving.id));
-        let id = id.ok_or_else(|| {
-            errors::placement("NO_MOVE", format!("shard {shard} is not being moved"))
-        })?;
+        let id = id.ok_or_else(|| errors::no_move(shard))?;
         let abort = Command::EndMove(EndMove { shard, id, end: MoveEnd::Abort });
         match self.propose_meta(abort).await? {
             Reply::Done(CommandStatus::Ok) => Ok(()),
-            _ => {
-                let message = format!(
-                    "the voters of shard {shard} are already changing, so the move cannot be \
-                     aborted: move the replica back when the move has ended"
-                );
-                Err(errors::placement("TOO_LATE", message))
-            }
+            _ => Err(errors::too_late_to_abort(shard)),
         }
     }
 }

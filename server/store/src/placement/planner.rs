@@ -68,6 +68,13 @@ pub(super) fn plan(nodes: &[PlacementNode], shards: &[PlacementShard]) -> Vec<Re
     layout.moves
 }
 
+/// Plans only the moves that empty the draining nodes. [`plan`] begins with the same moves.
+pub(super) fn plan_drains(nodes: &[PlacementNode], shards: &[PlacementShard]) -> Vec<ReplicaMove> {
+    let mut layout = ReplicaLayout::new(nodes, shards);
+    layout.move_from_draining_nodes();
+    layout.moves
+}
+
 /// Returns the shards that cannot be fully moved off draining nodes, because too few other nodes
 /// can take a replica.
 pub(super) fn stuck_shards(nodes: &[PlacementNode], shards: &[PlacementShard]) -> Vec<u32> {

@@ -28,8 +28,8 @@ pub enum ApiKeyFileError {
 }
 
 impl StoreServer {
-    /// Makes sure that the file contains a valid key. If it does not, creates a key with all scopes
-    /// and writes it to the file, which only the owner can read.
+    /// Makes sure that the file contains a valid key. If it does not, creates a key with the
+    /// default scopes and writes it to the file, which only the owner can read.
     ///
     /// # Errors
     /// See [`ApiKeyFileError`].

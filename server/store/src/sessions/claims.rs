@@ -59,7 +59,7 @@ impl StoreNode {
                 _ => Command::Claim(claim),
             })
         };
-        let results = propose_items(&self.raft_node, items, command, |reply| match reply {
+        let results = propose_items(self, items, command, |reply| match reply {
             Ok(Reply::Claimed(claimed)) => self.claim_result(claimed),
             other => v1::ClaimRequest::status_only_result(status_of(&other)),
         });
@@ -114,7 +114,7 @@ impl StoreNode {
             let push_token = item.push_token.into();
             Ok(Command::ForgetPushToken(ForgetPushToken { device, push_token }))
         };
-        let results = propose_items(&self.raft_node, request.items, command, |reply| {
+        let results = propose_items(self, request.items, command, |reply| {
             v1::ForgetPushTokenRequest::status_only_result(status_of(&reply))
         });
         Ok(v1::ForgetPushTokenResponse { results: results.await? })
@@ -129,7 +129,7 @@ impl StoreNode {
             let device = convert::device_id(item.device);
             Ok(Command::Release(Release { device, epoch: item.epoch }))
         };
-        let results = propose_items(&self.raft_node, request.items, command, |reply| {
+        let results = propose_items(self, request.items, command, |reply| {
             v1::ReleaseRequest::status_only_result(match reply {
                 Ok(Reply::Released(released)) => errors::item_status(released.status),
                 other => status_of(&other),
@@ -146,7 +146,7 @@ impl StoreNode {
             validate::device("device", item.device.as_ref()).map_err(|fault| fault.status())?;
             Ok(Command::Unregister(Unregister { device: convert::device_id(item.device) }))
         };
-        let results = propose_items(&self.raft_node, request.items, command, |reply| {
+        let results = propose_items(self, request.items, command, |reply| {
             v1::UnregisterRequest::status_only_result(match reply {
                 Ok(Reply::Unregistered(unregistered)) => errors::item_status(unregistered.status),
                 other => status_of(&other),

@@ -38,7 +38,7 @@ impl StoreNode {
             validate::destination("devices", Some(&device)).map_err(|fault| fault.status())?;
             Ok(Command::Revoke(Revoke { device: convert::device_id(Some(device)) }))
         };
-        let replies = propose_items(&self.raft_node, request.devices, command, identity).await?;
+        let replies = propose_items(self, request.devices, command, identity).await?;
         let results = replies.into_iter().map(|reply| match reply {
             Ok(Reply::Revoked(RevokeReply { status, revoked_at_ms, sessions })) => {
                 let sessions = self.live_sessions(sessions);
@@ -65,7 +65,7 @@ impl StoreNode {
             validate::user(&user).map_err(|fault| fault.status())?;
             Ok(Command::Erase(Erase { user }))
         };
-        let replies = propose_items(&self.raft_node, request.users, command, identity).await?;
+        let replies = propose_items(self, request.users, command, identity).await?;
         let results = replies.into_iter().map(|reply| match reply {
             Ok(Reply::Erased(EraseReply { status, devices, messages, sessions })) => {
                 let status = errors::item_status(status).into();

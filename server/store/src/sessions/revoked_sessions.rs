@@ -136,9 +136,7 @@ async fn release_sessions(store: &StoreNode, sessions: &[Session]) {
                 }))
             };
             // If this fails, the next attempt releases the sessions.
-            let _ = BatchProposal::propose(&store.raft_node, sessions.iter().map(release))
-                .replies()
-                .await;
+            let _ = BatchProposal::propose(store, sessions.iter().map(release)).replies().await;
             return;
         }
         sleep(limits::REVOCATION_WAIT_PAUSE).await;

@@ -17,36 +17,51 @@ use crate::{
     retries::wait_until,
 };
 
-/// A response: status, headers in lower case, and JSON.
-struct ApiResponse {
-    status: u16,
-    head: String,
-    json: Value,
+/// A response: status, headers in lower case, and body.
+pub(crate) struct ApiResponse {
+    pub(crate) status: u16,
+    pub(crate) head: String,
+    pub(crate) text: String,
+    /// `Null` if the body is not JSON.
+    pub(crate) json: Value,
+}
+
+/// Sends a request. `headers` are lines, without a line break at the end.
+pub(crate) async fn send_request(
+    store: SocketAddr,
+    (method, path): (&str, &str),
+    headers: &str,
+    body: &str,
+) -> ApiResponse {
+    let mut stream = TcpStream::connect(store).await.unwrap();
+    let request = format!(
+        "{method} {path} HTTP/1.1\r\n{headers}\r\nConnection: close\r\nContent-Length: {}\r\n\r\n\
+         {body}",
+        body.len()
+    );
+    // The server may answer a request that is too large before it has read all of it.
+    let _ = stream.write_all(request.as_bytes()).await;
+    let mut response = Vec::new();
+    let _ = stream.read_to_end(&mut response).await;
+    let response = String::from_utf8(response).unwrap();
+    let (head, body) = response.split_once("\r\n\r\n").expect("a whole response");
+    let status = head.split(' ').nth(1).unwrap().parse().unwrap();
+    let json = serde_json::from_str(body).unwrap_or_default();
+    ApiResponse { status, head: head.to_lowercase(), text: body.to_owned(), json }
 }
 
 /// A back end with a key.
-struct BackEnd {
-    store: SocketAddr,
-    key: String,
+pub(crate) struct BackEnd {
+    pub(crate) store: SocketAddr,
+    pub(crate) key: String,
 }
 
 impl BackEnd {
-    async fn request(&self, method: &str, path: &str, body: &str) -> ApiResponse {
-        let mut stream = TcpStream::connect(self.store).await.unwrap();
-        let (key, length) = (&self.key, body.len());
-        let request = format!(
-            "{method} {path} HTTP/1.1\r\nHost: store\r\nConnection: close\r\nAuthorization: Bearer \
-             {key}\r\nContent-Length: {length}\r\n\r\n{body}"
-        );
-        // The server may answer a request that is too large before it has read all of it.
-        let _ = stream.write_all(request.as_bytes()).await;
-        let mut response = Vec::new();
-        let _ = stream.read_to_end(&mut response).await;
-        let response = String::from_utf8(response).unwrap();
-        let (head, body) = response.split_once("\r\n\r\n").expect("a whole response");
-        let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-        let json = serde_json::from_str(body).unwrap_or_else(|error| panic!("{error}: {response}"));
-        ApiResponse { status, head: head.to_lowercase(), json }
+    pub(crate) async fn request(&self, method: &str, path: &str, body: &str) -> ApiResponse {
+        let headers = format!("Host: store\r\nAuthorization: Bearer {}", self.key);
+        let response = send_request(self.store, (method, path), &headers, body).await;
+        assert!(!response.json.is_null(), "not JSON: {}", response.text);
+        response
     }
 
     async fn send(&self, message: Value) -> ApiResponse {
@@ -54,9 +69,9 @@ impl BackEnd {
     }
 
     /// Sends a request that must fail, and returns its HTTP status and reason.
-    async fn refusal(&self, method: &str, path: &str, body: &str) -> (u16, String) {
+    pub(crate) async fn refusal(&self, method: &str, path: &str, body: &str) -> (u16, String) {
         let response = self.request(method, path, body).await;
-        let ApiResponse { status, head, json } = response;
+        let ApiResponse { status, head, json, .. } = response;
         assert!(head.contains("content-type: application/problem+json"), "{head}");
         assert_valid("Problem", &json);
         assert_eq!(json["status"], status);
@@ -68,7 +83,7 @@ impl BackEnd {
 
 /// Checks a response against its schema in `openapi.json`.
 #[track_caller]
-fn assert_valid(schema: &str, json: &Value) {
+pub(crate) fn assert_valid(schema: &str, json: &Value) {
     let description = include_str!("../../src/http_api/openapi.json");
     let description: Value = serde_json::from_str(description).unwrap();
     let rules = &description["components"]["schemas"][schema];
@@ -81,7 +96,7 @@ fn api_key_client(store: &TestStore) -> ApiKeyServiceClient<Channel> {
 }
 
 /// Creates a key. Returns a back end that uses it, and the id of the key.
-async fn create_back_end(store: &TestStore, scopes: &[&str]) -> (BackEnd, String) {
+pub(crate) async fn create_back_end(store: &TestStore, scopes: &[&str]) -> (BackEnd, String) {
     let scopes = scopes.iter().map(|scope| (*scope).to_owned()).collect();
     let request = v1::CreateApiKeyRequest { name: "shop".to_owned(), scopes, ..Default::default() };
     let created = api_key_client(store).create(request).await.unwrap().into_inner();

@@ -53,6 +53,7 @@ fn check(description: &Value, schema: &Value, value: &Value, at: &str, faults: &
             "maxLength" => length(value).is_none_or(|length| length <= rule.as_u64().unwrap()),
             "minimum" => value.as_f64().is_none_or(|number| number >= rule.as_f64().unwrap()),
             "maximum" => value.as_f64().is_none_or(|number| number <= rule.as_f64().unwrap()),
+            "enum" => rule.as_array().unwrap().contains(value),
             "const" => value == rule,
             "description" | "examples" | "format" => true,
             _ => panic!("add the keyword `{keyword}` to this check"),

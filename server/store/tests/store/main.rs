@@ -2,6 +2,7 @@
 
 mod backup;
 mod cluster;
+mod console;
 mod disk_failures;
 mod enqueue;
 mod fetch;

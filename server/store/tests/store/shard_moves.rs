@@ -49,7 +49,7 @@ async fn start_unjoined_node(
 }
 
 /// A cluster of three nodes and a fourth one without replicas.
-async fn start_with_spare_node() -> TestStores {
+pub(crate) async fn start_with_spare_node() -> TestStores {
     let mut nodes = TestStores::start().await;
     add_node(&mut nodes, 4).await;
     nodes

@@ -487,6 +487,7 @@ fn print_instructions(
         "\nIn two browser tabs:  open http://{pages}/chat/\n\n\
          In another terminal:  switchboard device --as alice{gateway}{alice} chat bob\n\
          and in a third one:   switchboard device --as bob{gateway}{bob} chat alice\n\n\
+         The console:          http://{pages}/\n\
          To use TLS or QUIC:   --gateway quic://{quic} --ca {}\n\
          Data directory{removed}: {}\nPress Ctrl-C to stop.",
         data.join(TLS_DIR).join("ca.pem").display(),

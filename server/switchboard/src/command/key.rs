@@ -24,17 +24,19 @@ pub(crate) enum KeyCommand {
 #[command(after_help = "Examples:
   switchboard key create shop
   switchboard key create shop --scope messages:send,users:read
+  switchboard key create anna --scope cluster:read,users:read,cluster:operate
 
 Scopes:
   messages:send   send messages, as the system or for any user
   users:read      see devices, connections and waiting messages of users
   users:revoke    end sessions and refuse older login tokens
   users:erase     erase all stored data of users
-  cluster:read    see nodes, shards, gateways and chats")]
+  cluster:read    see nodes, shards, gateways and chats
+  cluster:operate drain nodes, move shards and transfer leadership, as the console does")]
 pub(crate) struct CreateApiKey {
     /// Name of the key in lists
     name: String,
-    /// What the key allows [default: all scopes]
+    /// What the key allows [default: all scopes but cluster:operate]
     #[arg(long, value_name = "S[,S]", value_delimiter = ',')]
     scope: Vec<String>,
     #[command(flatten)]

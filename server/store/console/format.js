@@ -1,0 +1,42 @@
+/** Numbers, sizes and times as text. */
+
+const WHOLE = new Intl.NumberFormat("en", { maximumFractionDigits: 0 });
+const TWO_DIGITS = new Intl.NumberFormat("en", { maximumSignificantDigits: 2 });
+const SECONDS_IN = { d: 86_400, h: 3_600, min: 60 };
+
+/** @param {number | null} value */
+export const formatNumber = (value) => (value === null ? "–" : WHOLE.format(value));
+
+export const formatCount = (count, noun) =>
+  `${formatNumber(count)} ${noun}${count === 1 ? "" : "s"}`;
+
+export function formatBytes(bytes) {
+  const power = Math.min(4, Math.floor(Math.log2(Math.max(bytes, 1)) / 10));
+  const unit = ["B", "KiB", "MiB", "GiB", "TiB"][power];
+  return `${(bytes / 1024 ** power).toFixed(power === 0 ? 0 : 1)} ${unit}`;
+}
+
+/** @param {number | null} us */
+export function formatLatency(us) {
+  if (us === null) return "–";
+  return us < 1e6 ? `${TWO_DIGITS.format(us / 1e3)} ms` : `${TWO_DIGITS.format(us / 1e6)} s`;
+}
+
+/** In the largest unit that fits. */
+export function formatDuration(ms) {
+  const seconds = Math.max(0, ms / 1000);
+  const [unit, size] = Object.entries(SECONDS_IN).find(([, size]) => seconds >= size) ?? ["s", 1];
+  return `${Math.floor(seconds / size)} ${unit}`;
+}
+
+/** In the time zone of the browser, with the date unless it is today. */
+export function formatTime(unixMs) {
+  const [day, time] = new Date(unixMs).toLocaleString("sv").split(" ");
+  return day === new Date().toLocaleDateString("sv") ? time : `${day} ${time}`;
+}
+
+/** Makes a sentence of a message of the server. */
+export const toSentence = (text) =>
+  text.charAt(0).toUpperCase() + text.slice(1) + (text.endsWith(".") ? "" : ".");
+
+export const sum = (values) => values.reduce((total, value) => total + value, 0);

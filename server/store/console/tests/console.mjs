@@ -1,0 +1,118 @@
+/** The nodes that `scripts/console` has started, and their consoles in Chromium. */
+import assert from "node:assert/strict";
+import axe from "axe-core";
+import { chromium } from "playwright-core";
+import { eventually, run, TIMEOUT_MS } from "./server.mjs";
+
+/** A name that the browser resolves to loopback, as it would after DNS rebinding. */
+export const FOREIGN_HOST = "console.example";
+/** How long one attempt at an action waits for each of its steps. */
+const STEP_TIMEOUT_MS = 25_000;
+
+/** Errors of all pages, including violations of their Content Security Policy. @type {string[]} */
+export const problems = [];
+
+/** @param {number} id */
+export function node(id) {
+  const [pid, address, http] = process.env[`NODE_${id}`].split(" ");
+  return { address, url: `http://${http}/`, signal: (name) => process.kill(Number(pid), name) };
+}
+
+/** Runs a command until it succeeds, and returns its output. */
+export const switchboard = (...words) =>
+  eventually(async () => (await run(process.env.BINARY, words)).stdout);
+
+export const launchBrowser = () =>
+  chromium.launch({
+    executablePath: process.env.CHROMIUM,
+    args: [
+      "--disable-gpu",
+      "--no-proxy-server",
+      `--host-resolver-rules=MAP ${FOREIGN_HOST} 127.0.0.1, MAP * ~NOTFOUND, EXCLUDE 127.0.0.1`,
+    ],
+  });
+
+/** A console, used through its accessible names. */
+export class Console {
+  static async open(browser, url, options = {}) {
+    const page = await browser.newPage(options);
+    page.setDefaultTimeout(TIMEOUT_MS);
+    page.on("pageerror", (error) => problems.push(String(error)));
+    page.on("console", (message) => {
+      // Chromium reports each refused request, and each request to a dead node.
+      const isExpected = /status of (40[139]|429|503)|net::ERR_/.test(message.text());
+      if (message.type() === "error" && !isExpected) problems.push(message.text());
+    });
+    page.on("request", (request) => {
+      if (!request.url().startsWith(url)) problems.push(`request to ${request.url()}`);
+    });
+    await page.goto(url);
+    return Object.assign(new Console(), { page, dialog: page.getByRole("dialog") });
+  }
+
+  /** The element with this role and name. */
+  get(role, name) {
+    return this.page.getByRole(role, { name, exact: true });
+  }
+
+  /** Waits until the text of an element matches. */
+  expect(locator, pattern) {
+    return eventually(async () => assert.match(await locator.innerText(), pattern));
+  }
+
+  /** Waits for a headline or a problem. */
+  waitForHeading(name) {
+    return this.get("heading", name).waitFor();
+  }
+
+  /** The tiles of a node with one of these roles. */
+  tiles(id, roles) {
+    const name = new RegExp(`^Shard \\d+: (${roles})`);
+    return this.get("article", `Node ${id}`).getByRole("img", { name });
+  }
+
+  async findMetaLeader() {
+    const card = this.page.getByRole("article").filter({ hasText: "meta leader" });
+    return Number((await card.getAttribute("aria-label")).split(" ")[1]);
+  }
+
+  /**
+   * Opens the plan of an action, confirms it with the keyboard, and returns the text of the plan.
+   * On a busy machine an election can interfere, so it starts again as an operator would. If the
+   * election has only swallowed the answer, `hasEffect` tells.
+   */
+  carryOut(button, hasEffect = async () => false) {
+    const options = { timeout: STEP_TIMEOUT_MS };
+    let plan;
+    return eventually(async () => {
+      await this.page.keyboard.press("Escape");
+      if (plan && (await hasEffect())) return plan;
+      await this.get("button", button).press("Enter", options);
+      await this.dialog.getByText("Planning…").waitFor({ state: "hidden", ...options });
+      assert.ok(await this.get("button", "Confirm").isVisible(), await this.dialog.innerText());
+      plan = await this.dialog.innerText();
+      await this.get("button", "Confirm").press("Enter");
+      await this.dialog.getByText("Working…").waitFor({ state: "hidden", ...options });
+      assert.match(await this.dialog.innerText(), /Accepted/);
+      await this.page.keyboard.press("Escape");
+      return plan;
+    });
+  }
+
+  async signIn(key) {
+    await this.page.getByLabel("API key").fill(key);
+    await this.page.keyboard.press("Enter");
+  }
+
+  /** Checks names, roles and contrasts, and that nothing is wider than the screen. */
+  async checkAccessibility() {
+    await this.page.evaluate(axe.source);
+    const options = { runOnly: ["wcag2a", "wcag2aa"], preload: false };
+    const { violations } = await this.page.evaluate((options) => axe.run(options), options);
+    const found = violations.map(({ id, nodes }) => `${id}: ${nodes[0].html}`);
+    assert.deepEqual(found, []);
+    const excess = () =>
+      document.documentElement.scrollWidth - document.documentElement.clientWidth;
+    assert.equal(await this.page.evaluate(excess), 0);
+  }
+}

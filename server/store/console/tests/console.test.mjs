@@ -1,0 +1,195 @@
+/** One cluster, from its start to its end. Each test continues where the previous one has ended. */
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { readFile } from "node:fs/promises";
+import { createServer } from "node:http";
+import { after, afterEach, test } from "node:test";
+import { Console, FOREIGN_HOST, launchBrowser, node, problems, switchboard } from "./console.mjs";
+import { eventually } from "./server.mjs";
+
+const MARKUP_USER = "<img src=x onerror=alert(1)>/?#";
+const PHONE = { viewport: { width: 360, height: 740 }, hasTouch: true, colorScheme: "dark" };
+
+const browser = await launchBrowser();
+const local = await Console.open(browser, node(1).url);
+after(() => browser.close());
+afterEach(() => assert.deepEqual(problems.splice(0), []));
+
+async function createKey(name, scopes) {
+  return /sb_\w+/.exec(await switchboard("key", "create", name, "--scope", scopes))[0];
+}
+
+test("nodes, zones, leaders, gateways and rates are shown", async () => {
+  await local.waitForHeading("All is well");
+  for (const id of [1, 2, 3]) {
+    await local.get("group", `Zone rack-${id}`).getByText(node(id).address).waitFor();
+    await eventually(async () => assert.equal(await local.tiles(id, "leader|follower").count(), 4));
+  }
+  const leaders = local.page.getByRole("img", { name: /: leader/ });
+  await eventually(async () => assert.equal(await leaders.count(), 4));
+  await local.expect(local.get("region", "Gateways and chats"), /gateway-1.*\s10\s+chat-1/s);
+  await local.expect(local.get("figure", "Stored"), /[1-9]\d* per second/);
+  await local.expect(local.get("figure", "Commit time"), /\d m?s p99/);
+  await local.page.getByText("Shards and replication lag").press("Enter");
+  await local.expect(local.get("group", "Shards"), /(node 3: \d.*){4}/s);
+  await local.checkAccessibility();
+});
+
+test("on a phone, users are found, and their ids stay text", async () => {
+  const key = await createKey("shop", "messages:send");
+  const send = (recipient) =>
+    eventually(async () => {
+      const body = JSON.stringify({ ...recipient, text: "hi" });
+      const options = { method: "POST", headers: { Authorization: `Bearer ${key}` }, body };
+      assert.equal((await fetch(`${node(2).url}v1/messages`, options)).status, 200);
+    });
+  const recipients = [{ to: MARKUP_USER }, { to_base64: "/wA=" }];
+  await Promise.all(recipients.flatMap((recipient) => Array(30).fill(recipient)).map(send));
+
+  const phone = await Console.open(browser, node(2).url, PHONE);
+  const found = phone.get("region", "Find a user");
+  await phone.get("button", "\\xff\\x00").tap();
+  await phone.expect(found, /\\xff\\x00\s+shard \d.*offline\s+3\d/s);
+  await phone.get("button", MARKUP_USER).waitFor();
+  for (const [user, pattern] of [
+    [MARKUP_USER, /<img src=x onerror=alert\(1\)>\/\?#\s+shard \d.*offline\s+3\d/s],
+    ["nobody", /no session and no waiting messages/],
+    ["x".repeat(65), /64/],
+  ]) {
+    await eventually(async () => {
+      await phone.get("heading", "Find a user").click();
+      await phone.page.keyboard.type(`/${user}\n`);
+      await found.getByText("Searching…").waitFor({ state: "hidden" });
+      assert.match(await found.innerText(), pattern);
+    });
+  }
+  await phone.checkAccessibility();
+  await phone.page.close();
+});
+
+test("under another name the console needs a key, whose scopes limit it", async () => {
+  const remote = await Console.open(browser, node(3).url.replace("127.0.0.1", FOREIGN_HOST));
+  await remote.page.getByText("This connection is not encrypted").waitFor();
+  await remote.signIn("sb_wrong");
+  await remote.expect(remote.page.getByRole("alert"), /unknown or revoked/);
+  const signIn = (key) =>
+    eventually(async () => {
+      if (await remote.page.getByLabel("API key").isVisible()) await remote.signIn(key);
+      await remote.get("button", "Sign out").waitFor({ timeout: 5_000 });
+    });
+
+  await signIn(await createKey("viewer", "cluster:read"));
+  await remote.expect(remote.get("region", "Deepest mailboxes"), /scope users:read/);
+  await eventually(async () => {
+    await remote.page.keyboard.press("Escape");
+    await remote.page
+      .getByRole("button", { name: /^Step down: node/ })
+      .first()
+      .click();
+    await remote.dialog.getByText("scope cluster:operate").waitFor({ timeout: 5_000 });
+  });
+  assert.equal(await remote.get("button", "Confirm").count(), 0);
+  await remote.page.keyboard.press("Escape");
+  await remote.get("button", "Sign out").click();
+  await remote.page.getByLabel("API key").waitFor();
+
+  await signIn(await createKey("anna", "cluster:read,cluster:operate"));
+  await remote.page.reload();
+  const plan = await remote.carryOut("Step down: node 2");
+  assert.match(plan, /Step node 2 down as leader.*node 2 → node [13]/s);
+  const audit = local.get("region", "Audit");
+  await local.expect(audit, /Step node 2 down.*anna \(key \w+\) · at node 3/s);
+  const id = /anna \(key (\w+)/.exec(await audit.innerText())[1];
+  const logged = new RegExp(`operator action.*anna \\(key ${id}\\).*Step node 2 down`);
+  await eventually(async () => assert.match(await readFile("store-3.err", "utf8"), logged));
+
+  await switchboard("key", "revoke", id);
+  await remote.expect(remote.page.getByRole("alert"), /unknown or revoked/);
+  await remote.page.close();
+});
+
+test("a page of another origin can neither read the cluster nor frame the console", async () => {
+  const html = `<!doctype html><iframe src="${node(1).url}"></iframe>`;
+  const server = createServer((_, out) => out.setHeader("Content-Type", "text/html").end(html));
+  await once(server.unref().listen(0, "127.0.0.1"), "listening");
+  const page = await browser.newPage();
+  await page.goto(`http://127.0.0.1:${server.address().port}/`);
+  const url = `${node(1).url}local/v1/cluster/plans`;
+  const post = (options) =>
+    page.evaluate(
+      ([url, options]) => fetch(url, { method: "POST", ...options }).then(() => "sent", String),
+      [url, options],
+    );
+  assert.match(await post({ headers: { "Switchboard-Console": "1" } }), /Failed to fetch/);
+  const [simple] = await Promise.all([page.waitForResponse(url), post({ mode: "no-cors" })]);
+  assert.equal(simple.status(), 401);
+  assert.notEqual(page.frames()[1].url(), node(1).url);
+  await page.close();
+});
+
+test("a move to a node that hangs is shown as stalled, and is aborted", async () => {
+  await switchboard("node", "add", "4", node(4).address, "--zone", "rack-4");
+  await local.waitForHeading("Node 4 has no replicas");
+  node(4).signal("SIGSTOP");
+  await local.waitForHeading("Node 4 does not answer");
+  const moves = local.get("region", "Moves");
+  const plan = await local.carryOut("Move: node 1", () => moves.isVisible());
+  assert.match(plan, /Move shard 0 from node 1 to node 4.*the move will stall/s);
+  await local.waitForHeading("Moving shard 0 has stalled: node 4 does not answer");
+  await local.get("progressbar", "Move of shard 0").waitFor();
+  await local.tiles(4, "arriving").waitFor();
+
+  const abort = local.get("button", "Abort: shard 0");
+  await local.carryOut("Abort: shard 0", () => abort.isHidden());
+  node(4).signal("SIGCONT");
+  await moves.waitFor({ state: "hidden" });
+});
+
+test("a rebalance does what its plan has shown", async () => {
+  const offer = local.get("button", "Show the plan");
+  const plan = await local.carryOut("Show the plan", () => offer.isHidden());
+  const planned = [...plan.matchAll(/(\d)\s+node \d → node 4/g)].map((match) => match[1]);
+  assert.equal(planned.length, 3, plan);
+  const replicas = local.tiles(4, "leader|follower");
+  await eventually(async () => assert.deepEqual(await replicas.allInnerTexts(), planned.sort()));
+  await local.get("region", "Moves").waitFor({ state: "hidden" });
+  await local.expect(local.get("region", "Audit"), /Rebalance the cluster.*local user/s);
+
+  const drain = local.get("button", "Drain: node 4");
+  await eventually(async () => {
+    await local.page.keyboard.press("Escape");
+    await drain.press("Enter");
+    await local.get("button", "Confirm").waitFor({ timeout: 5_000 });
+  });
+  await local.expect(local.dialog, /(node 4 → node \d.*){3}/s);
+  await local.checkAccessibility();
+  await local.get("button", "Cancel").press("Enter");
+  assert.ok(await drain.evaluate((button) => button === document.activeElement));
+});
+
+test("the console stays useful while nodes die", async () => {
+  const leader = await local.findMetaLeader();
+  const [second, third, last] = [1, 2, 3, 4].filter((id) => id !== leader);
+  await local.page.close();
+  const survivor = await Console.open(browser, node(last).url);
+  await survivor.expect(survivor.get("region", "Audit"), /Rebalance the cluster/);
+
+  node(leader).signal("SIGKILL");
+  await survivor.waitForHeading(`Node ${leader} does not answer`);
+  await survivor.page.getByText("4 of 4 shards led").waitFor();
+  assert.equal(await survivor.tiles(leader, "no answer").count(), 3);
+
+  for (const id of [second, third]) node(id).signal("SIGKILL");
+  await survivor.waitForHeading("No majority for shards 0, 1, 2 and 3");
+  await survivor.waitForHeading("The meta group has no leader");
+  await survivor.expect(survivor.get("region", "Gateways and chats"), /Connections are unknown/);
+  await survivor.expect(survivor.get("region", "Audit"), /Rebalance the cluster/);
+  await survivor.checkAccessibility();
+  await survivor.get("button", "Rebalance").click();
+  await survivor.expect(survivor.dialog, /The meta group has no leader/);
+  await survivor.page.keyboard.press("Escape");
+
+  node(last).signal("SIGKILL");
+  await survivor.waitForHeading(`No contact with node ${last}`);
+  assert.equal(await survivor.page.getByRole("article").count(), 4);
+});

@@ -1,0 +1,103 @@
+/** Finding a user, and the deepest mailboxes. */
+import { request } from "./api.js";
+import { element, find, hint, table, update, withCode } from "./dom.js";
+import { formatBytes, formatCount, formatDuration, formatNumber, toSentence } from "./format.js";
+
+/** A search may read every user, so it is repeated less often than the overview. */
+const MAILBOXES_PAUSE_MS = 10_000;
+
+let nextSearchAt = 0;
+/** Answers to earlier look-ups are ignored. */
+let lookUps = 0;
+
+/** Returns a user id for a path, and for people. An id is any bytes. */
+function describeId({ user, user_base64 }) {
+  if (user !== undefined) {
+    const escape = (character) => `\\u{${character.codePointAt(0).toString(16)}}`;
+    return { path: encodeURIComponent(user), text: user.replace(/[\p{Cc}\p{Bidi_C}]/gu, escape) };
+  }
+  const bytes = [...atob(user_base64)].map((byte) => byte.charCodeAt(0));
+  const prefixed = (prefix) => bytes.map((byte) => prefix + byte.toString(16).padStart(2, "0"));
+  return { path: prefixed("%").join(""), text: prefixed("\\x").join("") };
+}
+
+const failure = (error) => element("p.critical", {}, withCode(toSentence(error.message)));
+
+function mailboxTable({ mailboxes, shards_missing }, nowMs) {
+  const row = (mailbox) => {
+    const { path, text } = describeId(mailbox);
+    return [
+      element("button.link", { "data-user": path }, element("bdi", {}, text)),
+      mailbox.device,
+      formatNumber(mailbox.messages),
+      formatBytes(mailbox.bytes),
+      formatDuration(nowMs - mailbox.oldest_at_ms),
+    ];
+  };
+  const columns = ["User", "#Device", "#Waiting", "#Size", "#Oldest"];
+  return [
+    mailboxes.length > 0 ? table(columns, mailboxes.map(row)) : hint("No message is waiting."),
+    shards_missing > 0 &&
+      element("p.warning", {}, `${formatCount(shards_missing, "shard")} could not be searched.`),
+  ];
+}
+
+/** Searches again if the list is old enough. */
+export async function refreshMailboxes({ scopes, now_ms }) {
+  if (!scopes.includes("users:read")) {
+    nextSearchAt = 0;
+    update(find("mailboxes"), hint(withCode("This needs a key with the scope `users:read`.")));
+  } else if (performance.now() >= nextSearchAt) {
+    nextSearchAt = Infinity;
+    const show = (answer) => mailboxTable(answer, now_ms);
+    update(find("mailboxes"), await request("cluster/mailboxes").then(show, failure));
+    nextSearchAt = performance.now() + MAILBOXES_PAUSE_MS;
+  }
+}
+
+function userTable(user, { shards, now_ms }) {
+  const state = ({ connected, gateway, last_seen_ms }) => {
+    if (connected) return element("span.notice", {}, "connected", gateway && ` to ${gateway}`);
+    return last_seen_ms ? `last seen ${formatDuration(now_ms - last_seen_ms)} ago` : "offline";
+  };
+  const row = (device) => [device.device, state(device), formatNumber(device.messages)];
+  const leader = shards[user.shard]?.leader;
+  // Every id has a device 1, whether or not anyone has used it.
+  const isUnused = user.messages === 0 && user.devices.every((device) => !device.last_seen_ms);
+  return [
+    element("h3", {}, element("bdi", {}, describeId(user).text)),
+    hint(`shard ${user.shard}`, leader && `, led by node ${leader}`),
+    isUnused && !user.connected && user.devices.length === 1
+      ? hint("This user has no session and no waiting messages.")
+      : table(["Device", "State", "#Waiting"], user.devices.map(row)),
+  ];
+}
+
+async function showUser(path, overview) {
+  const lookUp = ++lookUps;
+  update(find("found"), hint("Searching…"));
+  // Browsers remove these from a path, even if they are percent-encoded.
+  const shown = [".", ".."].includes(path)
+    ? hint(withCode(`A browser cannot ask for this id: use \`switchboard mailbox stat ${path}\`.`))
+    : await request(`users/${path}`).then((user) => userTable(user, overview), failure);
+  if (lookUp !== lookUps) return;
+  update(find("found"), shown);
+  find("found").scrollIntoView({ block: "nearest" });
+}
+
+export function setUpUsers(getOverview) {
+  find("find").addEventListener("submit", (event) => {
+    event.preventDefault();
+    showUser(encodeURIComponent(find("user").value.toWellFormed()), getOverview());
+  });
+  find("mailboxes").addEventListener("click", ({ target }) => {
+    const path = target.closest("[data-user]")?.dataset.user;
+    if (path) showUser(path, getOverview());
+  });
+  document.addEventListener("keydown", (event) => {
+    if (event.key !== "/" || event.target.closest("input, dialog")) return;
+    event.preventDefault();
+    find("user").select();
+    find("user").focus();
+  });
+}

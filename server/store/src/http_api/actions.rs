@@ -1,0 +1,109 @@
+//! `POST /v1/cluster/plans` shows what an action would do, and `POST /v1/cluster/actions` does it.
+//!
+//! The second request names the id of the plan that the operator has seen. The node plans again and
+//! compares the ids, so it stores no plans, and any node accepts the plan of any other.
+
+use std::sync::Arc;
+
+use futures::{StreamExt as _, stream};
+use serde::Deserialize;
+use serde_json::json;
+use switchboard_api::v1::{self, change_placement_request::Change};
+use tonic::Status;
+
+use super::{
+    ApiResult, HttpApi,
+    overview::audit_json,
+    plans::{ActionPlan, OperatorAction, PlannedChange},
+    problem::ProblemDetails,
+    request::ApiRequest,
+};
+use crate::{errors, limits, store_node::StoreNode};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct PlanAction {
+    action: OperatorAction,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ExecuteAction {
+    action: OperatorAction,
+    plan_id: String,
+}
+
+pub(super) async fn plan(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
+    let PlanAction { action } = request.json()?;
+    let plan = ActionPlan::make(&api.store, action).await?;
+    let mut answer = json!(plan);
+    answer["plan_id"] = plan.id().into();
+    Ok(answer)
+}
+
+pub(super) async fn execute(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
+    let ExecuteAction { action, plan_id } = request.json()?;
+    let plan = ActionPlan::make(&api.store, action).await?;
+    if plan.id() != plan_id {
+        return Err(ProblemDetails::outdated_plan());
+    }
+    let (store, caller) = (api.store.clone(), request.caller.describe(&api.store));
+    let call = store.shutdown.hold();
+    // A task of its own, so that the audit record is written even if the client disconnects.
+    let audited = tokio::spawn(async move {
+        let _call = call;
+        let result = carry_out(&store, action, &plan).await;
+        let record = v1::AuditRecord {
+            at_ms: store.clock.unix_ms(),
+            node_id: store.raft_node.node_id(),
+            caller,
+            summary: plan.summary,
+            error: result.as_ref().err().map(|e| e.message().to_owned()).unwrap_or_default(),
+        };
+        let answer = audit_json(&record);
+        store.audit.record(record);
+        result.map(|()| answer)
+    });
+    Ok(audited.await.map_err(|error| errors::internal(error.to_string()))??)
+}
+
+/// Returns when leaderships have been transferred, or when moves have been recorded.
+async fn carry_out(
+    store: &StoreNode,
+    action: OperatorAction,
+    plan: &ActionPlan,
+) -> Result<(), Status> {
+    let drain = |node_id, undo| Change::DrainNode(v1::DrainNodeRequest { node_id, undo });
+    let change = match action {
+        OperatorAction::StepDown { node, .. } => {
+            return transfer_leaders(store, node, plan.transfers.clone()).await;
+        }
+        OperatorAction::Drain { node } => drain(node, false),
+        OperatorAction::StopDrain { node } => drain(node, true),
+        OperatorAction::AbortMove { shard } => Change::AbortMove(v1::AbortMoveRequest { shard }),
+        OperatorAction::Rebalance {} | OperatorAction::Move { .. } => {
+            let message = |planned: &PlannedChange| v1::ReplicaMove {
+                shard: planned.shard,
+                from_node_id: planned.from.unwrap_or(0),
+                to_node_id: planned.to,
+            };
+            let moves = plan.moves.iter().map(message).collect();
+            let placement_version = plan.placement_version;
+            Change::BeginMoves(v1::ApplyPlanRequest { placement_version, moves })
+        }
+    };
+    store.request_change(change).await.map(|_| ())
+}
+
+/// Attempts every transfer, and returns the first error.
+async fn transfer_leaders(
+    store: &StoreNode,
+    leader: u64,
+    transfers: Vec<PlannedChange>,
+) -> Result<(), Status> {
+    let transfer = |PlannedChange { shard, to, .. }| {
+        store.ask_node(leader, v1::TransferLeaderRequest { shard, to_node_id: to })
+    };
+    let results = stream::iter(transfers).map(transfer).buffered(limits::TRANSFERS_AT_ONCE_MAX);
+    results.collect::<Vec<_>>().await.into_iter().try_for_each(|result| result.map(|_| ()))
+}

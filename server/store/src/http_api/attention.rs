@@ -1,0 +1,215 @@
+//! What needs the attention of an operator, and what to do about it: a pure function of a
+//! [`ClusterView`].
+
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeSet, fmt::Display};
+
+use serde::Serialize;
+
+use super::{
+    cluster_view::{ClusterView, NodeView, ShardView, is_majority},
+    plans::OperatorAction,
+};
+use crate::limits::{LAG_ATTENTION_ENTRIES, LISTED_IDS_MAX};
+
+/// The most urgent first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Severity {
+    /// Users are not served.
+    Critical,
+    /// Users are served, but the next fault may end that.
+    Warning,
+    /// A procedure has a next step.
+    Notice,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct AttentionItem {
+    severity: Severity,
+    problem: String,
+    /// Commands are between backticks.
+    remedy: String,
+    /// The section of the manual that has the details.
+    manual: String,
+    /// The remedy as an action, if there is one.
+    action: Option<OperatorAction>,
+}
+
+impl Severity {
+    /// `section` is the anchor of a heading in `docs/operations.md`.
+    fn item(self, problem: String, remedy: impl Into<String>, section: &str) -> AttentionItem {
+        let manual = format!("docs/operations.md#{section}");
+        AttentionItem { severity: self, problem, remedy: remedy.into(), manual, action: None }
+    }
+}
+
+/// Returns the most urgent first.
+pub(super) fn find_items(view: &ClusterView) -> Vec<AttentionItem> {
+    if view.shards.is_empty() {
+        let problem = "This node does not belong to a cluster yet".to_owned();
+        let remedy = "Create one with `switchboard cluster init`, or add this node to one with \
+                      `switchboard node add`.";
+        return vec![Severity::Critical.item(problem, remedy, "install-three-nodes")];
+    }
+    let mut items = Vec::new();
+    check_shard_leaders(view, &mut items);
+    check_meta_leader(view, &mut items);
+    for node in &view.nodes {
+        check_node_faults(view, node, &mut items);
+        check_node_placement(view, node, &mut items);
+    }
+    check_moves(view, &mut items);
+    check_processes(view, &mut items);
+    if view.nodes.iter().all(|node| node.reads_newer_format) {
+        let problem = "All nodes can read a newer storage format".to_owned();
+        let remedy = "Once you need no way back, run `switchboard cluster upgrade`.";
+        items.push(Severity::Notice.item(problem, remedy, "upgrade-to-a-new-release"));
+    }
+    items.sort_by_key(|item| item.severity);
+    items
+}
+
+fn check_shard_leaders(view: &ClusterView, items: &mut Vec<AttentionItem>) {
+    let leaderless = view.shards.iter().filter(|shard| shard.leader.is_none());
+    let (electing, stopped): (Vec<&ShardView>, Vec<_>) = leaderless.partition(|s| s.has_majority());
+    let list_shards = |shards: &[&ShardView]| list_ids("shard", shards.iter().map(|s| s.shard));
+    if !stopped.is_empty() {
+        let replicas = stopped.iter().flat_map(|shard| &shard.replicas);
+        let down: BTreeSet<_> = replicas.filter(|r| r.lag.is_none()).map(|r| r.node).collect();
+        let problem = format!("No majority for {}", list_shards(&stopped));
+        let remedy = format!(
+            "Their users cannot log in or get new messages. Start {}. If they are running, this \
+             node is cut off: open the console of another one.",
+            list_ids("node", down.into_iter())
+        );
+        items.push(Severity::Critical.item(problem, remedy, "two-of-three-nodes-are-down"));
+    }
+    if !electing.is_empty() {
+        let problem = format!("No leader for {}", list_shards(&electing));
+        let remedy = "An election takes about a second. If this lasts, check the disks and the \
+                      network with `switchboard cluster check perf`.";
+        items.push(Severity::Critical.item(problem, remedy, "a-node-has-died"));
+    }
+}
+
+fn check_meta_leader(view: &ClusterView, items: &mut Vec<AttentionItem>) {
+    if view.meta_leader.is_some() {
+        return;
+    }
+    let voters = || view.nodes.iter().filter(|node| node.meta_voter);
+    let problem = "The meta group has no leader".to_owned();
+    items.push(if is_majority(voters().map(|voter| voter.reachable)) {
+        let remedy = "An election takes about a second. Until then, moves wait.";
+        Severity::Warning.item(problem, remedy, "a-node-has-died")
+    } else {
+        let down = voters().filter(|voter| !voter.reachable).map(|voter| voter.node);
+        let remedy = format!(
+            "Gateways cannot renew their leases and close their connections. Start {}.",
+            list_ids("node", down)
+        );
+        Severity::Critical.item(problem, remedy, "two-of-three-nodes-are-down")
+    });
+}
+
+fn check_node_faults(view: &ClusterView, node: &NodeView, items: &mut Vec<AttentionItem>) {
+    let id = node.node;
+    if !node.reachable {
+        let problem = format!("Node {id} does not answer");
+        let remedy = format!(
+            "Start it again. If it cannot return, add a node, drain this one, and run \
+             `switchboard node remove {id}`."
+        );
+        items.push(Severity::Warning.item(problem, remedy, "a-node-has-died"));
+    }
+    if node.disk_almost_full {
+        let problem = format!("The disk of node {id} is almost full");
+        let remedy = "The shards that it leads refuse messages. Free space, enlarge the volume or \
+                      move shards away. Never delete files in the data directory.";
+        items.push(Severity::Critical.item(problem, remedy, "the-disk-is-full"));
+    }
+    if node.returning {
+        let problem = format!("Node {id} has lost its disk and is getting its replicas back");
+        let remedy = "Keep all other nodes running until it has them.";
+        items.push(Severity::Warning.item(problem, remedy, "a-node-has-lost-its-disk"));
+    }
+    let lag = view.replicas_on(id).filter_map(|replica| replica.lag).max().unwrap_or(0);
+    if lag >= LAG_ATTENTION_ENTRIES {
+        let problem = format!("Node {id} is up to {lag} entries behind");
+        let remedy = "After a restart it catches up by itself. Otherwise check its disk and \
+                      network with `switchboard cluster check perf`.";
+        items.push(Severity::Warning.item(problem, remedy, "a-disk-is-slow"));
+    }
+    items.extend(node.alarms.iter().map(|alarm| alarm_item(&format!("Node {id}"), alarm)));
+}
+
+/// Finds the next step for a node that was added or drained.
+fn check_node_placement(view: &ClusterView, node: &NodeView, items: &mut Vec<AttentionItem>) {
+    let id = node.node;
+    if view.replicas_on(id).next().is_some() || !view.moves.is_empty() {
+        return;
+    }
+    let can_spare_one = |other: &NodeView| view.replicas_on(other.node).nth(1).is_some();
+    if node.draining {
+        let problem = format!("Node {id} is drained");
+        let remedy = format!("Remove it with `switchboard node remove {id}`.");
+        items.push(Severity::Notice.item(problem, remedy, "drain-and-remove-a-node"));
+    } else if node.reachable && view.nodes.iter().any(can_spare_one) {
+        let problem = format!("Node {id} has no replicas");
+        let item = Severity::Notice.item(problem, "A rebalance gives it its share.", "add-nodes");
+        items.push(AttentionItem { action: Some(OperatorAction::Rebalance {}), ..item });
+    }
+}
+
+/// Reports the stalled moves, once for each reason.
+fn check_moves(view: &ClusterView, items: &mut Vec<AttentionItem>) {
+    let reasons: BTreeSet<_> = view.moves.iter().filter_map(|m| m.stalled.as_ref()).collect();
+    for reason in reasons {
+        let stalled = view.moves.iter().filter(|moving| moving.stalled.as_ref() == Some(reason));
+        let shards = list_ids("shard", stalled.map(|moving| moving.shard));
+        let problem = format!("Moving {shards} has stalled: {reason}");
+        let remedy = "A move continues when the cause is gone. Until its voters change, you can \
+                      abort it and choose another node.";
+        items.push(Severity::Warning.item(problem, remedy, "a-move-is-stalled"));
+    }
+}
+
+fn check_processes(view: &ClusterView, items: &mut Vec<AttentionItem>) {
+    for (title, command, processes) in
+        [("Gateway", "gateway", &view.gateways), ("Chat process", "chat", &view.chats)]
+    {
+        if processes.is_empty() {
+            let problem = format!("No {} is registered", title.to_lowercase());
+            let remedy = format!(
+                "Devices cannot send messages. Start `switchboard {command}`, or read in its log \
+                 why it cannot register."
+            );
+            items.push(Severity::Warning.item(problem, remedy, "alarms"));
+        }
+        for process in processes {
+            let source = format!("{title} {}", process.name);
+            items.extend(process.alarms.iter().map(|alarm| alarm_item(&source, alarm)));
+        }
+    }
+}
+
+/// The text of an alarm contains its remedy.
+fn alarm_item(source: &str, alarm: &str) -> AttentionItem {
+    Severity::Warning.item(format!("{source} has an alarm"), alarm, "alarms")
+}
+
+/// Writes `node 1`, `nodes 1, 2 and 3`, or `nodes 1, 2, … and 20 more`.
+fn list_ids(noun: &str, ids: impl Iterator<Item = impl Display>) -> String {
+    let mut ids: Vec<String> = ids.map(|id| id.to_string()).collect();
+    if ids.len() > LISTED_IDS_MAX {
+        let rest = ids.split_off(LISTED_IDS_MAX - 1);
+        ids.push(format!("{} more", rest.len()));
+    }
+    match ids.as_slice() {
+        [] => format!("the other {noun}s"),
+        [only] => format!("{noun} {only}"),
+        [first @ .., last] => format!("{noun}s {} and {last}", first.join(", ")),
+    }
+}

@@ -1,0 +1,294 @@
+//! The console's page and routes, and who may call them. `scripts/console` tests it in a browser.
+
+use serde_json::{Value, json};
+use switchboard_api::v1::register_request::Kind;
+
+use crate::{
+    cluster::{TestStores, send},
+    harness::{TestStore, address, device, start},
+    http_api::{ApiResponse, BackEnd, assert_valid, create_back_end, send_request},
+    retries::{wait_for, wait_until},
+    shard_moves::start_with_spare_node,
+};
+
+/// What the console sends from a browser on the node's machine.
+const LOCAL: &str = "Host: localhost:7401\r\nSwitchboard-Console: 1";
+/// The routes of the console, with their scopes.
+const ROUTES: [(&str, &str, &str); 5] = [
+    ("GET", "/v1/cluster/overview", "cluster:read"),
+    ("POST", "/v1/cluster/plans", "cluster:read"),
+    ("GET", "/v1/cluster/mailboxes", "users:read"),
+    ("GET", "/v1/users/bob", "users:read"),
+    ("POST", "/v1/cluster/actions", "cluster:operate"),
+];
+
+async fn request(store: &TestStore, route: (&str, &str), headers: &str) -> ApiResponse {
+    send_request(address(&store.server, "store-http"), route, headers, "").await
+}
+
+async fn post(store: &TestStore, route: &str, body: &Value) -> ApiResponse {
+    let (http, path) = (address(&store.server, "store-http"), format!("/local/v1/cluster/{route}"));
+    send_request(http, ("POST", &path), LOCAL, &body.to_string()).await
+}
+
+/// Waits for an overview that meets the condition. Checks each against its schema.
+async fn wait_for_overview(store: &TestStore, condition: impl Fn(&Value) -> bool) -> Value {
+    wait_for("the overview meets the condition", async || {
+        let overview = request(store, ("GET", "/local/v1/cluster/overview"), LOCAL).await.json;
+        assert_valid("Overview", &overview);
+        condition(&overview).then_some(overview)
+    })
+    .await
+}
+
+/// Plans an action, and repeats that while a leader is missing.
+async fn plan(store: &TestStore, action: &Value) -> ApiResponse {
+    wait_for("a plan or a refusal", async || {
+        Some(post(store, "plans", &json!({ "action": action })).await).filter(|r| r.status != 503)
+    })
+    .await
+}
+
+/// Waits until an action is possible. On a busy machine, a node may seem to be down for a moment.
+async fn wait_for_plan(store: &TestStore, action: &Value) -> Value {
+    let plan = async || Some(plan(store, action).await).filter(|plan| plan.status == 200);
+    wait_for("a plan", plan).await.json
+}
+
+/// Plans and executes an action, and returns its plan. Starts again after an election.
+async fn execute(store: &TestStore, action: &Value) -> Value {
+    wait_for("the action is carried out", async || {
+        let plan = wait_for_plan(store, action).await;
+        let body = json!({ "action": action, "plan_id": plan["plan_id"] });
+        let done = post(store, "actions", &body).await;
+        (done.status == 200).then(|| {
+            assert_valid("Plan", &plan);
+            assert_valid("AuditRecord", &done.json);
+            plan
+        })
+    })
+    .await
+}
+
+fn list(array: &Value) -> &[Value] {
+    array.as_array().expect("an array")
+}
+
+fn has_problem(overview: &Value, problem: &str) -> bool {
+    list(&overview["attention"]).iter().any(|item| item["problem"] == problem)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_page_has_a_strict_policy_and_the_status_table_for_programs() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = start(dir.path()).await;
+    let page = request(&store, ("GET", "/"), "Host: store").await;
+    assert!(page.head.contains("content-security-policy: default-src 'none'; script-src 'self';"));
+    assert!(page.head.contains("frame-ancestors 'none'"), "{}", page.head);
+    assert_eq!(page.text.find("<h1"), page.text.find("<h1>Node 1</h1><p>version "));
+    let table = page.text.split_once("<table>").unwrap().1.split_once("</table>").unwrap().0;
+    assert!(table.starts_with("<tr><th>shard<th>term<th>leader<th>applied<th>checkpoint"));
+    assert_eq!((table.matches("<tr><td>").count(), page.text.matches("<table").count()), (4, 1));
+
+    for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/console")).unwrap() {
+        let name = file.unwrap().file_name().into_string().unwrap();
+        let served = request(&store, ("GET", &format!("/console/{name}")), "Host: store").await;
+        let is_served = !matches!(name.as_str(), "index.html" | "tests");
+        assert_eq!(served.status, if is_served { 200 } else { 404 }, "{name}");
+    }
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_route_needs_a_key_with_its_scope_even_on_loopback() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = start(dir.path()).await;
+    for granted in ["cluster:read", "users:read", "cluster:operate"] {
+        let (operator, _) = create_back_end(&store, &[granted]).await;
+        for (method, path, scope) in ROUTES {
+            let status = operator.request(method, path, "").await.status;
+            // An empty body is invalid, but it is read only if the key is accepted.
+            let accepted = if method == "GET" { 200 } else { 400 };
+            assert_eq!(status, if scope == granted { accepted } else { 403 }, "{granted} {path}");
+            assert_eq!(request(&store, (method, path), LOCAL).await.status, 401, "{path}");
+        }
+    }
+    let (shop, _) = create_back_end(&store, &[]).await;
+    let refusal = shop.refusal("POST", "/v1/cluster/actions", "").await;
+    assert_eq!(refusal, (403, "MISSING_SCOPE".to_owned()), "default scopes allow no actions");
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_console_on_this_machine_needs_no_key() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = start(dir.path()).await;
+    let own_origin = format!("{LOCAL}\r\nOrigin: http://localhost:7401");
+    let foreign = [
+        "Host: localhost:7401".to_owned(),
+        "Host: rebound.example:7401\r\nSwitchboard-Console: 1".to_owned(),
+        format!("{LOCAL}\r\nOrigin: http://localhost:8080"),
+        format!("{LOCAL}\r\nOrigin: null"),
+        format!("{LOCAL}\r\nX-Forwarded-For: 192.0.2.1"),
+        format!("{LOCAL}\r\nForwarded: for=192.0.2.1"),
+    ];
+    for (method, path, _) in ROUTES {
+        let path = format!("/local{path}");
+        let status = request(&store, (method, &path), &own_origin).await.status;
+        assert_eq!(status, if method == "GET" { 200 } else { 400 }, "{path}");
+        for headers in &foreign {
+            let refused = request(&store, (method, &path), headers).await;
+            assert_eq!(refused.status, 401, "{path} {headers}");
+        }
+        let preflight = request(&store, ("OPTIONS", &path), &foreign[2]).await;
+        assert!(preflight.status == 405 && !preflight.head.contains("access-control"), "{path}");
+    }
+    for (method, path, status) in [
+        ("POST", "/local/v1/messages", 404),
+        ("POST", "/local/v1/users/bob/revoke", 404),
+        ("DELETE", "/local/v1/users/bob", 405),
+    ] {
+        assert_eq!(request(&store, (method, path), LOCAL).await.status, status, "{path}");
+    }
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn impossible_actions_are_refused_with_a_reason() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = start(dir.path()).await;
+    for (action, status, reason) in [
+        (json!({ "type": "explode" }), 400, "INVALID_JSON"),
+        (json!({ "type": "rebalance", "node": 1 }), 400, "INVALID_JSON"),
+        (json!({ "type": "move", "shard": 0, "from": 1, "to": 0 }), 400, "INVALID_JSON"),
+        (json!({ "type": "move", "shard": 9, "from": 1, "to": 2 }), 404, "UNKNOWN_SHARD"),
+        (json!({ "type": "move", "shard": 0, "from": 1, "to": 2 }), 404, "UNKNOWN_NODE"),
+        (json!({ "type": "drain", "node": 2 }), 404, "UNKNOWN_NODE"),
+        (json!({ "type": "drain", "node": 1 }), 409, "NOWHERE_TO_GO"),
+        (json!({ "type": "stop_drain", "node": 1 }), 409, "NOTHING_TO_DO"),
+        (json!({ "type": "rebalance" }), 409, "NOTHING_TO_DO"),
+        (json!({ "type": "abort_move", "shard": 0 }), 409, "NO_MOVE"),
+        (json!({ "type": "step_down", "node": 1, "shard": 4 }), 404, "UNKNOWN_SHARD"),
+        (json!({ "type": "step_down", "node": 1 }), 409, "NO_SUCCESSOR"),
+    ] {
+        let refused = plan(&store, &action).await;
+        assert_eq!((refused.status, &refused.json["reason"]), (status, &json!(reason)), "{action}");
+    }
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_action_does_what_its_plan_showed_and_is_audited() {
+    let nodes = start_with_spare_node().await;
+    let (first, second) = (&nodes.stores[0], &nodes.stores[1]);
+    wait_for_overview(first, |overview| has_problem(overview, "Node 4 has no replicas")).await;
+    let action = json!({ "type": "move", "shard": 2, "from": 3, "to": 4 });
+    let other_plan = wait_for_plan(first, &json!({ "type": "rebalance" })).await;
+    assert_eq!(list(&other_plan["moves"]).len(), 3, "{other_plan}");
+    let mismatch = json!({ "action": action, "plan_id": other_plan["plan_id"] });
+    wait_until("another plan is refused", async || {
+        let refused = post(first, "actions", &mismatch).await;
+        assert_ne!(refused.status, 200);
+        refused.json["reason"] == "PLAN_OUTDATED"
+    })
+    .await;
+    let unchanged = wait_for_overview(first, |_| true).await;
+    assert_eq!((&unchanged["moves"], &unchanged["audit"]), (&json!([]), &json!([])));
+
+    // One node plans, and another one executes.
+    let plan = wait_for_plan(first, &action).await;
+    assert_eq!(plan["moves"], json!([{ "shard": 2, "from": 3, "to": 4 }]));
+    let (operator, id) = create_back_end(first, &["cluster:operate"]).await;
+    let operator = BackEnd { store: address(&second.server, "store-http"), ..operator };
+    let body = json!({ "action": action, "plan_id": plan["plan_id"] }).to_string();
+    // An answer can get lost in an election, so the audit trail shows whether the move has begun.
+    let audited = wait_for("the action is audited", async || {
+        operator.request("POST", "/v1/cluster/actions", &body).await;
+        let overview = wait_for_overview(first, |_| true).await;
+        let has_begun = !list(&overview["moves"]).is_empty()
+            || overview["shards"][2]["replicas"][2]["node"] == 4;
+        list(&overview["audit"]).first().filter(|_| has_begun).cloned()
+    })
+    .await;
+    assert_eq!(audited["summary"], "Move shard 2 from node 3 to node 4");
+    assert_eq!(audited["caller"], format!("shop (key {id})"));
+    assert_eq!(audited["node"], 2);
+    wait_for_overview(first, |overview| {
+        let replicas = list(&overview["shards"][2]["replicas"]).iter();
+        replicas.map(|replica| &replica["node"]).eq(&[json!(1), json!(2), json!(4)])
+    })
+    .await;
+    nodes.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_steps_down_and_is_drained() {
+    let nodes = start_with_spare_node().await;
+    let first = &nodes.stores[0];
+    let before = wait_for_overview(first, |view| {
+        list(&view["shards"]).iter().all(|shard| !shard["leader"].is_null())
+    })
+    .await;
+    let plan = execute(first, &json!({ "type": "step_down", "node": 2 })).await;
+    let shard = plan["transfers"][0]["shard"].as_u64().unwrap() as usize;
+    assert!(list(&plan["transfers"]).iter().all(|t| t["from"] == 2 && t["to"] != 2), "{plan}");
+    // Leaderships return by themselves, so the term shows that there was a transfer.
+    let term = |overview: &Value| overview["shards"][shard]["term"].as_u64();
+    wait_for_overview(first, |overview| term(overview) > term(&before)).await;
+
+    execute(first, &json!({ "type": "drain", "node": 3 })).await;
+    let drained = wait_for_overview(first, |view| has_problem(view, "Node 3 is drained")).await;
+    assert_eq!(drained["audit"][0]["caller"], "local user");
+    nodes.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_last_node_of_three_still_shows_the_cluster_and_its_mailboxes() {
+    let mut nodes = TestStores::start().await;
+    let store = &mut nodes.stores[0];
+    let gateway = store.register("edge", Kind::Gateway).await;
+    store.claim(gateway, device("bob", 1), 1).await;
+    for (n, user) in (0..).zip(["bob", "<b>", "bob", "carol", "bob", "<b>"]) {
+        send(store, user, n).await;
+    }
+    nodes.assert_equal_replicas().await;
+    let store = &nodes.stores[0];
+    wait_until("bob is found at his gateway", async || {
+        let bob = request(store, ("GET", "/local/v1/users/bob"), LOCAL).await.json;
+        bob["devices"][0]["gateway"] == "edge" && bob["shard"].is_u64()
+    })
+    .await;
+    wait_for_overview(store, |overview| {
+        let seconds = list(&overview["activity"]).iter().flat_map(|node| list(&node["stored"]));
+        let shards = list(&overview["shards"]);
+        seconds.filter_map(Value::as_u64).sum::<u64>() > 0
+            && shards.iter().filter_map(|shard| shard["messages"].as_u64()).sum::<u64>() == 6
+    })
+    .await;
+    let wait_for_mailboxes = async |store: &TestStore| {
+        wait_until("the deepest mailboxes are listed", async || {
+            let found = request(store, ("GET", "/local/v1/cluster/mailboxes"), LOCAL).await.json;
+            assert_valid("DeepestMailboxes", &found);
+            let depths =
+                list(&found["mailboxes"]).iter().map(|m| json!([m["user"], m["messages"]]));
+            depths.eq([json!(["bob", 3]), json!(["<b>", 2]), json!(["carol", 1])])
+                && found["shards_missing"] == 0
+        })
+        .await;
+    };
+    wait_for_mailboxes(&nodes.stores[1]).await;
+
+    for stopped in nodes.stores.drain(1..) {
+        stopped.server.shutdown().await;
+    }
+    let store = &nodes.stores[0];
+    let stopped = "No majority for shards 0, 1, 2 and 3";
+    let overview =
+        wait_for_overview(store, |view| has_problem(view, "Node 3 does not answer")).await;
+    assert_eq!(overview["attention"][0]["problem"], stopped);
+    assert_eq!(overview["meta_leader"], Value::Null);
+    let edge = &overview["gateways"][0];
+    assert_eq!((&edge["name"], &edge["connections"]), (&json!("edge"), &Value::Null));
+    wait_for_mailboxes(store).await;
+    nodes.shutdown().await;
+}
