@@ -40,7 +40,7 @@ function combineNodes(name, combine, now) {
   });
 }
 
-/** Returns the paths of a line and of the area below it. Both have gaps where values are missing. */
+/** Returns the paths of a line and of the area below it, with gaps for missing values. */
 function draw(values, peak) {
   let [line, area] = ["", ""];
   for (const [x, value] of values.entries()) {
@@ -64,8 +64,10 @@ function chart({ title, series, note, combine, format, unit }, now) {
     element("path.line", { d: line }),
     second && element("path.line.second", { d: draw(second, peak).line }),
   );
-  const caption = unit ?? `p99, median ${format(second.at(-1))}`;
-  const scale = ["2 min", `peak ${format(peak || null)}`].map((text) => element("span", {}, text));
+  const caption = unit ?? (second.at(-1) ? `p99, median ${format(second.at(-1))}` : "no commits");
+  const scale = ["last 2 min", peak > 0 && `peak ${format(peak)}`].map((t) =>
+    element("span", {}, t),
+  );
   return element(
     "figure.panel.chart",
     { title: note, "aria-label": title },

@@ -54,7 +54,7 @@ function badges(node, metaLeader) {
   return shown.map(([, kind, text]) => element(`span.badge.${kind}`, {}, text));
 }
 
-function nodeCard(node, { shards, meta_leader }, movesByShard) {
+function nodeCard(node, { nodes, shards, meta_leader }, movesByShard) {
   const id = node.node;
   const replicas = shards.flatMap((shard) => replicaOn(shard, id) ?? []);
   const leads = shards.filter((shard) => shard.leader === id).length;
@@ -71,15 +71,17 @@ function nodeCard(node, { shards, meta_leader }, movesByShard) {
     element(isNumbered ? "div.tiles" : "div.tiles.dense", {}, tiles),
     element("p", {}, count, node.reachable && ` · leads ${leads} · lag ${formatNumber(lag)}`),
     hint(node.reachable && `log ${formatBytes(node.log_bytes)} · version ${node.version}`),
-    element(
-      "div.actions",
-      {},
-      node.draining
-        ? button("Stop draining", { type: "stop_drain", node: id })
-        : button("Drain", { type: "drain", node: id }),
-      replicas.length > 0 && button("Move", { type: "move", from: id }),
-      leads > 0 && button("Step down", { type: "step_down", node: id }),
-    ),
+    // Every action needs a second node.
+    nodes.length > 1 &&
+      element(
+        "div.actions",
+        {},
+        node.draining
+          ? button("Stop draining", { type: "stop_drain", node: id })
+          : button("Drain", { type: "drain", node: id }),
+        replicas.length > 0 && button("Move", { type: "move", from: id }),
+        leads > 0 && button("Step down", { type: "step_down", node: id }),
+      ),
   );
 }
 
@@ -98,5 +100,6 @@ export function showNodes(overview) {
       element("div.nodes", {}, cards),
     );
   };
+  find("rebalance").hidden = overview.nodes.length < 2;
   update(find("zones"), names.map(zone));
 }

@@ -44,12 +44,13 @@ pub(super) async fn describe(api: Arc<HttpApi>, request: ApiRequest) -> ApiResul
         let is_of_device = |session: &&v1::SessionInfo| {
             session.device.as_ref().is_some_and(|own| own.device == *device)
         };
+        let session = located.sessions.iter().find(is_of_device);
         devices.push(json!({
             "device": device,
             "connected": mailbox.connected,
             "last_seen_ms": seen,
             "messages": mailbox.messages,
-            "gateway": located.sessions.iter().find(is_of_device).and_then(|s| gateway_name(&api.store, s)),
+            "gateway": session.and_then(|session| gateway_name(&api.store, session)),
         }));
     }
     let mut object = Map::new();
