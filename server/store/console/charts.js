@@ -2,7 +2,8 @@
 import { element, find, update } from "./dom.js";
 import { formatLatency, formatNumber, sum } from "./format.js";
 
-const SECONDS = 120;
+/** Charts of a cluster that has just started cover less time, but at least this much. */
+const SECONDS_MIN = 30;
 const HEIGHT = 40;
 /** The share of the height that the peak reaches. */
 const PEAK_SHARE = 0.85;
@@ -30,11 +31,11 @@ const CHARTS = [
 const reports = new Map();
 
 /** One value for each second, the oldest first; `null` where no node has reported. */
-function combineNodes(name, combine, now) {
-  return Array.from({ length: SECONDS }, (_, at) => {
+function combineNodes(name, combine, seconds, now) {
+  return Array.from({ length: seconds }, (_, at) => {
     const values = [...reports.values()].flatMap(({ report, receivedAt }) => {
       const age = Math.round((now - receivedAt) / 1000);
-      return report[name][report[name].length - SECONDS + at + age] ?? [];
+      return report[name][report[name].length - seconds + at + age] ?? [];
     });
     return values.length > 0 ? combine(values) : null;
   });
@@ -53,19 +54,19 @@ function draw(values, peak) {
   return { line, area };
 }
 
-function chart({ title, series, note, combine, format, unit }, now) {
-  const [first, second] = series.map((name) => combineNodes(name, combine, now));
+function chart({ title, series, note, combine, format, unit }, seconds, now) {
+  const [first, second] = series.map((name) => combineNodes(name, combine, seconds, now));
   const peak = Math.max(...first);
   const { line, area } = draw(first, peak);
   const picture = element(
     "svg",
-    { viewBox: `0 0 ${SECONDS - 1} ${HEIGHT}`, preserveAspectRatio: "none", "aria-hidden": true },
+    { viewBox: `0 0 ${seconds - 1} ${HEIGHT}`, preserveAspectRatio: "none", "aria-hidden": true },
     element("path.area", { d: area }),
     element("path.line", { d: line }),
     second && element("path.line.second", { d: draw(second, peak).line }),
   );
   const caption = unit ?? (second.at(-1) ? `p99, median ${format(second.at(-1))}` : "no commits");
-  const scale = ["last 2 min", peak > 0 && `peak ${format(peak)}`].map((t) =>
+  const scale = [`last ${seconds} s`, peak > 0 && `peak ${format(peak)}`].map((t) =>
     element("span", {}, t),
   );
   return element(
@@ -81,8 +82,10 @@ function chart({ title, series, note, combine, format, unit }, now) {
 export function showCharts({ activity }) {
   const now = Date.now();
   for (const report of activity) reports.set(report.node, { report, receivedAt: now });
+  const lengths = [...reports.values()].map(({ report }) => report.stored.length);
+  const seconds = Math.max(SECONDS_MIN, ...lengths);
   update(
     find("charts"),
-    CHARTS.map((definition) => chart(definition, now)),
+    CHARTS.map((definition) => chart(definition, seconds, now)),
   );
 }

@@ -40,7 +40,7 @@ export class Console {
     page.on("pageerror", (error) => problems.push(String(error)));
     page.on("console", (message) => {
       // Chromium reports each refused request, and each request to a dead node.
-      const isExpected = /status of (40[139]|429|503)|net::ERR_/.test(message.text());
+      const isExpected = /status of (40[0139]|429|503)|net::ERR_/.test(message.text());
       if (message.type() === "error" && !isExpected) problems.push(message.text());
     });
     page.on("request", (request) => {
@@ -81,13 +81,13 @@ export class Console {
    * On a busy machine an election can interfere, so it starts again as an operator would. If the
    * election has only swallowed the answer, `hasEffect` tells.
    */
-  carryOut(button, hasEffect = async () => false) {
+  carryOut(opener, hasEffect = async () => false) {
     const options = { timeout: STEP_TIMEOUT_MS };
     let plan;
     return eventually(async () => {
       await this.page.keyboard.press("Escape");
       if (plan && (await hasEffect())) return plan;
-      await this.get("button", button).press("Enter", options);
+      await opener.click(options);
       await this.dialog.getByText("Planning…").waitFor({ state: "hidden", ...options });
       assert.ok(await this.get("button", "Confirm").isVisible(), await this.dialog.innerText());
       plan = await this.dialog.innerText();

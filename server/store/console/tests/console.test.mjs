@@ -30,7 +30,7 @@ test("nodes, zones, leaders, gateways and rates are shown", async () => {
   await local.expect(local.get("region", "Gateways and chats"), /gateway-1.*\s10\s+chat-1/s);
   await local.expect(local.get("figure", "Stored"), /[1-9]\d* per second/);
   await local.expect(local.get("figure", "Commit time"), /\d m?s p99/);
-  await local.page.getByText("Shards and replication lag").press("Enter");
+  await local.page.locator("summary").press("Enter");
   await local.expect(local.get("group", "Shards"), /(node 3: \d.*){4}/s);
   await local.checkAccessibility();
 });
@@ -44,21 +44,23 @@ test("on a phone, users are found, and their ids stay text", async () => {
       assert.equal((await fetch(`${node(2).url}v1/messages`, options)).status, 200);
     });
   const recipients = [{ to: MARKUP_USER }, { to_base64: "/wA=" }];
-  await Promise.all(recipients.flatMap((recipient) => Array(30).fill(recipient)).map(send));
+  await Promise.all(recipients.flatMap((recipient) => Array(12).fill(recipient)).map(send));
 
   const phone = await Console.open(browser, node(2).url, PHONE);
   const found = phone.get("region", "Find a user");
   await phone.get("button", "\\xff\\x00").tap();
-  await phone.expect(found, /\\xff\\x00\s+shard \d.*offline\s+3\d/s);
+  await phone.expect(found, /\\xff\\x00\s+shard \d.*offline\s+1\d/s);
   await phone.get("button", MARKUP_USER).waitFor();
   for (const [user, pattern] of [
-    [MARKUP_USER, /<img src=x onerror=alert\(1\)>\/\?#\s+shard \d.*offline\s+3\d/s],
+    [MARKUP_USER, /<img src=x onerror=alert\(1\)>\/\?#\s+shard \d.*offline\s+1\d/s],
     ["nobody", /no session and no waiting messages/],
     ["x".repeat(65), /64/],
   ]) {
     await eventually(async () => {
       await phone.get("heading", "Find a user").click();
-      await phone.page.keyboard.type(`/${user}\n`);
+      await phone.page.keyboard.press("/");
+      await phone.page.keyboard.insertText(user);
+      await phone.page.keyboard.press("Enter");
       await found.getByText("Searching…").waitFor({ state: "hidden" });
       assert.match(await found.innerText(), pattern);
     });
@@ -95,7 +97,7 @@ test("under another name the console needs a key, whose scopes limit it", async 
 
   await signIn(await createKey("anna", "cluster:read,cluster:operate"));
   await remote.page.reload();
-  const plan = await remote.carryOut("Step down: node 2");
+  const plan = await remote.carryOut(remote.get("button", "Step down: node 2"));
   assert.match(plan, /Step node 2 down as leader.*node 2 → node [13]/s);
   const audit = local.get("region", "Audit");
   await local.expect(audit, /Step node 2 down.*anna \(key \w+\) · at node 3/s);
@@ -127,27 +129,11 @@ test("a page of another origin can neither read the cluster nor frame the consol
   await page.close();
 });
 
-test("a move to a node that hangs is shown as stalled, and is aborted", async () => {
+test("a rebalance does what its plan has shown", async () => {
   await switchboard("node", "add", "4", node(4).address, "--zone", "rack-4");
   await local.waitForHeading("Node 4 has no replicas");
-  node(4).signal("SIGSTOP");
-  await local.waitForHeading("Node 4 does not answer");
-  const moves = local.get("region", "Moves");
-  const plan = await local.carryOut("Move: node 1", () => moves.isVisible());
-  assert.match(plan, /Move shard 0 from node 1 to node 4.*the move will stall/s);
-  await local.waitForHeading("Moving shard 0 has stalled: node 4 does not answer");
-  await local.get("progressbar", "Move of shard 0").waitFor();
-  await local.tiles(4, "arriving").waitFor();
-
-  const abort = local.get("button", "Abort: shard 0");
-  await local.carryOut("Abort: shard 0", () => abort.isHidden());
-  node(4).signal("SIGCONT");
-  await moves.waitFor({ state: "hidden" });
-});
-
-test("a rebalance does what its plan has shown", async () => {
   const offer = local.get("button", "Show the plan");
-  const plan = await local.carryOut("Show the plan", () => offer.isHidden());
+  const plan = await local.carryOut(offer, () => offer.isHidden());
   const planned = [...plan.matchAll(/(\d)\s+node \d → node 4/g)].map((match) => match[1]);
   assert.equal(planned.length, 3, plan);
   const replicas = local.tiles(4, "leader|follower");
@@ -177,9 +163,28 @@ test("the console stays useful while nodes die", async () => {
   node(leader).signal("SIGKILL");
   await survivor.waitForHeading(`Node ${leader} does not answer`);
   await survivor.page.getByText("4 of 4 shards led").waitFor();
-  assert.equal(await survivor.tiles(leader, "no answer").count(), 3);
+  const silent = await survivor.tiles(leader, "no answer").allInnerTexts();
+  assert.equal(silent.length, 3);
 
-  for (const id of [second, third]) node(id).signal("SIGKILL");
+  // A move to the dead node stalls, and is aborted.
+  const shard = ["0", "1", "2", "3"].find((shard) => !silent.includes(shard));
+  const tile = survivor
+    .get("article", `Node ${last}`)
+    .getByRole("img", { name: `Shard ${shard}:` });
+  const bar = survivor.get("progressbar", `Move of shard ${shard}`);
+  const plan = await survivor.carryOut(tile, () => bar.isVisible());
+  assert.match(plan, new RegExp(`shard ${shard} from node ${last} to node ${leader}.*stall`, "s"));
+  await survivor.waitForHeading(
+    `Moving shard ${shard} has stalled: node ${leader} does not answer`,
+  );
+  await survivor.tiles(leader, "arriving").waitFor();
+  const abort = survivor.get("button", `Abort: shard ${shard}`);
+  await survivor.carryOut(abort, () => abort.isHidden());
+  await abort.waitFor({ state: "hidden" });
+
+  // A node that hangs closes no connection.
+  node(second).signal("SIGSTOP");
+  node(third).signal("SIGKILL");
   await survivor.waitForHeading("No majority for shards 0, 1, 2 and 3");
   await survivor.waitForHeading("The meta group has no leader");
   await survivor.expect(survivor.get("region", "Gateways and chats"), /Connections are unknown/);

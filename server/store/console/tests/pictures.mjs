@@ -4,8 +4,7 @@ import { Console, launchBrowser, node, switchboard } from "./console.mjs";
 
 const DESKTOP = { viewport: { width: 1100, height: 800 } };
 const PHONE = { viewport: { width: 360, height: 740 }, hasTouch: true, colorScheme: "dark" };
-/** The charts show two minutes. */
-const CHARTS_FILL_MS = 110_000;
+const CHARTS_FILL_MS = 25_000;
 
 const save = ({ page }, name) =>
   page.screenshot({ path: `${process.env.CHECKOUT}/docs/pictures/console-${name}.png` });
@@ -15,7 +14,7 @@ const browser = await launchBrowser();
 try {
   const desktop = await Console.open(browser, node(1).url, DESKTOP);
   await switchboard("node", "add", "4", node(4).address, "--zone", "rack-3");
-  await desktop.carryOut("Show the plan");
+  await desktop.carryOut(desktop.get("button", "Show the plan"));
   await desktop.page
     .getByText(/changing voters|handing over|removing the old/)
     .first()
