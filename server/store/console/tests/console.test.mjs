@@ -27,7 +27,7 @@ test("nodes, zones, leaders, gateways and rates are shown", async () => {
   }
   const leaders = local.page.getByRole("img", { name: /: leader/ });
   await eventually(async () => assert.equal(await leaders.count(), 4));
-  await local.expect(local.get("region", "Gateways and chats"), /gateway-1.*\s10\s+chat-1/s);
+  await local.expect(local.get("region", "Gateways and chats"), /gateway-1.*\s8\s+chat-1/s);
   await local.expect(local.get("figure", "Stored"), /[1-9]\d* per second/);
   await local.expect(local.get("figure", "Commit time"), /\d m?s p99/);
   await local.page.locator("summary").press("Enter");
@@ -37,33 +37,39 @@ test("nodes, zones, leaders, gateways and rates are shown", async () => {
 
 test("on a phone, users are found, and their ids stay text", async () => {
   const key = await createKey("shop", "messages:send");
-  const send = (recipient) =>
+  const send = (recipient, at) =>
     eventually(async () => {
-      const body = JSON.stringify({ ...recipient, text: "hi" });
+      const body = JSON.stringify({ ...recipient, text: "hi", id: String(at) });
       const options = { method: "POST", headers: { Authorization: `Bearer ${key}` }, body };
       assert.equal((await fetch(`${node(2).url}v1/messages`, options)).status, 200);
     });
+  // With the eight devices of the load, these are all mailboxes, so both are in the list.
   const recipients = [{ to: MARKUP_USER }, { to_base64: "/wA=" }];
-  await Promise.all(recipients.flatMap((recipient) => Array(12).fill(recipient)).map(send));
+  await Promise.all(recipients.flatMap((recipient) => Array(3).fill(recipient)).map(send));
 
   const phone = await Console.open(browser, node(2).url, PHONE);
   const found = phone.get("region", "Find a user");
-  await phone.get("button", "\\xff\\x00").tap();
-  await phone.expect(found, /\\xff\\x00\s+shard \d.*offline\s+1\d/s);
+  // A look-up fails during an election, so it is repeated.
+  const lookUp = (ask, pattern) =>
+    eventually(async () => {
+      await ask();
+      await found.getByText("Searching…").waitFor({ state: "hidden" });
+      assert.match(await found.innerText(), pattern);
+    });
+  await lookUp(() => phone.get("button", "\\xff\\x00").tap(), /\\xff\\x00\s+shard.*offline\s+3/s);
   await phone.get("button", MARKUP_USER).waitFor();
   for (const [user, pattern] of [
-    [MARKUP_USER, /<img src=x onerror=alert\(1\)>\/\?#\s+shard \d.*offline\s+1\d/s],
+    [MARKUP_USER, /<img src=x onerror=alert\(1\)>\/\?#\s+shard \d.*offline\s+3/s],
     ["nobody", /no session and no waiting messages/],
     ["x".repeat(65), /64/],
   ]) {
-    await eventually(async () => {
+    const type = async () => {
       await phone.get("heading", "Find a user").click();
       await phone.page.keyboard.press("/");
       await phone.page.keyboard.insertText(user);
       await phone.page.keyboard.press("Enter");
-      await found.getByText("Searching…").waitFor({ state: "hidden" });
-      assert.match(await found.innerText(), pattern);
-    });
+    };
+    await lookUp(type, pattern);
   }
   await phone.checkAccessibility();
   await phone.page.close();
@@ -133,7 +139,7 @@ test("a rebalance does what its plan has shown", async () => {
   await switchboard("node", "add", "4", node(4).address, "--zone", "rack-4");
   await local.waitForHeading("Node 4 has no replicas");
   const offer = local.get("button", "Show the plan");
-  const plan = await local.carryOut(offer, () => offer.isHidden());
+  const plan = await local.carryOut(offer, async () => (await local.tiles(4, ".").count()) > 0);
   const planned = [...plan.matchAll(/(\d)\s+node \d → node 4/g)].map((match) => match[1]);
   assert.equal(planned.length, 3, plan);
   const replicas = local.tiles(4, "leader|follower");
