@@ -104,7 +104,7 @@ impl StoreNode {
                 }
             })
         });
-        BatchProposal::propose(&self.raft_node, commands)
+        BatchProposal::propose(self, commands)
     }
 
     fn enqueue_response(&self, replies: Vec<ItemReply>, spans: BatchSpans) -> v1::EnqueueResponse {
