@@ -15,6 +15,7 @@ pub mod compare;
 pub mod counting_files;
 pub mod deployment;
 pub mod entry;
+pub mod faults;
 pub mod measure;
 pub mod peers;
 pub mod plot;

@@ -1,4 +1,4 @@
-//! `switchboard-benches`: reports, soak tests and plots.
+//! `switchboard-benches`: reports, soak tests, fault campaigns and plots.
 
 #![forbid(unsafe_code)]
 
@@ -7,7 +7,7 @@ use std::{path::PathBuf, process::ExitCode};
 use anyhow::{Context as _, Result};
 use clap::{Parser, Subcommand};
 use switchboard_benches::run::{BenchRun, write_file};
-use switchboard_benches::{compare, plot, report, rows, soak};
+use switchboard_benches::{compare, faults, plot, report, rows, soak};
 
 /// The same allocator as in the Switchboard binary, so that memory measurements are comparable.
 #[global_allocator]
@@ -29,6 +29,13 @@ enum BenchesCommand {
     /// Run mixed traffic on a store of constant size and check whether memory, files or latency
     /// grow
     Soak(SoakArgs),
+    /// Inject faults into whole systems under traffic, check every guarantee, and write a report
+    Faults(faults::CampaignArgs),
+    /// Write one HTML report from the JSON of one or more fault campaigns
+    PlotFaults(faults::PlotFaultsArgs),
+    /// Run one seed of a fault campaign in this process; used by the campaign
+    #[command(hide = true)]
+    FaultSeed { plan: String },
     /// Plot the JSON of `switchboard bench storm`
     PlotStorm(PlotStormArgs),
     /// Run one measurement in this process; used by the report
@@ -106,6 +113,9 @@ fn run(command: BenchesCommand) -> Result<()> {
             let run = BenchRun::new(dir, quick)?;
             soak::run_soak(&run, minutes, json.as_deref(), plot.as_deref())
         }
+        BenchesCommand::Faults(args) => faults::run_campaign(&args),
+        BenchesCommand::PlotFaults(args) => faults::plot_campaigns(&args),
+        BenchesCommand::FaultSeed { plan } => faults::run_seed_process(&plan),
         BenchesCommand::PlotStorm(PlotStormArgs { json, plot }) => {
             let text = std::fs::read_to_string(&json);
             let text = text.with_context(|| format!("cannot read {}", json.display()))?;

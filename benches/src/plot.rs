@@ -5,7 +5,10 @@ mod bars;
 mod lines;
 mod storm;
 mod svg;
+mod timeline;
 
 pub use bars::plot_entries;
 pub use lines::{HorizontalLine, Panel, plot_panels};
 pub use storm::{PlottedStorm, plot_storm};
+pub(crate) use svg::escape;
+pub use timeline::{TimelineBar, TimelineRow, plot_timeline};

@@ -23,6 +23,8 @@
 
 #![forbid(unsafe_code)]
 
+#[cfg(feature = "grpc")]
+pub mod grpc_client;
 mod history;
 mod linearizability;
 mod user_model;

@@ -3,10 +3,10 @@
 use super::svg::{PEER_COLOR, SWITCHBOARD_COLOR, Svg, TARGET_COLOR, TextAnchor};
 use crate::entry::format_number;
 
-const WIDTH: f64 = 860.0;
+pub(super) const WIDTH: f64 = 860.0;
 const PANEL_HEIGHT: f64 = 150.0;
-const LEFT: f64 = 80.0;
-const RIGHT: f64 = 20.0;
+pub(super) const LEFT: f64 = 80.0;
+pub(super) const RIGHT: f64 = 20.0;
 const TOP: f64 = 44.0;
 const GAP: f64 = 40.0;
 

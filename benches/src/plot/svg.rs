@@ -38,6 +38,14 @@ impl Svg {
         ));
     }
 
+    /// A rectangle that shows `tooltip` under the pointer.
+    pub(super) fn rect_with_tooltip(&mut self, area: [f64; 4], fill: &str, tooltip: &str) {
+        let ([x, y, width, height], tooltip) = (area, escape(tooltip));
+        self.push(format_args!(
+            r#"<path d="M{x:.0} {y:.0}h{width:.1}v{height:.0}H{x:.0}" fill="{fill}"><title>{tooltip}</title></path>"#
+        ));
+    }
+
     pub(super) fn line(&mut self, from: (f64, f64), to: (f64, f64), stroke: &str) {
         let ((x1, y1), (x2, y2)) = (from, to);
         self.push(format_args!(
@@ -77,6 +85,7 @@ impl Svg {
     }
 }
 
-fn escape(text: &str) -> String {
+/// Escapes a text for the content of an SVG or HTML element.
+pub(crate) fn escape(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
 }

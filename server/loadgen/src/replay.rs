@@ -12,7 +12,7 @@
 //! does. The checker knows messages by their ids, and sees what an application sees: the device
 //! library has already dropped repeated deliveries.
 
-mod checker;
+pub mod checker;
 mod chitchat;
 mod conversation;
 mod corpus;

@@ -16,7 +16,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("switchboard-device", &["api", "core", "transport"]),
     ("switchboard-messenger", &["api", "core", "device"]),
     ("switchboard-bindings", &["api", "core", "device", "messenger"]),
-    ("switchboard-histories", &[]),
+    ("switchboard-histories", &["api"]),
     ("switchboard-process", &["transport"]),
     ("switchboard-store", &["engine", "raft", "api", "transport", "process"]),
     ("switchboard-gateway", &["api", "transport", "sdk", "process"]),
@@ -39,7 +39,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "loadgen",
         ],
     ),
-    ("switchboard-benches", &["engine", "api", "sdk", "loadgen"]),
+    (
+        "switchboard-benches",
+        &["engine", "api", "sdk", "device", "messenger", "histories", "loadgen"],
+    ),
 ];
 
 /// Crates for networks, clocks and random numbers. The engine must be deterministic and

@@ -16,25 +16,27 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::limits::FAULT_EXAMPLES_MAX;
 use crate::load::device::MessageId;
 
-/// A message of the corpus. Users are identified by their index in the corpus.
+/// A message that is going to be sent. Users are identified by an index.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct ExpectedMessage {
-    pub(super) from: usize,
-    pub(super) to: usize,
+pub struct ExpectedMessage {
+    /// The sender.
+    pub from: usize,
+    /// The recipient.
+    pub to: usize,
     /// The result of [`body_hash`].
-    pub(super) body_hash: u128,
+    pub body_hash: u128,
     /// Whether the recipient will mark it as read.
-    pub(super) is_marked_as_read: bool,
+    pub is_marked_as_read: bool,
 }
 
 /// Hashes a message body. The checker compares hashes instead of bodies.
-pub(super) fn body_hash(body: &[u8]) -> u128 {
+pub fn body_hash(body: &[u8]) -> u128 {
     xxh3_128(body)
 }
 
 /// What can go wrong with a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub(super) enum MessageFault {
+pub enum MessageFault {
     /// A gateway refused it permanently.
     Refused,
     /// Submitted, but never accepted.
@@ -91,47 +93,48 @@ struct MessageProgress {
 
 /// How many messages have reached each step.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct MessageCounts {
+pub struct MessageCounts {
     /// Passed to the sender's device.
-    pub(super) submitted: u64,
+    pub submitted: u64,
     /// Durable.
-    pub(super) accepted: u64,
+    pub accepted: u64,
     /// Refused permanently.
-    pub(super) refused: u64,
+    pub refused: u64,
     /// Shown to the recipient.
-    pub(super) delivered: u64,
+    pub delivered: u64,
     /// Messages with a *delivered* receipt. A *read* receipt counts too, because it implies a
     /// *delivered* receipt.
-    pub(super) receipts_delivered: u64,
+    pub receipts_delivered: u64,
     /// Messages with a *read* receipt.
-    pub(super) receipts_read: u64,
+    pub receipts_read: u64,
     /// Deliveries and receipts for messages that this replay did not send, such as leftovers from
     /// an earlier replay.
-    pub(super) unknown: u64,
+    pub unknown: u64,
 }
 
 /// A delivery of a known message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct CheckedDelivery {
+pub struct CheckedDelivery {
     /// The index of the message.
-    pub(super) message: usize,
+    pub message: usize,
     /// Whether the recipient marks it as read.
-    pub(super) is_marked_as_read: bool,
+    pub is_marked_as_read: bool,
     /// Time since it was submitted.
-    pub(super) latency_us: u64,
+    pub latency_us: u64,
 }
 
 /// How often a fault occurred.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct FaultOccurrences {
-    pub(super) count: u64,
+pub struct FaultOccurrences {
+    /// The number of occurrences.
+    pub count: u64,
     /// Descriptions of the first occurrences, at most [`FAULT_EXAMPLES_MAX`].
-    pub(super) examples: Vec<String>,
+    pub examples: Vec<String>,
 }
 
 /// Tracks the progress of every message in a replay.
-#[derive(Debug)]
-pub(super) struct MessageChecker {
+#[derive(Debug, Default)]
+pub struct MessageChecker {
     messages: Vec<MessageProgress>,
     by_id: HashMap<MessageId, usize>,
     /// The last ordinals submitted and delivered, by sender and recipient.
@@ -144,10 +147,18 @@ pub(super) struct MessageChecker {
 
 impl MessageChecker {
     /// Creates a checker. Its methods identify a message by its index in `expected`.
-    pub(super) fn new(expected: Vec<ExpectedMessage>) -> MessageChecker {
-        let reads_expected =
-            expected.iter().map(|message| u64::from(message.is_marked_as_read)).sum();
-        let progress = |expected| MessageProgress {
+    pub fn new(expected: Vec<ExpectedMessage>) -> MessageChecker {
+        let mut checker = MessageChecker::default();
+        for message in expected {
+            checker.expect(message);
+        }
+        checker
+    }
+
+    /// Adds a message, and returns its index.
+    pub fn expect(&mut self, expected: ExpectedMessage) -> usize {
+        self.reads_expected += u64::from(expected.is_marked_as_read);
+        self.messages.push(MessageProgress {
             expected,
             ordinal: 0,
             submitted_us: None,
@@ -156,20 +167,17 @@ impl MessageChecker {
             is_delivered: false,
             has_delivered_receipt: false,
             has_read_receipt: false,
-        };
-        MessageChecker {
-            by_id: HashMap::with_capacity(expected.len()),
-            messages: expected.into_iter().map(progress).collect(),
-            submitted_ordinals: HashMap::new(),
-            delivered_ordinals: HashMap::new(),
-            counts: MessageCounts::default(),
-            faults: HashMap::new(),
-            reads_expected,
-        }
+        });
+        self.messages.len() - 1
+    }
+
+    /// The index of the message that was submitted with this id.
+    pub fn index_of(&self, id: &MessageId) -> Option<usize> {
+        self.by_id.get(id).copied()
     }
 
     /// Records that the message was passed to its sender's device, with this id.
-    pub(super) fn on_submitted(&mut self, message: usize, id: MessageId, now_us: u64) {
+    pub fn on_submitted(&mut self, message: usize, id: MessageId, now_us: u64) {
         let Some(progress) = self.messages.get_mut(message) else { return };
         let pair = (progress.expected.from, progress.expected.to);
         let ordinal = self.submitted_ordinals.entry(pair).or_default();
@@ -181,7 +189,7 @@ impl MessageChecker {
     }
 
     /// Records that the message is durable. Returns the time since it was submitted.
-    pub(super) fn on_accepted(&mut self, message: usize, now_us: u64) -> Option<u64> {
+    pub fn on_accepted(&mut self, message: usize, now_us: u64) -> Option<u64> {
         let progress = self.messages.get_mut(message)?;
         if !progress.is_accepted {
             progress.is_accepted = true;
@@ -191,7 +199,7 @@ impl MessageChecker {
     }
 
     /// Records that the message was refused permanently.
-    pub(super) fn on_refused(&mut self, message: usize, reason: &str) {
+    pub fn on_refused(&mut self, message: usize, reason: &str) {
         if let Some(progress) = self.messages.get_mut(message) {
             progress.is_refused = true;
             self.counts.refused += 1;
@@ -201,7 +209,7 @@ impl MessageChecker {
 
     /// Records that a message was shown to `user`. Returns `None` if the message was not sent by
     /// this replay or is not addressed to `user`.
-    pub(super) fn on_delivered(
+    pub fn on_delivered(
         &mut self,
         user: usize,
         id: &MessageId,
@@ -257,7 +265,7 @@ impl MessageChecker {
     /// Records that a receipt from user `by` reached `user`. Returns the message's index and the
     /// time since the message was submitted. Returns `None` if the receipt is wrong or repeats what
     /// an earlier receipt said.
-    pub(super) fn on_receipt(
+    pub fn on_receipt(
         &mut self,
         user: usize,
         id: &MessageId,
@@ -291,18 +299,19 @@ impl MessageChecker {
         (is_newly_read || is_newly_delivered).then_some((message, latency_us))
     }
 
-    pub(super) fn counts(&self) -> MessageCounts {
+    /// How many messages have reached each step.
+    pub fn counts(&self) -> MessageCounts {
         self.counts
     }
 
     /// The number of messages expected.
-    pub(super) fn messages(&self) -> u64 {
+    pub fn messages(&self) -> u64 {
         self.messages.len() as u64
     }
 
     /// Whether every message is accepted or refused, and all accepted messages have been delivered
     /// and have all their receipts.
-    pub(super) fn is_complete(&self) -> bool {
+    pub fn is_complete(&self) -> bool {
         let counts = &self.counts;
         counts.accepted + counts.refused >= self.messages()
             && counts.delivered >= counts.accepted
@@ -311,7 +320,7 @@ impl MessageChecker {
     }
 
     /// Returns all faults. Events that have not happened by now count as missing.
-    pub(super) fn finish(mut self) -> Vec<(MessageFault, FaultOccurrences)> {
+    pub fn finish(mut self) -> Vec<(MessageFault, FaultOccurrences)> {
         for message in 0..self.messages.len() {
             let Some(progress) = self.messages.get(message).copied() else { break };
             if progress.submitted_us.is_none() || progress.is_refused {

@@ -18,7 +18,6 @@
 #[path = "../support/mod.rs"]
 mod support;
 
-mod clients;
 mod faults;
 mod round;
 
@@ -27,14 +26,16 @@ use std::time::{Duration, Instant};
 use support::cluster::{TestServer, start_cluster_with_settings, store_addresses};
 use support::env_or;
 use switchboard_api::v1::register_request::Kind;
+use switchboard_histories::grpc_client::{ClaimingGateway, HistoryRound, ReadMode, USERS};
 use switchboard_histories::{History, Linearizability, check_linearizability};
 use switchboard_sdk::{Client, ClientOptions, Lease, Load, Registration};
 
-use clients::{ClaimingGateway, ReadMode, USERS};
 use faults::FaultInjector;
 use round::TestRound;
 
 const SHARDS: u32 = 4;
+/// The longest pause of a client before an operation.
+const PAUSE_MAX: Duration = Duration::from_millis(20);
 
 /// The lease of the gateway must outlast all faults: the model does not know that look-ups hide the
 /// sessions of a gateway whose lease has ended.
@@ -84,13 +85,16 @@ impl TestSystem {
         faults: Option<FaultInjector>,
     ) -> History {
         let round = TestRound {
-            number,
-            seed: self.seed.wrapping_add(number),
             clients: env_or("SWITCHBOARD_TEST_CLIENTS", 6),
             length: Duration::from_millis(env_or("SWITCHBOARD_TEST_ROUND_MS", 5_000)),
-            addresses: self.addresses.clone(),
-            gateway: self.gateway,
-            reads,
+            round: HistoryRound {
+                number,
+                seed: self.seed.wrapping_add(number),
+                addresses: self.addresses.clone(),
+                gateway: self.gateway,
+                reads,
+                pause_max: PAUSE_MAX,
+            },
         };
         let history = round.run(&mut self.stores, faults).await;
         let lease = *self.registration.lease().borrow();

@@ -6,21 +6,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use switchboard_histories::{ClientAction, History};
+use switchboard_histories::History;
+use switchboard_histories::grpc_client::{HistoryClient, HistoryRound};
 
-use crate::clients::{ClaimingGateway, HistoryClient, ReadMode, USERS};
 use crate::faults::FaultInjector;
 use crate::support::{self, cluster::TestServer};
 
 pub(crate) struct TestRound {
-    pub(crate) number: u64,
-    pub(crate) seed: u64,
+    pub(crate) round: HistoryRound,
     pub(crate) clients: u64,
     pub(crate) length: Duration,
-    /// The addresses of the nodes.
-    pub(crate) addresses: Vec<String>,
-    pub(crate) gateway: ClaimingGateway,
-    pub(crate) reads: ReadMode,
 }
 
 impl TestRound {
@@ -29,13 +24,11 @@ impl TestRound {
         stores: &mut Vec<TestServer>,
         faults: Option<FaultInjector>,
     ) -> History {
-        // All clients record under one lock, which puts the start and the end of operations in
-        // order.
         let history = Arc::new(Mutex::new(History::default()));
         let stop = Arc::new(AtomicBool::new(false));
         let clients: Vec<_> = (1..=self.clients)
             .map(|id| {
-                let client = self.client(id, &history);
+                let client = HistoryClient::new(&self.round, id, history.clone());
                 tokio::spawn(client.run(stop.clone()))
             })
             .collect();
@@ -54,35 +47,10 @@ impl TestRound {
         for client in clients {
             client.await.expect("a client does not panic");
         }
-        self.read_all_users(&history).await;
-        Arc::into_inner(history).expect("all clients have stopped").into_inner()
-    }
-
-    fn client(&self, id: u64, history: &Arc<Mutex<History>>) -> HistoryClient {
-        let history = history.clone();
-        HistoryClient::new(
-            self.number,
-            id,
-            self.seed,
-            &self.addresses,
-            self.gateway,
-            self.reads,
-            history,
-        )
-    }
-
-    /// Reads the final state of every user, which shows whether writes with an unknown outcome took
-    /// effect.
-    async fn read_all_users(&self, history: &Arc<Mutex<History>>) {
-        let mut client = self.client(self.clients + 1, history);
+        let reader = HistoryClient::new(&self.round, self.clients + 1, history.clone());
         let deadline = Instant::now() + support::TIMEOUT;
-        for user in 0..USERS {
-            for action in [ClientAction::Fetch, ClientAction::Locate] {
-                while !client.perform(user, action.clone()).await {
-                    assert!(Instant::now() < deadline, "user {user} cannot be read");
-                }
-            }
-        }
+        assert!(reader.read_all_users(deadline).await, "a user cannot be read");
+        Arc::into_inner(history).expect("all clients have stopped").into_inner()
     }
 }
 

@@ -17,35 +17,55 @@ use switchboard_api::v1::{
     self, DeviceRef, ItemStatus, Read, SessionInfo, mailbox_service_client::MailboxServiceClient,
     session_service_client::SessionServiceClient,
 };
-use switchboard_histories::{ClientAction, ClientOutcome, History};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 use tonic_types::StatusExt as _;
 
-pub(crate) const USERS: usize = 3;
+use crate::history::{ClientAction, ClientOutcome, History};
+
+/// Number of users in the history of a round.
+pub const USERS: usize = 3;
 const DEVICE: u32 = 1;
 /// How long a client waits for an answer. Most pauses of a node are longer, so that some requests
 /// are still processed after their client has given up.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// How long an operation is retried.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(4);
-/// Pause before each operation and each repetition.
-const PAUSE_MS: std::ops::Range<u64> = 0..20;
 
 /// The gateway that sessions are claimed for.
-#[derive(Clone, Copy)]
-pub(crate) struct ClaimingGateway {
-    pub(crate) id: u32,
-    pub(crate) incarnation: u64,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClaimingGateway {
+    /// The id that the store has assigned to the gateway.
+    pub id: u32,
+    /// The incarnation. It must outlast the round: the model does not know that look-ups hide the
+    /// sessions of an ended incarnation.
+    pub incarnation: u64,
 }
 
 /// The consistency of look-ups.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ReadMode {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReadMode {
     /// LEASE or LINEARIZABLE. The checker assumes that all look-ups are linearizable.
     Linearizable,
     /// LOCAL. Such reads can be stale, which the checker must detect.
     Local,
+}
+
+/// What the clients of one history have in common.
+#[derive(Clone, Debug)]
+pub struct HistoryRound {
+    /// Each round needs a number of its own, which gives it new users.
+    pub number: u64,
+    /// The seed from which clients choose their operations.
+    pub seed: u64,
+    /// The addresses of the nodes.
+    pub addresses: Vec<String>,
+    /// The gateway that sessions are claimed for.
+    pub gateway: ClaimingGateway,
+    /// The consistency of look-ups.
+    pub reads: ReadMode,
+    /// The longest pause before an operation or a repetition.
+    pub pause_max: Duration,
 }
 
 /// The result of one attempt.
@@ -62,13 +82,12 @@ struct NodeServices {
     mailboxes: MailboxServiceClient<Channel>,
 }
 
-pub(crate) struct HistoryClient {
-    round: u64,
+/// A client that records its operations in a history.
+pub struct HistoryClient {
+    round: HistoryRound,
     id: u64,
     random: StdRng,
     nodes: Vec<NodeServices>,
-    gateway: ClaimingGateway,
-    reads: ReadMode,
     history: Arc<Mutex<History>>,
     next_number: u64,
     /// The epoch of the last claim, by user.
@@ -78,16 +97,13 @@ pub(crate) struct HistoryClient {
 }
 
 impl HistoryClient {
-    pub(crate) fn new(
-        round: u64,
-        id: u64,
-        seed: u64,
-        addresses: &[String],
-        gateway: ClaimingGateway,
-        reads: ReadMode,
-        history: Arc<Mutex<History>>,
-    ) -> Self {
-        let nodes = addresses.iter().map(|address| {
+    /// Creates the client with this id. All clients of a round record under one lock, which puts the
+    /// start and the end of their operations in order.
+    ///
+    /// # Panics
+    /// If an address is invalid.
+    pub fn new(round: &HistoryRound, id: u64, history: Arc<Mutex<History>>) -> Self {
+        let nodes = round.addresses.iter().map(|address| {
             let endpoint =
                 Endpoint::from_shared(format!("http://{address}")).expect("the address is valid");
             let channel =
@@ -98,12 +114,10 @@ impl HistoryClient {
             }
         });
         Self {
-            round,
+            round: round.clone(),
             id,
-            random: StdRng::seed_from_u64(seed.wrapping_mul(1_000).wrapping_add(id)),
+            random: StdRng::seed_from_u64(round.seed.wrapping_mul(1_000).wrapping_add(id)),
             nodes: nodes.collect(),
-            gateway,
-            reads,
             history,
             next_number: 0,
             epochs: [0; USERS],
@@ -112,7 +126,7 @@ impl HistoryClient {
     }
 
     /// Performs random operations until `stop` is set.
-    pub(crate) async fn run(mut self, stop: Arc<AtomicBool>) {
+    pub async fn run(mut self, stop: Arc<AtomicBool>) {
         while !stop.load(Ordering::Relaxed) {
             let user = self.random.random_range(0..USERS);
             let action = self.choose_action(user);
@@ -121,8 +135,23 @@ impl HistoryClient {
         }
     }
 
+    /// Reads the final state of every user, which shows whether writes with an unknown outcome took
+    /// effect. Returns false if a user cannot be read before the deadline.
+    pub async fn read_all_users(mut self, deadline: Instant) -> bool {
+        for user in 0..USERS {
+            for action in [ClientAction::Fetch, ClientAction::Locate] {
+                while !self.perform(user, action.clone()).await {
+                    if Instant::now() >= deadline {
+                        return false;
+                    }
+                }
+            }
+        }
+        true
+    }
+
     /// Performs and records an operation. Returns whether its outcome is known.
-    pub(crate) async fn perform(&mut self, user: usize, action: ClientAction) -> bool {
+    async fn perform(&mut self, user: usize, action: ClientAction) -> bool {
         let operation = self.history.lock().invoke(user, action.clone());
         let (started, mut is_unknown) = (Instant::now(), false);
         let outcome = loop {
@@ -171,8 +200,7 @@ impl HistoryClient {
     }
 
     async fn pause(&mut self) {
-        let pause = Duration::from_millis(self.random.random_range(PAUSE_MS));
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(self.round.pause_max.mul_f64(self.random.random())).await;
     }
 
     async fn attempt(&mut self, user: usize, action: &ClientAction) -> AttemptResult {
@@ -193,12 +221,12 @@ impl HistoryClient {
 
     /// The primary device of a user of this round.
     fn device(&self, user: usize) -> DeviceRef {
-        let user = format!("user-{}-{user}", self.round).into();
+        let user = format!("user-{}-{user}", self.round.number).into();
         DeviceRef { user, device: DEVICE }
     }
 
     async fn enqueue(&self, node: usize, to: DeviceRef, message: u64) -> AttemptResult {
-        let id = u128::from(self.round) << 64 | u128::from(message);
+        let id = u128::from(self.round.number) << 64 | u128::from(message);
         let item = v1::enqueue_request::Item {
             to: Some(to),
             message_id: id.to_be_bytes().to_vec().into(),
@@ -230,7 +258,7 @@ impl HistoryClient {
     async fn claim(&self, node: usize, device: DeviceRef, connection_id: u64) -> AttemptResult {
         let item =
             v1::claim_request::Item { device: Some(device), connection_id, ..Default::default() };
-        let ClaimingGateway { id: gateway_id, incarnation } = self.gateway;
+        let ClaimingGateway { id: gateway_id, incarnation } = self.round.gateway;
         let request = v1::ClaimRequest { items: vec![item], gateway_id, incarnation };
         let mut sessions = self.nodes[node].sessions.clone();
         let answer = await_response(sessions.claim(request)).await;
@@ -302,7 +330,7 @@ impl HistoryClient {
     }
 
     async fn locate(&mut self, node: usize, device: DeviceRef) -> AttemptResult {
-        let read = match self.reads {
+        let read = match self.round.reads {
             ReadMode::Local => Read::Local,
             ReadMode::Linearizable if self.random.random_bool(0.5) => Read::Lease,
             ReadMode::Linearizable => Read::Linearizable,
@@ -367,7 +395,7 @@ fn item_result<A, R>(
         (ItemStatus::Ok | ItemStatus::Duplicate | ItemStatus::Fenced, outcome) => {
             AttemptResult::Done(outcome)
         }
-        (ItemStatus::Overloaded, _) => AttemptResult::NoEffect,
+        (ItemStatus::Overloaded | ItemStatus::UnknownGateway, _) => AttemptResult::NoEffect,
         (ItemStatus::Unavailable, _) => AttemptResult::Unknown,
         (status, _) => panic!("unexpected status {status:?}"),
     }

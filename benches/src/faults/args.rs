@@ -1,0 +1,74 @@
+//! The command line of a campaign.
+
+use std::path::PathBuf;
+
+use clap::value_parser;
+
+use super::fault_kind::FaultKind;
+use super::limits::{HOURS_MAX, PARALLEL_SEEDS_MAX, RATE_MAX, SEEDS_MAX};
+
+/// The options of `switchboard-benches faults`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  switchboard-benches faults --hours 2 --parallel 4 --old-binary ./switchboard-0.1.0
+  switchboard-benches faults --seed 7 --only partition,kill --logs logs
+
+Needs root, and Debian's iproute2, nftables, strace, xfsprogs, libfaketime, vde-switch and
+vde-wirefilter. BINARY names the Switchboard binary; by default it is beside this one.")]
+pub struct CampaignArgs {
+    /// Hours of faults, summed over all seeds
+    #[arg(long, value_name = "H", default_value_t = 0.1, value_parser = parse_hours)]
+    pub(super) hours: f64,
+    /// Run one seed with a few quick faults, and succeed without a run if root or a tool is missing
+    #[arg(long, conflicts_with_all = ["hours", "seeds", "only", "old_binary"])]
+    pub(super) short: bool,
+    /// The first seed; further seeds count up from it
+    #[arg(long, default_value_t = 1)]
+    pub(super) seed: u64,
+    /// Number of seeds that share the hours [default: one for every ten minutes]
+    #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..=SEEDS_MAX))]
+    pub(super) seeds: Option<u64>,
+    /// Number of seeds that run at the same time
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    #[arg(value_parser = value_parser!(u64).range(1..=PARALLEL_SEEDS_MAX))]
+    pub(super) parallel: u64,
+    /// Messages per second between the devices of each seed
+    #[arg(long, value_name = "N", default_value_t = 20)]
+    #[arg(value_parser = value_parser!(u64).range(1..=RATE_MAX))]
+    pub(super) rate: u64,
+    /// Inject only these kinds of faults [default: all]
+    #[arg(long, value_name = "KINDS", value_delimiter = ',')]
+    pub(super) only: Vec<FaultKind>,
+    /// The binary of the last release; even seeds begin with it and upgrade under faults
+    #[arg(long, value_name = "FILE", required_if_eq("only", "upgrade"))]
+    pub(super) old_binary: Option<PathBuf>,
+    /// Plant this bug in the servers, whose binary needs the feature `planted-bugs`
+    #[arg(long, value_name = "NAME")]
+    pub(super) planted_bug: Option<String>,
+    /// HTML file to write
+    #[arg(long, value_name = "FILE", default_value = "faults.html")]
+    pub(super) report: PathBuf,
+    /// Also write the results to this file, as JSON
+    #[arg(long, value_name = "FILE")]
+    pub(super) json: Option<PathBuf>,
+    /// Keep the logs of the servers in this directory
+    #[arg(long, value_name = "DIR")]
+    pub(super) logs: Option<PathBuf>,
+}
+
+/// The options of `switchboard-benches plot-faults`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example: switchboard-benches plot-faults monday.json tuesday.json")]
+pub struct PlotFaultsArgs {
+    /// Files written by `switchboard-benches faults --json`
+    #[arg(required = true)]
+    pub(super) json: Vec<PathBuf>,
+    /// HTML file to write
+    #[arg(long, value_name = "FILE", default_value = "faults.html")]
+    pub(super) report: PathBuf,
+}
+
+fn parse_hours(text: &str) -> Result<f64, String> {
+    let hours = text.parse().ok().filter(|hours| *hours > 0.0 && *hours <= HOURS_MAX);
+    hours.ok_or_else(|| format!("must be a number above 0 and at most {HOURS_MAX}"))
+}

@@ -1,0 +1,15 @@
+//! The clients of a seed. They know only what an application can see.
+
+mod histories;
+mod ledger;
+mod logins;
+mod sessions;
+mod store_calls;
+mod traffic;
+mod user;
+
+pub(super) use histories::check_histories;
+pub(super) use logins::DeviceLogins;
+pub(super) use sessions::check_sessions;
+pub(super) use store_calls::{first_device, locate_sessions, store_message};
+pub(super) use traffic::DeviceTraffic;

@@ -1,0 +1,30 @@
+//! Calls of the store that several checks need.
+
+use anyhow::{Context, Result, ensure};
+use bytes::Bytes;
+use switchboard_api::v1::{DeviceRef, ItemStatus, Read, SessionInfo, enqueue_request};
+use switchboard_device::new_message_id;
+use switchboard_sdk::Client;
+
+pub(crate) fn first_device(user: &str) -> DeviceRef {
+    DeviceRef { user: user.to_owned().into(), device: 1 }
+}
+
+/// A new message that a back end sends to a user.
+pub(crate) fn store_message(user: &str) -> enqueue_request::Item {
+    enqueue_request::Item {
+        to: Some(first_device(user)),
+        from: Some(first_device("back-end")),
+        message_id: new_message_id().to_vec().into(),
+        body: Bytes::from_static(b"from the back end"),
+        ..Default::default()
+    }
+}
+
+/// The current sessions of a user.
+pub(crate) async fn locate_sessions(client: &Client, user: &str) -> Result<Vec<SessionInfo>> {
+    let mut located = client.locate(vec![first_device(user).user], Read::Linearizable).await?;
+    let result = located.results.pop().context("the look-up has no result")?;
+    ensure!(result.status() == ItemStatus::Ok, "the look-up failed: {:?}", result.status());
+    Ok(result.sessions)
+}

@@ -1,0 +1,109 @@
+//! The kinds of faults.
+
+use clap::ValueEnum;
+use serde::{Deserialize, Serialize};
+
+/// A kind of fault. The comments are the help of `--only`, and explain the kinds in the report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum FaultKind {
+    /// Links are cut, in one direction or in both
+    Partition,
+    /// Links are cut and restored several times in quick succession
+    FlappingLinks,
+    /// A host loses a part of its packets
+    PacketLoss,
+    /// The link of a host has delay, jitter and little bandwidth
+    SlowLink,
+    /// The clock of a host steps forward or back, and later returns
+    ClockStep,
+    /// One or two processes get SIGKILL
+    Kill,
+    /// A process is killed in a burst of messages, after which nobody writes
+    KillBeforeSilence,
+    /// A process is stopped with SIGTERM and started again
+    Restart,
+    /// A process is paused with SIGSTOP
+    Pause,
+    /// A gateway is paused or cut off from the store until its lease ends
+    DeadGateway,
+    /// A store loses power, and with it all data that is not synced
+    PowerCut,
+    /// The disks of all stores stall, and then all stores lose power
+    Blackout,
+    /// The disk of a store has little or no free space
+    FullDisk,
+    /// Each write and sync of a store is delayed
+    SlowDisk,
+    /// Each read and write of a store's disk fails
+    FailingDisk,
+    /// A bit flips in a log segment or a checkpoint, and the node is rebuilt
+    FlippedBit,
+    /// A store loses its disk, and is rebuilt
+    LostDisk,
+    /// A new node joins, and a running or dead node is drained and removed
+    ReplaceNode,
+    /// The leaderships of all shards are transferred
+    TransferLeaders,
+    /// One mailbox gets more messages than it may hold
+    Flood,
+    /// A step of a rolling upgrade from the old binary, or a step back
+    Upgrade,
+}
+
+/// The part of the testbed that a fault changes. Faults in different lanes can overlap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FaultLane {
+    Network,
+    Clocks,
+    /// Processes with their disks.
+    Servers,
+}
+
+impl FaultKind {
+    /// The kinds of the short form. Each takes a few seconds.
+    pub(super) const SHORT: &[Self] = &[
+        Self::Partition,
+        Self::SlowLink,
+        Self::ClockStep,
+        Self::KillBeforeSilence,
+        Self::Blackout,
+        Self::FlippedBit,
+    ];
+
+    pub(super) fn lane(self) -> FaultLane {
+        match self {
+            Self::Partition | Self::FlappingLinks | Self::PacketLoss | Self::SlowLink => {
+                FaultLane::Network
+            }
+            Self::ClockStep => FaultLane::Clocks,
+            _ => FaultLane::Servers,
+        }
+    }
+
+    /// Whether the fault must run alone, because its checks need a store that answers.
+    pub(super) fn is_exclusive(self) -> bool {
+        self == Self::DeadGateway
+    }
+
+    /// The row of the timeline that shows the fault.
+    pub(super) fn timeline_row(self) -> &'static str {
+        use FaultKind::*;
+        match self {
+            Partition | FlappingLinks | PacketLoss | SlowLink => "network",
+            ClockStep => "clocks",
+            Kill | KillBeforeSilence | Restart | Pause | DeadGateway => "processes",
+            PowerCut | Blackout | FullDisk | SlowDisk | FailingDisk | FlippedBit | LostDisk => {
+                "disks"
+            }
+            ReplaceNode | TransferLeaders | Flood => "operations",
+            Upgrade => "upgrade",
+        }
+    }
+
+    /// The name for `--only`, and what the fault does.
+    pub(super) fn name_and_help(self) -> (String, String) {
+        let value = self.to_possible_value().expect("no kind is hidden from the command line");
+        (value.get_name().to_owned(), value.get_help().map(ToString::to_string).unwrap_or_default())
+    }
+}

@@ -1,0 +1,78 @@
+//! Bounds of the fault campaign.
+
+use std::ops::Range;
+use std::time::Duration;
+
+/// Maximum length of a campaign, over all its seeds.
+pub(super) const HOURS_MAX: f64 = 1_000.0;
+/// Maximum length of one seed. Longer campaigns use more seeds, so a seed's record stays small.
+pub(super) const SEED_LENGTH_MAX: Duration = Duration::from_secs(600);
+/// Maximum number of seeds of a campaign.
+pub(super) const SEEDS_MAX: u64 = 10_000;
+/// Maximum number of seeds that run at the same time. Each needs four loop devices.
+pub(super) const PARALLEL_SEEDS_MAX: u64 = 32;
+/// Maximum number of messages per second. A mailbox must not fill up while its user is offline.
+pub(super) const RATE_MAX: u64 = 500;
+/// How long the short form starts new faults.
+pub(super) const SHORT_LENGTH: Duration = Duration::from_secs(25);
+/// How long a seed may run beyond its length before the campaign ends it.
+pub(super) const SEED_OVERTIME_MAX: Duration = Duration::from_secs(900);
+
+/// How long a fault lasts: from about an election timeout to more than a gateway serves without
+/// renewing its lease.
+pub(super) const OUTAGE_MS: Range<u64> = 300..8_000;
+/// How long a fault lasts that takes away the majority of the store.
+pub(super) const MAJORITY_OUTAGE_MS: Range<u64> = 100..2_500;
+/// How long a clock is wrong. Nodes read each other's clocks once a second.
+pub(super) const WRONG_CLOCK_MS: Range<u64> = 3_000..12_000;
+/// Delay of each fault after the start of its episode.
+pub(super) const FAULT_DELAY_MS: Range<u64> = 0..2_000;
+/// Time without faults between two episodes.
+pub(super) const CALM_MS: Range<u64> = 500..3_000;
+
+/// How long the system may take to become healthy, and an operator's step to succeed.
+pub(super) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long the traffic may take to complete after the last fault.
+pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
+/// Interval at which a condition is checked while the campaign waits for it.
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// A server exits at most 25 s after SIGTERM.
+pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Guarantee 2: a connected device gets a message within this time.
+pub(super) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Guarantee 8: how far log time may be ahead of the true time.
+pub(super) const LOG_TIME_AHEAD_MS_MAX: u64 = 700;
+/// Guarantee 6: how long nodes may take to apply the end of an incarnation.
+pub(super) const HIDING_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a client that checks sessions waits for a login.
+pub(super) const LOGIN_TIMEOUT: Duration = Duration::from_secs(8);
+/// Pause between two checks of sessions.
+pub(super) const SESSION_CHECK_PAUSE: Duration = Duration::from_secs(2);
+
+/// How long a login token is valid: short, so that devices have to renew their tokens.
+pub(super) const TOKEN_LIFE: Duration = Duration::from_secs(90);
+/// How long a user stays online, and offline.
+pub(super) const ONLINE_MS: Range<u64> = 3_000..60_000;
+pub(super) const OFFLINE_MS: Range<u64> = 300..8_000;
+/// Maximum number of messages that a user writes to another one without a pause.
+pub(super) const BURST_MAX: u32 = 5;
+/// Length of a text. One message in `LONG_TEXT_ONE_IN` is long.
+pub(super) const TEXT_BYTES: Range<usize> = 1..300;
+pub(super) const LONG_TEXT_BYTES: Range<usize> = 4_000..30_000;
+pub(super) const LONG_TEXT_ONE_IN: u32 = 50;
+
+/// Clients that record a history, and the length of one history.
+pub(super) const HISTORY_CLIENTS: u64 = 4;
+pub(super) const HISTORY_LENGTH: Duration = Duration::from_secs(8);
+
+/// Size of the disk of a store. It is a sparse file in memory.
+pub(super) const DISK_BYTES: u64 = 512 << 20;
+/// Maximum number of findings that are kept for each seed, and the maximum length of each.
+pub(super) const FINDINGS_MAX: usize = 20;
+pub(super) const FINDING_CHARS_MAX: usize = 2_000;
+/// Lines from the end of a server's log that an error quotes.
+pub(super) const LOG_LINES_QUOTED: usize = 5;
+/// Number of points in a plot of latencies.
+pub(super) const LATENCY_POINTS_MAX: usize = 100;
+
+const _: () = assert!(DISK_BYTES > switchboard_engine::log::limits::RESERVE_BYTES);

@@ -1,0 +1,140 @@
+//! Chooses faults from a seed.
+//!
+//! Faults come in *episodes*: up to one fault in each lane, overlapping in time. After an episode
+//! the system has to become healthy. The seed fixes the kinds and their order, and the seed of each
+//! fault fixes its target and length. The timing of real processes is not repeatable.
+
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::fault_kind::{FaultKind, FaultLane};
+
+/// The share of episodes with a fault of the network, and with one of a clock.
+const NETWORK_SHARE: f64 = 0.6;
+const CLOCKS_SHARE: f64 = 0.25;
+/// The share of episodes that leave the servers alone, so that only the network fails.
+const NETWORK_ONLY_SHARE: f64 = 0.2;
+/// Partitions have many shapes, so a deck has this many of them.
+const PARTITIONS_PER_DECK: usize = 5;
+
+/// A fault with the seed of its details.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ScheduledFault {
+    pub(super) kind: FaultKind,
+    pub(super) seed: u64,
+}
+
+/// The faults of one episode, by lane.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct FaultEpisode {
+    pub(super) network: Option<ScheduledFault>,
+    pub(super) clocks: Option<ScheduledFault>,
+    pub(super) servers: Option<ScheduledFault>,
+}
+
+/// The kinds of one lane, dealt like cards: each comes up before the deck is shuffled again.
+struct FaultDeck {
+    kinds: Vec<FaultKind>,
+    left: Vec<FaultKind>,
+}
+
+impl FaultDeck {
+    fn new(kinds: &[FaultKind], lane: FaultLane) -> Self {
+        let copies = |kind: &FaultKind| match kind {
+            FaultKind::Partition => vec![*kind; PARTITIONS_PER_DECK],
+            // The steps of an upgrade have their own turns.
+            FaultKind::Upgrade => Vec::new(),
+            _ => vec![*kind],
+        };
+        let kinds = kinds.iter().filter(|kind| kind.lane() == lane).flat_map(copies).collect();
+        Self { kinds, left: Vec::new() }
+    }
+
+    /// Deals the next kind with the given probability.
+    fn deal(&mut self, probability: f64, random: &mut StdRng) -> Option<ScheduledFault> {
+        if !random.random_bool(probability) {
+            return None;
+        }
+        if self.left.is_empty() {
+            self.left.clone_from(&self.kinds);
+            self.left.shuffle(random);
+        }
+        Some(ScheduledFault { kind: self.left.pop()?, seed: random.random() })
+    }
+}
+
+/// The endless sequence of the episodes of a seed.
+pub(super) struct FaultSchedule {
+    random: StdRng,
+    network: FaultDeck,
+    clocks: FaultDeck,
+    servers: FaultDeck,
+    is_upgrade_next: bool,
+}
+
+impl FaultSchedule {
+    pub(super) fn new(seed: u64, kinds: &[FaultKind]) -> Self {
+        Self {
+            random: StdRng::seed_from_u64(seed),
+            network: FaultDeck::new(kinds, FaultLane::Network),
+            clocks: FaultDeck::new(kinds, FaultLane::Clocks),
+            servers: FaultDeck::new(kinds, FaultLane::Servers),
+            is_upgrade_next: false,
+        }
+    }
+
+    /// While `is_upgrading`, every second episode takes a step of the upgrade.
+    pub(super) fn next_episode(&mut self, is_upgrading: bool) -> FaultEpisode {
+        let random = &mut self.random;
+        let network = self.network.deal(NETWORK_SHARE, random);
+        let clocks = self.clocks.deal(CLOCKS_SHARE, random);
+        self.is_upgrade_next = is_upgrading && !self.is_upgrade_next;
+        let servers = match (self.is_upgrade_next, network) {
+            (true, _) => Some(ScheduledFault { kind: FaultKind::Upgrade, seed: random.random() }),
+            (false, Some(_)) => self.servers.deal(1.0 - NETWORK_ONLY_SHARE / NETWORK_SHARE, random),
+            (false, None) => self.servers.deal(1.0, random),
+        };
+        match servers {
+            Some(fault) if fault.kind.is_exclusive() => {
+                FaultEpisode { servers, ..FaultEpisode::default() }
+            }
+            _ => FaultEpisode { network, clocks, servers },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use clap::ValueEnum as _;
+
+    use super::*;
+
+    fn episodes(seed: u64, kinds: &[FaultKind], is_upgrading: bool) -> Vec<FaultEpisode> {
+        let mut schedule = FaultSchedule::new(seed, kinds);
+        (0..100).map(|_| schedule.next_episode(is_upgrading)).collect()
+    }
+
+    fn kinds_of(episodes: &[FaultEpisode]) -> Vec<FaultKind> {
+        let faults = episodes.iter().flat_map(|it| [it.network, it.clocks, it.servers]).flatten();
+        faults.map(|fault| fault.kind).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    #[test]
+    fn a_seed_repeats_its_episodes_and_reaches_every_kind() {
+        let all = FaultKind::value_variants();
+        assert_eq!(episodes(1, all, true), episodes(1, all, true));
+        assert_ne!(episodes(1, all, true), episodes(2, all, true));
+        assert_eq!(kinds_of(&episodes(1, all, true)), all);
+    }
+
+    #[test]
+    fn only_the_chosen_kinds_are_dealt_and_an_exclusive_one_is_alone() {
+        let chosen = [FaultKind::Partition, FaultKind::DeadGateway];
+        let episodes = episodes(1, &chosen, false);
+        assert_eq!(kinds_of(&episodes), chosen);
+        assert!(episodes.iter().all(|it| it.network.is_none() || it.servers.is_none()));
+    }
+}

@@ -1,0 +1,222 @@
+//! Runs one seed: installs the system, starts the clients, and injects episodes of faults.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, anyhow};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use switchboard_api::v1::compare_replicas_response::Outcome;
+use tokio::runtime::Handle;
+
+use super::clients::{DeviceLogins, DeviceTraffic, check_histories, check_sessions};
+use super::fault_kind::FaultKind;
+use super::inject::{ServerFaultInjector, inject_network_fault, step_clock};
+use super::limits::{CALM_MS, FAULT_DELAY_MS, SESSION_CHECK_PAUSE};
+use super::plan::SeedPlan;
+use super::results::{Guarantee, SeedJournal, SeedRecord};
+use super::sandbox::enter_sandbox;
+use super::schedule::{FaultEpisode, FaultSchedule, ScheduledFault};
+use super::testbed::{ClusterOperator, HostClocks, HostNetwork, RecoveryFailure, ServerSet};
+
+/// Runs the seed that `plan` describes as JSON, and prints its record as one line of JSON.
+pub fn run_seed_process(plan: &str) -> Result<()> {
+    enter_sandbox()?;
+    let plan: SeedPlan = serde_json::from_str(plan)?;
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let record = match SeedRun::start(&plan, runtime.handle()) {
+        Ok(run) => run.run(),
+        Err(error) => SeedRecord { error: Some(format!("{error:#}")), ..SeedRecord::new(&plan) },
+    };
+    println!("{}", serde_json::to_string(&record)?);
+    runtime.shutdown_background();
+    Ok(())
+}
+
+/// The parts of a seed that its clients share.
+struct SeedClients {
+    plan: SeedPlan,
+    operator: ClusterOperator,
+    logins: DeviceLogins,
+    traffic: DeviceTraffic,
+    journal: Arc<SeedJournal>,
+    /// Whether the cluster supports encryption and revocations.
+    has_new_format: AtomicBool,
+    is_ending: AtomicBool,
+}
+
+struct SeedRun {
+    network: HostNetwork,
+    clocks: HostClocks,
+    servers: ServerSet,
+    clients: Arc<SeedClients>,
+    random: StdRng,
+}
+
+impl SeedRun {
+    fn start(plan: &SeedPlan, runtime: &Handle) -> Result<Self> {
+        let mut random = StdRng::seed_from_u64(plan.seed);
+        let (network, clocks) = (HostNetwork::create()?, HostClocks::create(&mut random)?);
+        let mut servers = ServerSet::create(plan, clocks.clone())?;
+        let operator = ClusterOperator::install(&mut servers, runtime)?;
+        let journal = Arc::new(SeedJournal::new(SeedRecord::new(plan)));
+        let clients = Arc::new(SeedClients {
+            plan: plan.clone(),
+            operator,
+            logins: DeviceLogins::load()?,
+            traffic: DeviceTraffic::new(random.random(), journal.clone()),
+            journal,
+            has_new_format: AtomicBool::new(false),
+            is_ending: AtomicBool::new(false),
+        });
+        Ok(Self { network, clocks, servers, clients, random })
+    }
+
+    fn run(mut self) -> SeedRecord {
+        let clients = self.clients.clone();
+        let runtime = &clients.operator.runtime;
+        let running = runtime.spawn(clients.clone().run());
+        let result = self.inject_episodes().and_then(|()| {
+            clients.is_ending.store(true, Ordering::Relaxed);
+            runtime.block_on(running)??;
+            self.check_health()
+        });
+        runtime.block_on(clients.traffic.finish(result.is_ok()));
+        let error = result.err().map(|error| match error.is::<RecoveryFailure>() {
+            true => {
+                clients.journal.check(Guarantee::Recovery, false, || format!("{error:#}"));
+                "the system has not recovered".to_owned()
+            }
+            false => format!("{error:#}"),
+        });
+        clients.journal.finish(error)
+    }
+
+    /// Stops at the first violation, so that the logs end near it.
+    fn inject_episodes(&mut self) -> Result<()> {
+        let clients = self.clients.clone();
+        let SeedClients { plan, operator, logins, traffic, journal, .. } = &*clients;
+        let mut schedule = FaultSchedule::new(self.random.random(), &plan.kinds);
+        let started = Instant::now();
+        while started.elapsed() < plan.length && !journal.has_violations() {
+            let has_new_format = !self.servers.has_old_format;
+            clients.has_new_format.store(has_new_format, Ordering::Relaxed);
+            operator.runtime.block_on(traffic.add_users(logins, has_new_format))?;
+            std::thread::sleep(Duration::from_millis(self.random.random_range(CALM_MS)));
+            let episode = schedule.next_episode(!has_new_format);
+            if episode != FaultEpisode::default() {
+                journal.begin_episode();
+                self.inject(episode)?;
+                self.check_health()?;
+                operator.runtime.block_on(traffic.end_silence());
+            }
+        }
+        Ok(())
+    }
+
+    /// Injects the faults of an episode, each on its own thread.
+    fn inject(&mut self, episode: FaultEpisode) -> Result<()> {
+        let Self { network, clocks, servers, clients, .. } = self;
+        let SeedClients { operator, logins, traffic, journal, .. } = &**clients;
+        let stores = servers.stores();
+        let mut inject_in_servers =
+            |kind, random: &mut StdRng, network: Option<&mut HostNetwork>| {
+                let mut injector =
+                    ServerFaultInjector { servers, operator, traffic, logins, journal, random };
+                match network {
+                    Some(network) => injector.end_gateway_lease(network),
+                    None => injector.inject(kind),
+                }
+            };
+        if episode.servers.is_some_and(|fault| fault.kind == FaultKind::DeadGateway) {
+            return run_fault(episode.servers, journal, |kind, random| {
+                inject_in_servers(kind, random, Some(network))
+            });
+        }
+        std::thread::scope(|scope| {
+            let in_network = scope.spawn(|| {
+                run_fault(episode.network, journal, |kind, random| {
+                    inject_network_fault(kind, network, &stores, random)
+                })
+            });
+            let in_clocks = scope.spawn(|| {
+                run_fault(episode.clocks, journal, |_, random| step_clock(clocks, random))
+            });
+            run_fault(episode.servers, journal, |kind, random| {
+                inject_in_servers(kind, random, None)
+            })?;
+            [in_network, in_clocks].into_iter().try_for_each(|thread| {
+                thread.join().map_err(|_| anyhow!("a fault has panicked"))?
+            })
+        })
+    }
+
+    /// Waits until the system has recovered, and compares the replicas.
+    fn check_health(&mut self) -> Result<()> {
+        let SeedClients { operator, journal, .. } = &*self.clients;
+        operator.wait_until_healthy(&mut self.servers)?;
+        journal.add_checks(Guarantee::Recovery, 1);
+        journal.end_episode();
+        let shards = operator.repeat("compare the replicas", async |client| {
+            Ok(client.compare_replicas(Vec::new()).await?)
+        })?;
+        for shard in shards {
+            match shard.outcome() {
+                Outcome::Unknown => journal.count("comparisons of replicas without a result", 1),
+                outcome => {
+                    journal.check(Guarantee::ReplicasAgree, outcome == Outcome::Equal, || {
+                        format!(
+                            "the replicas of shard {} differ: {:?}",
+                            shard.shard, shard.replicas
+                        )
+                    })
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Injects a fault after a random delay, and records it.
+fn run_fault(
+    fault: Option<ScheduledFault>,
+    journal: &SeedJournal,
+    inject: impl FnOnce(FaultKind, &mut StdRng) -> Result<String>,
+) -> Result<()> {
+    let Some(ScheduledFault { kind, seed }) = fault else { return Ok(()) };
+    let mut random = StdRng::seed_from_u64(seed);
+    std::thread::sleep(Duration::from_millis(random.random_range(FAULT_DELAY_MS)));
+    let (began, (name, _)) = (Instant::now(), kind.name_and_help());
+    let result = inject(kind, &mut random);
+    let description =
+        result.as_ref().map_or_else(|_| format!("{name}, not finished"), Clone::clone);
+    journal.add_fault(kind, began, description);
+    result.map(drop).with_context(|| format!("in the fault {name}"))
+}
+
+impl SeedClients {
+    /// Runs all clients. When `is_ending` is set, lets them finish their work and returns.
+    async fn run(self: Arc<Self>) -> Result<()> {
+        let Self { plan, operator, logins, traffic, journal, .. } = &*self;
+        let histories = check_histories(&operator.client, plan, journal, &self.is_ending);
+        let sessions_and_drain = async {
+            let mut number = 0;
+            while !self.is_ending.load(Ordering::Relaxed) {
+                number += 1;
+                let can_revoke = self.has_new_format.load(Ordering::Relaxed);
+                let checks = check_sessions(&operator.client, logins, journal, number, can_revoke);
+                if checks.await.is_err() {
+                    journal.count("checks of sessions that were cut short", 1);
+                }
+                tokio::time::sleep(SESSION_CHECK_PAUSE).await;
+            }
+            traffic.drain().await;
+        };
+        tokio::select! {
+            (result, ()) = futures::future::join(histories, sessions_and_drain) => result,
+            result = traffic.run(plan.messages_per_second) => result,
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! The wall clocks of hosts. libfaketime adds an offset to the time that a process reads. The clock
+//! of the machine and all monotonic clocks stay as they are.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::SystemTime;
+
+use anyhow::{Context, Result, ensure};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+
+use super::host::TestHost;
+use super::tool::run_command;
+
+const DAY_SECONDS: i64 = 86_400;
+
+/// The clocks that can be wrong.
+#[derive(Clone, Debug)]
+pub(crate) struct HostClocks {
+    library: PathBuf,
+    /// One host of each kind. The guarantees need a majority of right clocks among the stores, and
+    /// nodes remember a wrong reading for some seconds. So it is always the same store.
+    pub(crate) hosts: [TestHost; 3],
+}
+
+/// Returns the path of the library, in the version for programs with threads.
+pub(crate) fn find_libfaketime() -> Result<PathBuf> {
+    let debian = format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH);
+    let dirs = [debian.as_str(), "/usr/lib64", "/usr/lib", "/usr/local/lib"];
+    let paths = dirs.map(|dir| Path::new(dir).join("faketime/libfaketimeMT.so.1"));
+    paths.into_iter().find(|path| path.is_file()).context("libfaketime is not installed")
+}
+
+impl HostClocks {
+    pub(crate) fn create(random: &mut StdRng) -> Result<Self> {
+        let store = TestHost::Store(random.random_range(1..=3));
+        let hosts = [store, TestHost::Chat(1), TestHost::Gateway(1)];
+        let clocks = Self { library: find_libfaketime()?, hosts };
+        hosts.into_iter().try_for_each(|host| clocks.set_offset(host, 0))?;
+        Ok(clocks)
+    }
+
+    /// Sets how many seconds the clock of a host is ahead. Its process notices within two seconds.
+    pub(crate) fn set_offset(&self, host: TestHost, seconds: i64) -> Result<()> {
+        std::fs::write("clock.new", format!("{seconds:+}\n"))?;
+        Ok(std::fs::rename("clock.new", format!("{host}.clock"))?)
+    }
+
+    /// The environment variables that give a process the clock of its host, as `NAME=VALUE`.
+    pub(super) fn variables(&self, host: TestHost) -> Vec<String> {
+        if !self.hosts.contains(&host) {
+            return Vec::new();
+        }
+        vec![
+            format!("LD_PRELOAD={}", self.library.display()),
+            format!("FAKETIME_TIMESTAMP_FILE={host}.clock"),
+            "FAKETIME_CACHE_DURATION=1".to_owned(),
+            "FAKETIME_DONT_FAKE_MONOTONIC=1".to_owned(),
+        ]
+    }
+
+    /// Fails if an offset has no effect on the binary, as with a statically linked one. The report
+    /// would otherwise show clock steps that never happened. A login token shows the binary's time.
+    pub(super) fn ensure_offsets_work(&self, binary: &Path, login_key: &str) -> Result<()> {
+        let [host, ..] = self.hosts;
+        self.set_offset(host, 2 * DAY_SECONDS)?;
+        let mut mint = Command::new("env");
+        mint.args(self.variables(host)).arg(binary);
+        let token = run_command(mint.args(["token", "mint", "--user", "a", "--key", login_key]))?;
+        self.set_offset(host, 0)?;
+        let claims = BASE64_URL_SAFE_NO_PAD.decode(token.split('.').nth(1).unwrap_or_default())?;
+        let expires = serde_json::from_slice::<serde_json::Value>(&claims)?["exp"].as_i64();
+        let tomorrow = i64::try_from(SystemTime::UNIX_EPOCH.elapsed()?.as_secs())? + DAY_SECONDS;
+        ensure!(expires > Some(tomorrow), "libfaketime has no effect on {}", binary.display());
+        Ok(())
+    }
+}

@@ -1,0 +1,71 @@
+//! The hosts of the testbed and their addresses.
+
+use std::fmt;
+use std::net::Ipv4Addr;
+
+/// A network namespace with at most one server. The numbers count from 1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum TestHost {
+    Store(u8),
+    Chat(u8),
+    Gateway(u8),
+    /// The namespace of the seed's own process, with all clients and the bridge.
+    Clients,
+}
+
+impl TestHost {
+    /// Three of these hosts run a node. The fourth is for the node that replaces one of them.
+    pub(crate) const STORES: [Self; 4] =
+        [Self::Store(1), Self::Store(2), Self::Store(3), Self::Store(4)];
+    pub(crate) const CHATS: [Self; 2] = [Self::Chat(1), Self::Chat(2)];
+    pub(crate) const GATEWAYS: [Self; 2] = [Self::Gateway(1), Self::Gateway(2)];
+
+    /// All hosts that can run a server.
+    pub(crate) fn servers() -> impl Iterator<Item = Self> {
+        Self::STORES.into_iter().chain(Self::CHATS).chain(Self::GATEWAYS)
+    }
+
+    pub(crate) fn is_store(self) -> bool {
+        matches!(self, Self::Store(_))
+    }
+
+    pub(crate) fn ip(self) -> Ipv4Addr {
+        let last = match self {
+            Self::Store(number) => number,
+            Self::Chat(number) => 10 + number,
+            Self::Gateway(number) => 20 + number,
+            Self::Clients => 254,
+        };
+        Ipv4Addr::new(10, 77, 0, last)
+    }
+
+    /// The address of the gRPC server.
+    pub(crate) fn address(self) -> String {
+        format!("{}:7400", self.ip())
+    }
+
+    /// The listeners of a gateway for devices: the name of each transport, and its address.
+    pub(crate) fn device_listeners(self) -> [(&'static str, String); 4] {
+        let ports = [("tcp", 7410), ("tls", 7411), ("ws", 7412), ("quic", 7413)];
+        ports.map(|(transport, port)| (transport, format!("{}:{port}", self.ip())))
+    }
+
+    /// The words before a command that runs on this host.
+    pub(super) fn command_prefix(self) -> String {
+        match self {
+            Self::Clients => "env".to_owned(),
+            _ => format!("nsenter --net={self}.net env"),
+        }
+    }
+}
+
+impl fmt::Display for TestHost {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Store(number) => write!(f, "store-{number}"),
+            Self::Chat(number) => write!(f, "chat-{number}"),
+            Self::Gateway(number) => write!(f, "gateway-{number}"),
+            Self::Clients => f.write_str("clients"),
+        }
+    }
+}
