@@ -97,8 +97,8 @@ pub struct HistoryClient {
 }
 
 impl HistoryClient {
-    /// Creates the client with this id. All clients of a round record under one lock, which puts the
-    /// start and the end of their operations in order.
+    /// Creates the client with this id. All clients of a round record under one lock, which puts
+    /// the start and the end of their operations in order.
     ///
     /// # Panics
     /// If an address is invalid.

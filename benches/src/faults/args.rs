@@ -19,7 +19,7 @@ pub struct CampaignArgs {
     /// Hours of faults, summed over all seeds
     #[arg(long, value_name = "H", default_value_t = 0.1, value_parser = parse_hours)]
     pub(super) hours: f64,
-    /// Run one seed with a few quick faults, and succeed without a run if root or a tool is missing
+    /// Run three episodes of faults, and succeed without a run if root or a tool is missing
     #[arg(long, conflicts_with_all = ["hours", "seeds", "only", "old_binary"])]
     pub(super) short: bool,
     /// The first seed; further seeds count up from it

@@ -35,7 +35,7 @@ pub(super) enum FaultKind {
     FullDisk,
     /// Each write and sync of a store is delayed
     SlowDisk,
-    /// Each read and write of a store's disk fails
+    /// Each read and write of a store's disk fails, and the store has to exit
     FailingDisk,
     /// A bit flips in a log segment or a checkpoint, and the node is rebuilt
     FlippedBit,
@@ -61,16 +61,6 @@ pub(super) enum FaultLane {
 }
 
 impl FaultKind {
-    /// The kinds of the short form. Each takes a few seconds.
-    pub(super) const SHORT: &[Self] = &[
-        Self::Partition,
-        Self::SlowLink,
-        Self::ClockStep,
-        Self::KillBeforeSilence,
-        Self::Blackout,
-        Self::FlippedBit,
-    ];
-
     pub(super) fn lane(self) -> FaultLane {
         match self {
             Self::Partition | Self::FlappingLinks | Self::PacketLoss | Self::SlowLink => {

@@ -13,8 +13,6 @@ pub(super) const SEEDS_MAX: u64 = 10_000;
 pub(super) const PARALLEL_SEEDS_MAX: u64 = 32;
 /// Maximum number of messages per second. A mailbox must not fill up while its user is offline.
 pub(super) const RATE_MAX: u64 = 500;
-/// How long the short form starts new faults.
-pub(super) const SHORT_LENGTH: Duration = Duration::from_secs(25);
 /// How long a seed may run beyond its length before the campaign ends it.
 pub(super) const SEED_OVERTIME_MAX: Duration = Duration::from_secs(900);
 

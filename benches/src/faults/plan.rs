@@ -9,12 +9,14 @@ use serde::{Deserialize, Serialize};
 
 use super::args::CampaignArgs;
 use super::fault_kind::FaultKind;
-use super::limits::{SEED_LENGTH_MAX, SHORT_LENGTH};
+use super::limits::SEED_LENGTH_MAX;
 
 /// Everything that the process of one seed needs to know. All paths are absolute.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct SeedPlan {
     pub(super) seed: u64,
+    /// Whether the seed has the fixed episodes of the short form, instead of `length` and `kinds`.
+    pub(super) is_short: bool,
     /// For how long new faults begin.
     pub(super) length: Duration,
     pub(super) messages_per_second: u64,
@@ -29,21 +31,18 @@ pub(super) struct SeedPlan {
 
 pub(super) fn plan_seeds(args: &CampaignArgs, binary: &Path) -> Result<Vec<SeedPlan>> {
     let total =
-        if args.short { SHORT_LENGTH } else { Duration::from_secs_f64(args.hours * 3600.0) };
+        if args.short { Duration::ZERO } else { Duration::from_secs_f64(args.hours * 3600.0) };
     let seeds_min = total.as_secs().div_ceil(SEED_LENGTH_MAX.as_secs()).max(1);
     let seeds = args.seeds.unwrap_or(seeds_min);
     ensure!(seeds >= seeds_min, "{seeds} seeds are too few: these hours need {seeds_min} or more");
-    let kinds = match (args.short, &args.only[..]) {
-        (true, _) => FaultKind::SHORT,
-        (false, []) => FaultKind::value_variants(),
-        (false, only) => only,
-    };
+    let kinds = if args.only.is_empty() { FaultKind::value_variants() } else { &args.only[..] };
     let binary = find_binary(binary)?;
     let old_binary = args.old_binary.as_deref().map(find_binary).transpose()?;
     let logs = args.logs.as_deref().map(std::path::absolute).transpose()?;
     let upgrades = |seed: u64| seed.is_multiple_of(2) && kinds.contains(&FaultKind::Upgrade);
     let plan = |seed: u64| SeedPlan {
         seed,
+        is_short: args.short,
         length: total.div_f64(seeds as f64),
         messages_per_second: args.rate,
         kinds: kinds.to_vec(),

@@ -33,6 +33,18 @@ pub(super) struct FaultEpisode {
     pub(super) servers: Option<ScheduledFault>,
 }
 
+/// The episodes of the short form. They put most guarantees at risk, and each takes a few seconds.
+pub(super) fn short_episodes(seed: u64) -> [FaultEpisode; 3] {
+    use FaultKind::*;
+    let mut random = StdRng::seed_from_u64(seed);
+    let mut fault = |kind| Some(ScheduledFault { kind, seed: random.random() });
+    [
+        FaultEpisode { network: fault(SlowLink), clocks: None, servers: fault(KillBeforeSilence) },
+        FaultEpisode { network: None, clocks: fault(ClockStep), servers: fault(Blackout) },
+        FaultEpisode { network: fault(Partition), clocks: None, servers: fault(FlippedBit) },
+    ]
+}
+
 /// The kinds of one lane, dealt like cards: each comes up before the deck is shuffled again.
 struct FaultDeck {
     kinds: Vec<FaultKind>,

@@ -9,6 +9,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use switchboard_api::v1::compare_replicas_response::Outcome;
 use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
 
 use super::clients::{DeviceLogins, DeviceTraffic, check_histories, check_sessions};
 use super::fault_kind::FaultKind;
@@ -17,7 +18,7 @@ use super::limits::{CALM_MS, FAULT_DELAY_MS, SESSION_CHECK_PAUSE};
 use super::plan::SeedPlan;
 use super::results::{Guarantee, SeedJournal, SeedRecord};
 use super::sandbox::enter_sandbox;
-use super::schedule::{FaultEpisode, FaultSchedule, ScheduledFault};
+use super::schedule::{FaultEpisode, FaultSchedule, ScheduledFault, short_episodes};
 use super::testbed::{ClusterOperator, HostClocks, HostNetwork, RecoveryFailure, ServerSet};
 
 /// Runs the seed that `plan` describes as JSON, and prints its record as one line of JSON.
@@ -78,7 +79,7 @@ impl SeedRun {
         let clients = self.clients.clone();
         let runtime = &clients.operator.runtime;
         let running = runtime.spawn(clients.clone().run());
-        let result = self.inject_episodes().and_then(|()| {
+        let result = self.inject_episodes(&running).and_then(|()| {
             clients.is_ending.store(true, Ordering::Relaxed);
             runtime.block_on(running)??;
             self.check_health()
@@ -94,18 +95,23 @@ impl SeedRun {
         clients.journal.finish(error)
     }
 
-    /// Stops at the first violation, so that the logs end near it.
-    fn inject_episodes(&mut self) -> Result<()> {
+    /// Stops at the first violation, so that the logs end near it. Also stops if the clients fail.
+    fn inject_episodes(&mut self, clients_task: &JoinHandle<Result<()>>) -> Result<()> {
         let clients = self.clients.clone();
         let SeedClients { plan, operator, logins, traffic, journal, .. } = &*clients;
         let mut schedule = FaultSchedule::new(self.random.random(), &plan.kinds);
-        let started = Instant::now();
-        while started.elapsed() < plan.length && !journal.has_violations() {
+        let (started, mut short_form) = (Instant::now(), short_episodes(plan.seed).into_iter());
+        while !journal.has_violations() && !clients_task.is_finished() {
             let has_new_format = !self.servers.has_old_format;
+            let episode = match plan.is_short {
+                true => short_form.next(),
+                false => (started.elapsed() < plan.length)
+                    .then(|| schedule.next_episode(!has_new_format)),
+            };
+            let Some(episode) = episode else { break };
             clients.has_new_format.store(has_new_format, Ordering::Relaxed);
             operator.runtime.block_on(traffic.add_users(logins, has_new_format))?;
             std::thread::sleep(Duration::from_millis(self.random.random_range(CALM_MS)));
-            let episode = schedule.next_episode(!has_new_format);
             if episode != FaultEpisode::default() {
                 journal.begin_episode();
                 self.inject(episode)?;

@@ -14,7 +14,7 @@ use switchboard_histories::grpc_client::{
 use switchboard_histories::{History, Linearizability, check_linearizability};
 use switchboard_sdk::{Client, Lease, Load, Registration};
 
-use crate::faults::limits::{HISTORY_CLIENTS, HISTORY_LENGTH, RECOVERY_TIMEOUT};
+use crate::faults::limits::{HISTORY_CLIENTS, HISTORY_LENGTH, POLL_INTERVAL, RECOVERY_TIMEOUT};
 use crate::faults::plan::SeedPlan;
 use crate::faults::results::{Guarantee, SeedJournal};
 
@@ -41,11 +41,16 @@ pub(crate) async fn check_histories(
     while !stop.load(Ordering::Relaxed) {
         number += 1;
         let gateway = wait_for_lease(&registration).await?;
-        let Ok(members) = client.shard_map().await else { continue };
+        let nodes = client.shard_map().await.map(|map| map.nodes).unwrap_or_default();
+        if nodes.is_empty() {
+            // No node has answered, or one that waits for its cluster.
+            tokio::time::sleep(POLL_INTERVAL).await;
+            continue;
+        }
         let round = HistoryRound {
             number,
             seed: plan.seed.wrapping_mul(1_000).wrapping_add(number),
-            addresses: members.nodes.into_iter().map(|node| node.address).collect(),
+            addresses: nodes.into_iter().map(|node| node.address).collect(),
             gateway,
             reads: ReadMode::Linearizable,
             pause_max: Duration::from_secs_f64(2.0 * HISTORY_CLIENTS as f64 / calls_per_second),

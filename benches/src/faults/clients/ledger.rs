@@ -17,8 +17,8 @@ struct OpenMessage {
     accepted: Option<Instant>,
     is_shown: bool,
     is_overdue: bool,
-    /// An encrypting device acknowledges a message before the campaign has seen its event. A receipt
-    /// is therefore checked only after that event: the user who got it, its sender and its state.
+    /// An encrypting device acknowledges a message before the campaign has seen its event. So
+    /// receipts wait here for that event, each as the user who got it, its sender and its state.
     early_receipts: Vec<(usize, Option<usize>, ReceiptState)>,
 }
 

@@ -1,7 +1,6 @@
 //! Faults of disks.
 
 use std::ops::Range;
-use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use switchboard_api::v1::NodeInfo;
@@ -13,8 +12,6 @@ use crate::faults::testbed::{StoreDisk, TestHost};
 
 /// How long disks stall before a blackout. Whatever is acknowledged in this time is lost.
 const STALL_MS: Range<u64> = 500..1_500;
-/// How long a store gets to notice that its disk has failed.
-const FAILED_DISK_WAIT: Duration = Duration::from_secs(8);
 
 impl ServerFaultInjector<'_> {
     pub(super) fn cut_power(&mut self) -> Result<String> {
@@ -81,12 +78,12 @@ impl ServerFaultInjector<'_> {
         let host = self.choose_store();
         self.servers.ensure_running(host)?;
         StoreDisk(host).fail()?;
-        let process = self.servers.process(host)?;
-        let has_exited = process.wait(FAILED_DISK_WAIT)?.is_some();
-        process.kill()?;
+        self.operator.repeat("see a store with a failed disk exit", async |_| {
+            ensure!(!self.servers.process(host)?.is_running(), "{host} still runs");
+            Ok(())
+        })?;
         self.boot(host)?;
-        let end = if has_exited { "the store exits" } else { "the store is killed" };
-        Ok(format!("the disk of {host} fails, and {end}"))
+        Ok(format!("the disk of {host} fails"))
     }
 
     pub(super) fn lose_disk(&mut self) -> Result<String> {

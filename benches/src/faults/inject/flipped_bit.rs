@@ -5,18 +5,28 @@ use std::os::unix::fs::FileExt as _;
 
 use anyhow::{Context, Result, ensure};
 use rand::RngExt as _;
+use rand::seq::IndexedRandom as _;
 use serde::Deserialize;
 
-use super::injector::{ServerFaultInjector, choose};
+use super::injector::ServerFaultInjector;
 use crate::faults::results::Guarantee;
 use crate::faults::testbed::{StoreDisk, TestHost};
 
+/// Size of the head of a frame, before its records.
+const FRAME_HEAD_BYTES: u64 = 64;
+
 /// A line of `switchboard log inspect --frames`.
-#[derive(Clone, Copy, Deserialize)]
+#[derive(Deserialize)]
 struct InspectedFrame {
     segment: u64,
     offset: u64,
-    bytes: u64,
+    records: Vec<InspectedRecord>,
+}
+
+#[derive(Deserialize)]
+struct InspectedRecord {
+    offset: u64,
+    payload_bytes: u64,
 }
 
 /// A byte in a data directory.
@@ -51,17 +61,19 @@ impl ServerFaultInjector<'_> {
         Ok(description)
     }
 
-    /// Chooses a byte of a frame. Damage to the last frame looks like a torn write, so that frame is
-    /// left out.
+    /// Chooses a byte of a frame, before its padding, which holds no data. Damage to the last frame
+    /// looks like a torn write, so that frame is left out.
     fn choose_log_byte(&mut self, host: TestHost) -> Result<FileByte> {
         let dir = StoreDisk(host).data_dir();
         let inspect = format!("log inspect {dir} --frames");
         let lines = self.servers.run(self.servers.release(host), &inspect)?;
         let frames = lines.lines().map(serde_json::from_str);
         let frames: Vec<InspectedFrame> = frames.collect::<Result<_, _>>()?;
-        let earlier = frames.split_last().map(|(_, earlier)| earlier).filter(|it| !it.is_empty());
-        let frame = choose(earlier.context("the log has fewer than two frames")?, self.random);
-        let offset = frame.offset + self.random.random_range(0..frame.bytes);
+        let earlier = &frames[..frames.len().saturating_sub(1)];
+        let frame = earlier.choose(self.random).context("the log has fewer than two frames")?;
+        let end = frame.records.last().map(|last| last.offset + last.payload_bytes);
+        let offset =
+            self.random.random_range(frame.offset..end.unwrap_or(frame.offset + FRAME_HEAD_BYTES));
         Ok(FileByte { dir, file_name: format!("{:016}.log", frame.segment), offset })
     }
 
@@ -84,7 +96,7 @@ impl ServerFaultInjector<'_> {
         }))
     }
 
-    /// Scrubs a damaged directory and starts a store on it. Describes what either one has overlooked.
+    /// Scrubs a damaged directory and starts a store on it. Describes what they have overlooked.
     fn find_oversight(&mut self, host: TestHost, file_name: &str) -> Result<Option<String>> {
         let scrub = format!("log scrub {} --output json", StoreDisk(host).data_dir());
         let scrub = self.servers.command(self.servers.release(host), &scrub).output()?;

@@ -33,7 +33,7 @@ pub(crate) fn render_report(records: &[SeedRecord]) -> String {
          <meta name=\"viewport\" content=\"width=device-width, initial-scale=1\">\n\
          <title>Switchboard fault campaign</title>\n<style>\n{style}</style>\n\
          <h1>Switchboard fault campaign</h1>\n\
-         <p class=\"{class}\">{outcome}: {headline}</p>\n\
+         <p class=\"{class}\">{outcome}; {headline}</p>\n\
          <p>Hours: {hours:.2}. Seeds: {seed_count}. Faults: {faults}. Each seed runs three store \
          nodes, two chat processes and two gateways.</p>\n{problems}\
          <h2>Guarantees</h2>\n{guarantees}<h2>Faults</h2>\n{kinds}<h2>Latencies</h2>\n\
@@ -42,7 +42,7 @@ pub(crate) fn render_report(records: &[SeedRecord]) -> String {
          <p>Point at a bar to see its fault.</p>\n{seeds}</html>\n",
         style = include_str!("report.css"),
         class = if summary.has_passed() { "kept" } else { "broken" },
-        outcome = if summary.has_passed() { "No violation" } else { "Failed" },
+        outcome = if summary.has_passed() { "Passed" } else { "Failed" },
         headline = summary.headline(),
         seed_count = records.len(),
         problems = problems.collect::<String>(),
