@@ -58,7 +58,10 @@ pub(crate) async fn check_histories(
         match record_history(&round).await {
             Some(history) if wait_for_lease(&registration).await? == gateway => {
                 journal.count("calls in checked histories", history.operations.len() as u64);
-                journal.count("calls with an unknown outcome", history.unknown_outcomes() as u64);
+                journal.count(
+                    "calls with an unknown outcome",
+                    history.count_unknown_outcomes() as u64,
+                );
                 let search =
                     move || (0..USERS).map(|it| check_linearizability(&history, it)).collect();
                 record_results(tokio::task::spawn_blocking(search).await?, number, journal);

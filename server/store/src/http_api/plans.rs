@@ -68,7 +68,7 @@ impl ActionPlan {
     pub(super) async fn make(store: &StoreNode, action: OperatorAction) -> Result<Self, Status> {
         // Leadership can be transferred without the meta group.
         if !matches!(action, OperatorAction::StepDown { .. }) {
-            let caught_up = store.wait_for_read_point(store.raft_node.meta());
+            let caught_up = store.catch_up_with_leader(store.raft_node.meta());
             let caught_up = tokio::time::timeout(limits::STATUS_TIMEOUT, caught_up).await;
             caught_up.map_err(|_| errors::not_yet("the meta group has no leader"))??;
         }
@@ -124,14 +124,14 @@ impl ActionPlan {
 }
 
 fn nothing_to_do(reason: String) -> Status {
-    errors::placement("NOTHING_TO_DO", reason)
+    errors::placement_refused("NOTHING_TO_DO", reason)
 }
 
 fn plan_move(view: &ClusterView, moving: ReplicaMove) -> Result<ActionPlan, Status> {
     let ReplicaMove { shard, from, to } = moving;
     if view.move_of(shard).is_some() {
         let message = format!("shard {shard} is already moving: wait, or abort that move");
-        return Err(errors::placement("MOVE_UNDER_WAY", message));
+        return Err(errors::placement_refused("MOVE_UNDER_WAY", message));
     }
     let summary = match from {
         0 => format!("Add a replica of shard {shard} on node {to}"),
@@ -206,7 +206,7 @@ fn plan_step_down(
                 "no other replica of shard {shard} can lead it: one must answer, have caught up \
                  and have free disk space"
             );
-            errors::placement("NO_SUCCESSOR", message)
+            errors::placement_refused("NO_SUCCESSOR", message)
         })?;
         *leaderships.entry(to).or_default() += 1;
         transfers.push(PlannedChange { shard: *shard, from: Some(node), to });
