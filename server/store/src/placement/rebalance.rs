@@ -15,8 +15,8 @@ use crate::{
 };
 
 impl StoreNode {
-    /// Plans the moves that would add missing replicas, or else balance the cluster. Catches up with
-    /// the meta group first: a plan for an older placement would be refused, or would lack moves.
+    /// Plans the moves that would add missing replicas, or else balance the cluster. Catches up
+    /// with the meta group first: a plan for an older placement would be refused, or lack moves.
     pub(crate) async fn plan_rebalance(&self) -> Result<v1::PlanRebalanceResponse, Status> {
         self.wait_for_read_point(self.raft_node.meta()).await?;
         let without_room = self.find_nodes_without_room().await;

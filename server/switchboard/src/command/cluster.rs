@@ -8,7 +8,6 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use switchboard_api::v1;
-use switchboard_sdk::Error;
 
 use super::gateway_ctl::{RegisteredProcess, list_processes};
 use super::node::{NodeStatus, list_nodes, node_table};
@@ -107,20 +106,12 @@ impl ClusterInitCommand {
         let peers: Vec<_> = self.peers.into_iter().map(node).collect();
         let nodes = peers.len();
         let request = v1::InitClusterRequest { peers, shards: self.shards.unwrap_or(0) };
-        let created = client.init_cluster(request).await.map_err(|error| match error {
-            // Errors of a store have a reason. This one comes from the connection.
-            Error::Retryable { reason, message, .. }
-                if matches!(&*reason, "" | "NO_CONNECTION") =>
-            {
-                let addresses = self.store.addresses();
-                CommandError::new(format!("no answer from a store at {addresses}: {message}"))
-                    .with_help(
-                        "check that the node runs at this address. A node with a certificate needs \
-                     --cluster-ca, --cluster-cert and --cluster-key",
-                    )
-            }
-            other => other.into(),
-        })?;
+        let mut init = std::pin::pin!(client.init_cluster(request));
+        let created = tokio::select! {
+            created = &mut init => created?,
+            // The client keeps trying for a long time, because the node may still be starting.
+            () = self.store.warn_if_unreachable() => init.await?,
+        };
         let (cluster_id, shards) = (created.cluster_id, created.shards);
         let created = CreatedCluster { cluster_id, shards, nodes };
         let row = row![created.cluster_id, created.nodes, created.shards];

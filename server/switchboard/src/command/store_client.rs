@@ -6,6 +6,7 @@ use clap::Args;
 use futures::future::join_all;
 use switchboard_api::v1::cluster_service_client::ClusterServiceClient;
 use switchboard_api::v1::{ItemStatus, ShardMapRequest};
+use switchboard_process::telemetry;
 use switchboard_sdk::{Client, ClientOptions, Credentials, Error};
 use switchboard_transport::{Endpoint, KeepAlive};
 use tonic::{Code, transport::Channel};
@@ -123,6 +124,26 @@ impl StoreArgs {
             }
         }
         without_cluster.map(|address| no_cluster_error(address))
+    }
+
+    /// Says on standard error why the first node cannot be called, if that is the case.
+    pub(crate) async fn warn_if_unreachable(&self) {
+        let reason = match self.first_channel().await {
+            Err(error) => error.message().to_owned(),
+            Ok(channel) => {
+                match ClusterServiceClient::new(channel).shard_map(ShardMapRequest {}).await {
+                    // Only a status that comes from the connection has a source.
+                    Err(status) if std::error::Error::source(&status).is_some() => {
+                        format!("{}: {}", no_answer_message(self.first_address()), status.message())
+                    }
+                    _ => return,
+                }
+            }
+        };
+        telemetry::print(&format!(
+            "{reason}\ntrying again; a node with a certificate needs --cluster-ca, \
+             --cluster-cert and --cluster-key"
+        ));
     }
 
     /// Opens a channel to the first node in `--store`, for calls that must reach that particular

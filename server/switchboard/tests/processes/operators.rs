@@ -106,8 +106,8 @@ fn processes_with_certificates_serve_devices_and_log_nothing_secret() {
     let admin: Vec<&str> = admin.iter().map(String::as_str).collect();
     let stores = start_stores(&settings, dir.path());
     let first = stores[0].arg("--listen");
-    let refused = run(["cluster", "init", "--store", &first, "--peers", &format!("1={first}")]);
-    assert!(text(&refused.stderr).contains("--cluster-cert"), "{refused:?}");
+    TestProcess::start(["cluster", "init", "--store", &first, "--peers", &format!("1={first}")])
+        .wait_for_message("needs --cluster-ca");
     let mut stores = init_cluster(stores, 2, &admin);
     let all = store_addresses(&stores);
 
