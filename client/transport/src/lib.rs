@@ -8,6 +8,7 @@
 //! | [`open_stream`], [`for_each_response`] | the responses of a stream |
 //! | [`InboundStreams`] | whether other processes can reach this process |
 //! | [`Backoff`] | the waits between attempts |
+//! | [`read_pem_file`], [`read_text_file`] | files as editors and shells save them |
 //!
 //! The code that uses this crate provides the queue, with its bounds and order, and the reconnect
 //! loop.
@@ -20,6 +21,7 @@ mod endpoint;
 mod inbound_streams;
 mod request_source;
 mod responses;
+mod text_file;
 
 pub use backoff::Backoff;
 pub use credentials::{CertificateFileError, Credentials, TLS_READ_BUFFER_BYTES, read_key_pair};
@@ -27,3 +29,4 @@ pub use endpoint::{Endpoint, KeepAlive, endpoint};
 pub use inbound_streams::{InboundStream, InboundStreams};
 pub use request_source::{RequestQueue, RequestSource, RequestStream};
 pub use responses::{for_each_response, open_stream};
+pub use text_file::{decode_text, normalize_pem, read_pem_file, read_text_file};

@@ -17,7 +17,6 @@ mod values;
 
 use std::{
     collections::BTreeMap,
-    fs,
     path::{Path, PathBuf},
 };
 
@@ -27,6 +26,7 @@ use figment::{
     value::{Dict, Map, Value},
 };
 use serde::{Serialize, de::DeserializeOwned};
+use switchboard_transport::read_text_file;
 
 pub use faults::{ConfigFault, Faults};
 pub use values::{is_host_port, string_list};
@@ -168,7 +168,7 @@ pub fn render(config: &impl Serialize) -> Result<String, toml::ser::Error> {
 }
 
 fn read_file(path: &Path) -> Result<Dict, ConfigError> {
-    let text = fs::read_to_string(path)
+    let text = read_text_file(path)
         .map_err(|source| ConfigError::Read { path: path.to_owned(), source })?;
     toml::from_str(&text)
         .map_err(|source| ConfigError::Toml { path: path.to_owned(), source: Box::new(source) })

@@ -1,6 +1,6 @@
 //! The certificate authorities (CAs) that a device trusts, and the TLS sessions that it can resume.
 
-use std::{fs, io, path::Path, path::PathBuf, sync::Arc};
+use std::{io, path::Path, path::PathBuf, sync::Arc};
 
 use quinn::{TransportConfig, crypto::rustls::QuicClientConfig};
 use rustls::{
@@ -9,6 +9,7 @@ use rustls::{
     pki_types::{CertificateDer, pem, pem::PemObject as _},
     version::TLS13,
 };
+use switchboard_transport::{normalize_pem, read_pem_file};
 
 /// The name of the device protocol: the subprotocol of WebSocket, and the application protocol of
 /// TLS and QUIC.
@@ -72,8 +73,8 @@ impl Trust {
     /// See [`TrustError`].
     pub fn authority(path: &Path) -> Result<Self, TrustError> {
         let read = |source| TrustError::Read { path: path.to_owned(), source };
-        let bytes = fs::read(path).map_err(read)?;
-        let certificates = CertificateDer::pem_slice_iter(&bytes)
+        let text = read_pem_file(path).map_err(read)?;
+        let certificates = CertificateDer::pem_slice_iter(text.as_bytes())
             .collect::<Result<Vec<_>, _>>()
             .map_err(|source| TrustError::Pem { path: path.to_owned(), source })?;
         Self::new(certificates, &path.display().to_string())
@@ -85,7 +86,7 @@ impl Trust {
     /// See [`TrustError`].
     pub fn from_pem(pem: &str) -> Result<Self, TrustError> {
         let from = "the PEM text";
-        let certificates = CertificateDer::pem_slice_iter(pem.as_bytes())
+        let certificates = CertificateDer::pem_slice_iter(normalize_pem(pem.as_bytes()).as_bytes())
             .collect::<Result<Vec<_>, _>>()
             .map_err(|source| TrustError::Pem { path: from.into(), source })?;
         Self::new(certificates, from)

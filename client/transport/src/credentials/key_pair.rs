@@ -1,7 +1,7 @@
 //! Reads certificates and private keys from PEM files.
 
 use std::{
-    fs, io,
+    io,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -12,6 +12,8 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, pem, pem::PemObject as _},
     sign::CertifiedKey,
 };
+
+use crate::read_pem_file;
 
 /// Why certificates or a key cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -110,5 +112,6 @@ fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Certif
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, CertificateFileError> {
-    fs::read(path).map_err(|source| CertificateFileError::Read { path: path.to_owned(), source })
+    let text = read_pem_file(path).map(String::into_bytes);
+    text.map_err(|source| CertificateFileError::Read { path: path.to_owned(), source })
 }

@@ -11,6 +11,7 @@ use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use switchboard_api::v1::forget_push_token_request;
 use switchboard_process::http_client::tls_config;
 use switchboard_sdk::Client;
+use switchboard_transport::{decode_text, normalize_pem};
 use tokio_util::task::TaskTracker;
 use tracing::{debug, info};
 
@@ -174,9 +175,10 @@ pub(super) fn webhook_sender(
     http: HttpSender,
 ) -> Result<WebhookSender, NotifierStartError> {
     let text = read(&format!("{section}.webhook_secret_file"), secret_file)?;
-    let secrets = WebhookSecrets::parse(&String::from_utf8_lossy(&text)).map_err(|source| {
-        NotifierStartError::Secrets { section, path: secret_file.to_owned(), source }
-    })?;
+    let secrets =
+        WebhookSecrets::parse(&String::from_utf8_lossy(&decode_text(&text))).map_err(|source| {
+            NotifierStartError::Secrets { section, path: secret_file.to_owned(), source }
+        })?;
     let uri = url.parse::<Uri>();
     let uri = uri.map_err(|source| NotifierStartError::Webhook { section, source })?;
     Ok(WebhookSender { uri, secrets, http })
@@ -187,8 +189,8 @@ fn open_web_push(
     http: HttpSender,
 ) -> Result<Option<WebPushSender>, NotifierStartError> {
     let Some(path) = &config.vapid_key_file else { return Ok(None) };
-    let pem = read("push.vapid_key_file", path)?;
-    let vapid = VapidSigner::from_pem(&pem, &config.vapid_subject)
+    let pem = normalize_pem(&read("push.vapid_key_file", path)?);
+    let vapid = VapidSigner::from_pem(pem.as_bytes(), &config.vapid_subject)
         .map_err(|source| NotifierStartError::VapidKey { path: path.clone(), source })?;
     info!(application_server_key = vapid.public_key(), "Web Push enabled");
     Ok(Some(WebPushSender { vapid, http }))
@@ -256,8 +258,8 @@ pub(super) fn read_certificates(
     config: &PushConfig,
 ) -> Result<Vec<CertificateDer<'static>>, NotifierStartError> {
     let Some(path) = &config.ca_file else { return Ok(Vec::new()) };
-    let pem = read("push.ca_file", path)?;
-    CertificateDer::pem_slice_iter(&pem)
+    let pem = normalize_pem(&read("push.ca_file", path)?);
+    CertificateDer::pem_slice_iter(pem.as_bytes())
         .collect::<Result<_, _>>()
         .map_err(|source| NotifierStartError::Certificates { path: path.clone(), source })
 }

@@ -8,6 +8,7 @@ use hyper::{Request, StatusCode, Uri, header};
 use serde::Serialize;
 use switchboard_api::device::v1::Hello;
 use switchboard_process::{http_client::HttpClient, telemetry::LogThrottle};
+use switchboard_transport::decode_text;
 use tokio::{sync::Semaphore, time::timeout};
 use tracing::warn;
 
@@ -113,7 +114,7 @@ impl AuthService {
             _ => {}
         }
         let body = response.into_body().unwrap_or_default();
-        let claims = serde_json::from_slice(&body);
+        let claims = serde_json::from_slice(&decode_text(&body));
         claims.map(Some).map_err(|_| "the answer has no valid claims".to_owned())
     }
 }

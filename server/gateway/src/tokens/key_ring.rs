@@ -11,6 +11,7 @@ use jsonwebtoken::{
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::Value;
 use switchboard_api::device::v1::Hello;
+use switchboard_transport::{decode_text, normalize_pem};
 
 use super::{
     claims::{Claims, ExpectedClaims, TokenGrant},
@@ -22,6 +23,20 @@ use crate::limits::{AUTH_KEYS_MAX, AUTH_KEYS_TRIED_MAX, AUTH_SECRET_BYTES_MIN};
 /// Each PEM block begins with this text, followed by its label.
 const PEM_BEGIN: &str = "-----BEGIN ";
 const PUBLIC_KEY_LABELS: [&str; 2] = ["PUBLIC KEY-----", "RSA PUBLIC KEY-----"];
+/// A file that contains one of these has a key, and is not a shared secret.
+const KEY_MARKERS: [&[u8]; 8] = [
+    PEM_BEGIN.as_bytes(),
+    // JWK and JWKS.
+    b"\"kty\"",
+    b"\"keys\"",
+    // Public keys of OpenSSH.
+    b"ssh-rsa ",
+    b"ssh-ed25519 ",
+    // DER: parts of the object identifiers of RSA, of elliptic curves and of Ed25519.
+    b"\x2a\x86\x48\x86\xf7\x0d",
+    b"\x2a\x86\x48\xce\x3d",
+    b"\x06\x03\x2b\x65\x70",
+];
 /// Modulus size of a 2,048-bit RSA key, the shortest key that RS256 allows (RFC 7518).
 const RSA_BYTES_MIN: usize = 256;
 /// Size of an uncompressed P-256 point.
@@ -34,6 +49,14 @@ pub enum LoginKeyFault {
     /// The text is neither PEM nor JSON.
     #[error("has no key: use a public key in PEM, a JWK or a JWKS")]
     NoKey,
+    /// The text looks like a JWK or a JWKS, but has a syntax error.
+    #[error("has invalid JSON at line {line}, column {column}: use a JWK, a JWKS or PEM")]
+    Json {
+        /// The line of the error, from 1.
+        line: usize,
+        /// The column of the error, from 1.
+        column: usize,
+    },
     /// The text has a certificate.
     #[error(
         "has a certificate instead of a public key: use the key, \
@@ -58,10 +81,10 @@ pub enum LoginKeyFault {
         /// The length of the secret.
         bytes: usize,
     },
-    /// The file for a shared secret has a PEM key, a JWK or a JWKS instead. If a public key were
-    /// used as the secret, anyone who knows it could sign tokens.
+    /// The file for a shared secret has a public or private key instead. If a public key were used
+    /// as the secret, anyone who knows it could sign tokens.
     #[error(
-        "has a key in PEM or JSON instead of a shared secret: \
+        "has a public or private key instead of a shared secret: \
          set `auth_keys` (--auth-keys) for a public key"
     )]
     KeyAsSecret,
@@ -78,7 +101,8 @@ pub(super) struct VerificationKey {
 impl VerificationKey {
     /// Reads public keys: one or more in PEM, a JWK, or a JWKS. Keys of a JWKS that are not for
     /// tokens are left out.
-    pub(super) fn read_public(text: &str) -> Result<Vec<Self>, LoginKeyFault> {
+    pub(super) fn read_public(file: &[u8]) -> Result<Vec<Self>, LoginKeyFault> {
+        let text = normalize_pem(file);
         if text.contains("PRIVATE KEY-----") {
             return Err(LoginKeyFault::Private);
         }
@@ -89,7 +113,11 @@ impl VerificationKey {
         } else if text.contains("-----BEGIN CERTIFICATE-----") {
             return Err(LoginKeyFault::Certificate);
         } else {
-            let mut value: Value = serde_json::from_str(text).map_err(|_| LoginKeyFault::NoKey)?;
+            let json = serde_json::from_slice(&decode_text(file));
+            let mut value: Value = json.map_err(|error| match text.contains('{') {
+                true => LoginKeyFault::Json { line: error.line(), column: error.column() },
+                false => LoginKeyFault::NoKey,
+            })?;
             let jwks = match value.get_mut("keys").map(Value::take) {
                 Some(Value::Array(keys)) => keys,
                 _ => vec![value],
@@ -107,10 +135,13 @@ impl VerificationKey {
         }
     }
 
-    /// Reads the shared secret of HS256.
+    /// Reads the shared secret of HS256. A file with a byte order mark gives two keys, because a
+    /// back end may sign with the text of the file or with its bytes.
     pub(super) fn read_secret(file: &[u8]) -> Result<Vec<Self>, LoginKeyFault> {
-        let key = DecodingKey::from_secret(read_shared_secret(file)?);
-        Ok(vec![Self { id: None, algorithm: Algorithm::HS256, key }])
+        let mut secrets = vec![read_shared_secret(file)?, file.trim_ascii().to_vec()];
+        secrets.dedup();
+        let keys = secrets.iter().map(|secret| DecodingKey::from_secret(secret));
+        Ok(keys.map(|key| Self { id: None, algorithm: Algorithm::HS256, key }).collect())
     }
 
     /// Parses one PEM block, whose [`PEM_BEGIN`] prefix has been removed.
@@ -165,17 +196,17 @@ impl VerificationKey {
 }
 
 /// Returns the shared secret in `file`, with leading and trailing white space trimmed.
-pub(super) fn read_shared_secret(file: &[u8]) -> Result<&[u8], LoginKeyFault> {
-    let secret = file.trim_ascii();
-    let json: Option<Value> = serde_json::from_slice(secret).ok();
-    let is_jwk = json.is_some_and(|it| it.get("kty").or_else(|| it.get("keys")).is_some());
-    if is_jwk || secret.starts_with(PEM_BEGIN.as_bytes()) {
+pub(super) fn read_shared_secret(file: &[u8]) -> Result<Vec<u8>, LoginKeyFault> {
+    let decoded = decode_text(file);
+    let contains = |marker: &[u8]| decoded.windows(marker.len()).any(|part| part == marker);
+    if KEY_MARKERS.into_iter().any(contains) {
         return Err(LoginKeyFault::KeyAsSecret);
     }
+    let secret = decoded.trim_ascii();
     if secret.len() < AUTH_SECRET_BYTES_MIN {
         return Err(LoginKeyFault::ShortSecret { bytes: secret.len() });
     }
-    Ok(secret)
+    Ok(secret.to_vec())
 }
 
 /// The part of a token's header that selects the key.

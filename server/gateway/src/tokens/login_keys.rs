@@ -93,7 +93,7 @@ impl KeySource {
         })?;
         let keys = match self {
             Self::Secret(_) => VerificationKey::read_secret(&bytes),
-            _ => VerificationKey::read_public(&String::from_utf8_lossy(&bytes)),
+            _ => VerificationKey::read_public(&bytes),
         };
         keys.map_err(|source| LoginKeyError::Keys { key, path: path.clone(), source })
     }
@@ -285,7 +285,7 @@ impl LoginKeys {
         }
         let body = response.into_body();
         let body = body.ok_or_else(|| format!("longer than {AUTH_KEYS_BYTES_MAX} bytes"))?;
-        let keys = VerificationKey::read_public(&String::from_utf8_lossy(&body));
+        let keys = VerificationKey::read_public(&body);
         keys.map_err(|fault| format!("the response {fault}"))
     }
 

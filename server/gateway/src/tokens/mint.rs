@@ -17,6 +17,7 @@ use bytes::Bytes;
 use jsonwebtoken::{Algorithm, EncodingKey, Header, encode};
 use serde::Serialize;
 use switchboard_api::limits::TOKEN_LIFE_MAX_MS;
+use switchboard_transport::normalize_pem;
 
 use super::key_ring::{LoginKeyFault, read_shared_secret};
 use crate::clock::unix_ms;
@@ -44,7 +45,7 @@ pub enum MintError {
     },
     /// The file has a key that cannot sign.
     #[error(
-        "{path} has no private key for EdDSA (Ed25519), ES256 (P-256) or RS256: \
+        "{path} has no private key in PEM for EdDSA (Ed25519), ES256 (P-256) or RS256: \
          `openssl pkcs8 -topk8 -nocrypt -in FILE` converts other formats"
     )]
     Key {
@@ -111,12 +112,13 @@ impl SigningKey {
         let file =
             file.map_err(|source| MintError::File { action: "read", path: path.clone(), source })?;
         let (algorithm, key) = match read_shared_secret(&file) {
-            Ok(secret) => (Algorithm::HS256, EncodingKey::from_secret(secret)),
+            Ok(secret) => (Algorithm::HS256, EncodingKey::from_secret(&secret)),
             Err(LoginKeyFault::KeyAsSecret) => {
+                let pem = normalize_pem(&file).into_bytes();
                 let keys = [
-                    (Algorithm::EdDSA, EncodingKey::from_ed_pem(&file)),
-                    (Algorithm::ES256, EncodingKey::from_ec_pem(&file)),
-                    (Algorithm::RS256, EncodingKey::from_rsa_pem(&file)),
+                    (Algorithm::EdDSA, EncodingKey::from_ed_pem(&pem)),
+                    (Algorithm::ES256, EncodingKey::from_ec_pem(&pem)),
+                    (Algorithm::RS256, EncodingKey::from_rsa_pem(&pem)),
                 ];
                 let key = keys.into_iter().find_map(|(it, key)| Some((it, key.ok()?)));
                 key.ok_or_else(|| MintError::Key { path: path.clone() })?

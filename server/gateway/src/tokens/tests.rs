@@ -13,7 +13,9 @@ use std::{
 use aws_lc_rs::{
     encoding::{AsDer, Pkcs8V1Der, PublicKeyX509Der},
     rsa::KeySize,
-    signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _, RsaKeyPair},
+    signature::{
+        ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, RsaKeyPair,
+    },
 };
 use axum::{Json, Router, http::StatusCode, routing};
 use jsonwebtoken::{Algorithm, EncodingKey, Header, encode, jwk::Jwk};
@@ -312,11 +314,56 @@ fn a_public_key_is_not_accepted_as_a_shared_secret() {
     let key = NamedKey::create(&dir, "one");
     let pem = std::fs::read_to_string(dir.path().join("one.pub")).unwrap();
     let jwks = key.jwks();
-    for public in [pem, jwks.to_string(), jwks["keys"][1].to_string()] {
+    for public in [
+        format!("\u{feff}{pem}"),
+        format!("The key of our back end:\n{pem}"),
+        pem,
+        format!("\u{feff}{jwks}"),
+        jwks.to_string(),
+        jwks["keys"][1].to_string(),
+        format!("ssh-ed25519 {} alice@example.org", "A".repeat(68)),
+    ] {
         let auth_secret_file = Some(write_file(&dir, "secret", &public));
         let config = GatewayConfig { auth_secret_file, ..GatewayConfig::default() };
         let error = TokenChecker::new(&config, TokenVerifier::accept_any()).unwrap_err();
         assert!(error.to_string().contains("instead of a shared secret"), "{public}: {error}");
+    }
+}
+
+#[test]
+fn a_syntax_error_in_a_jwks_is_reported_with_its_line() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = write_file(&dir, "keys.json", "\u{feff}{\n\n\"keys\": [],}");
+    let auth_keys = vec![path.display().to_string()];
+    let config = GatewayConfig { auth_keys, ..GatewayConfig::default() };
+    let error = TokenChecker::new(&config, TokenVerifier::accept_any()).unwrap_err();
+    assert!(error.to_string().contains("invalid JSON at line 3"), "{error}");
+}
+
+#[test]
+fn a_key_in_der_does_not_sign_as_a_shared_secret() {
+    let dir = tempfile::tempdir().unwrap();
+    let eddsa = Ed25519KeyPair::generate().unwrap().to_pkcs8v1().unwrap();
+    let ecdsa = EcdsaKeyPair::generate(&ECDSA_P256_SHA256_FIXED_SIGNING).unwrap();
+    let rsa = AsDer::<Pkcs8V1Der<'_>>::as_der(&RsaKeyPair::generate(KeySize::Rsa2048).unwrap());
+    for der in [eddsa.as_ref(), ecdsa.to_pkcs8v1().unwrap().as_ref(), rsa.unwrap().as_ref()] {
+        let path = dir.path().join("key.der");
+        std::fs::write(&path, der).unwrap();
+        let error = SigningKey::read(&path).unwrap_err();
+        assert!(error.to_string().contains("has no private key in PEM"), "{error}");
+    }
+}
+
+#[tokio::test]
+async fn a_back_end_may_sign_with_or_without_the_byte_order_mark_of_the_secret() {
+    let dir = tempfile::tempdir().unwrap();
+    let saved = format!("\u{feff}{SECRET}");
+    let auth_secret_file = Some(write_file(&dir, "secret", &saved));
+    let checker = checker(&GatewayConfig { auth_secret_file, ..GatewayConfig::default() });
+    let claims = json!({ "sub": "alice", "exp": now_s() + 3_600 });
+    for secret in [SECRET, &saved] {
+        let token = encode(&Header::default(), &claims, &EncodingKey::from_secret(secret.as_ref()));
+        checker.check(&hello(&token.unwrap())).await.unwrap();
     }
 }
 

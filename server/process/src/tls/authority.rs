@@ -14,6 +14,7 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, SanType,
 };
+use switchboard_transport::read_pem_file;
 use time::{Duration, OffsetDateTime};
 
 use super::role::CertificateRole;
@@ -122,8 +123,7 @@ impl CertificateAuthority {
         if !certificate.exists() || !key.exists() {
             return Err(CertificateError::NoAuthority { dir: dir.to_owned() });
         }
-        let read =
-            |path: &Path| fs::read_to_string(path).map_err(|source| file_error(path, source));
+        let read = |path: &Path| read_pem_file(path).map_err(|source| file_error(path, source));
         let pair = KeyPair::from_pem(&read(&key)?)?;
         let issuer = Issuer::from_ca_cert_pem(&read(&certificate)?, pair)?;
         Ok(Self { issuer, certificate })

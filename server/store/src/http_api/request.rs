@@ -9,6 +9,7 @@ use percent_encoding::percent_decode_str;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use switchboard_api::validate;
+use switchboard_transport::decode_text;
 
 use super::problem::ProblemDetails;
 
@@ -39,7 +40,8 @@ impl ApiRequest {
 
     /// Parses the body as JSON.
     pub(super) fn json<T: DeserializeOwned>(&self) -> Result<T, ProblemDetails> {
-        serde_json::from_slice(&self.body).map_err(|error| ProblemDetails::json(&error))
+        serde_json::from_slice(&decode_text(&self.body))
+            .map_err(|error| ProblemDetails::json(&error))
     }
 }
 

@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use switchboard_api::device::v1::error::Code;
 use switchboard_device::{Device, DeviceOptions, Event, GatewayAddress, Trust};
+use switchboard_transport::read_text_file;
 use tokio::sync::mpsc;
 
 use self::encrypted::EncryptedDevice;
@@ -127,7 +128,7 @@ impl DeviceLogin {
     fn start(self) -> (Device, mpsc::Receiver<Event>) {
         let Some(path) = self.token_file else { return Device::start(self.options) };
         Device::start_with_tokens(self.options, move || {
-            let token = std::fs::read_to_string(&path);
+            let token = read_text_file(&path);
             let error = format!("cannot read {}", path.display());
             async move {
                 let token = token.map(|token| token.trim().to_owned());

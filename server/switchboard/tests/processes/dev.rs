@@ -23,7 +23,7 @@ impl DevServer {
         DevServer::start_with(data, &[])
     }
 
-    fn start_with(data: &Path, flags: &[&str]) -> DevServer {
+    pub(crate) fn start_with(data: &Path, flags: &[&str]) -> DevServer {
         let flags = flags.iter().map(|flag| (*flag).to_owned());
         let mut process = TestProcess::start(dev_args(data).into_iter().chain(flags));
         let addresses = process.wait_ready();
@@ -138,10 +138,14 @@ fn even_the_most_detailed_log_has_no_tokens_and_no_messages() {
         let received = run_successfully([&device("bob")[..], &["recv"]].concat());
         assert!(received.contains("body-e07b"), "{received}");
     }
+    let api_key = std::fs::read_to_string(data.path().join("api-key")).unwrap();
+    let (api, api_key) = (addresses["store-http"].to_string(), api_key.trim());
+    let message = r#"{"to": "bob", "text": "body-e07b"}"#;
+    read_api_response(&request_api(&api, api_key, "POST /v1/messages", message));
     assert!(process.terminate().success());
     let log = process.stderr();
     assert!(log.contains("TRACE"));
-    for secret in ["token-52ac", "body-e07b"] {
+    for secret in ["token-52ac", "body-e07b", api_key] {
         let hexadecimal: String = secret.bytes().map(|byte| format!("{byte:02x}")).collect();
         for text in [secret, &hexadecimal] {
             let line = log.lines().find(|line| line.contains(text));

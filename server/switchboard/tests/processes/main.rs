@@ -9,6 +9,7 @@ mod operators;
 mod placement;
 mod replay_cluster;
 mod replay_kills;
+mod saved_files;
 mod scripts;
 mod shutdown;
 mod store_files;

@@ -1,12 +1,12 @@
 //! The key with which `dev` signs its Web Push requests.
 
-use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
+use switchboard_transport::read_pem_file;
 use tempfile::NamedTempFile;
 
 use crate::output::{CommandError, ErrorContext};
@@ -31,7 +31,7 @@ pub(super) fn ensure_file(data: &Path) -> Result<PathBuf, CommandError> {
 
 /// Returns the value that browsers pass to `subscribe` as `applicationServerKey`.
 pub(super) fn read_public_key(path: &Path) -> Result<String, CommandError> {
-    let pem = fs::read_to_string(path).context("cannot read `push.vapid_key_file`")?;
+    let pem = read_pem_file(path).context("cannot read `push.vapid_key_file`")?;
     let key = KeyPair::from_pem(&pem).context("invalid key in `push.vapid_key_file`")?;
     Ok(URL_SAFE_NO_PAD.encode(key.public_key_raw()))
 }
