@@ -22,6 +22,7 @@ use switchboard_api::v1::{DrainRequest, drain_service_client::DrainServiceClient
 use switchboard_process::{
     Readiness, Shutdown,
     grpc::{AcceptedCallers, GrpcOptions, GrpcServer},
+    http,
     limits::HANDSHAKE_MAX,
     metrics,
     tls::{CertificateAuthority, CertificateRequest, CertificateRole},
@@ -242,6 +243,19 @@ async fn connections_that_flood_the_server_are_closed() {
     send_raw(address, &rapid_resets()).await;
     send_raw(address, &header_flood()).await;
     call(address, &Credentials::default()).await.unwrap();
+}
+
+#[tokio::test]
+async fn connections_that_flood_the_http_port_are_closed() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let shutdown = Shutdown::new();
+    let address = http::serve(listener, &Readiness::new(), axum::Router::new(), &shutdown).unwrap();
+    let endless_headers = ["GET /healthz HTTP/1.1\r\n", &"a: b\r\n".repeat(100_000)].concat();
+    for flood in [rapid_resets(), header_flood(), endless_headers.into_bytes()] {
+        send_raw(address, &flood).await;
+    }
+    let response = send_raw(address, b"GET /healthz HTTP/1.0\r\n\r\n").await;
+    assert!(response.ends_with(b"ok\n"), "{response:?}");
 }
 
 /// The benchmark row `C11.disturbed` measures latency while clients stall like this.

@@ -1,10 +1,14 @@
 //! Tests of gateways with a real store, a chat process and devices.
 
+#[path = "../../../../benches/src/rows/misbehaving_clients/bad_requests.rs"]
+#[allow(dead_code, reason = "devices do not use HTTP/2")]
+mod bad_requests;
 mod drain;
 mod end_to_end;
 mod misbehaving_devices;
 mod multi_device;
 mod protocol_errors;
+mod refused_tokens;
 mod signals;
 mod stale_sessions;
 mod support;

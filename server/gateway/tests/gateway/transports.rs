@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::bad_requests::{oversized_handshake, tls12_handshake};
 use crate::support::{
     TestCluster, TestDevice, certificates::Certificates, gateway_config, with_timeout,
 };
@@ -253,6 +254,33 @@ async fn invalid_silent_and_replayed_tls_connections_are_closed() {
     let _ = with_timeout("the end", attacker.read_to_end(&mut answer)).await;
     check_gateway_answers(&mut alice).await;
     with_timeout("the shutdown", second.server.shutdown()).await;
+    cluster.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_tls_oversized_handshakes_and_endless_headers_are_refused_without_a_timeout() {
+    let certificates = Certificates::new();
+    let cluster = TestCluster::start_with(|config| {
+        certificates.configure(config);
+        config.hello_timeout_ms = 600_000;
+    })
+    .await;
+    let exchange = async |listener, request: Vec<u8>| {
+        let mut stream = TcpStream::connect(cluster.gateway.socket(listener)).await.unwrap();
+        let mut answer = Vec::new();
+        // Writing and reading fail if the gateway closes the connection before it has read all.
+        let _ = stream.write_all(&request).await;
+        let _ = with_timeout("the end", stream.read_to_end(&mut answer)).await;
+        answer
+    };
+    let protocol_version_alert = [0x15, 3, 3, 0, 2, 2, 70];
+    assert_eq!(exchange("gateway-tls", tls12_handshake()).await, protocol_version_alert);
+    exchange("gateway-tls", oversized_handshake()).await;
+    let endless_headers = ["GET / HTTP/1.1\r\n", &"a: b\r\n".repeat(100_000)].concat();
+    exchange("gateway-ws", endless_headers.into_bytes()).await;
+    let (mut alice, _) =
+        log_in(&cluster.gateway.secure_address("tls"), &certificates, "alice").await;
+    check_gateway_answers(&mut alice).await;
     cluster.shutdown().await;
 }
 

@@ -81,17 +81,7 @@ async fn connect(server: StoreServer) -> TestStore {
     let address = address(&server, "store-grpc");
     let endpoint = Channel::from_shared(format!("http://{address}")).expect("a URI");
     let channel = endpoint.connect().await.expect("the store listens");
-    let max = switchboard_api::limits::GRPC_MESSAGE_BYTES_MAX;
-    TestStore {
-        sessions: SessionServiceClient::new(channel.clone()),
-        mailboxes: MailboxServiceClient::new(channel.clone())
-            .max_decoding_message_size(max)
-            .max_encoding_message_size(usize::MAX),
-        gateways: GatewayServiceClient::new(channel.clone()),
-        cluster: ClusterServiceClient::new(channel.clone()),
-        channel,
-        server,
-    }
+    TestStore::new(server, channel)
 }
 
 /// Returns the address of the store's listener `name`.
@@ -101,6 +91,20 @@ pub(crate) fn address(server: &StoreServer, name: &str) -> SocketAddr {
 }
 
 impl TestStore {
+    pub(crate) fn new(server: StoreServer, channel: Channel) -> Self {
+        let max = switchboard_api::limits::GRPC_MESSAGE_BYTES_MAX;
+        Self {
+            sessions: SessionServiceClient::new(channel.clone()),
+            mailboxes: MailboxServiceClient::new(channel.clone())
+                .max_decoding_message_size(max)
+                .max_encoding_message_size(usize::MAX),
+            gateways: GatewayServiceClient::new(channel.clone()),
+            cluster: ClusterServiceClient::new(channel.clone()),
+            channel,
+            server,
+        }
+    }
+
     /// Registers a process and returns its id and incarnation.
     pub(crate) async fn register(&mut self, name: &str, kind: Kind) -> (u32, u64) {
         let request = v1::RegisterRequest {

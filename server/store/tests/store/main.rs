@@ -13,6 +13,7 @@ mod limits;
 mod probe;
 mod restart;
 mod retries;
+mod roles;
 mod server;
 mod sessions;
 mod shard_moves;

@@ -115,19 +115,27 @@ fn processes_with_certificates_serve_devices_and_log_nothing_secret() {
         let addresses = process.wait_ready();
         (process, addresses)
     };
-    let devices = ["--listen-tcp", "127.0.0.1:0", "--listen-ws", "127.0.0.1:0"];
+    let (key, public_key) = (format!("{certs}/login-key"), format!("{certs}/login-key.pub"));
+    run_successfully(["token", "key", &key]);
+    let devices =
+        ["--listen-tcp", "127.0.0.1:0", "--listen-ws", "127.0.0.1:0", "--auth-keys", &public_key];
     let (chat, _) = start("chat", "chat-1", &[]);
     let (first, first_addresses) = start("gateway", "gateway-1", &devices);
     let (second, second_addresses) = start("gateway", "gateway-2", &devices);
     let [first_address, second_address] =
         [first_addresses, second_addresses].map(|addresses| addresses["gateway-tcp"].to_string());
 
-    let (user, token, body) = ("user-7d1f", "token-52ac", "body-e07b");
-    let device =
-        |as_user, gateway| ["device", "--as", as_user, "--token", token, "--gateway", gateway];
+    let (user, sender, body) = ("user-7d1f", "sender-99e3", "body-e07b");
+    let [user_token, sender_token] = [user, sender].map(|user| {
+        run_successfully(["token", "mint", "--user", user, "--key", &key]).trim().to_owned()
+    });
+    let device = |as_user, gateway| {
+        let token = if as_user == user { &user_token } else { &sender_token };
+        ["device", "--as", as_user, "--token", token, "--gateway", gateway]
+    };
     let mut receiver =
         TestProcess::start([&device(user, &first_address)[..], &["recv", "--follow"]].concat());
-    let send = |text| [&device("sender-99e3", &second_address)[..], &["send", user, text]].concat();
+    let send = |text| [&device(sender, &second_address)[..], &["send", user, text]].concat();
     run_successfully(send(body));
     receiver.wait_for_line(body);
     // When the device logs in at another gateway, its connection to the first gateway ends.
@@ -137,7 +145,24 @@ fn processes_with_certificates_serve_devices_and_log_nothing_secret() {
     moved.wait_for_line("body-2");
     drop((receiver, moved));
 
+    let errors = run_failing(&[&device("thief-41b0", &first_address)[..], &["recv"]].concat());
+    assert!(errors.contains("`sub`"), "{errors}");
+
     let store = ["--store", &all];
+    let create = ["key", "create", "shop", "--output", "json"];
+    let created = parse_json(&run_successfully([&create, &store[..], &admin].concat()));
+    let (api, api_key) = (stores[0].arg("--http"), created["secret"].as_str().unwrap());
+    let message = format!(r#"{{"to": "{user}", "from": "{sender}", "text": "body-3"}}"#);
+    for (request, body) in [
+        ("POST /v1/messages".to_owned(), message.as_str()),
+        (format!("GET /v1/users/{user}"), ""),
+        (format!("POST /v1/users/{user}/revoke"), ""),
+        (format!("DELETE /v1/users/{sender}"), ""),
+    ] {
+        wait_until(&request, || request_api(&api, api_key, &request, body).contains(" 200 OK"));
+    }
+    let errors = run_failing(&[&device(user, &first_address)[..], &["recv"]].concat());
+    assert!(errors.contains("revoked token"), "{errors}");
     run_successfully([&["cluster", "status"], &store[..], &admin].concat());
     let backup = dir.path().join("backup").display().to_string();
     run_successfully([&["backup", "create", &backup], &store[..], &admin].concat());
@@ -154,14 +179,16 @@ fn processes_with_certificates_serve_devices_and_log_nothing_secret() {
     let errors = run_failing(&[&["node", "list"], &store[..]].concat());
     assert!(errors.contains("--cluster-ca"), "{errors}");
 
-    let mut others = [chat, first, second];
+    let (mut others, mut log) = ([chat, first, second], String::new());
     for process in others.iter_mut().chain(stores.iter_mut().map(|store| &mut store.process)) {
         assert!(process.terminate().success());
-        let log = process.stderr();
-        for secret in [user, "sender-99e3", token, "body-"] {
-            assert!(!log.contains(secret), "`{secret}` in the log:\n{log}");
-        }
+        log += &process.stderr();
     }
+    for secret in [user, sender, "thief-41b0", &user_token, &sender_token, api_key, "body-"] {
+        assert!(!log.contains(secret), "`{secret}` in the log:\n{log}");
+    }
+    let refusal = "needs the role operator, but the certificate of `gateway` has the role gateway";
+    assert!(log.contains(refusal), "{log}");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::{
 };
 
 use jsonwebtoken::{EncodingKey, Header, encode};
-use serde_json::json;
+use serde_json::{Value, json};
 
 const SECRET: &[u8] = b"a shared secret of more than 32 bytes";
 
@@ -20,7 +20,16 @@ pub(crate) fn secret_file(dir: &Path) -> PathBuf {
 /// A token that is issued `issued_in_s` seconds from now, and expires `expires_in_s` seconds from
 /// now. Negative numbers are in the past.
 pub(crate) fn token(user: &str, issued_in_s: f64, expires_in_s: f64) -> String {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs_f64();
-    let claims = json!({ "sub": user, "iat": now + issued_in_s, "exp": now + expires_in_s });
-    encode(&Header::default(), &claims, &EncodingKey::from_secret(SECRET)).unwrap()
+    let now = now_s();
+    sign(&json!({ "sub": user, "iat": now + issued_in_s, "exp": now + expires_in_s }))
+}
+
+/// A token with these claims.
+pub(crate) fn sign(claims: &Value) -> String {
+    encode(&Header::default(), claims, &EncodingKey::from_secret(SECRET)).unwrap()
+}
+
+/// The Unix time in seconds.
+pub(crate) fn now_s() -> f64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs_f64()
 }
