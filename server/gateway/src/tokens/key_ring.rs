@@ -32,8 +32,8 @@ const KEY_MARKERS: [&[u8]; 8] = [
     // Public keys of OpenSSH.
     b"ssh-rsa ",
     b"ssh-ed25519 ",
-    // DER: parts of the object identifiers of RSA, of elliptic curves and of Ed25519.
-    b"\x2a\x86\x48\x86\xf7\x0d",
+    // DER: the RSA exponent 65,537, and parts of the identifiers of elliptic curves and Ed25519.
+    b"\x02\x03\x01\x00\x01",
     b"\x2a\x86\x48\xce\x3d",
     b"\x06\x03\x2b\x65\x70",
 ];
