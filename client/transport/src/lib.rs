@@ -9,6 +9,7 @@
 //! | [`LocalNetwork`] | streams between servers in one process |
 //! | [`InboundStreams`] | whether other processes can reach this process |
 //! | [`Backoff`] | the waits between attempts |
+//! | [`read_pem_file`], [`read_text_file`] | files as editors and shells save them |
 //!
 //! The code that uses this crate provides the queue, with its bounds and order, and the reconnect
 //! loop.
@@ -22,6 +23,7 @@ mod inbound_streams;
 mod local_network;
 mod request_source;
 mod responses;
+mod text_file;
 
 pub use backoff::Backoff;
 pub use credentials::{CertificateFileError, Credentials, TLS_READ_BUFFER_BYTES, read_key_pair};
@@ -30,3 +32,4 @@ pub use inbound_streams::{InboundStream, InboundStreams};
 pub use local_network::{IncomingMessages, LocalNetwork, LocalStream};
 pub use request_source::{RequestQueue, RequestSource, RequestStream};
 pub use responses::{for_each_response, open_stream};
+pub use text_file::{decode_text, normalize_pem, read_pem_file, read_text_file};
