@@ -1,5 +1,6 @@
 /** The nodes that `scripts/console` has started, and their consoles in Chromium. */
 import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
 import axe from "axe-core";
 import { chromium } from "playwright-core";
 import { eventually, run, TIMEOUT_MS } from "./server.mjs";
@@ -21,6 +22,23 @@ export function node(id) {
 /** Runs a command until it succeeds, and returns its output. */
 export const switchboard = (...words) =>
   eventually(async () => (await run(process.env.BINARY, words)).stdout);
+
+/**
+ * Keeps devices writing to each other, also if a busy machine makes the load generator give up.
+ * Returns a function that stops them.
+ */
+export function startTraffic(devices, rate) {
+  const flags = `--devices ${devices} --rate ${rate} --seconds 900 --quiet`.split(" ");
+  let generator;
+  const start = () => {
+    generator = spawn(process.env.BINARY, ["bench", "message", ...flags], { stdio: "ignore" });
+    generator.on("exit", start).unref();
+  };
+  const stop = () => generator.off("exit", start).kill("SIGKILL");
+  start();
+  process.on("exit", stop);
+  return stop;
+}
 
 export const launchBrowser = () =>
   chromium.launch({

@@ -4,7 +4,15 @@ import { once } from "node:events";
 import { readFile } from "node:fs/promises";
 import { createServer } from "node:http";
 import { after, afterEach, test } from "node:test";
-import { Console, FOREIGN_HOST, launchBrowser, node, problems, switchboard } from "./console.mjs";
+import {
+  Console,
+  FOREIGN_HOST,
+  launchBrowser,
+  node,
+  problems,
+  startTraffic,
+  switchboard,
+} from "./console.mjs";
 import { eventually } from "./server.mjs";
 
 const MARKUP_USER = "<img src=x onerror=alert(1)>/?#";
@@ -19,7 +27,8 @@ async function createKey(name, scopes) {
   return /sb_\w+/.exec(await switchboard("key", "create", name, "--scope", scopes))[0];
 }
 
-test("nodes, zones, leaders, gateways and rates are shown", async () => {
+test("nodes, zones, leaders, gateways and rates are shown", async (context) => {
+  context.after(startTraffic(4, 10));
   await local.waitForHeading("All is well");
   for (const id of [1, 2, 3]) {
     await local.get("group", `Zone rack-${id}`).getByText(node(id).address).waitFor();
@@ -27,7 +36,7 @@ test("nodes, zones, leaders, gateways and rates are shown", async () => {
   }
   const leaders = local.page.getByRole("img", { name: /: leader/ });
   await eventually(async () => assert.equal(await leaders.count(), 4));
-  await local.expect(local.get("region", "Gateways and chats"), /gateway-1.*\s8\s+chat-1/s);
+  await local.expect(local.get("region", "Gateways and chats"), /gateway-1.*\s4\s+chat-1/s);
   await local.expect(local.get("figure", "Stored"), /[1-9]\d* per second/);
   await local.expect(local.get("figure", "Commit time"), /\d m?s p99/);
   await local.page.locator("summary").press("Enter");
@@ -43,9 +52,9 @@ test("on a phone, users are found, and their ids stay text", async () => {
       const options = { method: "POST", headers: { Authorization: `Bearer ${key}` }, body };
       assert.equal((await fetch(`${node(2).url}v1/messages`, options)).status, 200);
     });
-  // With the eight devices of the load, these are all mailboxes, so both are in the list.
+  // Few other mailboxes exist, so both are in the list.
   const recipients = [{ to: MARKUP_USER }, { to_base64: "/wA=" }];
-  await Promise.all(recipients.flatMap((recipient) => Array(3).fill(recipient)).map(send));
+  await Promise.all(recipients.flatMap((recipient) => Array(5).fill(recipient)).map(send));
 
   const phone = await Console.open(browser, node(2).url, PHONE);
   const found = phone.get("region", "Find a user");
@@ -56,10 +65,10 @@ test("on a phone, users are found, and their ids stay text", async () => {
       await found.getByText("Searching…").waitFor({ state: "hidden" });
       assert.match(await found.innerText(), pattern);
     });
-  await lookUp(() => phone.get("button", "\\xff\\x00").tap(), /\\xff\\x00\s+shard.*offline\s+3/s);
+  await lookUp(() => phone.get("button", "\\xff\\x00").tap(), /\\xff\\x00\s+shard.*offline\s+5/s);
   await phone.get("button", MARKUP_USER).waitFor();
   for (const [user, pattern] of [
-    [MARKUP_USER, /<img src=x onerror=alert\(1\)>\/\?#\s+shard \d.*offline\s+3/s],
+    [MARKUP_USER, /<img src=x onerror=alert\(1\)>\/\?#\s+shard \d.*offline\s+5/s],
     ["nobody", /no session and no waiting messages/],
     ["x".repeat(65), /64/],
   ]) {

@@ -1,6 +1,6 @@
 /** Takes the screenshots of the console for docs/pictures. */
 import { setTimeout as sleep } from "node:timers/promises";
-import { Console, launchBrowser, node, switchboard } from "./console.mjs";
+import { Console, launchBrowser, node, startTraffic, switchboard } from "./console.mjs";
 
 const DESKTOP = { viewport: { width: 1100, height: 800 } };
 const PHONE = { viewport: { width: 360, height: 740 }, hasTouch: true, colorScheme: "dark" };
@@ -9,6 +9,7 @@ const CHARTS_FILL_MS = 25_000;
 const save = ({ page }, name) =>
   page.screenshot({ path: `${process.env.CHECKOUT}/docs/pictures/console-${name}.png` });
 
+startTraffic(50, 20);
 await sleep(CHARTS_FILL_MS);
 const browser = await launchBrowser();
 try {
