@@ -24,11 +24,11 @@ export const switchboard = (...words) =>
   eventually(async () => (await run(process.env.BINARY, words)).stdout);
 
 /**
- * Keeps devices writing to each other, also if a busy machine makes the load generator give up.
- * Returns a function that stops them.
+ * Keeps devices writing to each other. The load generator starts again every `seconds`, because
+ * its devices may lose their connections on a busy machine. Returns a function that stops them.
  */
-export function startTraffic(devices, rate) {
-  const flags = `--devices ${devices} --rate ${rate} --seconds 900 --quiet`.split(" ");
+export function startTraffic(devices, rate, seconds) {
+  const flags = `--devices ${devices} --rate ${rate} --seconds ${seconds} --quiet`.split(" ");
   let generator;
   const start = () => {
     generator = spawn(process.env.BINARY, ["bench", "message", ...flags], { stdio: "ignore" });

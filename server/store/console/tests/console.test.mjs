@@ -28,7 +28,7 @@ async function createKey(name, scopes) {
 }
 
 test("nodes, zones, leaders, gateways and rates are shown", async (context) => {
-  context.after(startTraffic(4, 10));
+  context.after(startTraffic(4, 10, 20));
   await local.waitForHeading("All is well");
   for (const id of [1, 2, 3]) {
     await local.get("group", `Zone rack-${id}`).getByText(node(id).address).waitFor();

@@ -9,7 +9,7 @@ const CHARTS_FILL_MS = 25_000;
 const save = ({ page }, name) =>
   page.screenshot({ path: `${process.env.CHECKOUT}/docs/pictures/console-${name}.png` });
 
-startTraffic(50, 20);
+startTraffic(50, 20, 120);
 await sleep(CHARTS_FILL_MS);
 const browser = await launchBrowser();
 try {
