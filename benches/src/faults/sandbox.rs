@@ -48,7 +48,7 @@ pub(super) fn check_machine() -> Result<()> {
         ("loop devices", "losetup --find"),
         ("bridges", "ip link add lan type bridge"),
         ("tap devices", "ip tuntap add tap mode tap"),
-        ("nftables", "nft add table ip faults"),
+        ("nftables", "nft add table bridge faults"),
         ("tracing of processes", "strace -o /dev/null true"),
     ] {
         let tried = run_tool(&format!("{UNSHARE} {command}"));

@@ -7,7 +7,8 @@ use rand::seq::SliceRandom as _;
 use super::injector::choose;
 use crate::faults::testbed::{DirectedLink, TestHost};
 
-const SHAPES: u32 = 10;
+/// Ten shapes, of which one has three chances.
+const SHAPE_CHANCES: u32 = 12;
 
 /// The links that a partition cuts.
 pub(super) struct PartitionShape {
@@ -37,11 +38,12 @@ pub(super) fn choose_partition(stores: &[TestHost], random: &mut StdRng) -> Part
     let (store, second, all) = (stores[0], stores[1], all_hosts());
     let (chat, gateway) = (choose(&TestHost::CHATS, random), choose(&TestHost::GATEWAYS, random));
     let host = choose(&[store, store, chat, gateway], random);
-    let (links, description) = match random.random_range(0..SHAPES) {
+    let (links, description) = match random.random_range(0..SHAPE_CHANCES) {
         0 => (links_between(&[host], &all), format!("{host} is isolated")),
         1 => (links_from(&[host], &all), format!("{host} receives but cannot send")),
         2 => (links_from(&all, &[host]), format!("{host} sends but cannot receive")),
-        3 => (
+        // A leader that clients still reach, but that has been replaced, may serve stale reads.
+        3 | 10 | 11 => (
             links_between(&[store], &TestHost::STORES),
             format!("{store} is cut off from the other stores only"),
         ),

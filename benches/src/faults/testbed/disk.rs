@@ -3,13 +3,13 @@
 use std::fs::File;
 use std::process::Stdio;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use switchboard_loadgen::process::ChildProcess;
 
 use super::host::TestHost;
 use super::tool::{run_tool, tool_command};
-use crate::faults::limits::DISK_BYTES;
+use crate::faults::limits::{DISK_BYTES, POLL_INTERVAL};
 
 /// The system calls with which a store writes and syncs.
 const WRITING_CALLS: &str = "pwrite64,fdatasync,fsync";
@@ -89,6 +89,12 @@ impl StoreDisk {
             "strace -qq -f -o /dev/null -e trace={WRITING_CALLS} \
              -e inject={WRITING_CALLS}:delay_enter={delay_ms}ms -p {pid}"
         ));
-        Ok(ChildProcess::spawn(command.stdin(Stdio::null()).stderr(Stdio::null()))?)
+        let mut tracer = ChildProcess::spawn(command.stdin(Stdio::null()).stderr(Stdio::null()))?;
+        let attached = format!("TracerPid:\t{}\n", tracer.pid());
+        while !std::fs::read_to_string(format!("/proc/{pid}/status"))?.contains(&attached) {
+            ensure!(tracer.is_running(), "strace cannot attach to a store");
+            std::thread::sleep(POLL_INTERVAL / 10);
+        }
+        Ok(tracer)
     }
 }

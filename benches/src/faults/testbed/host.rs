@@ -50,12 +50,9 @@ impl TestHost {
         ports.map(|(transport, port)| (transport, format!("{}:{port}", self.ip())))
     }
 
-    /// The words before a command that runs on this host.
+    /// The words before a command that runs on the host of a server.
     pub(super) fn command_prefix(self) -> String {
-        match self {
-            Self::Clients => "env".to_owned(),
-            _ => format!("nsenter --net={self}.net env"),
-        }
+        format!("nsenter --net={self}.net env")
     }
 }
 

@@ -1,6 +1,5 @@
 //! The network between the hosts: a bridge, with nftables for cuts and a slow wire for delays.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Instant;
@@ -20,8 +19,7 @@ const WIRE_BUFFER_BYTES: u32 = 128 << 10;
 
 /// The network of a seed.
 pub(crate) struct HostNetwork {
-    /// The hosts that drop packets.
-    filtering: BTreeSet<TestHost>,
+    is_dropping: bool,
     /// The host behind the slow wire, and the process that delays its packets.
     slowed: Option<(TestHost, ChildProcess)>,
     /// The end of the slow wire that hosts are connected to.
@@ -60,25 +58,24 @@ impl HostNetwork {
             ensure!(started.elapsed() < RECOVERY_TIMEOUT, "vde_switch did not start");
             std::thread::sleep(POLL_INTERVAL);
         }
-        Ok(Self { filtering: BTreeSet::new(), slowed: None, _switch: switch })
+        Ok(Self { is_dropping: false, slowed: None, _switch: switch })
     }
 
-    /// Drops this percentage of the packets on each link. The receiver drops them, so that the
-    /// sender gets no error.
+    /// Drops this percentage of the packets on each link. The bridge drops them, so the sender gets
+    /// no error, and all links change at the same moment.
     pub(crate) fn drop_packets(&mut self, links: &[DirectedLink], percent: u32) -> Result<()> {
-        for receiver in links.iter().map(|(_, to)| *to).collect::<BTreeSet<_>>() {
-            let senders = links.iter().filter(|(_, to)| *to == receiver);
-            let senders: Vec<_> = senders.map(|(from, _)| from.ip().to_string()).collect();
-            run_tool(&format!(
-                "{} nft add table ip faults ; \
-                 add chain ip faults input {{ type filter hook input priority 0 ; }} ; \
-                 add rule ip faults input ip saddr {{ {} }} numgen random mod 100 <= {} drop",
-                receiver.command_prefix(),
-                senders.join(", "),
-                percent.saturating_sub(1),
-            ))?;
-            self.filtering.insert(receiver);
-        }
+        let links = links.iter().map(|(from, to)| format!("{} . {}", from.ip(), to.ip()));
+        let (links, highest) = (links.collect::<Vec<_>>().join(", "), percent.saturating_sub(1));
+        let rule = format!("ip saddr . ip daddr {{ {links} }} numgen random mod 100 <= {highest}");
+        // Packets for the clients pass the first hook, and packets for other hosts the second.
+        let chains = ["input", "postrouting"].map(|hook| {
+            format!(
+                "add chain bridge faults at_{hook} {{ type filter hook {hook} priority 0 ; }} ; \
+                 add rule bridge faults at_{hook} {rule} drop"
+            )
+        });
+        run_tool(&format!("nft add table bridge faults ; {}", chains.join(" ; ")))?;
+        self.is_dropping = true;
         Ok(())
     }
 
@@ -96,8 +93,8 @@ impl HostNetwork {
 
     /// Ends all faults of the network.
     pub(crate) fn heal(&mut self) -> Result<()> {
-        for host in std::mem::take(&mut self.filtering) {
-            run_tool(&format!("{} nft delete table ip faults", host.command_prefix()))?;
+        if std::mem::take(&mut self.is_dropping) {
+            run_tool("nft delete table bridge faults")?;
         }
         if let Some((host, mut filter)) = self.slowed.take() {
             run_tool(&format!("ip link set {host} master lan"))?;
