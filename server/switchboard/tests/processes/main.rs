@@ -5,6 +5,8 @@
 mod dev;
 mod encrypted_devices;
 mod encrypted_kills;
+mod encrypted_traffic;
+mod key_service;
 mod operators;
 mod placement;
 mod replay_cluster;
