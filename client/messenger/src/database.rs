@@ -12,7 +12,8 @@ mod cipher;
 use std::{collections::BTreeMap, path::Path};
 
 use rusqlite::{
-    Connection, ErrorCode, OptionalExtension as _, Row, Transaction, TransactionBehavior, params,
+    Connection, ErrorCode, OptionalExtension as _, Row, Transaction, TransactionBehavior,
+    ffi::SQLITE_IOERR_SHMSIZE, params,
 };
 use switchboard_core::{
     StoredRecord,
@@ -97,8 +98,12 @@ impl From<rusqlite::Error> for DatabaseError {
             SystemIoFailure,
         };
         let reason = error.to_string();
+        // On a full disk, opening fails when SQLite enlarges the index of its log.
+        let cannot_grow =
+            error.sqlite_error().is_some_and(|it| it.extended_code == SQLITE_IOERR_SHMSIZE);
         match error.sqlite_error_code() {
             Some(DiskFull) => Self::Full,
+            Some(SystemIoFailure) if cannot_grow => Self::Full,
             Some(DatabaseCorrupt | NotADatabase) => Self::Damaged { reason },
             Some(ReadOnly) => Self::ReadOnly { reason },
             Some(CannotOpen | PermissionDenied | SystemIoFailure) => Self::Io { reason },

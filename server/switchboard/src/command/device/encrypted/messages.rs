@@ -96,6 +96,11 @@ impl EncryptedDevice {
             match update {
                 Update::Online => self.reconnects = follow,
                 Update::Drained => is_mailbox_read = true,
+                Update::StorageFailed { .. } if !follow => {
+                    return Err(CommandError::new("the database cannot be written").with_help(
+                        "your messages wait at the server: remove the cause, and try again",
+                    ));
+                }
                 Update::Messenger(MessengerEvent::NotLinked { .. }) => awaits_history = true,
                 Update::Messenger(MessengerEvent::History { is_complete, .. }) => {
                     awaits_history = !is_complete;
