@@ -63,6 +63,9 @@ pub enum Event {
     Changed,
     /// The database cannot be written. Nothing is acknowledged or sent until it can.
     StorageFailed { reason: String },
+    /// The clock of this device is more than five minutes ahead of the gateway's, or behind it if
+    /// the number is negative. Messages show wrong times, and typing and presence do not work.
+    WrongClock { ahead_ms: i64 },
 }
 
 impl Event {
@@ -134,6 +137,7 @@ impl Event {
             Native::History { device, messages, total, is_complete } => {
                 Self::History { device, messages, total, complete: is_complete }
             }
+            Native::WrongClock { ahead_ms } => Self::WrongClock { ahead_ms },
             _ => return None,
         })
     }

@@ -72,8 +72,13 @@ pub const RETRY_AFTER_MAX: Duration = Duration::from_secs(300);
 /// Signals that wait for the connection. Beyond that, the oldest one is dropped.
 pub const UNSENT_SIGNALS_MAX: usize = 64;
 
-/// A signal is ignored if its time differs more than this from the clock of this device.
+/// A signal is ignored if its time differs more than this from the clock of this device. A clock
+/// that differs more than this from that of the gateway is reported as wrong.
 pub const SIGNAL_CLOCK_SKEW_MAX_MS: u64 = 5 * 60 * 1000;
+
+/// A messenger is called at least once a minute. If its clock has moved more than this between two
+/// calls, the clock was set.
+pub const CLOCK_STEP_MAX_MS: u64 = 5 * 60 * 1000;
 
 /// While its user types, a device sends one signal in this time.
 pub const TYPING_INTERVAL_MS: u64 = 3_000;

@@ -22,6 +22,7 @@
 //! | `new_device` | links a new device: passes the user's key and the earlier messages to it |
 //! | `account_reset` | resets the account after all other devices were lost |
 //! | `contact` | the devices of a user |
+//! | `server_clock` | the time of the servers, for a device whose own clock is wrong |
 //! | `restore` | loads the state from the database |
 //! | `output` | what the caller has to do |
 //!
@@ -47,6 +48,7 @@ mod presence_consent;
 mod read_notices;
 mod resends;
 mod restore;
+mod server_clock;
 mod signals;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -59,7 +61,8 @@ use switchboard_api::{
 use self::{
     account::AccountState, contact::Contact, missing_messages::MissingMessage,
     new_device::NewDeviceSetup, outgoing::OutgoingQueue, presence_consent::PresenceConsent,
-    read_notices::ReadNotice, resends::ResendRequest, signals::SignalState,
+    read_notices::ReadNotice, resends::ResendRequest, server_clock::ServerClock,
+    signals::SignalState,
 };
 pub use self::{
     held_messages::{HeldMessages, ReceivedMessage, ReceivedReceipt},
@@ -114,6 +117,7 @@ pub struct MessengerState {
     is_mailbox_drained: bool,
     /// The time of the current call, Unix milliseconds.
     now_ms: u64,
+    server_clock: ServerClock,
     /// What the current call has produced so far.
     output: MessengerOutput,
 }
@@ -166,6 +170,7 @@ impl MessengerState {
             is_online: false,
             is_mailbox_drained: false,
             now_ms: 0,
+            server_clock: ServerClock::default(),
             output: MessengerOutput::default(),
         }
     }
@@ -358,8 +363,9 @@ impl MessengerState {
 
     /// Adopts the list of a user's devices if it is authentic, and reports what has changed.
     fn adopt_list(&mut self, user: &[u8], signed: Vec<u8>) {
+        let now_ms = self.key_change_time_ms();
         let contact = self.contacts.entry(user.to_vec()).or_default();
-        match contact.adopt(user, SignedDeviceList::from_bytes(signed), self.now_ms) {
+        match contact.adopt(user, SignedDeviceList::from_bytes(signed), now_ms) {
             Ok(change) => {
                 let record = contact.to_record(user).map(Change::PutRecord);
                 self.output.changes.extend(record);
@@ -389,6 +395,7 @@ impl MessengerState {
     /// Runs one call, and returns what its caller has to do.
     fn call(&mut self, now_ms: u64, run: impl FnOnce(&mut Self)) -> MessengerOutput {
         self.now_ms = now_ms;
+        self.server_clock.advance(now_ms);
         run(self);
         self.update_signals();
         let keys = self.keyring.take_changes().into_iter().chain(self.account.take_change());

@@ -2,6 +2,8 @@
 //! that follow from them.
 
 mod state;
+#[cfg(test)]
+mod tests;
 
 use std::{
     collections::VecDeque,
@@ -78,7 +80,7 @@ pub(crate) struct Call {
 /// An input of the messenger. It is handled again if its changes could not be stored.
 #[derive(Debug)]
 enum WorkerInput {
-    Connected(KeyStatus),
+    Connected { status: KeyStatus, server_time_ms: u64 },
     Disconnected,
     Event(Event),
     Keys { id: u64, response: Result<key_response::Response, String> },
@@ -266,9 +268,9 @@ impl Worker {
 /// update, which tells the application at once.
 fn to_input(event: Event, device: &Device, queued: &mut VecDeque<Update>) -> WorkerInput {
     match event {
-        Event::Online { .. } => {
+        Event::Online { server_time_ms, .. } => {
             queued.push_back(Update::Online);
-            WorkerInput::Connected(device.key_status())
+            WorkerInput::Connected { status: device.key_status(), server_time_ms }
         }
         Event::Offline { reason, code, replaced, fatal } => {
             queued.push_back(Update::Offline { reason, code, replaced, fatal });
@@ -286,8 +288,7 @@ async fn sleep_until_ms(at_ms: Option<u64>) {
     }
 }
 
-/// The time of the system. A wrong clock affects only signals, the times that users see, and when
-/// keys are replaced.
+/// The time of the system. A wrong clock affects only signals and the times that users see.
 fn unix_ms() -> u64 {
     let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX)

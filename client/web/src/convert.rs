@@ -253,6 +253,9 @@ pub(crate) fn event(event: &MessengerEvent) -> Option<JsValue> {
             let total = ("total", (*total as f64).into());
             ("history", vec![("device", (*device).into()), messages, total])
         }
+        MessengerEvent::WrongClock { ahead_ms } => {
+            ("wrongClock", vec![("aheadMs", (*ahead_ms as f64).into())])
+        }
         // `MessengerEvent::Message`: `ts/device.ts` reports each message that it has added to the
         // database.
         _ => return None,

@@ -128,7 +128,9 @@ impl DeviceCore {
         while self.inputs.len() < INPUTS_PER_TRANSACTION_MAX {
             let Some(event) = self.protocol.take_event() else { break };
             self.inputs.push(match event {
-                Event::Online { .. } => Input::Connected(self.protocol.key_status()),
+                Event::Online { server_time_ms, .. } => {
+                    Input::Connected { status: self.protocol.key_status(), server_time_ms }
+                }
                 Event::Offline { .. } => Input::Disconnected,
                 event => Input::Event(event),
             });
@@ -314,6 +316,13 @@ impl DeviceCore {
     #[must_use]
     pub fn devices(&self, user: &str) -> Vec<u16> {
         self.messenger.devices(&user_from_text(user)).collect()
+    }
+
+    /// Whether the key of a user has changed, and [`Self::confirm_key`] was not called since.
+    #[wasm_bindgen(js_name = hasChangedKey)]
+    #[must_use]
+    pub fn has_changed_key(&self, user: &str) -> bool {
+        self.messenger.has_changed_key(&user_from_text(user))
     }
 
     /// Returns the safety number of this device's user and `user`.

@@ -10,7 +10,7 @@ use crate::DeviceCore;
 
 #[derive(Clone, Debug)]
 pub(crate) enum Input {
-    Connected(KeyStatus),
+    Connected { status: KeyStatus, server_time_ms: u64 },
     Disconnected,
     Event(Event),
     Keys { id: u64, response: Result<Response, String> },
@@ -21,7 +21,11 @@ pub(crate) enum Input {
 impl DeviceCore {
     pub(crate) fn handle_input(&mut self, input: Input, now_ms: u64) -> MessengerOutput {
         match input {
-            Input::Connected(status) => self.messenger.connected(status, now_ms),
+            Input::Connected { status, server_time_ms } => {
+                let output = self.messenger.compare_clocks(server_time_ms, now_ms);
+                self.collect(output);
+                self.messenger.connected(status, now_ms)
+            }
             Input::Disconnected => {
                 self.messenger.disconnected();
                 MessengerOutput::default()

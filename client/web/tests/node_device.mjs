@@ -10,6 +10,7 @@ const TYPES = [
   "renewalFailed",
   "storageFailed",
   "storageRecovered",
+  "wrongClock",
 ];
 
 /** @param {(event: object) => void} listener */

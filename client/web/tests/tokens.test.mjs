@@ -49,6 +49,7 @@ test("renewal goes by the clock of the gateway, and its failures are reported", 
   };
   const carol = await open("carol", () => assert.fail("back end is down"));
   const dave = await open("dave", () => mint("another user"));
+  assert.ok((await expectEvent(carol, "wrongClock")).aheadMs < -80_000_000);
   await expectEvent(carol, "renewalFailed", /back end is down/);
   await expectEvent(dave, "renewalFailed", /user/);
 });

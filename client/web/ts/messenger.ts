@@ -191,6 +191,14 @@ export class BaseMessenger {
   }
 
   /**
+   * Whether the key of a user has changed, and `confirmKey` was not called since. The event
+   * `keyChanged` comes only once, so ask when you open a conversation.
+   */
+  hasChangedKey(user: string): Promise<boolean> {
+    return this.#call("hasChangedKey", user);
+  }
+
+  /**
    * The person who uses this device has seen that the key of a user has changed. Only then, the new
    * devices of the user get earlier messages that they have requested.
    */

@@ -90,9 +90,11 @@ impl Contact {
         self.key_changed_at_ms.take().is_some()
     }
 
-    /// Whether a message is older than an unconfirmed change of the user's key.
-    pub(super) fn is_before_key_change(&self, written_at_ms: u64) -> bool {
-        self.key_changed_at_ms.is_some_and(|changed_at_ms| written_at_ms <= changed_at_ms)
+    /// Whether a message is older than an unconfirmed change of the user's key. A time in the
+    /// future comes from a wrong clock, so such a message counts as older.
+    pub(super) fn is_before_key_change(&self, written_at_ms: u64, now_ms: u64) -> bool {
+        self.key_changed_at_ms
+            .is_some_and(|changed_at_ms| written_at_ms <= changed_at_ms || written_at_ms > now_ms)
     }
 
     /// The keys of the devices that may have sent a message: the current device with this number,

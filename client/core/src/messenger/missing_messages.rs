@@ -42,7 +42,7 @@ impl MessengerState {
         }
         let mut due = Vec::new();
         for (key, missing) in &mut self.missing {
-            let age_ms = self.now_ms.saturating_sub(missing.stored_at_ms);
+            let age_ms = self.server_clock.now_ms().saturating_sub(missing.stored_at_ms);
             if !missing.is_requested && age_ms <= MISSING_MESSAGE_AGE_MAX_MS {
                 missing.is_requested = true;
                 due.push((missing.order, key.clone(), missing.from_device));

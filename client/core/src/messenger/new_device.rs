@@ -298,11 +298,12 @@ impl MessengerState {
         if user == self.user {
             return;
         }
+        let now_ms = self.key_change_time_ms();
         let contact = self.contacts.entry(user.clone()).or_default();
         let was_changed = contact.has_changed_key();
         // An invalid list comes from a faulty device. This device then gets the list from the
         // store.
-        if contact.learn(known, self.now_ms).is_err() {
+        if contact.learn(known, now_ms).is_err() {
             return;
         }
         self.output.changes.extend(contact.to_record(&user).map(Change::PutRecord));

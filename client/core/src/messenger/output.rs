@@ -246,4 +246,10 @@ pub enum MessengerEvent {
         /// Whether this was the last part.
         is_complete: bool,
     },
+    /// The clock of this device differs from that of the gateway by more than five minutes.
+    /// Messages still arrive, but show wrong times. Typing and presence do not work.
+    WrongClock {
+        /// How far the clock of this device is ahead; negative if it is behind.
+        ahead_ms: i64,
+    },
 }

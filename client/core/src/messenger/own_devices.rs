@@ -45,7 +45,8 @@ impl MessengerState {
 
     fn refill_keys(&mut self) {
         let status = self.key_status;
-        let age_ms = self.now_ms.saturating_sub(self.account.published_at_ms());
+        // The time of publishing lies in the future if the clock was set back since.
+        let age_ms = self.now_ms.abs_diff(self.account.published_at_ms());
         if status.one_time_keys < ONE_TIME_KEYS_MIN || age_ms > FALLBACK_KEY_LIFE_MS {
             self.publish_keys(None);
         }
@@ -90,7 +91,7 @@ impl MessengerState {
         devices.sort_by_key(|device| device.device);
         let known = self.contacts.get(&self.user).map_or(0, |own| own.version());
         let last = known.max(self.key_status.device_list_version);
-        let version = self.now_ms.max(last.saturating_add(1));
+        let version = self.server_clock.now_ms().max(last.saturating_add(1));
         DeviceList { user: self.user.clone(), version, devices }
     }
 

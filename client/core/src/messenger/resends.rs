@@ -111,7 +111,13 @@ impl MessengerState {
     pub(super) fn awaits_confirmed_key(&self, user: &[u8], content: &Content) -> bool {
         let contact = self.contacts.get(user).filter(|_| user != self.user);
         content.repeats.is_some()
-            && contact.is_some_and(|contact| contact.is_before_key_change(content.written_at_ms))
+            && contact.is_some_and(|it| it.is_before_key_change(content.written_at_ms, self.now_ms))
+    }
+
+    /// The time to remember for a change of a user's key. The later of the two clocks is safe: it
+    /// only makes more messages wait for the confirmation.
+    pub(super) fn key_change_time_ms(&self) -> u64 {
+        self.now_ms.max(self.server_clock.now_ms())
     }
 
     /// Postpones a request until the user's new key is confirmed. The message is then loaded again.

@@ -83,6 +83,7 @@ impl MessengerState {
             is_online: self.is_online,
             is_mailbox_drained: self.is_mailbox_drained,
             key_status: self.key_status,
+            server_clock: self.server_clock,
             signals: std::mem::take(&mut self.signals),
             held,
             ..restored

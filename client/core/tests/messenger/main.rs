@@ -1,5 +1,6 @@
 //! Conversations between devices, with a store in memory.
 
+mod bad_input;
 mod own_copies;
 mod read_notices;
 mod signals;

@@ -38,7 +38,10 @@ pub(crate) struct TestCluster {
     /// The probability, in thousandths, that a device is killed before it carries out its next
     /// action.
     pub(crate) kills_per_mille: u32,
+    /// The time of the servers.
     pub(crate) now_ms: u64,
+    /// How far the clocks of devices are ahead of [`Self::now_ms`].
+    pub(crate) clocks_ahead_ms: BTreeMap<DeviceName, i64>,
 }
 
 /// A device with its database.
@@ -190,7 +193,34 @@ impl TestCluster {
             rng: StdRng::seed_from_u64(seed),
             kills_per_mille: 0,
             now_ms: 1_700_000_000_000,
+            clocks_ahead_ms: BTreeMap::new(),
         }
+    }
+
+    /// The time that the clock of a device shows.
+    fn time_of(&self, name: DeviceName) -> u64 {
+        self.now_ms.saturating_add_signed(self.clocks_ahead_ms.get(&name).copied().unwrap_or(0))
+    }
+
+    pub(crate) fn fallback_key(&self, name: DeviceName) -> Vec<u8> {
+        self.keys[&name].fallback_key.clone()
+    }
+
+    /// The newest message that waits for a device.
+    pub(crate) fn newest_message(&mut self, name: DeviceName) -> &mut ReceivedMessage {
+        self.mailboxes.get_mut(&name).unwrap().back_mut().unwrap()
+    }
+
+    /// Drops the messages that were not delivered yet.
+    pub(crate) fn empty_mailboxes(&mut self) {
+        for (name, mailbox) in &mut self.mailboxes {
+            mailbox.truncate(self.devices[name].delivered);
+        }
+    }
+
+    /// The signed list of a user's devices, as the store returns it.
+    pub(crate) fn signed_list(&mut self, user: &str) -> &mut Vec<u8> {
+        &mut self.lists.get_mut(user).unwrap().1
     }
 
     /// Starts a device with an empty database. It replaces the device with the same name, which
@@ -222,7 +252,7 @@ impl TestCluster {
     /// Adds a device, and links it with a code that it shows.
     pub(crate) fn add_linked(&mut self, name: DeviceName, by: DeviceName) {
         let code = self.add(name).messenger.link_code();
-        let now_ms = self.now_ms;
+        let now_ms = self.time_of(by);
         let device = self.device(by);
         let output = device.messenger.link(&code, now_ms).unwrap();
         device.store(output);
@@ -235,7 +265,7 @@ impl TestCluster {
     }
 
     pub(crate) fn send(&mut self, from: DeviceName, to: &str, text: &str) -> [u8; 16] {
-        let (id, now_ms): ([u8; 16], u64) = (self.rng.random(), self.now_ms);
+        let (id, now_ms): ([u8; 16], u64) = (self.rng.random(), self.time_of(from));
         let device = self.device(from);
         let body = MessageBody::Text(text.to_owned());
         let output = device.messenger.send(id, to.as_bytes(), body, now_ms).unwrap();
@@ -249,7 +279,7 @@ impl TestCluster {
         name: DeviceName,
         call: impl FnOnce(&mut MessengerState, u64) -> MessengerOutput,
     ) {
-        let now_ms = self.now_ms;
+        let now_ms = self.time_of(name);
         let device = self.device(name);
         let output = call(&mut device.messenger, now_ms);
         device.store(output);
@@ -261,9 +291,11 @@ impl TestCluster {
             one_time_keys: self.keys.get(&name).map_or(0, |it| it.one_time_keys.len() as u32),
             device_list_version: self.lists.get(name.0).map_or(0, |(version, _)| *version),
         };
-        let now_ms = self.now_ms;
+        let (server_time_ms, now_ms) = (self.now_ms, self.time_of(name));
         let device = self.device(name);
         device.is_drained = false;
+        let output = device.messenger.compare_clocks(server_time_ms, now_ms);
+        device.store(output);
         let output = device.messenger.connected(status, now_ms);
         device.store(output);
     }
@@ -345,7 +377,7 @@ impl TestCluster {
 
     /// Delivers the next message, or tells the device that no message is left.
     pub(crate) fn deliver(&mut self, name: DeviceName) {
-        let now_ms = self.now_ms;
+        let now_ms = self.time_of(name);
         let position = self.devices[&name].delivered;
         let message = self.mailboxes[&name].get(position).cloned();
         let device = self.device(name);
@@ -363,7 +395,7 @@ impl TestCluster {
     }
 
     fn execute(&mut self, name: DeviceName, action: Action) {
-        let now_ms = self.now_ms;
+        let now_ms = self.time_of(name);
         let output = match action {
             Action::Send(message) => {
                 let (id, result) = (message.message_id, self.accept(name, &message));

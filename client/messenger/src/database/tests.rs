@@ -11,6 +11,13 @@ use super::*;
 
 const KEY: [u8; 32] = [7; 32];
 
+impl Database {
+    /// Lets SQLite report a full disk if the file has to grow beyond this number of pages.
+    pub(crate) fn limit_pages(&self, pages: u32) {
+        self.connection.pragma_update(None, "max_page_count", pages).unwrap();
+    }
+}
+
 fn open(path: &Path) -> Database {
     Database::open(path, &DatabaseKey::from_bytes(KEY)).unwrap()
 }
@@ -228,7 +235,7 @@ fn a_file_that_cannot_be_used_is_refused_with_the_reason() {
     assert!(matches!(other_file, Err(DatabaseError::Damaged { .. })), "{other_file:?}");
 }
 
-/// Also prints the times in `docs/benchmarks`, with `SWITCHBOARD_TEST_MESSAGES=100000`.
+/// Also prints the times in `docs/encryption.md`, with `SWITCHBOARD_TEST_MESSAGES=100000`.
 #[test]
 #[cfg(target_os = "linux")]
 fn a_device_starts_without_reading_its_whole_history() {

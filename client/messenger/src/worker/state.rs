@@ -84,6 +84,11 @@ impl WorkerState {
         })
     }
 
+    #[cfg(test)]
+    pub(super) fn database(&self) -> &Database {
+        &self.database
+    }
+
     pub(super) fn signals_wake_at_ms(&self) -> Option<u64> {
         self.messenger.signals_wake_at_ms()
     }
@@ -184,7 +189,9 @@ impl WorkerState {
     ) -> Result<MessengerOutput, DatabaseError> {
         let now_ms = unix_ms();
         Ok(match input {
-            WorkerInput::Connected(status) => {
+            WorkerInput::Connected { status, server_time_ms } => {
+                let output = self.messenger.compare_clocks(*server_time_ms, now_ms);
+                self.store(output, effects)?;
                 self.is_mailbox_drained = false;
                 self.report_read(effects)?;
                 self.messenger.connected(*status, now_ms)

@@ -43,6 +43,7 @@ impl EncryptedDevice {
             MessengerEvent::History { device, messages, total, .. } => {
                 format!("device {device} has {messages} of {total} earlier messages")
             }
+            MessengerEvent::WrongClock { ahead_ms } => wrong_clock_notice(*ahead_ms),
             _ => return None,
         })
     }
@@ -90,6 +91,19 @@ pub(super) fn key_changed_notice(user: &[u8]) -> String {
     )
 }
 
+fn wrong_clock_notice(ahead_ms: i64) -> String {
+    let difference = match (ahead_ms.unsigned_abs() + 30_000) / 60_000 {
+        minutes @ ..120 => format!("{minutes} minutes"),
+        minutes @ ..2_880 => format!("{} hours", (minutes + 30) / 60),
+        minutes => format!("{} days", (minutes + 720) / 1_440),
+    };
+    let direction = if ahead_ms > 0 { "ahead of" } else { "behind" };
+    format!(
+        "the clock of this device is {difference} {direction} the gateway's: set it, or your \
+         messages show wrong times"
+    )
+}
+
 fn format_numbers(numbers: &[u16]) -> String {
     let numbers: Vec<String> = numbers.iter().map(u16::to_string).collect();
     numbers.join(", ")
@@ -111,5 +125,17 @@ mod tests {
             assert_eq!(notice(2, is_number_taken).contains(advice), is_number_taken);
         }
         assert!(notice(2, true).contains("--as bob/2 --data ./new reset"));
+    }
+
+    #[test]
+    fn a_wrong_clock_is_named_with_its_difference() {
+        for (ahead_ms, difference) in [
+            (359_990, "6 minutes ahead of"),
+            (-7_199_990, "2 hours behind"),
+            (365 * 86_400_000 - 10, "365 days ahead of"),
+            (i64::MIN, "days behind"),
+        ] {
+            assert!(wrong_clock_notice(ahead_ms).contains(difference), "{ahead_ms}");
+        }
     }
 }

@@ -1,0 +1,55 @@
+//! Tests of the transactions of a device.
+
+use switchboard_api::{
+    device::v1::key_response::Response,
+    v1::{DevicesResponse, ItemStatus, PublishKeysResponse},
+};
+use switchboard_device::Incoming;
+
+use super::*;
+use crate::database::{DatabaseError, DatabaseKey};
+
+fn handle(state: &mut WorkerState, input: WorkerInput) -> Result<PendingEffects, DatabaseError> {
+    state.handle(&[input], VecDeque::new())
+}
+
+/// Logs in, and answers the requests with which the first device creates its account.
+fn create_account(state: &mut WorkerState) {
+    let status = KeyStatus::default();
+    let mut input = WorkerInput::Connected { status, server_time_ms: unix_ms() };
+    let published = PublishKeysResponse { status: ItemStatus::Ok.into() };
+    for response in [Response::Devices(DevicesResponse::default()), Response::Publish(published)] {
+        let actions = handle(state, input).unwrap().actions;
+        let [Action::RequestKeys { id, .. }] = actions[..] else { panic!("{actions:?}") };
+        input = WorkerInput::Keys { id, response: Ok(response) };
+    }
+    handle(state, input).unwrap();
+}
+
+#[test]
+fn a_message_is_acknowledged_only_when_the_disk_has_room_for_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let (path, key) = (dir.path().join("messages.db"), DatabaseKey::create());
+    let mut state = WorkerState::open(&path, &key, b"bob", 1).unwrap();
+    create_account(&mut state);
+    let message = || {
+        WorkerInput::Event(Event::Message(Incoming {
+            message_id: [1; 16],
+            from_user: "alice".into(),
+            from_device: 1,
+            seq: 7,
+            enqueued_at_ms: 0,
+            expires_at_ms: u64::MAX,
+            body: vec![b'a'; 60_000].into(),
+        }))
+    };
+
+    state.database().limit_pages(1);
+    assert!(matches!(handle(&mut state, message()), Err(DatabaseError::Full)));
+    assert_eq!(state.database().unread().unwrap(), []);
+
+    state.database().limit_pages(u32::MAX - 1);
+    let actions = handle(&mut state, message()).unwrap().actions;
+    assert!(matches!(actions[..], [Action::Acknowledge { seq: 7 }]), "{actions:?}");
+    assert_eq!(state.database().unread().unwrap().len(), 1);
+}
