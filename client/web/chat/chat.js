@@ -1,7 +1,8 @@
 /** The page of the web chat. `client/` is the package of the web client. */
 import { startActivity, watchActivity } from "./activity.js";
 import { Messenger } from "./client/index.js";
-import { showSafetyNumber, startDevices } from "./devices.js";
+import { selectConversation, startConversationList } from "./conversation_list.js";
+import { startDevices, watchKey } from "./devices.js";
 import { Log, PAGE_SIZE } from "./log.js";
 import { startNotifications } from "./notifications.js";
 import { find, showError, showNotice } from "./page.js";
@@ -77,6 +78,7 @@ async function start(name) {
   startActivity(messenger).catch(showError);
   startDevices(messenger).catch(showError);
   startNotifications(messenger, pushKey).catch(showError);
+  startConversationList(messenger, switchTo);
   subscribe();
   ownName = name;
   find("own-name").textContent = name;
@@ -89,10 +91,13 @@ async function start(name) {
   else showConnection(connection);
 }
 
+let isStarting = false;
+
 find("login").addEventListener("submit", async (event) => {
   event.preventDefault();
   const name = find("name").value.trim();
-  if (!name) return;
+  if (!name || isStarting) return;
+  isStarting = true;
   if (find("token").value) {
     token = find("token").value.trim();
     sessionStorage.setItem("token", token);
@@ -106,12 +111,12 @@ find("login").addEventListener("submit", async (event) => {
     // If the gateway has refused the login, the page shows why.
     problem.textContent ||= `Cannot start: ${error.message}`;
   }
+  isStarting = false;
 });
 
 function subscribe() {
   messenger.on("message", (message) => {
     if (message.conversation === recipient) log.add(message);
-    void showConversations();
   });
   messenger.on("state", ({ id, state }) => {
     log.setState(id, state);
@@ -121,14 +126,10 @@ function subscribe() {
     log.setState(id, "failed");
     showNotice(`Not sent: ${reason}`);
   });
-  messenger.on("shown", showConversations);
   messenger.on("connection", showConnection);
   messenger.on("waitingForKeys", ({ user }) => {
     if (user === recipient) showNotice(waitingNotice(user));
   });
-  messenger.on("keyChanged", ({ user }) =>
-    showNotice(`${user} has new keys: compare the safety number.`),
-  );
   messenger.on("devicesAdded", ({ user, devices }) =>
     showNotice(`New device of ${user}: ${devices.join(", ")}`),
   );
@@ -136,12 +137,17 @@ function subscribe() {
     showNotice(`The keys of ${user} are not valid: ${reason}`),
   );
   messenger.on("forged", ({ user }) => showNotice(`A forged message from ${user} was ignored.`));
+  messenger.on("unreadable", ({ user, reason }) =>
+    showNotice(`A message from ${user} cannot be read: ${reason}`),
+  );
+  messenger.on("wrongClock", () =>
+    showNotice("The clock of this device is wrong. Set it, or your messages show wrong times."),
+  );
   messenger.on("updateNeeded", () =>
     showNotice("Reload this page to read a message of a newer release."),
   );
   messenger.on("history", async ({ messages, total }) => {
     showNotice(messages < total ? `Earlier messages: ${messages} of ${total}` : "");
-    await showConversations();
     if (recipient) await log.open(recipient);
   });
   messenger.on("storageRecovered", () => showNotice(""));
@@ -153,6 +159,7 @@ function subscribe() {
 function showConnection(state) {
   find("connection").textContent = state.online ? "online" : "offline";
   find("connection").title = state.reason ?? "";
+  find("offline-notice").hidden = state.online || state.stopped || state.reason === "connecting";
   if (state.online || !state.stopped) return;
   if (state.tokenRefused) {
     // The gateway wants a login token.
@@ -169,84 +176,32 @@ function showConnection(state) {
 
 // Conversations
 
-let isListLoading = false;
-let isListStale = false;
+/** The texts that were not sent when the user left a conversation, by recipient. */
+const drafts = new Map();
 
-/** All calls during one query share the next query. */
-async function showConversations() {
-  isListStale = true;
-  if (isListLoading) return;
-  isListLoading = true;
-  while (isListStale) {
-    isListStale = false;
-    const text = find("search").value.trim();
-    await (text ? findMessages(text) : listConversations()).then(replaceList, showError);
-  }
-  isListLoading = false;
+/** Leaves the open conversation for another one. A draft stays with its conversation. */
+function switchTo(user, messageId) {
+  drafts.set(recipient, find("message").value);
+  find("message").value = drafts.get(user) ?? "";
+  find("recipient").value = user;
+  open(user, messageId).catch(showError);
 }
 
-/** Keeps the keyboard's focus at its place in the list. @param {HTMLElement[]} items */
-function replaceList(items) {
-  const list = find("conversations");
-  const focused = [...list.children].findIndex((item) => item.contains(document.activeElement));
-  list.replaceChildren(...items);
-  items[focused]?.firstChild.focus();
-}
+find("new-conversation").addEventListener("click", () => switchTo(""));
 
-async function listConversations() {
-  const conversations = await messenger.conversations();
-  return conversations.map(({ user, newest, unread }) => conversationItem(user, newest, unread));
-}
-
-async function findMessages(text) {
-  const messages = await messenger.search(text);
-  return messages.map((message) => conversationItem(message.conversation, message, 0));
-}
-
-function conversationItem(user, message, unread) {
-  const button = document.createElement("button");
-  button.type = "button";
-  const name = document.createElement("span");
-  name.textContent = user;
-  const preview = document.createElement("span");
-  preview.className = "preview";
-  preview.textContent = message.text ?? "data";
-  button.append(name);
-  if (unread > 0) {
-    const badge = document.createElement("span");
-    badge.className = "unread";
-    badge.textContent = String(unread);
-    badge.setAttribute("aria-label", `${unread} unread`);
-    button.append(badge);
-  }
-  button.append(preview);
-  button.setAttribute("aria-current", String(user === recipient));
-  button.addEventListener("click", () => open(user));
-  const item = document.createElement("li");
-  item.append(button);
-  return item;
-}
-
-find("search").addEventListener("input", showConversations);
-find("show-list").addEventListener("click", () => find("app").classList.add("shows-list"));
-
-find("new-conversation").addEventListener("click", async () => {
-  find("recipient").value = "";
-  await open("");
-});
-
-/** Opens the conversation with a user. */
-async function open(user) {
+/** Opens the conversation with a user, at its end or at a message. */
+async function open(user, messageId) {
   recipient = user;
+  drafts.delete(user);
   // An empty field may just be being filled.
   if (user) find("recipient").value = user;
-  find("app").classList.remove("shows-list");
+  selectConversation(user);
   showNotice("");
   updateAddress();
   watchActivity(user);
-  find(user ? "message" : "recipient").focus();
-  await log.open(user);
-  await showConversations();
+  watchKey(user);
+  find(messageId ? "log" : user ? "message" : "recipient").focus();
+  await log.open(user, messageId);
 }
 
 async function openTypedRecipient() {
@@ -254,7 +209,8 @@ async function openTypedRecipient() {
   if (user !== recipient) await open(user);
 }
 
-find("recipient").addEventListener("change", openTypedRecipient);
+// Only after the login, when the field has moved into this form.
+find("recipient-form").addEventListener("change", openTypedRecipient);
 find("recipient-form").addEventListener("submit", (event) => {
   event.preventDefault();
   void openTypedRecipient();
@@ -283,8 +239,6 @@ find("message").addEventListener("keydown", (event) => {
   event.preventDefault();
   find("composer").requestSubmit();
 });
-
-find("open-safety").addEventListener("click", () => showSafetyNumber(recipient));
 
 // `?as=alice&to=bob` opens a conversation at once.
 if (parameters.get("as")) {

@@ -9,6 +9,8 @@ const MODULE_PIXELS_MAX = 5;
 
 /** @type {import("./page.js").Messenger} */
 let messenger;
+/** The user of the open conversation; empty if there is none. */
+let recipient = "";
 /** The link code with which this page was opened. It waits for the user's confirmation. */
 let scannedCode = takeScannedCode();
 
@@ -30,6 +32,7 @@ export async function startDevices(opened) {
     showDevices().catch(showError);
   });
   messenger.on("removed", () => showNotice("Another device has removed this one."));
+  messenger.on("keyChanged", () => watchKey(recipient));
   messenger.on("devicesRemoved", showDevices);
   messenger.on("storageTemporary", () => (find("storage-hint").hidden = false));
   const { linkCode } = await messenger.status();
@@ -51,8 +54,20 @@ function drawQrCode(canvas, text) {
   }
 }
 
-/** @param {string} recipient */
-export async function showSafetyNumber(recipient) {
+/**
+ * Warns in the open conversation while the user's new key is not confirmed.
+ * @param {string} user
+ */
+export function watchKey(user) {
+  recipient = user;
+  find("key-notice").hidden = true;
+  find("key-user").textContent = user;
+  messenger.hasChangedKey(user).then((hasChanged) => {
+    if (user === recipient) find("key-notice").hidden = !hasChanged;
+  }, showError);
+}
+
+async function showSafetyNumber() {
   const number = recipient && (await messenger.safetyNumber(recipient));
   if (!number) return showNotice("The safety number exists after the first message.");
   find("safety-user").textContent = recipient;
@@ -66,27 +81,37 @@ export async function showSafetyNumber(recipient) {
   find("safety").showModal();
 }
 
+for (const id of ["open-safety", "compare-key"])
+  find(id).addEventListener("click", () => showSafetyNumber().catch(showError));
+
 find("confirm-safety").addEventListener("click", () =>
-  messenger.confirmKey(find("safety-user").textContent).catch(showError),
+  messenger.confirmKey(find("safety-user").textContent).then(() => watchKey(recipient), showError),
 );
 
 async function showDevices() {
   const devices = await messenger.devices(messenger.user);
   const items = devices.map((device) => {
     const item = document.createElement("li");
-    item.textContent = device === messenger.device ? `${device} (this device)` : `${device} `;
+    item.textContent = `Device ${device} ${device === messenger.device ? "(this device)" : ""}`;
     if (device !== messenger.device) {
       const remove = document.createElement("button");
       remove.type = "button";
       remove.className = "quiet";
       remove.textContent = "Remove";
-      remove.addEventListener("click", () => messenger.removeDevice(device).catch(showError));
+      remove.addEventListener("click", () => {
+        find("removed-device").textContent = device;
+        find("confirm-remove").showModal();
+      });
       item.append(remove);
     }
     return item;
   });
   find("device-list").replaceChildren(...items);
 }
+
+find("accept-remove").addEventListener("click", () =>
+  messenger.removeDevice(Number(find("removed-device").textContent)).catch(showError),
+);
 
 find("open-devices").addEventListener("click", async () => {
   await showDevices();

@@ -5,6 +5,7 @@
  */
 
 /** @typedef {import("./client/index.js").Message} Message */
+/** @typedef {{message: Message, item?: Element, isFound?: boolean}} Entry */
 
 export const PAGE_SIZE = 25;
 /** This many pages keep their items although they are far from the visible part. */
@@ -22,11 +23,12 @@ export class Log {
   #isLoading = false;
   /** All loaded messages by id, with their item if they have one. */
   #entries = new Map();
-  /** The entries of each page. @type {WeakMap<Element, {message: Message, item?: Element}[]>} */
+  /** The entries of each page. @type {WeakMap<Element, Entry[]>} */
   #pages = new WeakMap();
   /** Distant pages that have items, in the order in which they have left the view. */
   #distant = new Set();
   #observer;
+  #height = 0;
   /** Received messages that are on the page, but that nobody has seen yet. */
   #unseen = new Set();
 
@@ -40,10 +42,11 @@ export class Log {
     });
     scroller.addEventListener("scroll", () => this.#loadEarlier());
     document.addEventListener("visibilitychange", () => this.#reportShown());
-    new ResizeObserver(() => this.#reportShown()).observe(scroller);
+    new ResizeObserver(() => this.#handleResize()).observe(scroller);
   }
 
-  async open(user) {
+  /** Shows the end of a conversation, or the message with `foundId`. */
+  async open(user, foundId) {
     this.#user = user;
     this.#before = undefined;
     this.#entries.clear();
@@ -61,8 +64,22 @@ export class Log {
     this.#pages.get(newest).unshift(...this.#register(messages));
     this.#fill(newest);
     this.scroller.scrollTop = this.scroller.scrollHeight;
+    while (foundId && !this.#entries.has(foundId) && this.#before !== undefined) {
+      await this.#prependPage();
+      if (!newest.isConnected) return;
+    }
+    if (foundId) this.#reveal(foundId);
     this.#reportShown();
     requestAnimationFrame(() => this.#loadEarlier());
+  }
+
+  /** Scrolls to a loaded message, and marks it. */
+  #reveal(id) {
+    const entry = this.#entries.get(id);
+    if (!entry) return;
+    entry.isFound = true;
+    this.#fill([...this.scroller.children].find((page) => this.#pages.get(page).includes(entry)));
+    entry.item.scrollIntoView({ block: "center" });
   }
 
   add(message) {
@@ -91,10 +108,16 @@ export class Log {
     if (this.#isLoading || this.#before === undefined) return;
     if (scroller.scrollTop >= SCREENS_AHEAD * scroller.clientHeight) return;
     this.#isLoading = true;
+    await this.#prependPage().finally(() => (this.#isLoading = false));
+    // No scroll event follows if the user is back at the top before the next frame.
+    requestAnimationFrame(() => this.#loadEarlier());
+  }
+
+  async #prependPage() {
+    const { scroller } = this;
     const oldest = scroller.firstElementChild;
-    const loading = this.loadPage(this.#user, this.#before);
-    const { messages, before } = await loading.finally(() => (this.#isLoading = false));
-    // A conversation was opened in the meantime.
+    const { messages, before } = await this.loadPage(this.#user, this.#before);
+    // A conversation was opened in the meantime, or another call has added the page.
     if (oldest !== scroller.firstElementChild) return;
     this.#before = before;
     const fromEnd = scroller.scrollHeight - scroller.scrollTop;
@@ -106,8 +129,6 @@ export class Log {
     scroller.prepend(page);
     scroller.scrollTop = scroller.scrollHeight - fromEnd;
     this.#reportShown();
-    // No scroll event follows if the user is back at the top before the next frame.
-    requestAnimationFrame(() => this.#loadEarlier());
   }
 
   /** @returns {HTMLOListElement} */
@@ -138,6 +159,7 @@ export class Log {
   #fill(page) {
     for (const [at, entry] of this.#pages.get(page).entries()) {
       entry.item ??= page.insertBefore(createItem(entry.message), page.children[at] ?? null);
+      if (entry.isFound) entry.item.ariaCurrent = "true";
     }
     page.style.height = "";
   }
@@ -160,6 +182,15 @@ export class Log {
       page.replaceChildren();
       for (const entry of this.#pages.get(page)) entry.item = undefined;
     }
+  }
+
+  /** A notice or the keyboard of a phone must not cover the newest message. */
+  #handleResize() {
+    const { scroller } = this;
+    const height = scroller.clientHeight;
+    if (height > 0 && height < this.#height) scroller.scrollTop += this.#height - height;
+    this.#height = height;
+    this.#reportShown();
   }
 
   #reportShown() {

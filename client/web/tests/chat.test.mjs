@@ -100,6 +100,14 @@ test("a conversation in the web chat", async (t) => {
   conversation.push("from the phone");
   for (const chat of [phone, second, bob]) await chat.expect(conversation, "read");
 
+  step("a device is removed after a question");
+  await second.press("Devices");
+  await second.press("Remove");
+  await second.press("Remove it");
+  const listed = second.page.getByRole("dialog").getByRole("listitem");
+  await eventually(async () => assert.equal(await listed.count(), 1));
+  await second.press("Close");
+
   step("a message is delivered only when the browser can store it");
   await bob.page.evaluate(() => {
     window.originalPut = IDBObjectStore.prototype.put;

@@ -33,6 +33,15 @@ test("distant messages leave the page, and return when the user scrolls to them"
   await eventually(async () =>
     assert.deepEqual((await scrollTo(1e6)).slice(-50), texts.slice(-50)),
   );
+
+  await page.getByRole("searchbox").fill("123");
+  await page.getByRole("button", { name: "bob 123" }).click();
+  const found = page.getByRole("log").locator("[aria-current]");
+  await eventually(async () => {
+    assert.equal(await found.evaluate((item) => item.firstChild.data), "123");
+    const { y } = await found.boundingBox();
+    assert.ok(y > 0 && y < page.viewportSize().height, "a search leads to the message");
+  });
   assert.deepEqual(problems, []);
 });
 

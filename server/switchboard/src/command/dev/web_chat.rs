@@ -27,6 +27,7 @@ files! {
     "icon.svg": "image/svg+xml" = "chat/icon.svg",
     "activity.js": "text/javascript" = "chat/activity.js",
     "chat.js": "text/javascript" = "chat/chat.js",
+    "conversation_list.js": "text/javascript" = "chat/conversation_list.js",
     "devices.js": "text/javascript" = "chat/devices.js",
     "log.js": "text/javascript" = "chat/log.js",
     "notifications.js": "text/javascript" = "chat/notifications.js",
