@@ -130,6 +130,7 @@ export class Device {
         devices: async (user) => Array.from(this.#core.devices(user)),
         link: (code) => this.#store(() => this.#core.link(code)),
         removeDevice: (device) => this.#store(() => this.#core.removeDevice(device)),
+        hasChangedKey: async (user) => this.#core.hasChangedKey(user),
         confirmKey: (user) => this.#store(() => this.#core.confirmKey(user)),
         resetAccount: () => this.#store(() => this.#core.resetAccount()),
         reconnect: async () => this.#connection.reconnect(),

@@ -14,6 +14,7 @@ export interface DeviceCalls {
     devices(user: string): number[];
     link(code: string): void;
     removeDevice(device: number): void;
+    hasChangedKey(user: string): boolean;
     confirmKey(user: string): void;
     resetAccount(): void;
     reconnect(): void;

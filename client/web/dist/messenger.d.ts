@@ -61,6 +61,11 @@ export declare class BaseMessenger {
     /** Removes another device of this user. */
     removeDevice(device: number): Promise<void>;
     /**
+     * Whether the key of a user has changed, and `confirmKey` was not called since. The event
+     * `keyChanged` comes only once, so ask when you open a conversation.
+     */
+    hasChangedKey(user: string): Promise<boolean>;
+    /**
      * The person who uses this device has seen that the key of a user has changed. Only then, the new
      * devices of the user get earlier messages that they have requested.
      */

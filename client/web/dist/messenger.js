@@ -110,6 +110,9 @@ export class BaseMessenger {
         checkDevice(device);
         return this.#call("removeDevice", device);
     }
+    hasChangedKey(user) {
+        return this.#call("hasChangedKey", user);
+    }
     confirmKey(user) {
         return this.#call("confirmKey", user);
     }

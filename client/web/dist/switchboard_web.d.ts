@@ -86,6 +86,10 @@ export class DeviceCore {
      */
     handleInputs(): void;
     /**
+     * Whether the key of a user has changed, and [`Self::confirm_key`] was not called since.
+     */
+    hasChangedKey(user: string): boolean;
+    /**
      * Whether [`Self::handle_inputs`] has something to do.
      */
     hasInputs(): boolean;
@@ -259,6 +263,7 @@ export interface InitOutput {
     readonly devicecore_disconnected: (a: number, b: number, c: number) => void;
     readonly devicecore_goodbye: () => [number, number];
     readonly devicecore_handleInputs: (a: number) => void;
+    readonly devicecore_hasChangedKey: (a: number, b: number, c: number) => number;
     readonly devicecore_hasInputs: (a: number) => number;
     readonly devicecore_hello: (a: number, b: number, c: number, d: number, e: number) => [number, number];
     readonly devicecore_historyLoaded: (a: number, b: number, c: number, d: number, e: number) => void;

@@ -91,6 +91,17 @@ export class DeviceCore {
         wasm.devicecore_handleInputs(this.__wbg_ptr);
     }
     /**
+     * Whether the key of a user has changed, and [`Self::confirm_key`] was not called since.
+     * @param {string} user
+     * @returns {boolean}
+     */
+    hasChangedKey(user) {
+        const ptr0 = passStringToWasm0(user, wasm.__wbindgen_malloc, wasm.__wbindgen_realloc);
+        const len0 = WASM_VECTOR_LEN;
+        const ret = wasm.devicecore_hasChangedKey(this.__wbg_ptr, ptr0, len0);
+        return ret !== 0;
+    }
+    /**
      * Whether [`Self::handle_inputs`] has something to do.
      * @returns {boolean}
      */

@@ -12,6 +12,7 @@ export const devicecore_devices: (a: number, b: number, c: number) => [number, n
 export const devicecore_disconnected: (a: number, b: number, c: number) => void;
 export const devicecore_goodbye: () => [number, number];
 export const devicecore_handleInputs: (a: number) => void;
+export const devicecore_hasChangedKey: (a: number, b: number, c: number) => number;
 export const devicecore_hasInputs: (a: number) => number;
 export const devicecore_hello: (a: number, b: number, c: number, d: number, e: number) => [number, number];
 export const devicecore_historyLoaded: (a: number, b: number, c: number, d: number, e: number) => void;

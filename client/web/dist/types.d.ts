@@ -171,6 +171,13 @@ export interface MessengerEvents {
     pushTokenRefused: {
         reason: string;
     };
+    /**
+     * The clock of this device is more than five minutes ahead of the gateway's, or behind it if the
+     * number is negative. Messages show wrong times, and typing and presence do not work.
+     */
+    wrongClock: {
+        aheadMs: number;
+    };
 }
 export type Listener<Type extends keyof MessengerEvents> = (detail: MessengerEvents[Type]) => void;
 export interface MessengerOptions {
