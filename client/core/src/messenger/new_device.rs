@@ -298,11 +298,12 @@ impl MessengerState {
         if user == self.user {
             return;
         }
+        let now_ms = self.key_change_time_ms();
         let contact = self.contacts.entry(user.clone()).or_default();
         let was_changed = contact.has_changed_key();
-        // Only a faulty sender includes an invalid device list. Skip the contact, whose list is then
-        // fetched from the store.
-        if contact.import_known(known, self.now_ms).is_err() {
+        // Only a faulty sender includes an invalid device list. Skip the contact, whose list is
+        // then fetched from the store.
+        if contact.import_known(known, now_ms).is_err() {
             return;
         }
         self.output.changes.extend(contact.to_record(&user).map(Change::PutRecord));
