@@ -1,8 +1,8 @@
 //! Writes a checkpoint of 100,000 sessions and 100,000 queued messages of 256 bytes. The bodies are
 //! copied too.
 //!
-//! redb and fjall write the same messages in one durable transaction. The baseline writes and syncs the
-//! same number of bytes. Neither the peers nor the baseline have sessions.
+//! redb and fjall write the same messages in one durable transaction. The baseline writes and syncs
+//! the same number of bytes. Neither the peers nor the baseline have sessions.
 
 use std::time::{Duration, Instant};
 

@@ -49,7 +49,8 @@ pub const ACK_SEQS_MAX: usize = 1_024;
 pub const RECORD_HEAD_BYTES_MAX: usize = 1 + MESSAGE_ID_BYTES + 3 + 1 + USER_BYTES_MAX;
 /// Maximum length of a message record.
 pub const RECORD_BYTES_MAX: usize = RECORD_HEAD_BYTES_MAX + BODY_BYTES_MAX;
-/// Maximum length of an encoded command. An `EnqueueForDevices` with the largest body has this length.
+/// Maximum length of an encoded command. An `EnqueueForDevices` with the largest body has this
+/// length.
 pub const COMMAND_BYTES_MAX: usize = RECORD_BYTES_MAX + 1 + 10 + 3 + 1 + USER_BYTES_MAX + 10 + 3;
 
 /// Default limit for the number of content messages in a mailbox.

@@ -30,6 +30,6 @@ private class LambdaTokenProvider(private val fetch: suspend () -> String) : Tok
             fetch()
         } catch (error: Exception) {
             // Otherwise UniFFI would put the whole stack trace into the reason.
-            throw TokenException.Unavailable(error.toString())
+            throw TokenCallbackException.Unavailable(error.toString())
         }
 }

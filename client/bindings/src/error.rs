@@ -71,7 +71,7 @@ impl From<native::MessengerError> for MessengerError {
 /// Why the application has no login token. Any other error from `TokenProvider` is treated like
 /// this error.
 #[derive(Debug, Error, uniffi::Error)]
-pub enum TokenError {
+pub enum TokenCallbackError {
     /// The messenger asks again after a pause.
     #[error("{reason}")]
     Unavailable {
@@ -80,7 +80,7 @@ pub enum TokenError {
     },
 }
 
-impl From<uniffi::UnexpectedUniFFICallbackError> for TokenError {
+impl From<uniffi::UnexpectedUniFFICallbackError> for TokenCallbackError {
     fn from(error: uniffi::UnexpectedUniFFICallbackError) -> Self {
         Self::Unavailable { reason: error.reason }
     }

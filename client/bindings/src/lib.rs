@@ -21,10 +21,10 @@ mod messenger;
 mod options;
 mod runtime;
 
-pub use error::{MessengerError, TokenError};
+pub use error::{MessengerError, TokenCallbackError};
 pub use event::Event;
 pub use known_answers::decrypt_known_answers;
-pub use message::{Conversation, Message, MessageState, Page};
+pub use message::{Conversation, HistoryPage, Message, MessageState};
 pub use messenger::Messenger;
 pub use options::{MessengerOptions, TokenProvider, create_database_key};
 pub use runtime::stop_threads;

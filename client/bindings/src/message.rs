@@ -55,7 +55,7 @@ pub struct Message {
 
 /// A part of a conversation.
 #[derive(Debug, uniffi::Record)]
-pub struct Page {
+pub struct HistoryPage {
     /// The messages, oldest first.
     pub messages: Vec<Message>,
     /// The cursor to pass to `history` for older messages. Unset if there are none.
@@ -111,7 +111,7 @@ impl From<LocalMessage> for Message {
     }
 }
 
-impl From<native::HistoryPage> for Page {
+impl From<native::HistoryPage> for HistoryPage {
     fn from(page: native::HistoryPage) -> Self {
         Self { messages: convert_all(page.messages), before: page.before }
     }

@@ -12,7 +12,7 @@ use crate::{
     error::MessengerError,
     event::Event,
     ids::{format_message_id, parse_message_id, parse_user},
-    message::{Conversation, Message, Page, convert_all},
+    message::{Conversation, HistoryPage, Message, convert_all},
     options::{MessengerOptions, TokenProvider},
     runtime::with_runtime,
 };
@@ -133,9 +133,9 @@ impl Messenger {
         user: String,
         before: Option<i64>,
         count: u32,
-    ) -> Result<Page, MessengerError> {
+    ) -> Result<HistoryPage, MessengerError> {
         let user = parse_user(&user)?;
-        with_runtime(self.native()?.page(user, before, count as usize)).await.map(Page::from)
+        with_runtime(self.native()?.page(user, before, count as usize)).await.map(HistoryPage::from)
     }
 
     /// All conversations, the one with the newest message first.

@@ -5,7 +5,7 @@ use switchboard_device::{DeviceOptions, GatewayAddress, Trust};
 use switchboard_messenger::DatabaseKey;
 
 use crate::{
-    error::{MessengerError, TokenError},
+    error::{MessengerError, TokenCallbackError},
     ids::parse_user,
 };
 
@@ -39,7 +39,7 @@ pub struct MessengerOptions {
 #[async_trait::async_trait]
 pub trait TokenProvider: Send + Sync {
     /// Returns a login token. Called for each connection, and before the token expires.
-    async fn token(&self) -> Result<String, TokenError>;
+    async fn token(&self) -> Result<String, TokenCallbackError>;
 }
 
 /// Creates a random key for a new database. Keep it where the platform keeps secrets.

@@ -21,8 +21,8 @@ pub struct LocalStream<Request, Response> {
     pub responses: mpsc::Sender<Result<Response, Status>>,
 }
 
-/// Connects the servers that share a clone of this value. A server listens under the address that it
-/// advertises to other processes, so callers find it in the same way as any other server.
+/// Connects the servers that share a clone of this value. A server listens under the address that
+/// it advertises to other processes, so callers find it in the same way as any other server.
 #[derive(Clone, Debug, Default)]
 pub struct LocalNetwork {
     /// For each address, a sender of `LocalStream`s. The lock guards only this map.

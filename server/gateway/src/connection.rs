@@ -1,7 +1,8 @@
 //! The state of a device's connection: everything about it except the I/O, which is in
 //! `connection_task`.
 //!
-//! - [`Conversation`] is the protocol with the device, as a pure state machine. It consists of the
+//! - [`DeviceConversation`] is the protocol with the device, as a pure state machine. It consists
+//!   of the
 //!   delivery of messages, the queues for acknowledgements and receipts, and the queue of sends.
 //! - [`ConnectionState`] compacts the conversation of an idle connection.
 //! - [`ConnectionTable`] has a [`ConnectionHandle`] for each connection. Other tasks use the handle
@@ -25,7 +26,9 @@ mod write_stall;
 pub(crate) use self::{
     chat_reply::ChatReply,
     close_reason::CloseReason,
-    conversation::{Conversation, ConversationAction, ConversationContext, ConversationInput},
+    conversation::{
+        ConversationAction, ConversationContext, ConversationInput, DeviceConversation,
+    },
     event::ConnectionEvent,
     handle::{ConnectionHandle, PushOutcome},
     mailbox::{ClaimedSession, FetchedPage, PageRequest},

@@ -26,8 +26,8 @@ use self::traces::ConnectionTraces;
 use crate::{
     clock::{now, unix_ms},
     connection::{
-        ChatReply, CloseReason, ConnectionHandle, ConnectionState, Conversation,
-        ConversationAction, ConversationContext, ConversationInput, ReceiptBatch,
+        ChatReply, CloseReason, ConnectionHandle, ConnectionState, ConversationAction,
+        ConversationContext, ConversationInput, DeviceConversation, ReceiptBatch,
         WriteStallDetector,
     },
     gateway::{Gateway, RegisteredConnection},
@@ -59,7 +59,7 @@ struct ConnectionTask<S> {
 pub(crate) fn spawn<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
     socket: DeviceSocket<S>,
     registration: RegisteredConnection,
-    conversation: Box<Conversation>,
+    conversation: Box<DeviceConversation>,
     guard: impl Send + 'static,
 ) {
     let gateway = registration.gateway.clone();

@@ -17,8 +17,8 @@ use switchboard_api::{
 };
 
 use crate::connection::{
-    ChatReply, ClaimedSession, ConnectionState, Conversation, ConversationAction,
-    ConversationContext, ConversationInput, FetchedPage, PageRequest, ReceiptBatch, ReceiptPurpose,
+    ChatReply, ClaimedSession, ConnectionState, ConversationAction, ConversationContext,
+    ConversationInput, DeviceConversation, FetchedPage, PageRequest, ReceiptBatch, ReceiptPurpose,
     ReplyOutcome,
 };
 
@@ -90,7 +90,7 @@ impl ConversationFuzzer {
         let new_conversation = |tail| {
             let window = u32::try_from(window).unwrap_or(1);
             let session = ClaimedSession { epoch: 1, tail };
-            let conversation = Conversation::new(device.clone(), session, window, 7);
+            let conversation = DeviceConversation::new(device.clone(), session, window, 7);
             ConnectionState::Active(Box::new(conversation))
         };
         let mut fuzzer = Self {

@@ -85,8 +85,8 @@ impl ChatStreams {
         self.streams.read().iter().filter(|stream| stream.is_live()).count()
     }
 
-    /// Picks a live stream for a connection, and prefers the chat in this process. Returns `None` if no
-    /// stream is live.
+    /// Picks a live stream for a connection, and prefers the chat in this process. Returns `None`
+    /// if no stream is live.
     pub(crate) fn pick(&self, connection_id: u64) -> Option<Arc<ChatStream>> {
         let streams = self.streams.read();
         let live: Vec<&Arc<ChatStream>> =

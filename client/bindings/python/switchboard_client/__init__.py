@@ -3,10 +3,10 @@
 from ._generated import (
     Conversation,
     Event,
+    HistoryPage,
     Message,
     MessageState,
     MessengerError,
-    Page,
     create_database_key,
 )
 from ._messenger import Messenger
@@ -14,10 +14,10 @@ from ._messenger import Messenger
 __all__ = [
     "Conversation",
     "Event",
+    "HistoryPage",
     "Message",
     "MessageState",
     "Messenger",
     "MessengerError",
-    "Page",
     "create_database_key",
 ]

@@ -36,7 +36,7 @@ class FunctionTokenProvider(_generated.TokenProvider):
             call = asyncio.run_coroutine_threadsafe(self._call_function(), self._loop)
             return await asyncio.wrap_future(call)
         except Exception as error:
-            raise _generated.TokenError.Unavailable(repr(error)) from error
+            raise _generated.TokenCallbackError.Unavailable(repr(error)) from error
 
     async def _call_function(self) -> str:
         token = self._function()

@@ -144,7 +144,8 @@ impl TestDevice {
         };
     }
 
-    /// Writes a message in another process, which has opened the same database and is not connected.
+    /// Writes a message in another process, which has opened the same database and is not
+    /// connected.
     pub(crate) fn write_in_other_process(&mut self, to: &str, text: &str, now_ms: u64) {
         let (records, unfinished) = self.stored();
         let mut other = MessengerState::restore(records, unfinished).unwrap();

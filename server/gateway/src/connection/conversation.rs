@@ -3,7 +3,7 @@
 //! same without I/O.
 //!
 //! ```text
-//!            ┌──────────────────── Conversation ───────────────────┐
+//!            ┌───────────────── DeviceConversation ────────────────┐
 //!   input ─▶ │ Delivery ─ acknowledged ─▶ AckQueue ─▶ ReceiptQueue │ ─▶ actions
 //!            │ SendQueue                                           │
 //!            └─────────────────────────────────────────────────────┘
@@ -94,7 +94,7 @@ pub(crate) struct IdleConversation {
 
 /// See the module documentation.
 #[derive(Debug)]
-pub(crate) struct Conversation {
+pub(crate) struct DeviceConversation {
     delivery: Delivery,
     acks: AckQueue,
     receipts: ReceiptQueue,
@@ -108,7 +108,7 @@ pub(crate) struct Conversation {
     is_closed: bool,
 }
 
-impl Conversation {
+impl DeviceConversation {
     pub(crate) fn new(device: DeviceRef, session: ClaimedSession, window: u32, seed: u64) -> Self {
         Self {
             delivery: Delivery::new(session, window, seed),
@@ -210,7 +210,7 @@ impl Conversation {
     }
 
     /// Appends the actions that are due to `actions`. Must be called after handling inputs, and at
-    /// [`Conversation::wake_at`].
+    /// [`DeviceConversation::wake_at`].
     pub(crate) fn poll(
         &mut self,
         context: ConversationContext,
@@ -247,7 +247,7 @@ impl Conversation {
         }
     }
 
-    /// The time at which [`Conversation::poll`] has to be called even without an input.
+    /// The time at which [`DeviceConversation::poll`] has to be called even without an input.
     pub(crate) fn wake_at(&self) -> Option<Instant> {
         let acknowledging = [self.receipts.wake_at(), self.acks.wake_at(), self.fenced_close_at];
         let serving = [self.delivery.wake_at(), self.sends.wake_at()];

@@ -5,20 +5,23 @@
 
 use switchboard_api::v1::DeviceRef;
 
-use super::conversation::{Conversation, IdleConversation};
+use super::conversation::{DeviceConversation, IdleConversation};
 
 /// See the module documentation.
 #[derive(Debug)]
 pub(crate) enum ConnectionState {
-    Active(Box<Conversation>),
+    Active(Box<DeviceConversation>),
     Idle(IdleConversation),
 }
 
 impl ConnectionState {
     /// Returns the conversation, and restores it first if it is compacted.
-    pub(crate) fn activate(&mut self, device: impl FnOnce() -> DeviceRef) -> &mut Conversation {
+    pub(crate) fn activate(
+        &mut self,
+        device: impl FnOnce() -> DeviceRef,
+    ) -> &mut DeviceConversation {
         if let Self::Idle(idle) = *self {
-            let resumed = Conversation::resume(idle, device(), rand::random());
+            let resumed = DeviceConversation::resume(idle, device(), rand::random());
             *self = Self::Active(Box::new(resumed));
         }
         match self {
@@ -28,7 +31,7 @@ impl ConnectionState {
     }
 
     /// Returns the conversation unless it is compacted.
-    pub(crate) fn active(&mut self) -> Option<&mut Conversation> {
+    pub(crate) fn active(&mut self) -> Option<&mut DeviceConversation> {
         match self {
             Self::Active(conversation) => Some(conversation),
             Self::Idle(_) => None,
@@ -70,7 +73,7 @@ mod tests {
 
     fn new_state() -> ConnectionState {
         let session = ClaimedSession { epoch: 5, tail: 0 };
-        ConnectionState::Active(Box::new(Conversation::new(device(), session, 8, 1)))
+        ConnectionState::Active(Box::new(DeviceConversation::new(device(), session, 8, 1)))
     }
 
     fn is_idle(state: &ConnectionState) -> bool {

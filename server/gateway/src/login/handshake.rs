@@ -22,7 +22,7 @@ use tokio::{
 use super::service::LoginService;
 use crate::{
     clock::unix_ms,
-    connection::{ClaimedSession, CloseReason, ConnectionTable, Conversation},
+    connection::{ClaimedSession, CloseReason, ConnectionTable, DeviceConversation},
     connection_task::socket_failure_reason,
     gateway::{Gateway, RegisteredConnection},
     limits::{CLAIM_RETRY_AFTER, LEGACY_PUSH_TOKEN_BYTES_MAX},
@@ -38,7 +38,7 @@ pub(super) async fn log_in<S: AsyncRead + AsyncWrite + Unpin + Send>(
     login: &LoginService,
     socket: &mut DeviceSocket<S>,
     hello_deadline: Instant,
-) -> Result<(RegisteredConnection, Box<Conversation>), CloseReason> {
+) -> Result<(RegisteredConnection, Box<DeviceConversation>), CloseReason> {
     let hello = read_hello(login, socket, hello_deadline).await?;
     validate::hello(&hello).map_err(|fault| {
         if hello.token.len() > TOKEN_BYTES_MAX {
@@ -95,7 +95,7 @@ async fn claim_session<S: AsyncRead + AsyncWrite + Unpin + Send>(
     hello: Hello,
     token: TokenGrant,
     socket: &mut DeviceSocket<S>,
-) -> Result<(RegisteredConnection, Box<Conversation>), CloseReason> {
+) -> Result<(RegisteredConnection, Box<DeviceConversation>), CloseReason> {
     let gateway = &login.gateway;
     let lease = current_lease(gateway)?;
     login.check_rate(lease.reconnect_budget_per_s).map_err(|retry_after| {
@@ -163,7 +163,7 @@ async fn claim_session<S: AsyncRead + AsyncWrite + Unpin + Send>(
         requested => validate::window(requested),
     };
     let session = ClaimedSession { epoch, tail: result.tail };
-    let conversation = Box::new(Conversation::new(device, session, window, rand::random()));
+    let conversation = Box::new(DeviceConversation::new(device, session, window, rand::random()));
     Ok((connection, conversation))
 }
 

@@ -23,7 +23,7 @@ use super::{
     store::{ModelStore, device_ref, session_info},
 };
 use crate::{
-    connection::{ConnectionEvent, ConnectionHandle, ConnectionTable, Conversation},
+    connection::{ConnectionEvent, ConnectionHandle, ConnectionTable, DeviceConversation},
     metrics::GatewayMetrics,
 };
 
@@ -69,7 +69,7 @@ struct ModelConnection {
     incarnation: u64,
     handle: Arc<ConnectionHandle>,
     /// `None` until the claim is answered.
-    conversation: Option<Conversation>,
+    conversation: Option<DeviceConversation>,
     is_open: bool,
     /// The last seq that the device received on this connection.
     last_seq: u64,

@@ -17,11 +17,11 @@ use super::{
         delivery::DeliveryAction,
         receipt_queue::{ReceiptBatch, ReceiptPurpose},
     },
-    Conversation, ConversationAction, ConversationContext, close_invalid, reply_action,
+    ConversationAction, ConversationContext, DeviceConversation, close_invalid, reply_action,
 };
 use crate::limits::READ_BATCHES_PENDING_MAX;
 
-impl Conversation {
+impl DeviceConversation {
     pub(super) fn handle_frame(
         &mut self,
         frame: client_frame::Frame,

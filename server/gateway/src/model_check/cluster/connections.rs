@@ -57,7 +57,8 @@ impl ClusterModel<'_> {
     }
 
     fn context(&self) -> ConversationContext {
-        // A delay would add no states, because the model already delays or loses each ack in flight.
+        // A delay would add no states, because the model already delays or loses each ack in
+        // flight.
         ConversationContext {
             now: self.now,
             unix_ms: 1,

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     connection::{
-        ChatReply, ClaimedSession, Conversation, ConversationInput, FetchedPage, PageRequest,
+        ChatReply, ClaimedSession, ConversationInput, DeviceConversation, FetchedPage, PageRequest,
         ReceiptBatch,
     },
     sessions::delivery_service,
@@ -105,7 +105,8 @@ impl ClusterModel<'_> {
             connection.handle.take_events();
         }
         let session = ClaimedSession { epoch: claimed.epoch, tail: claimed.tail };
-        let conversation = Conversation::new(device_ref(&self.bob), session, WINDOW, claimed.epoch);
+        let conversation =
+            DeviceConversation::new(device_ref(&self.bob), session, WINDOW, claimed.epoch);
         connection.conversation = Some(conversation);
         self.process_events(index);
     }

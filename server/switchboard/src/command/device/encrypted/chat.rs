@@ -37,8 +37,8 @@ struct EncryptedChat {
     shown: ShownMessages,
     /// The paging cursor for the next `/history`; `None` if there are no earlier messages.
     earlier: Option<i64>,
-    /// Whether nothing can be sent now, because this device is not linked, or because the other user
-    /// has no device that encrypts.
+    /// Whether nothing can be sent now, because this device is not linked, or because the other
+    /// user has no device that encrypts.
     is_blocked: bool,
     /// The time at which the store last accepted or refused a message, or when the user quit.
     /// `END_TIMEOUT` counts from here.
