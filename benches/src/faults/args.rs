@@ -32,8 +32,8 @@ pub struct CampaignArgs {
     #[arg(long, value_name = "N", default_value_t = 1)]
     #[arg(value_parser = value_parser!(u64).range(1..=PARALLEL_SEEDS_MAX))]
     pub(super) parallel: u64,
-    /// Messages per second between the devices of each seed
-    #[arg(long, value_name = "N", default_value_t = 20)]
+    /// Messages per second between the devices of each seed; 5 with --short
+    #[arg(long, value_name = "N", default_value_t = 20, default_value_if("short", "true", "5"))]
     #[arg(value_parser = value_parser!(u64).range(1..=RATE_MAX))]
     pub(super) rate: u64,
     /// Inject only these kinds of faults [default: all]

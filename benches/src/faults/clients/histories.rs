@@ -11,7 +11,9 @@ use switchboard_api::v1::register_request::Kind;
 use switchboard_histories::grpc_client::{
     ClaimingGateway, HistoryClient, HistoryRound, ReadMode, USERS,
 };
-use switchboard_histories::{History, Linearizability, check_linearizability};
+use switchboard_histories::{
+    ClientAction, ClientOutcome, History, Linearizability, check_linearizability,
+};
 use switchboard_sdk::{Client, Lease, Load, Registration};
 
 use crate::faults::limits::{HISTORY_CLIENTS, HISTORY_LENGTH, POLL_INTERVAL, RECOVERY_TIMEOUT};
@@ -55,16 +57,18 @@ pub(crate) async fn check_histories(
             reads: ReadMode::Linearizable,
             pause_max: Duration::from_secs_f64(2.0 * HISTORY_CLIENTS as f64 / calls_per_second),
         };
-        match record_history(&round).await {
-            Some(history) if wait_for_lease(&registration).await? == gateway => {
-                journal.count("calls in checked histories", history.operations.len() as u64);
-                journal.count("calls with an unknown outcome", history.unknown_outcomes() as u64);
-                let search =
-                    move || (0..USERS).map(|it| check_linearizability(&history, it)).collect();
-                record_results(tokio::task::spawn_blocking(search).await?, number, journal);
-            }
-            _ => journal.count("histories not checked: lease or nodes were gone", USERS as u64),
+        let Some(mut history) = record_history(&round).await else {
+            journal.count("histories not checked: their nodes were gone", USERS as u64);
+            continue;
+        };
+        if wait_for_lease(&registration).await? != gateway {
+            journal.count("histories checked without sessions: the lease ended", USERS as u64);
+            remove_sessions(&mut history);
         }
+        journal.count("calls in checked histories", history.operations.len() as u64);
+        journal.count("calls with an unknown outcome", history.unknown_outcomes() as u64);
+        let search = move || (0..USERS).map(|it| check_linearizability(&history, it)).collect();
+        record_results(tokio::task::spawn_blocking(search).await?, number, journal);
     }
     Ok(())
 }
@@ -92,6 +96,26 @@ async fn record_history(round: &HistoryRound) -> Option<History> {
     is_read.then(|| std::mem::take(&mut *history.lock()))
 }
 
+/// Keeps only what a history says about mailboxes. The model does not know that the end of a lease
+/// hides sessions, and leases end in just those outages that may lose messages.
+fn remove_sessions(history: &mut History) {
+    history.operations.retain_mut(|operation| {
+        if let Some(ClientOutcome::Enqueued { session, .. }) = &mut operation.outcome {
+            *session = None;
+        }
+        match &mut operation.action {
+            ClientAction::Ack { epoch, .. } => {
+                *epoch = 0;
+                operation.outcome != Some(ClientOutcome::AckFenced)
+            }
+            ClientAction::Enqueue { .. } | ClientAction::Fetch | ClientAction::Stat => true,
+            ClientAction::Claim { .. } | ClientAction::Release { .. } | ClientAction::Locate => {
+                false
+            }
+        }
+    });
+}
+
 fn record_results(results: Vec<Linearizability>, round: u64, journal: &SeedJournal) {
     for (user, result) in results.into_iter().enumerate() {
         match result {
@@ -101,6 +125,37 @@ fn record_results(results: Vec<Linearizability>, round: u64, journal: &SeedJourn
                 journal
                     .check(Guarantee::Linearizable, false, || format!("user-{round}-{user} {why}"));
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn without_sessions_a_hidden_session_is_no_violation_but_a_lost_message_is() {
+        for (messages, is_linearizable) in [(vec![(20, 7)], true), (Vec::new(), false)] {
+            let mut history = History::default();
+            for (action, outcome) in [
+                (
+                    ClientAction::Claim { connection: 1 },
+                    ClientOutcome::Claimed { epoch: 10, backlog: 0, tail: 0 },
+                ),
+                (
+                    ClientAction::Enqueue { message: 7 },
+                    ClientOutcome::Enqueued { seq: 20, prev_seq: 0, session: Some((10, 1)) },
+                ),
+                (ClientAction::Locate, ClientOutcome::Located { session: None }),
+                (ClientAction::Ack { epoch: 10, up_to_seq: 20 }, ClientOutcome::AckFenced),
+                (ClientAction::Fetch, ClientOutcome::Fetched { messages }),
+            ] {
+                let operation = history.invoke(0, action);
+                history.finish(operation, outcome);
+            }
+            remove_sessions(&mut history);
+            let result = check_linearizability(&history, 0);
+            assert_eq!(result == Linearizability::Linearizable, is_linearizable, "{result:?}");
         }
     }
 }
