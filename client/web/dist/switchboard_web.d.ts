@@ -99,8 +99,8 @@ export class DeviceCore {
      */
     hello(token: string, push_token?: string | null): Uint8Array;
     /**
-     * Handles the result of `loadHistory`: the next messages, with the state of each as its last
-     * byte, and the number of all messages.
+     * Handles the result of `loadHistory`: the next messages, and the total number of messages.
+     * The last byte of each message is its state.
      */
     historyLoaded(device: number, messages: Uint8Array[], total: number): void;
     /**
@@ -145,7 +145,7 @@ export class DeviceCore {
      */
     receiveFrame(frame: Uint8Array | number[], now_ms: number): LoginAnswer | undefined;
     /**
-     * Replaces the state by that of the database, after a transaction has failed.
+     * Reloads the state from the database after a failed transaction.
      */
     reload(stored: StoredDevice): void;
     /**
@@ -179,7 +179,7 @@ export class DeviceCore {
      */
     sentLoaded(request_id: Uint8Array | number[], content: Uint8Array | number[] | null | undefined, state: number): void;
     /**
-     * Tells a user whether this one is typing. Call it within a transaction.
+     * Tells a user whether this device's user is typing. Call it within a transaction.
      */
     setTyping(to: string, is_typing: boolean): void;
     /**

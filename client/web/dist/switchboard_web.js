@@ -134,8 +134,8 @@ export class DeviceCore {
         return v3;
     }
     /**
-     * Handles the result of `loadHistory`: the next messages, with the state of each as its last
-     * byte, and the number of all messages.
+     * Handles the result of `loadHistory`: the next messages, and the total number of messages.
+     * The last byte of each message is its state.
      * @param {number} device
      * @param {Uint8Array[]} messages
      * @param {number} total
@@ -286,7 +286,7 @@ export class DeviceCore {
         return takeFromExternrefTable0(ret[0]);
     }
     /**
-     * Replaces the state by that of the database, after a transaction has failed.
+     * Reloads the state from the database after a failed transaction.
      * @param {StoredDevice} stored
      */
     reload(stored) {
@@ -402,7 +402,7 @@ export class DeviceCore {
         wasm.devicecore_sentLoaded(this.__wbg_ptr, ptr0, len0, ptr1, len1, val3);
     }
     /**
-     * Tells a user whether this one is typing. Call it within a transaction.
+     * Tells a user whether this device's user is typing. Call it within a transaction.
      * @param {string} to
      * @param {boolean} is_typing
      */
