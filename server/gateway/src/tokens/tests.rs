@@ -359,7 +359,7 @@ async fn a_back_end_may_sign_with_or_without_the_byte_order_mark_of_the_secret()
     let dir = tempfile::tempdir().unwrap();
     let saved = format!("\u{feff}{SECRET}");
     let auth_secret_file = Some(write_file(&dir, "secret", &saved));
-    let checker = checker(&GatewayConfig { auth_secret_file, ..GatewayConfig::default() });
+    let checker = new_checker(&GatewayConfig { auth_secret_file, ..GatewayConfig::default() });
     let claims = json!({ "sub": "alice", "exp": now_s() + 3_600 });
     for secret in [SECRET, &saved] {
         let token = encode(&Header::default(), &claims, &EncodingKey::from_secret(secret.as_ref()));

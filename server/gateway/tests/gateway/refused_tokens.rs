@@ -6,7 +6,7 @@ use switchboard_process::metrics;
 
 use crate::support::{
     TestCluster,
-    login_tokens::{now_s, secret_file, sign},
+    login_tokens::{now_s, sign, write_secret_file},
     raw_device::{RawDevice, hello},
 };
 
@@ -21,7 +21,7 @@ fn count_refusals(reason: &str) -> u64 {
 async fn each_refused_token_is_explained_to_the_device_and_counted() {
     let dir = tempfile::tempdir().unwrap();
     let cluster = TestCluster::start_with(|config| {
-        config.auth_secret_file = Some(secret_file(dir.path()));
+        config.auth_secret_file = Some(write_secret_file(dir.path()));
         config.auth_issuer = Some("app".to_owned());
         config.auth_audience = Some("chat".to_owned());
     })

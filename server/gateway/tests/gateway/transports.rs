@@ -266,7 +266,8 @@ async fn old_tls_oversized_handshakes_and_endless_headers_are_refused_without_a_
     })
     .await;
     let exchange = async |listener, request: Vec<u8>| {
-        let mut stream = TcpStream::connect(cluster.gateway.socket(listener)).await.unwrap();
+        let mut stream =
+            TcpStream::connect(cluster.gateway.listener_address(listener)).await.unwrap();
         let mut answer = Vec::new();
         // Writing and reading fail if the gateway closes the connection before it has read all.
         let _ = stream.write_all(&request).await;

@@ -108,7 +108,7 @@ impl RunningServer for switchboard_store::StoreServer {
     }
 
     async fn wait(&mut self) -> String {
-        self.wait().await.to_string()
+        self.wait().await.reason
     }
 
     async fn shutdown(self) {
