@@ -27,12 +27,12 @@ pub(crate) enum KeyCommand {
   switchboard key create anna --scope cluster:read,users:read,cluster:operate
 
 Scopes:
-  messages:send   send messages, as the system or for any user
-  users:read      see devices, connections and waiting messages of users
-  users:revoke    end sessions and refuse older login tokens
-  users:erase     erase all stored data of users
-  cluster:read    see nodes, shards, gateways and chats
-  cluster:operate drain nodes, move shards and transfer leadership, as the console does")]
+  messages:send     send messages, as the system or for any user
+  users:read        see devices, connections and waiting messages of users
+  users:revoke      end sessions and refuse older login tokens
+  users:erase       erase all stored data of users
+  cluster:read      see nodes, shards, gateways and chats
+  cluster:operate   drain nodes, move shards and transfer leadership")]
 pub(crate) struct KeyCreateArgs {
     /// Name of the key in lists
     name: String,
