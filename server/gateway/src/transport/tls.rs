@@ -231,7 +231,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> TlsStream<S> {
 
 /// Appends the alert that tells the device about an error.
 fn append_alert(tls: &mut UnbufferedServerConnection, outgoing: &mut BytesMut) {
-    while let Ok(ConnectionState::EncodeTlsData(mut data)) = tls.process_tls_records(&mut []).state
+    // Without queued output, rustls would go on to parse its input. It would panic, because it
+    // keeps positions in the bytes of an incomplete handshake, which are not passed here.
+    while tls.wants_write()
+        && let Ok(ConnectionState::EncodeTlsData(mut data)) = tls.process_tls_records(&mut []).state
     {
         let _ = append_output(outgoing, |out| match data.encode(out) {
             Err(EncodeError::InsufficientSize(short)) => Err(Some(short.required_size)),
@@ -330,5 +333,32 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for TlsStream<S> {
         }
         ready!(this.poll_outgoing(cx))?;
         Pin::new(&mut this.stream).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::{crypto::aws_lc_rs::default_provider, server::ResolvesServerCertUsingSni};
+    use tokio::io::{AsyncWriteExt as _, duplex};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_error_in_the_middle_of_a_handshake_message_is_returned() {
+        let config = ServerConfig::builder_with_provider(default_provider().into())
+            .with_safe_default_protocol_versions()
+            .unwrap()
+            .with_no_client_auth()
+            .with_cert_resolver(Arc::new(ResolvesServerCertUsingSni::new()));
+        let config = Arc::new(config);
+        let oversized_hello = &[0x16, 3, 1, 0, 4, 1, 0xff, 0xff, 0xff][..];
+        let begun_hello_and_garbage = &[0x16, 3, 1, 0, 4, 1, 0, 0, 9, 0xff, 0xff, 0xff, 0xff, 0xff];
+        for bytes in [oversized_hello, begun_hello_and_garbage] {
+            let (mut device, stream) = duplex(1_024);
+            device.write_all(bytes).await.unwrap();
+            device.shutdown().await.unwrap();
+            let error = TlsStream::accept(stream, config.clone()).await.err().unwrap();
+            assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{bytes:?}");
+        }
     }
 }
