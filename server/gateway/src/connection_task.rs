@@ -3,12 +3,12 @@
 
 mod key_requests;
 mod signals;
-mod timer;
 mod token_renewal;
 mod traces;
 
 use std::{
     convert::Infallible,
+    pin::Pin,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -18,10 +18,9 @@ use switchboard_api::device::v1::{
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    time::{sleep_until, timeout},
+    time::{Sleep, sleep_until, timeout},
 };
 
-use self::timer::ConnectionTimer;
 use self::traces::ConnectionTraces;
 use crate::{
     clock::{now, unix_ms},
@@ -105,6 +104,14 @@ pub(crate) fn socket_failure_reason(gateway: &Gateway, error: &SocketError) -> C
     CloseReason::error(code, error.to_string(), Duration::ZERO)
 }
 
+/// Waits for the timer. If there is none, waits forever.
+async fn wait_for(timer: Option<Pin<Box<Sleep>>>) {
+    match timer {
+        Some(timer) => timer.await,
+        None => std::future::pending().await,
+    }
+}
+
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
     fn gateway(&self) -> &Arc<Gateway> {
         &self.registration.gateway
@@ -138,17 +145,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
     }
 
     async fn serve(&mut self) -> Result<Infallible, CloseReason> {
-        let mut timer = ConnectionTimer::default();
         loop {
             self.process_events()?;
             let stall_at = self.write_stall_at()?;
             let wake_at = self.state.active().and_then(|conversation| conversation.wake_at());
-            timer.ring_by(wake_at.into_iter().chain(stall_at).min());
+            let wake_at = wake_at.into_iter().chain(stall_at).min();
+            // The timer is boxed, so that an idle connection needs no memory for it.
+            let timer = wake_at.map(|at| Box::pin(sleep_until(at.into())));
             let can_read = self.socket.queued_bytes() < WRITE_QUEUE_BYTES_MAX;
             let event = tokio::select! {
                 event = self.socket.drive(can_read) => event,
                 () = self.registration.handle.changed() => continue,
-                () = timer.rung() => continue,
+                () = wait_for(timer) => continue,
             };
             match event {
                 Ok(SocketEvent::Received(frame)) => self.handle_frames(frame.frame)?,

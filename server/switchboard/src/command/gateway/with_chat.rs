@@ -22,7 +22,7 @@ use crate::output::CommandError;
 #[derive(Debug, Args)]
 #[command(next_help_heading = "A chat in this process")]
 pub(super) struct EmbeddedChatArgs {
-    /// Also run a chat, which costs less CPU than a separate process. It shares the store, name and
+    /// Also run a chat, so that no separate process is needed. It shares the store, name and
     /// certificate of the gateway; the certificate needs the roles gateway and chat
     #[arg(long)]
     with_chat: bool,
