@@ -164,6 +164,14 @@ pub(crate) fn is_unset(flag: &bool) -> bool {
     !flag
 }
 
+/// Finds the address of a listener by its name, such as `store-grpc`.
+pub(super) fn address_of(
+    listeners: &[(&'static str, SocketAddr)],
+    listener: &str,
+) -> Option<SocketAddr> {
+    listeners.iter().find(|(name, _)| *name == listener).map(|(_, address)| *address)
+}
+
 /// Prints the addresses of a server.
 pub(crate) fn announce_addresses(server: &impl RunningServer) {
     for (name, address) in server.addresses() {
