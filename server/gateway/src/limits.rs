@@ -123,8 +123,12 @@ pub(crate) const EARLY_ACK_SEQS_MAX: usize = wire::ACK_SEQS_MAX;
 /// Maximum number of acknowledged messages, per connection, that the store has not removed yet. At
 /// the limit, delivery pauses.
 pub(crate) const MAILBOX_ACKS_PENDING_MAX: usize = 2_048;
-/// Acknowledged messages wait to be removed together only until there are this many.
-pub(crate) const ACK_BATCH_MESSAGES: usize = 128;
+/// Acknowledged messages wait to be removed together only until there are this many. They still
+/// count towards the limit of the mailbox, which an operator may set as low as 10.
+pub(crate) const ACK_BATCH_MESSAGES: usize = 5;
+/// An acknowledged message with a larger body does not wait, because an operator may limit a
+/// mailbox to 64 KiB.
+pub(crate) const ACK_WAITING_BODY_BYTES_MAX: usize = 1_024;
 /// Default and maximum of `ack_delay_ms`.
 pub(crate) const ACK_DELAY_MS_MAX: u64 = 250;
 /// The first pause before an unacknowledged message is sent again. Jitter shortens it by up to

@@ -9,6 +9,7 @@
 //!
 //! Each ack is a replicated write, so ready messages wait for a short time and then share one ack.
 //! If the session ends without its last ack, the device gets these messages again and ignores them.
+//! Only a few small messages wait, so that they do not fill the mailbox of a device that keeps up.
 //!
 //! Invariants:
 //! - A message is acknowledged at the store only after its *delivered* receipt is durable or
@@ -29,7 +30,10 @@ use switchboard_api::{
 
 use super::mailbox::DeliveredMessage;
 use crate::{
-    limits::{ACK_BATCH_MESSAGES, MAILBOX_ACKS_PENDING_MAX, RETRY_MAX, RETRY_MIN},
+    limits::{
+        ACK_BATCH_MESSAGES, ACK_WAITING_BODY_BYTES_MAX, MAILBOX_ACKS_PENDING_MAX, RETRY_MAX,
+        RETRY_MIN,
+    },
     seeded_backoff::SeededBackoff,
 };
 
@@ -54,6 +58,8 @@ pub(crate) struct AckQueue {
     last_ack_id: u64,
     /// The time at which the messages in `ready` stop waiting for others.
     due_at: Option<Instant>,
+    /// Whether a large message was added since the queue was last empty.
+    has_large_message: bool,
     retry_at: Option<Instant>,
     retry_backoff: SeededBackoff,
 }
@@ -68,6 +74,7 @@ impl AckQueue {
             in_flight: None,
             last_ack_id: 0,
             due_at: None,
+            has_large_message: false,
             retry_at: None,
             retry_backoff: SeededBackoff::new(RETRY_MIN, RETRY_MAX, seed),
         }
@@ -105,7 +112,9 @@ impl AckQueue {
     /// the messages are removed.
     pub(crate) fn push(&mut self, messages: Vec<DeliveredMessage>) -> Vec<DueReceipts> {
         let mut receipts: Vec<DueReceipts> = Vec::new();
+        self.has_large_message &= !self.is_empty();
         for message in messages {
+            self.has_large_message |= message.body_len > ACK_WAITING_BODY_BYTES_MAX;
             if message.kind == Kind::Receipt || message.is_own_copy(&self.device.user) {
                 self.ready.insert(message.seq);
                 continue;
@@ -139,7 +148,7 @@ impl AckQueue {
 
     /// Returns the next ack request and its id, if one is due. `lowest_unacked` is the lowest seq
     /// that was written to the device and not acknowledged by it. Ready messages wait for
-    /// `delay`, unless they fill a batch.
+    /// `delay`, unless they are many or large.
     pub(crate) fn next_ack(
         &mut self,
         lowest_unacked: Option<u64>,
@@ -154,7 +163,8 @@ impl AckQueue {
         }
         let due_at = self.due_at.map_or(now + delay, |at| at.min(now + delay));
         let is_retry = self.retry_at.take().is_some();
-        if !is_retry && now < due_at && self.ready.len() < ACK_BATCH_MESSAGES {
+        let may_wait = self.ready.len() < ACK_BATCH_MESSAGES && !self.has_large_message;
+        if !is_retry && may_wait && now < due_at {
             self.due_at = Some(due_at);
             return None;
         }
@@ -211,7 +221,13 @@ mod tests {
 
     fn message(seq: u64, kind: Kind, from: &'static str) -> DeliveredMessage {
         let from = DeviceRef { user: from.into(), device: 1 };
-        DeliveredMessage { seq, kind, from, message_id: [u8::try_from(seq).unwrap(); 16] }
+        DeliveredMessage {
+            seq,
+            kind,
+            from,
+            message_id: [u8::try_from(seq).unwrap(); 16],
+            body_len: 1,
+        }
     }
 
     /// The id, `up_to_seq` and `seqs` of the next ack.
@@ -253,9 +269,9 @@ mod tests {
     #[test]
     fn an_own_copy_needs_no_receipt() {
         let mut queue = bobs_queue();
-        let copy = |from: &'static str| {
-            let from = DeviceRef { user: from.into(), device: 2 };
-            DeliveredMessage { seq: 10, kind: Kind::Content, from, message_id: [0xf0; 16] }
+        let copy = |from: &'static str| DeliveredMessage {
+            message_id: [0xf0; 16],
+            ..message(10, Kind::Content, from)
         };
         assert_eq!(queue.push(vec![copy("bob")]), []);
         assert_eq!(queue.push(vec![copy("alice")]).len(), 1, "only the id looks like a copy");
@@ -282,11 +298,23 @@ mod tests {
     }
 
     #[test]
-    fn a_full_batch_does_not_wait() {
+    fn messages_that_fill_half_of_the_smallest_mailbox_do_not_wait() {
         let mut queue = bobs_queue();
-        let seqs = 1..=ACK_BATCH_MESSAGES as u64;
-        queue.push(seqs.map(|seq| message(seq, Kind::Receipt, "alice")).collect());
+        queue.push((1..=5).map(|seq| message(seq, Kind::Receipt, "alice")).collect());
         assert!(queue.next_ack(None, DELAY, Instant::now()).is_some());
+    }
+
+    #[test]
+    fn a_large_message_does_not_wait_and_later_small_ones_do() {
+        let now = Instant::now();
+        let mut queue = bobs_queue();
+        let large = DeliveredMessage { body_len: 40_000, ..message(10, Kind::Content, "alice") };
+        queue.push(vec![large]);
+        queue.complete_receipts(&[10]);
+        let (id, _) = queue.next_ack(None, DELAY, now).unwrap();
+        assert!(!queue.handle_status(id, ItemStatus::Ok, now));
+        queue.push(vec![message(20, Kind::Receipt, "alice")]);
+        assert_eq!(queue.next_ack(None, DELAY, now), None);
     }
 
     #[test]

@@ -42,6 +42,7 @@ pub(crate) struct DeliveredMessage {
     pub(crate) kind: Kind,
     pub(crate) from: DeviceRef,
     pub(crate) message_id: [u8; 16],
+    pub(crate) body_len: usize,
 }
 
 impl DeliveredMessage {
@@ -57,6 +58,7 @@ impl DeliveredMessage {
             kind: message.kind(),
             from: from.unwrap_or_default(),
             message_id: message.message_id.as_ref().try_into().unwrap_or_default(),
+            body_len: message.body.len(),
         }
     }
 
