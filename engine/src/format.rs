@@ -12,7 +12,7 @@
 //! | 1 | |
 //! | 2 | long push tokens, `ForgetPushToken`, full limits for receipts, removal of ended gateways |
 //! | | `Revoke`, `Erase`, `ClaimWithToken`, API keys |
-//! | 3 | public keys of devices, `EnqueueForDevices` |
+//! | 3 | public keys of devices, `EnqueueForDevices`, compressed body files |
 
 /// The oldest format that this build reads.
 pub const FORMAT_OLDEST: u32 = 1;
@@ -30,6 +30,8 @@ pub const FORMAT_REVOCATIONS: u32 = 2;
 /// The first format with [`PublishKeys`](crate::PublishKeys), [`ClaimKey`](crate::ClaimKey),
 /// [`SetDeviceList`](crate::SetDeviceList) and [`EnqueueForDevices`](crate::EnqueueForDevices).
 pub const FORMAT_DEVICE_KEYS: u32 = 3;
+/// The first format in which body files are compressed.
+pub(crate) const FORMAT_COMPRESSED_BODIES: u32 = 3;
 /// The first format with `AddApiKey` and `RemoveApiKey`.
 pub const FORMAT_API_KEYS: u32 = 2;
 /// The first format in which the meta group may remove ended gateways.
@@ -40,6 +42,7 @@ const _: () = assert!(FORMAT_FULL_RECEIPT_LIMITS <= FORMAT_NEWEST);
 const _: () = assert!(FORMAT_REVOCATIONS <= FORMAT_NEWEST);
 const _: () = assert!(FORMAT_REMOVED_GATEWAYS <= FORMAT_NEWEST);
 const _: () = assert!(FORMAT_API_KEYS <= FORMAT_NEWEST);
+const _: () = assert!(FORMAT_COMPRESSED_BODIES <= FORMAT_NEWEST);
 const _: () = assert!(FORMAT_DEVICE_KEYS <= FORMAT_NEWEST);
 
 /// The range of formats that a node can read.

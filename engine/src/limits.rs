@@ -151,7 +151,12 @@ pub const SECTION_BYTES_MAX: usize = 2 * 1024 * 1024 * 1024;
 pub const SECTION_SPLIT_BYTES: usize = 64 * 1024 * 1024;
 /// Target size of a users section in a checkpoint or export.
 pub const USERS_SECTION_BYTES: usize = 1024 * 1024;
-/// A body file of this size or more receives no further records.
+/// A block of a body file with this many bytes receives no further records. Larger blocks compress
+/// better, but reading one message decompresses its whole block.
+pub(crate) const BODY_BLOCK_BYTES: usize = 16 * 1024;
+/// After a block that does not compress, this many blocks are stored without an attempt.
+pub(crate) const BODY_BLOCKS_UNTRIED: u32 = 15;
+/// A body file of this size or more, without compression, receives no further records.
 pub const BODY_FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;
 /// Maximum number of threads that load a checkpoint.
 pub const LOAD_THREADS_MAX: usize = 8;

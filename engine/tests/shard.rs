@@ -7,6 +7,8 @@ mod bad_input;
 mod checkpoints;
 #[path = "shard/command_kinds.rs"]
 mod command_kinds;
+#[path = "shard/compression.rs"]
+mod compression;
 #[path = "shard/deepest_mailboxes.rs"]
 mod deepest_mailboxes;
 #[path = "shard/determinism.rs"]

@@ -64,6 +64,10 @@ impl FileMap {
         Self { bytes, parts_read: AtomicU64::new(0) }
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// Loads and returns the bytes in `range`. Returns `None` if `range` extends past the end of
     /// the file.
     pub(crate) fn slice(&self, range: Range<usize>) -> io::Result<Option<Bytes>> {

@@ -129,7 +129,7 @@ impl Shard {
     /// are too many of them. The previous checkpoint counted the usage, and usage can only
     /// decrease.
     fn find_body_files_to_rewrite(&self) -> Result<BTreeSet<u32>, CheckpointError> {
-        let sizes = self.body_files.read_file_sizes()?;
+        let sizes = self.body_files.read_plain_sizes()?;
         let small_count = sizes.values().filter(|size| **size < BODY_FILE_SMALL_BYTES).count();
         let should_rewrite = |(file, used_bytes): (u32, u64)| {
             let size = sizes.get(&file).copied().unwrap_or(0);

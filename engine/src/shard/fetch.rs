@@ -8,10 +8,10 @@ use super::{FetchError, Shard};
 use crate::{
     DeviceId, MessageKind,
     command::RecordHead,
-    fs::map::FileMap,
     limits::{FETCH_BYTES_MAX, FETCH_MESSAGES_MAX},
     log::PinnedEntry,
     state::{MessageLocation, QueuedMessage},
+    storage::body_files::MappedBodyFile,
 };
 
 /// A message in a mailbox.
@@ -60,7 +60,7 @@ pub struct PublishedKeys {
 /// The bytes that contain a message record. They stay readable while this value exists.
 pub(super) enum PinnedBody {
     InLog(PinnedEntry),
-    InBodyFile(Arc<FileMap>),
+    InBodyFile(Arc<MappedBodyFile>),
 }
 
 impl Shard {
@@ -141,8 +141,8 @@ impl Shard {
             (PinnedBody::InLog(entry), MessageLocation::InLog { offset, .. }) => {
                 Ok(entry.part(offset as usize, len, crc)?)
             }
-            (PinnedBody::InBodyFile(map), MessageLocation::InBodyFile { file, offset }) => {
-                Ok(self.body_files.read_record(map, file, offset, len, crc)?)
+            (PinnedBody::InBodyFile(file), MessageLocation::InBodyFile { offset, .. }) => {
+                Ok(self.body_files.read_record(file, offset, len, crc)?)
             }
             // Unreachable: the caller has pinned the location of this very message.
             _ => Err(FetchError::Gone { seq: message.seq }),

@@ -3,7 +3,7 @@
 
 mod reader;
 
-use std::{collections::BTreeSet, io::Read, sync::Arc};
+use std::{cell::Cell, collections::BTreeSet, io::Read, sync::Arc};
 
 use bytes::Bytes;
 
@@ -134,12 +134,19 @@ impl Shard {
 
     /// Reads the state of an export and writes its message bodies to body files.
     fn read_state_and_bodies(&self, input: &mut dyn Read) -> Result<ReplicatedState, ImportError> {
-        let mut writer = self.body_files.new_writer();
-        let check_header = |header: &GroupHeader| self.check_not_behind(header.applied);
+        // The header of the export comes before its records, and has the format for the writer.
+        let (format, mut writer) = (Cell::new(0), None);
+        let check_header = |header: &GroupHeader| {
+            format.set(header.format);
+            self.check_not_behind(header.applied)
+        };
         let state = reader::read_state(self.group, input, check_header, |message, record| {
+            let writer = writer.get_or_insert_with(|| self.body_files.new_writer(format.get()));
             writer.append(message.expires_at_ms(), record, message.crc)
         })?;
-        writer.finish().map_err(CheckpointError::from)?;
+        if let Some(writer) = writer {
+            writer.finish().map_err(CheckpointError::from)?;
+        }
         Ok(state)
     }
 

@@ -86,7 +86,7 @@ impl<'a> SnapshotWriter<'a> {
     ) -> Self {
         let written =
             WrittenUsers { body_file_usage: BodyFileUsage::default(), relocations: Vec::new() };
-        let body_writer = shard.body_files.new_writer();
+        let body_writer = shard.body_files.new_writer(snapshot.header.format);
         Self { shard, snapshot, files_to_rewrite, body_writer, written }
     }
 

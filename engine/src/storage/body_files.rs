@@ -10,9 +10,13 @@
 //! file. From then on the file is only read, through a memory map. Each queued message in memory
 //! has the file number, offset and CRC of its record, and every read verifies the CRC.
 //!
+//! From format 3 on, a checkpoint compresses the records where that saves space ([`blocks`]).
+//!
 //! Invariant: every file that the newest durable checkpoint refers to exists and is complete.
 
+mod blocks;
 mod format;
+mod reader;
 mod usage;
 mod writer;
 
@@ -28,10 +32,14 @@ use foldhash::fast::FixedState;
 use parking_lot::Mutex;
 use thiserror::Error;
 
-pub(crate) use format::find_damage;
+pub(crate) use reader::{MappedBodyFile, find_damage};
 pub(crate) use usage::BodyFileUsage;
 pub(crate) use writer::BodyFileWriter;
 
+use self::{
+    format::BodyFileVersion,
+    reader::{BodyReadError, LastBlock},
+};
 use super::directory::list_numbers;
 use crate::{
     GroupId,
@@ -59,7 +67,7 @@ pub enum BodyError {
     Damaged {
         /// The file.
         path: PathBuf,
-        /// Offset of the record.
+        /// Offset of the record. In a compressed file, it is counted as if nothing were compressed.
         offset: u64,
         /// The check that failed.
         reason: &'static str,
@@ -85,10 +93,11 @@ pub(crate) struct BodyFiles {
     group: GroupId,
     /// This lock is held only to look up or insert a memory map, or to assign a file number.
     maps: Mutex<FileMaps>,
+    last_block: LastBlock,
 }
 
 struct FileMaps {
-    by_number: HashMap<u32, Arc<FileMap>, FixedState>,
+    by_number: HashMap<u32, Arc<MappedBodyFile>, FixedState>,
     next_number: u32,
 }
 
@@ -105,7 +114,7 @@ impl BodyFiles {
             list_numbers(&*files, &dir, SUFFIX).map_err(BodyError::io("list", &dir))?;
         let next_number = numbers.last().map_or(1, |last| last.saturating_add(1));
         let maps = Mutex::new(FileMaps { by_number: HashMap::default(), next_number });
-        Ok(Self { files, dir, group, maps })
+        Ok(Self { files, dir, group, maps, last_block: LastBlock::default() })
     }
 
     /// The numbers of all files, ascending.
@@ -118,60 +127,54 @@ impl BodyFiles {
         self.dir.join(format!("{number:010}{SUFFIX}"))
     }
 
-    /// Maps a whole file into memory. The bytes stay readable after the file has been removed.
-    pub(crate) fn map_file(&self, number: u32) -> Result<Arc<FileMap>, BodyError> {
-        if let Some(map) = self.maps.lock().by_number.get(&number) {
-            return Ok(map.clone());
+    /// Maps a whole file into memory.
+    pub(crate) fn map_file(&self, number: u32) -> Result<Arc<MappedBodyFile>, BodyError> {
+        if let Some(mapped) = self.maps.lock().by_number.get(&number) {
+            return Ok(mapped.clone());
         }
         let path = self.path(number);
         let file = self.files.open(&path, OpenMode::Read).map_err(BodyError::io("open", &path))?;
         let map = file.map().map_err(BodyError::io("map", &path))?;
-        let map = Arc::new(FileMap::new(map));
-        let header = map.slice(0..format::HEADER_BYTES).map_err(BodyError::io("read", &path))?;
-        if !header.is_some_and(|header| format::has_header(&header, self.group)) {
-            return Err(BodyError::Damaged { path, offset: 0, reason: format::WRONG_HEADER });
-        }
-        self.maps.lock().by_number.insert(number, map.clone());
-        Ok(map)
+        let mapped = MappedBodyFile::new(number, FileMap::new(map), self.group);
+        let mapped = Arc::new(mapped.map_err(|error| self.locate_error(error, number, 0))?);
+        self.maps.lock().by_number.insert(number, mapped.clone());
+        Ok(mapped)
     }
 
-    /// Reads a record from the memory map of file `number`, and verifies its CRC.
+    /// Reads a record, and verifies its CRC.
     pub(crate) fn read_record(
         &self,
-        map: &FileMap,
-        number: u32,
+        file: &MappedBodyFile,
         offset: u32,
         len: usize,
         crc: u32,
     ) -> Result<Bytes, BodyError> {
-        let damaged = |reason| BodyError::Damaged {
-            path: self.path(number),
-            offset: u64::from(offset),
-            reason,
-        };
-        let start = offset as usize;
-        let record = map.slice(start..start.saturating_add(len));
-        let record = record.map_err(|error| BodyError::io("read", &self.path(number))(error))?;
-        let record = record.ok_or_else(|| damaged("the file is too short"))?;
-        if crc32fast::hash(&record) != crc {
-            return Err(damaged(format::CRC_MISMATCH));
+        let record = file.read_record(offset, len, crc, &self.last_block);
+        record.map_err(|error| self.locate_error(error, file.number, offset))
+    }
+
+    fn locate_error(&self, error: BodyReadError, number: u32, offset: u32) -> BodyError {
+        let (path, offset) = (self.path(number), u64::from(offset));
+        match error {
+            BodyReadError::Io(source) => BodyError::Io { doing: "read", path, source },
+            BodyReadError::Damaged(reason) => BodyError::Damaged { path, offset, reason },
         }
-        Ok(record)
     }
 
-    /// A writer for the new files of one checkpoint or import.
-    pub(crate) fn new_writer(&self) -> BodyFileWriter<'_> {
-        BodyFileWriter::new(self)
+    /// A writer for the new files of one checkpoint or import. `format` is the shard's active
+    /// format, so that an older release can read the files until the format is raised.
+    pub(crate) fn new_writer(&self, format: u8) -> BodyFileWriter<'_> {
+        BodyFileWriter::new(self, BodyFileVersion::of_format(format))
     }
 
-    /// The size of every file, by file number.
-    pub(crate) fn read_file_sizes(&self) -> Result<BTreeMap<u32, u64>, BodyError> {
+    /// The size of every file without compression, by file number.
+    pub(crate) fn read_plain_sizes(&self) -> Result<BTreeMap<u32, u64>, BodyError> {
         let mut sizes = BTreeMap::new();
         for number in self.list_file_numbers()? {
             let path = self.path(number);
             let file = self.files.open(&path, OpenMode::Read);
-            let size = file.and_then(|file| file.size()).map_err(BodyError::io("open", &path))?;
-            sizes.insert(number, size);
+            let size = file.and_then(|file| reader::read_plain_size(&*file, self.group));
+            sizes.insert(number, size.map_err(BodyError::io("open", &path))?);
         }
         Ok(sizes)
     }

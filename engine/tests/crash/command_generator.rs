@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use switchboard_engine::fs::sim::Random;
 use switchboard_engine::{
-    Ack, Claim, Command, DeviceId, Enqueue, MessageKind, Purge, Release, Rules, Shard, Sweep,
-    Unregister,
+    Ack, Claim, Command, DeviceId, Enqueue, MessageKind, Purge, RaiseFormat, Release, Rules, Shard,
+    Sweep, Unregister,
 };
 
 const USERS: u64 = 5;
@@ -62,6 +62,7 @@ impl CommandGenerator {
                 })
             }
             20 if random.one_in(2) => Command::Unregister(Unregister { device }),
+            20 if command_set == CommandSet::Shard => Command::RaiseFormat(RaiseFormat { to: 3 }),
             21 if random.one_in(2) => {
                 Command::Purge(Purge { device, reason: Bytes::from_static(b"crash") })
             }

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use switchboard_engine::{
     ClaimKey, Command, Erase, GatewayKind, InitCluster, META_GROUP, MessageKind, PublishKeys,
     RaiseFormat, RegisterGateway, Revoke, Rules, SetDeviceList, SetNode, Shard, ShardOptions,
+    fs::write_atomic,
 };
 
 use crate::support::{
@@ -19,6 +20,7 @@ const EXPORT_2: &str = include_str!("golden/export-v2.hex");
 const EXPORT_KEYS: &str = include_str!("golden/export-keys-v3.hex");
 const META: &str = include_str!("golden/export-meta-v1.hex");
 const BODY_FILE: &str = include_str!("golden/old-v1.hex");
+const COMPRESSED_BODY_FILE: &str = include_str!("golden/old-v3.hex");
 const ID_FILE: &str = include_str!("golden/ids-v1.hex");
 
 /// A group with a session, a push token, a message for all devices, and an expired receipt.
@@ -70,6 +72,27 @@ fn the_bytes_of_a_checkpoint_and_its_files_are_stable() {
     assert_golden("old-v1.hex", &body_file, BODY_FILE);
     let id_file = content(format!("/data/ids/{GROUP}/{:016}.ids", 1));
     assert_golden("ids-v1.hex", &id_file, ID_FILE);
+}
+
+/// Another release of the compressor may choose other bytes, so only reading is tested.
+#[test]
+fn a_compressed_body_file_stays_readable() {
+    let replica = TestReplica::new(1, ShardOptions::default());
+    let mut driver = LogDriver::initialize(&[&replica], Rules::default());
+    driver.propose_one(&[&replica], Command::RaiseFormat(RaiseFormat { to: 3 }));
+    let bodies = ["far ".repeat(5_000), "away".to_owned()];
+    for (number, body) in (1..).zip(&bodies) {
+        driver.propose_one(&[&replica], enqueue("bob", 1, number, body.clone()));
+    }
+    replica.shard.checkpoint().expect("checkpoint");
+    let (dir, name) = (format!("/data/bodies/{GROUP}"), "0000000001.old");
+    if std::env::var_os("SWITCHBOARD_GOLDEN_WRITE").is_some() {
+        let written = replica.files.content(&Path::new(&dir).join(name)).expect("the file");
+        return assert_golden("old-v3.hex", &written, "");
+    }
+    write_atomic(&replica.files, Path::new(&dir), name, &from_hex(COMPRESSED_BODY_FILE)).unwrap();
+    let page = replica.reopen().fetch(&device("bob", 1));
+    assert!(page.messages.iter().map(|message| &message.body).eq(&bodies));
 }
 
 #[test]

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, HashSet};
 
 use foldhash::fast::FixedState;
 
-use super::format::stored_bytes;
+use super::format::plain_bytes;
 use crate::state::{MessageLocation, QueuedMessage, UserRecord};
 
-/// How many bytes are in use in each body file, by file number. Files without queued messages are
-/// absent.
+/// How many bytes are in use in each body file, by file number, counted without compression. Files
+/// without queued messages are absent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct BodyFileUsage {
     bytes: BTreeMap<u32, u64>,
@@ -18,7 +18,7 @@ impl BodyFileUsage {
     /// Counts a message's record as in use, if `location` is in a body file.
     pub(crate) fn add_message(&mut self, location: MessageLocation, message: &QueuedMessage) {
         if let MessageLocation::InBodyFile { file, .. } = location {
-            *self.bytes.entry(file).or_default() += stored_bytes(message.record_len());
+            *self.bytes.entry(file).or_default() += plain_bytes(message.record_len());
         }
     }
 

@@ -2,9 +2,13 @@
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
-use bytes::{BufMut, BytesMut};
+use bytes::BytesMut;
 
-use super::{BodyError, BodyFiles, format};
+use super::{
+    BodyError, BodyFiles,
+    blocks::BlockEncoder,
+    format::{self, BodyFileVersion, RECORD_HEAD_BYTES},
+};
 use crate::{
     fs::FileHandle,
     limits::{BODY_FILE_BYTES_MAX, DAY_MS, FILE_WRITE_BYTES},
@@ -15,6 +19,7 @@ use crate::{
 /// Sorts message records into files by the day on which they expire.
 pub(crate) struct BodyFileWriter<'a> {
     body_files: &'a BodyFiles,
+    version: BodyFileVersion,
     /// For each day, the file to which its records are appended.
     open_by_day: BTreeMap<u32, OpenBodyFile>,
     /// Files that have reached their maximum size.
@@ -28,11 +33,13 @@ struct OpenBodyFile {
     /// Bytes that are not written yet.
     buffer: BytesMut,
     written_bytes: u64,
+    /// `None` in version 1.
+    blocks: Option<BlockEncoder>,
 }
 
 impl<'a> BodyFileWriter<'a> {
-    pub(super) fn new(body_files: &'a BodyFiles) -> Self {
-        Self { body_files, open_by_day: BTreeMap::new(), full: Vec::new() }
+    pub(super) fn new(body_files: &'a BodyFiles, version: BodyFileVersion) -> Self {
+        Self { body_files, version, open_by_day: BTreeMap::new(), full: Vec::new() }
     }
 
     /// Appends a message record and returns its location.
@@ -45,12 +52,10 @@ impl<'a> BodyFileWriter<'a> {
         let day = u32::try_from(expires_at_ms / DAY_MS).unwrap_or(u32::MAX);
         let mut file = match self.open_by_day.remove(&day) {
             Some(file) => file,
-            None => OpenBodyFile::create(self.body_files, day)?,
+            None => OpenBodyFile::create(self.body_files, self.version, day)?,
         };
-        file.buffer.put_u32_le(u32::try_from(record.len()).unwrap_or(u32::MAX));
-        file.buffer.put_u32_le(crc);
-        let offset = file.written_bytes.saturating_add(file.buffer.len() as u64);
-        file.buffer.put_slice(record);
+        let offset = file.plain_len().saturating_add(RECORD_HEAD_BYTES as u64);
+        file.append(record, crc);
         let location = MessageLocation::InBodyFile {
             file: file.number,
             // `BODY_FILE_BYTES_MAX` keeps files far below 4 GiB.
@@ -59,7 +64,8 @@ impl<'a> BodyFileWriter<'a> {
         if file.buffer.len() >= FILE_WRITE_BYTES {
             file.flush()?;
         }
-        if file.written_bytes >= BODY_FILE_BYTES_MAX {
+        if file.plain_len() >= BODY_FILE_BYTES_MAX {
+            file.finish()?;
             self.full.push(file);
         } else {
             self.open_by_day.insert(day, file);
@@ -70,9 +76,11 @@ impl<'a> BodyFileWriter<'a> {
     /// Makes all files and their directory entries durable.
     pub(crate) fn finish(self) -> Result<(), BodyError> {
         let mut written = self.full;
-        written.extend(self.open_by_day.into_values());
-        for file in &mut written {
-            file.flush()?;
+        for mut file in self.open_by_day.into_values() {
+            file.finish()?;
+            written.push(file);
+        }
+        for file in &written {
             if planted::BODY_FILES_NOT_SYNCED.is_planted() {
                 continue;
             }
@@ -83,10 +91,40 @@ impl<'a> BodyFileWriter<'a> {
 }
 
 impl OpenBodyFile {
-    fn create(body_files: &BodyFiles, day: u32) -> Result<Self, BodyError> {
+    fn create(
+        body_files: &BodyFiles,
+        version: BodyFileVersion,
+        day: u32,
+    ) -> Result<Self, BodyError> {
         let (number, path, file) = body_files.create()?;
-        let buffer = BytesMut::from(&format::encode_header(body_files.group, day)[..]);
-        Ok(Self { number, path, file, buffer, written_bytes: 0 })
+        let buffer = BytesMut::from(&format::encode_header(version, body_files.group, day)[..]);
+        let blocks = (version == BodyFileVersion::Blocks).then(BlockEncoder::new);
+        Ok(Self { number, path, file, buffer, written_bytes: 0, blocks })
+    }
+
+    /// The offset of the next record's head.
+    fn plain_len(&self) -> u64 {
+        match &self.blocks {
+            Some(blocks) => blocks.plain_len(),
+            None => self.written_bytes.saturating_add(self.buffer.len() as u64),
+        }
+    }
+
+    fn append(&mut self, record: &[u8], crc: u32) {
+        match &mut self.blocks {
+            Some(blocks) => blocks.append(record, crc, &mut self.buffer),
+            None => format::encode_record(record, crc, &mut self.buffer),
+        }
+    }
+
+    /// Writes the rest of the file, and frees its buffer.
+    fn finish(&mut self) -> Result<(), BodyError> {
+        if let Some(blocks) = self.blocks.take() {
+            blocks.finish(&mut self.buffer);
+        }
+        self.flush()?;
+        self.buffer = BytesMut::new();
+        Ok(())
     }
 
     fn flush(&mut self) -> Result<(), BodyError> {

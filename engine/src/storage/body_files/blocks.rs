@@ -1,0 +1,219 @@
+//! Version 2 of a body file, whose records are compressed in blocks.
+//!
+//! ```text
+//! header
+//! blocks   each: stored length u32, plain length u32, CRC-32 of the stored bytes u32, stored bytes
+//! end      12 zero bytes
+//! index    for each block and for the end: plain offset u32, offset in the file u32
+//! ```
+//! A block contains whole records. It is compressed with LZ4 if its stored length is below its
+//! plain length. A *plain offset* counts the bytes of all earlier records as if no block were
+//! compressed; queued messages refer to their records by it.
+
+use std::{
+    io::{self, Read},
+    ops::Range,
+};
+
+use bytes::{BufMut, BytesMut};
+
+use super::format::{self, CUT_OFF, Damage, HEADER_BYTES};
+use crate::{
+    fs::map::FileMap,
+    limits::{BODY_BLOCK_BYTES, BODY_BLOCKS_UNTRIED, BODY_FILE_BYTES_MAX, RECORD_BYTES_MAX},
+};
+
+const BLOCK_HEAD_BYTES: usize = 12;
+pub(super) const INDEX_ENTRY_BYTES: usize = 8;
+const PLAIN_BYTES_MAX: usize = BODY_BLOCK_BYTES + format::RECORD_HEAD_BYTES + RECORD_BYTES_MAX;
+const INDEX_BYTES_MAX: usize =
+    (BODY_FILE_BYTES_MAX as usize / BODY_BLOCK_BYTES + 2) * INDEX_ENTRY_BYTES;
+
+pub(super) const WRONG_INDEX: &str = "the index does not match the blocks";
+pub(super) const WRONG_BLOCK: &str = "a block of message records is damaged";
+
+/// Where a block begins, or where the last block ends.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct IndexEntry {
+    pub(super) plain_offset: u32,
+    file_offset: u32,
+}
+
+impl IndexEntry {
+    const FIRST: Self = Self { plain_offset: 0, file_offset: HEADER_BYTES as u32 };
+
+    pub(super) fn decode(bytes: [u8; INDEX_ENTRY_BYTES]) -> Self {
+        let both = u64::from_le_bytes(bytes);
+        Self { plain_offset: both as u32, file_offset: (both >> 32) as u32 }
+    }
+
+    fn encode(self, out: &mut impl BufMut) {
+        out.put_u32_le(self.plain_offset);
+        out.put_u32_le(self.file_offset);
+    }
+
+    /// The entry that follows a block of these lengths.
+    fn after(self, stored_len: usize, plain_len: usize) -> Self {
+        Self {
+            plain_offset: self.plain_offset.saturating_add(plain_len as u32),
+            file_offset: self.file_offset.saturating_add((BLOCK_HEAD_BYTES + stored_len) as u32),
+        }
+    }
+}
+
+/// Turns records into the blocks and the index of one file.
+pub(super) struct BlockEncoder {
+    /// The records of the next block.
+    records: BytesMut,
+    index: Vec<u8>,
+    next: IndexEntry,
+    /// How many further blocks are stored without an attempt to compress them.
+    untried_blocks: u32,
+}
+
+impl BlockEncoder {
+    pub(super) fn new() -> Self {
+        let (records, next) = (BytesMut::new(), IndexEntry::FIRST);
+        Self { records, index: Vec::new(), next, untried_blocks: 0 }
+    }
+
+    /// The plain offset of the next record's head.
+    pub(super) fn plain_len(&self) -> u64 {
+        u64::from(self.next.plain_offset) + self.records.len() as u64
+    }
+
+    /// Adds a record. Appends its block to `out` if the block is full.
+    pub(super) fn append(&mut self, record: &[u8], crc: u32, out: &mut BytesMut) {
+        format::encode_record(record, crc, &mut self.records);
+        if self.records.len() >= BODY_BLOCK_BYTES {
+            self.write_block(out);
+        }
+    }
+
+    /// Appends the last block, the end and the index to `out`.
+    pub(super) fn finish(mut self, out: &mut BytesMut) {
+        if !self.records.is_empty() {
+            self.write_block(out);
+        }
+        out.put_bytes(0, BLOCK_HEAD_BYTES);
+        out.put_slice(&self.index);
+        self.next.encode(out);
+    }
+
+    fn write_block(&mut self, out: &mut BytesMut) {
+        let compressed = self.try_to_compress();
+        let stored = compressed.as_deref().unwrap_or(&self.records);
+        out.put_u32_le(stored.len() as u32);
+        out.put_u32_le(self.records.len() as u32);
+        out.put_u32_le(crc32fast::hash(stored));
+        out.put_slice(stored);
+        self.next.encode(&mut self.index);
+        self.next = self.next.after(stored.len(), self.records.len());
+        self.records.clear();
+    }
+
+    /// Compresses the records if that saves at least an eighth. Otherwise they are probably
+    /// ciphertext, and so are the records of the next blocks.
+    fn try_to_compress(&mut self) -> Option<Vec<u8>> {
+        if self.untried_blocks > 0 {
+            self.untried_blocks -= 1;
+            return None;
+        }
+        let compressed = lz4_flex::block::compress(&self.records);
+        if compressed.len() * 8 > self.records.len() * 7 {
+            self.untried_blocks = BODY_BLOCKS_UNTRIED;
+            return None;
+        }
+        Some(compressed)
+    }
+}
+
+/// The index of a file. It is not verified, because every record that is read through it is.
+pub(super) struct BlockIndex(Box<[IndexEntry]>);
+
+/// The block that contains a record.
+pub(super) struct BlockLocation {
+    /// The stored bytes, in the file.
+    pub(super) stored: Range<usize>,
+    pub(super) plain_len: usize,
+    /// Where the record begins in the plain bytes of the block.
+    pub(super) record_start: usize,
+}
+
+impl BlockLocation {
+    pub(super) fn is_compressed(&self) -> bool {
+        self.stored.len() < self.plain_len
+    }
+}
+
+impl BlockIndex {
+    /// Reads the index at the end of a file. Returns `None` if the file does not end with one.
+    pub(super) fn read(map: &FileMap) -> io::Result<Option<Self>> {
+        let end = map.len();
+        let last = map.slice(end.saturating_sub(INDEX_ENTRY_BYTES)..end)?;
+        let Some(last) = last.and_then(|bytes| bytes.first_chunk().copied()) else {
+            return Ok(None);
+        };
+        let start = IndexEntry::decode(last).file_offset as usize + BLOCK_HEAD_BYTES;
+        let is_plausible = |len: usize| len <= INDEX_BYTES_MAX && len % INDEX_ENTRY_BYTES == 0;
+        if !end.checked_sub(start).is_some_and(is_plausible) {
+            return Ok(None);
+        }
+        Ok(map.slice(start..end)?.map(|bytes| {
+            Self(bytes.as_chunks().0.iter().copied().map(IndexEntry::decode).collect())
+        }))
+    }
+
+    /// Finds the block that contains a plain offset.
+    pub(super) fn find(&self, plain_offset: u32) -> Option<BlockLocation> {
+        let after = self.0.partition_point(|entry| entry.plain_offset <= plain_offset);
+        let (start, end) = (self.0.get(after.checked_sub(1)?)?, self.0.get(after)?);
+        Some(BlockLocation {
+            stored: start.file_offset as usize + BLOCK_HEAD_BYTES..end.file_offset as usize,
+            plain_len: end.plain_offset.checked_sub(start.plain_offset)? as usize,
+            record_start: plain_offset.checked_sub(start.plain_offset)? as usize,
+        })
+    }
+}
+
+/// Returns the plain bytes of a compressed block; `None` if it is damaged.
+pub(super) fn decompress(stored: &[u8], plain_len: usize) -> Option<Vec<u8>> {
+    if plain_len > PLAIN_BYTES_MAX {
+        return None;
+    }
+    let mut plain = vec![0; plain_len];
+    let len = lz4_flex::block::decompress_into(stored, &mut plain).ok()?;
+    (len == plain_len).then_some(plain)
+}
+
+/// Verifies all that follows the header. Returns the first fault, if any.
+pub(super) fn find_damage(input: &mut dyn Read) -> io::Result<Option<Damage>> {
+    let (mut next, mut index) = (IndexEntry::FIRST, Vec::new());
+    loop {
+        let offset = u64::from(next.file_offset);
+        next.encode(&mut index);
+        let head = format::read_up_to(input, BLOCK_HEAD_BYTES)?;
+        let &[stored_len, plain_len, crc] = head.as_chunks().0 else {
+            return Ok(Some((offset, CUT_OFF)));
+        };
+        if head == [0; BLOCK_HEAD_BYTES] {
+            let is_intact = format::read_up_to(input, index.len() + 1)? == index;
+            return Ok((!is_intact).then_some((offset, WRONG_INDEX)));
+        }
+        let [stored_len, plain_len] =
+            [stored_len, plain_len].map(|len| u32::from_le_bytes(len) as usize);
+        let stored = format::read_up_to(input, stored_len.min(PLAIN_BYTES_MAX))?;
+        let plain = match stored {
+            _ if crc32fast::hash(&stored).to_le_bytes() != crc => None,
+            _ if stored_len < plain_len => decompress(&stored, plain_len),
+            stored => Some(stored),
+        };
+        let Some(plain) = plain.filter(|plain| plain.len() == plain_len) else {
+            return Ok(Some((offset, WRONG_BLOCK)));
+        };
+        if let Some((_, reason)) = format::find_damaged_record(&mut &plain[..])? {
+            return Ok(Some((offset, reason)));
+        }
+        next = next.after(stored_len, plain_len);
+    }
+}

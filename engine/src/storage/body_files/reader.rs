@@ -1,0 +1,122 @@
+//! Reads message records from a body file of either version.
+
+use std::{
+    io::{self, Read},
+    ops::Range,
+};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::{
+    blocks::{self, BlockIndex, BlockLocation, INDEX_ENTRY_BYTES, IndexEntry},
+    format::{self, BodyFileVersion, HEADER_BYTES},
+};
+use crate::{
+    GroupId,
+    fs::{FileHandle, map::FileMap},
+};
+
+/// Why bytes of a body file cannot be read. The caller adds the file and the offset.
+pub(super) enum BodyReadError {
+    Io(io::Error),
+    Damaged(&'static str),
+}
+
+/// A body file in memory. Its bytes stay readable after the file has been removed.
+pub(crate) struct MappedBodyFile {
+    pub(super) number: u32,
+    map: FileMap,
+    /// `None` in version 1.
+    index: Option<BlockIndex>,
+}
+
+/// The block that a group has decompressed last, by file number and offset in the file. The
+/// messages of a mailbox are neighbours, so they are mostly in the same block.
+#[derive(Default)]
+pub(super) struct LastBlock(Mutex<Option<((u32, usize), Bytes)>>);
+
+impl MappedBodyFile {
+    pub(super) fn new(number: u32, map: FileMap, group: GroupId) -> Result<Self, BodyReadError> {
+        let header = map.slice(0..HEADER_BYTES).map_err(BodyReadError::Io)?;
+        let index = match header.and_then(|header| BodyFileVersion::of_file(&header, group)) {
+            None => return Err(BodyReadError::Damaged(format::WRONG_HEADER)),
+            Some(BodyFileVersion::Plain) => None,
+            Some(BodyFileVersion::Blocks) => {
+                let index = BlockIndex::read(&map).map_err(BodyReadError::Io)?;
+                Some(index.ok_or(BodyReadError::Damaged(blocks::WRONG_INDEX))?)
+            }
+        };
+        Ok(Self { number, map, index })
+    }
+
+    /// Reads the record at `offset`, and verifies its CRC.
+    pub(super) fn read_record(
+        &self,
+        offset: u32,
+        len: usize,
+        crc: u32,
+        last_block: &LastBlock,
+    ) -> Result<Bytes, BodyReadError> {
+        let range = |start: usize| start..start.saturating_add(len);
+        let record = match self.index.as_ref().map(|index| index.find(offset)) {
+            None => self.read(range(offset as usize))?,
+            Some(None) => return Err(BodyReadError::Damaged(blocks::WRONG_INDEX)),
+            Some(Some(block)) if block.is_compressed() => {
+                let plain = self.decompress(&block, last_block)?;
+                let record = plain.get(range(block.record_start));
+                // A copy, so that a small record does not keep its whole block in memory.
+                Bytes::copy_from_slice(record.ok_or(BodyReadError::Damaged(blocks::WRONG_BLOCK))?)
+            }
+            Some(Some(block)) => self.read(range(block.stored.start + block.record_start))?,
+        };
+        if crc32fast::hash(&record) != crc {
+            return Err(BodyReadError::Damaged(format::CRC_MISMATCH));
+        }
+        Ok(record)
+    }
+
+    fn read(&self, range: Range<usize>) -> Result<Bytes, BodyReadError> {
+        let bytes = self.map.slice(range).map_err(BodyReadError::Io)?;
+        bytes.ok_or(BodyReadError::Damaged("the file is too short"))
+    }
+
+    fn decompress(&self, block: &BlockLocation, last: &LastBlock) -> Result<Bytes, BodyReadError> {
+        let key = (self.number, block.stored.start);
+        if let Some((_, plain)) = last.0.lock().as_ref().filter(|(last_key, _)| *last_key == key) {
+            return Ok(plain.clone());
+        }
+        let plain = blocks::decompress(&self.read(block.stored.clone())?, block.plain_len);
+        let plain = Bytes::from(plain.ok_or(BodyReadError::Damaged(blocks::WRONG_BLOCK))?);
+        *last.0.lock() = Some((key, plain.clone()));
+        Ok(plain)
+    }
+}
+
+/// The size that a file would have without compression. It is only an estimate if the file is
+/// damaged.
+pub(super) fn read_plain_size(file: &dyn FileHandle, group: GroupId) -> io::Result<u64> {
+    let size = file.size()?;
+    let (mut header, mut last) = ([0; HEADER_BYTES], [0; INDEX_ENTRY_BYTES]);
+    // An unreadable sector must not stop checkpoints that do not need this file.
+    let is_in_blocks = file.read_at(&mut header, 0).is_ok()
+        && BodyFileVersion::of_file(&header, group) == Some(BodyFileVersion::Blocks)
+        && file.read_at(&mut last, size.saturating_sub(INDEX_ENTRY_BYTES as u64)).is_ok();
+    let plain_size = HEADER_BYTES as u64 + u64::from(IndexEntry::decode(last).plain_offset);
+    Ok(if is_in_blocks { plain_size } else { size })
+}
+
+/// Verifies a whole body file. Returns the offset and a description of the first fault, if any.
+pub(crate) fn find_damage(
+    input: &mut dyn Read,
+    group: GroupId,
+) -> io::Result<Option<(u64, String)>> {
+    let header = format::read_up_to(input, HEADER_BYTES)?;
+    let damage = match BodyFileVersion::of_file(&header, group) {
+        None => Some((0, format::WRONG_HEADER)),
+        Some(BodyFileVersion::Plain) => format::find_damaged_record(input)?
+            .map(|(offset, reason)| (HEADER_BYTES as u64 + offset, reason)),
+        Some(BodyFileVersion::Blocks) => blocks::find_damage(input)?,
+    };
+    Ok(damage.map(|(offset, reason)| (offset, reason.to_owned())))
+}
