@@ -107,11 +107,21 @@ impl<'a> SlotTable<'a> {
         self.slot_in(self.layout(), index)
     }
 
+    /// The slots from `index` to the end of the table. Looks up each block only once.
+    fn slots_from(self, layout: TableLayout, index: usize) -> impl Iterator<Item = &'a SlotWords> {
+        let mut next = index;
+        let rest_of_block = move || {
+            let words = self.words_from(layout, next).filter(|_| next < layout.slots())?;
+            let (slots, _) = words.as_chunks::<SLOT_WORDS>();
+            next += slots.len();
+            Some(slots)
+        };
+        std::iter::from_fn(rest_of_block).flatten()
+    }
+
     /// All occupied slots with their indexes, in order.
     pub(super) fn occupied_slots(self) -> impl Iterator<Item = (usize, &'a SlotWords)> {
-        let layout = self.layout();
-        let slots = (0..layout.slots())
-            .filter_map(move |index| Some((index, self.slot_in(layout, index)?)));
+        let slots = self.slots_from(self.layout(), 0).enumerate();
         slots.filter(|(_, words)| words[0].load(Relaxed) != 0)
     }
 

@@ -68,20 +68,12 @@ impl SlotTable<'_> {
         if index - layout.home_of(key.sort_hash()) > DISTANCE_MAX {
             return false;
         }
-        let mut free = index;
-        loop {
-            match self.slot_in(layout, free) {
-                None => return false,
-                Some(words) if words[0].load(Relaxed) == 0 => break,
-                Some(_) => free += 1,
-            }
-        }
+        let is_free = |words: &SlotWords| words[0].load(Relaxed) == 0;
+        let Some(shifted) = self.slots_from(layout, index).position(is_free) else { return false };
         seqlock::write(self.version(), || {
-            for to in (index + 1..=free).rev() {
-                self.copy_slot(layout, to - 1, to);
-            }
-            if let Some(words) = self.slot_in(layout, index) {
-                store_words(words, values);
+            let mut carried = values;
+            for words in self.slots_from(layout, index).take(shifted + 1) {
+                store_words(words, std::mem::replace(&mut carried, load_words(words)));
             }
         });
         true
@@ -172,29 +164,23 @@ impl SlotTable<'_> {
         blocks: &[u32],
         slots: impl Iterator<Item = [u64; SLOT_WORDS]>,
     ) -> bool {
-        let block_slots = layout.block_size.slots();
-        let slot_at = |index: usize| -> Option<&SlotWords> {
-            let words = self.arena.words_from(*blocks.get(index / block_slots)?)?;
-            words.get(index % block_slots * SLOT_WORDS..)?.first_chunk()
+        let slots_of_block = |block: &u32| {
+            let (slots, _) = self.arena.words_from(*block).unwrap_or_default().as_chunks();
+            slots.iter().take(layout.block_size.slots())
         };
-        let mut next = 0;
-        let mut write_zeros_then = |values: Option<[u64; SLOT_WORDS]>, end: usize| -> Option<()> {
-            while next < end {
-                store_words(slot_at(next)?, [0; SLOT_WORDS]);
-                next += 1;
-            }
-            if let Some(values) = values {
-                store_words(slot_at(next)?, values);
-                next += 1;
-            }
-            Some(())
-        };
+        let mut places = blocks.iter().flat_map(slots_of_block).enumerate();
         for values in slots {
             let home = layout.home_of(sort_hash_of(values[0]));
-            if write_zeros_then(Some(values), home).is_none() {
-                return false;
+            loop {
+                let Some((index, words)) = places.next() else { return false };
+                if index >= home {
+                    store_words(words, values);
+                    break;
+                }
+                store_words(words, [0; SLOT_WORDS]);
             }
         }
-        write_zeros_then(None, layout.slots()).is_some()
+        places.for_each(|(_, words)| store_words(words, [0; SLOT_WORDS]));
+        true
     }
 }
