@@ -29,6 +29,8 @@ pub(super) enum FaultKind {
     DeadGateway,
     /// A store loses power, and with it all data that is not synced
     PowerCut,
+    /// A store loses power during a checkpoint, or just after it
+    CheckpointCut,
     /// The disks of all stores stall, and then all stores lose power
     Blackout,
     /// The disk of a store has little or no free space
@@ -83,9 +85,8 @@ impl FaultKind {
             Partition | FlappingLinks | PacketLoss | SlowLink => "network",
             ClockStep => "clocks",
             Kill | KillBeforeSilence | Restart | Pause | DeadGateway => "processes",
-            PowerCut | Blackout | FullDisk | SlowDisk | FailingDisk | FlippedBit | LostDisk => {
-                "disks"
-            }
+            PowerCut | CheckpointCut | Blackout | FullDisk | SlowDisk | FailingDisk
+            | FlippedBit | LostDisk => "disks",
             ReplaceNode | TransferLeaders | Flood => "operations",
             Upgrade => "upgrade",
         }

@@ -1,5 +1,6 @@
 //! Injects faults. Each function causes one fault, waits, undoes it, and returns its description.
 
+mod checkpoint_cut;
 mod dead_gateway;
 mod disks;
 mod flipped_bit;
@@ -43,6 +44,7 @@ impl ServerFaultInjector<'_> {
             FaultKind::Restart => self.restart(),
             FaultKind::Pause => self.pause(),
             FaultKind::PowerCut => self.cut_power(),
+            FaultKind::CheckpointCut => self.cut_power_at_checkpoint(),
             FaultKind::Blackout => self.cut_all_power(),
             FaultKind::FullDisk => self.fill_disk(),
             FaultKind::SlowDisk => self.slow_down_disk(),

@@ -45,7 +45,7 @@ impl ServerFaultInjector<'_> {
     }
 
     /// Starts a store whose disk has failed or has lost power.
-    fn boot(&mut self, host: TestHost) -> Result<()> {
+    pub(super) fn boot(&mut self, host: TestHost) -> Result<()> {
         StoreDisk(host).recover()?;
         self.servers.start(host)
     }

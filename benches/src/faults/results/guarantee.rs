@@ -121,7 +121,10 @@ impl Guarantee {
         use FaultKind::*;
         match self {
             Self::SentIsSafe => {
-                matches!(fault, PowerCut | Blackout | FailingDisk | FlippedBit | LostDisk)
+                matches!(
+                    fault,
+                    PowerCut | CheckpointCut | Blackout | FailingDisk | FlippedBit | LostDisk
+                )
             }
             Self::NothingMissed => fault == KillBeforeSilence,
             _ => true,

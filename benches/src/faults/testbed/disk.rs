@@ -85,9 +85,19 @@ impl StoreDisk {
     /// Delays each write and sync of a process, until the returned process gets SIGTERM. A delayed
     /// write never reaches the disk if the process is killed meanwhile.
     pub(crate) fn delay_writes(pid: u32, delay_ms: u64) -> Result<ChildProcess> {
+        Self::delay_calls(pid, WRITING_CALLS, delay_ms)
+    }
+
+    /// Like [`Self::delay_writes`], but delays only the syncs of directories. A checkpoint waits for
+    /// them, while the log continues in its current segment.
+    pub(crate) fn delay_directory_syncs(pid: u32, delay_ms: u64) -> Result<ChildProcess> {
+        Self::delay_calls(pid, "fsync", delay_ms)
+    }
+
+    fn delay_calls(pid: u32, calls: &str, delay_ms: u64) -> Result<ChildProcess> {
         let mut command = tool_command(&format!(
-            "strace -qq -f -o /dev/null -e trace={WRITING_CALLS} \
-             -e inject={WRITING_CALLS}:delay_enter={delay_ms}ms -p {pid}"
+            "strace -qq -f -o /dev/null -e trace={calls} \
+             -e inject={calls}:delay_enter={delay_ms}ms -p {pid}"
         ));
         let mut tracer = ChildProcess::spawn(command.stdin(Stdio::null()).stderr(Stdio::null()))?;
         let attached = format!("TracerPid:\t{}\n", tracer.pid());
