@@ -5,7 +5,7 @@
 
 mod progress;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -249,20 +249,15 @@ async fn poll_drain(
     progress: &mut MoveProgress,
 ) -> Result<usize, CommandError> {
     let mut tolerance = FailureTolerance::new();
-    let mut moves_by_shard = BTreeMap::new();
+    let mut drain_moves = DrainMoves::default();
     let mut initial_replicas = None;
     loop {
         let state = fetch_drain_progress(client, node_id).await;
         if let Some(DrainProgress { moves, shards, state }) = tolerance.check(state)? {
             let initial_replicas = *initial_replicas.get_or_insert(shards.len());
             progress.set_remaining(shards.len(), initial_replicas);
-            progress.update(moves.iter())?;
-            for info in &moves {
-                let planned = PlannedMove::from(info);
-                moves_by_shard.insert(planned.shard, planned);
-            }
-            let has_left = |shard: &u32, _: &mut PlannedMove| !shards.contains(shard);
-            for (_, planned) in moves_by_shard.extract_if(.., has_left) {
+            progress.update(moves.iter().filter(|info| drain_moves.add((*info).into())))?;
+            for planned in drain_moves.take_done(&shards) {
                 progress.end_move(planned, "done")?;
             }
             if shards.is_empty() {
@@ -277,6 +272,33 @@ async fn poll_drain(
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The moves of a drain. A move may still be listed after its replica has left the node, because
+/// the moves and the placement come from separate calls.
+#[derive(Default)]
+struct DrainMoves {
+    open_by_shard: BTreeMap<u32, PlannedMove>,
+    done_shards: BTreeSet<u32>,
+}
+
+impl DrainMoves {
+    /// Records a listed move. Returns false if it is already done.
+    fn add(&mut self, planned: PlannedMove) -> bool {
+        let is_open = !self.done_shards.contains(&planned.shard);
+        if is_open {
+            self.open_by_shard.insert(planned.shard, planned);
+        }
+        is_open
+    }
+
+    /// Removes and returns the moves whose shards have no replica on the node any more.
+    fn take_done(&mut self, shards_on_node: &[u32]) -> Vec<PlannedMove> {
+        let done = self.open_by_shard.extract_if(.., |shard, _| !shards_on_node.contains(shard));
+        let done: Vec<_> = done.map(|(_, planned)| planned).collect();
+        self.done_shards.extend(done.iter().map(|planned| planned.shard));
+        done
     }
 }
 
@@ -315,6 +337,17 @@ mod tests {
         assert!(PlannedMove { to: 0, ..planned }.is_done(&[2, 3]), "one replica less");
         assert_eq!(planned.to_string(), "shard 3: 1 -> 4");
         assert_eq!(PlannedMove { to: 0, ..planned }.format_nodes(), "1 -> none");
+    }
+
+    #[test]
+    fn a_move_of_a_drain_is_done_once_even_if_it_is_listed_again() {
+        let (mut moves, planned) =
+            (DrainMoves::default(), PlannedMove { shard: 3, from: 1, to: 4 });
+        assert!(moves.add(planned));
+        assert_eq!(moves.take_done(&[3]), []);
+        assert_eq!(moves.take_done(&[]), [planned]);
+        assert!(!moves.add(planned));
+        assert_eq!(moves.take_done(&[]), []);
     }
 
     #[test]
