@@ -88,8 +88,8 @@ impl StoreDisk {
         Self::delay_calls(pid, WRITING_CALLS, delay_ms)
     }
 
-    /// Like [`Self::delay_writes`], but delays only the syncs of directories. A checkpoint waits for
-    /// them, while the log continues in its current segment.
+    /// Like [`Self::delay_writes`], but delays only the syncs of directories. A checkpoint waits
+    /// for them, while the log continues in its current segment.
     pub(crate) fn delay_directory_syncs(pid: u32, delay_ms: u64) -> Result<ChildProcess> {
         Self::delay_calls(pid, "fsync", delay_ms)
     }
