@@ -155,7 +155,7 @@ fn choose_command(model: &ShardModel, kind: u8, input: &mut FuzzInput<'_>) -> Co
             cursor: 0,
             sessions_max: 10_000,
         }),
-        23 if choice < 32 => Command::RaiseFormat(RaiseFormat { to: 1 + u32::from(choice % 2) }),
+        23 if choice < 32 => Command::RaiseFormat(RaiseFormat { to: 1 + u32::from(choice % 3) }),
         23 => Command::SetRules(small_rules(choice % 2 == 1, choice % 4 > 1)),
         _ => {
             let generation = model.generation + u8::from(choice % 4 == 3 && model.generation < 100);

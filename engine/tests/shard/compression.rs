@@ -135,6 +135,34 @@ fn a_compressed_file_is_rewritten_when_less_than_half_of_its_messages_wait() {
 }
 
 #[test]
+fn a_damaged_index_does_not_stop_checkpoints() {
+    let mut mailbox = MailboxOfBob::in_format(3);
+    mailbox.store(texts(400));
+    let (path, content) = body_files(&mailbox.replica).remove(0);
+    mailbox.replica = mailbox.replica.reopen();
+    for offset in content.len() as u64 - 16..content.len() as u64 {
+        mailbox.replica.files.flip(&path, offset, 64);
+        mailbox.checkpoint();
+        mailbox.replica.files.flip(&path, offset, 64);
+    }
+    assert_eq!(body_files(&mailbox.replica), [(path, content)]);
+}
+
+#[test]
+fn a_second_file_begins_at_64_mib_of_plain_records() {
+    let mut mailbox = MailboxOfBob::in_format(3);
+    mailbox.propose(Command::SetRules(Rules { mailbox_bytes_max: 1 << 30, ..Rules::default() }));
+    mailbox.store((0..1_040).map(|n| vec![n as u8; 65_000].into()));
+    assert_eq!(versions(&mailbox.replica), [2, 2]);
+    let (mut seq, mut bodies) = (0, mailbox.bodies.iter());
+    while bodies.len() > 0 {
+        let page = mailbox.replica.shard.fetch(&device("bob", 1), seq, 64, 4 << 20).unwrap();
+        seq = page.messages.last().unwrap().seq;
+        assert!(page.messages.iter().all(|message| Some(&message.body) == bodies.next()));
+    }
+}
+
+#[test]
 fn a_flipped_bit_is_found_by_a_scrub_and_never_changes_a_message() {
     let mut mailbox = MailboxOfBob::in_format(3);
     mailbox.store([Bytes::from(vec![7; 17_000])].into_iter().chain(ciphertexts(1, 100)));

@@ -20,7 +20,7 @@ const EXPORT_2: &str = include_str!("golden/export-v2.hex");
 const EXPORT_KEYS: &str = include_str!("golden/export-keys-v3.hex");
 const META: &str = include_str!("golden/export-meta-v1.hex");
 const BODY_FILE: &str = include_str!("golden/old-v1.hex");
-const COMPRESSED_BODY_FILE: &str = include_str!("golden/old-v3.hex");
+const COMPRESSED_BODY_FILE: &str = include_str!("golden/old-blocks-v3.hex");
 const ID_FILE: &str = include_str!("golden/ids-v1.hex");
 
 /// A group with a session, a push token, a message for all devices, and an expired receipt.
@@ -88,7 +88,7 @@ fn a_compressed_body_file_stays_readable() {
     let (dir, name) = (format!("/data/bodies/{GROUP}"), "0000000001.old");
     if std::env::var_os("SWITCHBOARD_GOLDEN_WRITE").is_some() {
         let written = replica.files.content(&Path::new(&dir).join(name)).expect("the file");
-        return assert_golden("old-v3.hex", &written, "");
+        return assert_golden("old-blocks-v3.hex", &written, "");
     }
     write_atomic(&replica.files, Path::new(&dir), name, &from_hex(COMPRESSED_BODY_FILE)).unwrap();
     let page = replica.reopen().fetch(&device("bob", 1));

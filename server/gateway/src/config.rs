@@ -89,7 +89,7 @@ pub struct GatewayConfig {
     pub window_default: u32,
     /// How often the gateway searches for messages whose push was lost, ms; 50 to 25,000.
     pub reconcile_ms: u64,
-    /// How long acknowledged messages wait to be removed from their mailbox together, ms; 0 to 250.
+    /// The longest time that acknowledged messages wait to be removed together, ms; 0 to 250.
     /// If the gateway dies meanwhile, they are delivered again.
     pub ack_delay_ms: u64,
     /// How many sends one device may make per second, averaged over time; at least 1.

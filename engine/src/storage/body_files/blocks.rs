@@ -17,32 +17,32 @@ use std::{
 
 use bytes::{BufMut, BytesMut};
 
-use super::format::{self, CUT_OFF, Damage, HEADER_BYTES};
+use super::format::{self, Damage, HEADER_BYTES};
 use crate::{
-    fs::map::FileMap,
-    limits::{BODY_BLOCK_BYTES, BODY_BLOCKS_UNTRIED, BODY_FILE_BYTES_MAX, RECORD_BYTES_MAX},
+    fs::{FileHandle, map::FileMap},
+    limits::{BODY_BLOCK_BYTES, BODY_BLOCKS_SKIPPED, BODY_FILE_BYTES_MAX, RECORD_BYTES_MAX},
 };
 
 const BLOCK_HEAD_BYTES: usize = 12;
-pub(super) const INDEX_ENTRY_BYTES: usize = 8;
+const INDEX_ENTRY_BYTES: usize = 8;
 const PLAIN_BYTES_MAX: usize = BODY_BLOCK_BYTES + format::RECORD_HEAD_BYTES + RECORD_BYTES_MAX;
 const INDEX_BYTES_MAX: usize =
     (BODY_FILE_BYTES_MAX as usize / BODY_BLOCK_BYTES + 2) * INDEX_ENTRY_BYTES;
 
-pub(super) const WRONG_INDEX: &str = "the index does not match the blocks";
+pub(super) const WRONG_INDEX: &str = "the index at the end of the file does not match the blocks";
 pub(super) const WRONG_BLOCK: &str = "a block of message records is damaged";
 
 /// Where a block begins, or where the last block ends.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct IndexEntry {
-    pub(super) plain_offset: u32,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct IndexEntry {
+    plain_offset: u32,
     file_offset: u32,
 }
 
 impl IndexEntry {
     const FIRST: Self = Self { plain_offset: 0, file_offset: HEADER_BYTES as u32 };
 
-    pub(super) fn decode(bytes: [u8; INDEX_ENTRY_BYTES]) -> Self {
+    fn decode(bytes: [u8; INDEX_ENTRY_BYTES]) -> Self {
         let both = u64::from_le_bytes(bytes);
         Self { plain_offset: both as u32, file_offset: (both >> 32) as u32 }
     }
@@ -68,17 +68,17 @@ pub(super) struct BlockEncoder {
     index: Vec<u8>,
     next: IndexEntry,
     /// How many further blocks are stored without an attempt to compress them.
-    untried_blocks: u32,
+    blocks_to_skip: u32,
 }
 
 impl BlockEncoder {
     pub(super) fn new() -> Self {
         let (records, next) = (BytesMut::new(), IndexEntry::FIRST);
-        Self { records, index: Vec::new(), next, untried_blocks: 0 }
+        Self { records, index: Vec::new(), next, blocks_to_skip: 0 }
     }
 
     /// The plain offset of the next record's head.
-    pub(super) fn plain_len(&self) -> u64 {
+    pub(super) fn next_offset(&self) -> u64 {
         u64::from(self.next.plain_offset) + self.records.len() as u64
     }
 
@@ -115,20 +115,20 @@ impl BlockEncoder {
     /// Compresses the records if that saves at least an eighth. Otherwise they are probably
     /// ciphertext, and so are the records of the next blocks.
     fn try_to_compress(&mut self) -> Option<Vec<u8>> {
-        if self.untried_blocks > 0 {
-            self.untried_blocks -= 1;
+        if self.blocks_to_skip > 0 {
+            self.blocks_to_skip -= 1;
             return None;
         }
         let compressed = lz4_flex::block::compress(&self.records);
         if compressed.len() * 8 > self.records.len() * 7 {
-            self.untried_blocks = BODY_BLOCKS_UNTRIED;
+            self.blocks_to_skip = BODY_BLOCKS_SKIPPED;
             return None;
         }
         Some(compressed)
     }
 }
 
-/// The index of a file. It is not verified, because every record that is read through it is.
+/// The index of a file. It has no CRC: a wrong entry leads to bytes that fail the CRC of a record.
 pub(super) struct BlockIndex(Box<[IndexEntry]>);
 
 /// The block that contains a record.
@@ -176,6 +176,27 @@ impl BlockIndex {
     }
 }
 
+/// The plain length of all blocks of a file that has `size` bytes. Returns `None` unless the end of
+/// the index agrees with the head of the last block.
+pub(super) fn read_plain_len(file: &dyn FileHandle, size: u64) -> Option<u32> {
+    let entry = |from_end: u64| {
+        read_array(file, size.checked_sub(from_end * INDEX_ENTRY_BYTES as u64)?)
+            .map(IndexEntry::decode)
+    };
+    let (last_block, end) = (entry(2)?, entry(1)?);
+    let len_at = |offset: u64| {
+        read_array(file, u64::from(last_block.file_offset) + offset)
+            .map(|len| u32::from_le_bytes(len) as usize)
+    };
+    (last_block.after(len_at(0)?, len_at(4)?) == end).then_some(end.plain_offset)
+}
+
+/// Returns `None` if the bytes are missing or unreadable.
+pub(super) fn read_array<const N: usize>(file: &dyn FileHandle, offset: u64) -> Option<[u8; N]> {
+    let mut bytes = [0; N];
+    (file.read_at(&mut bytes, offset).ok()? == N).then_some(bytes)
+}
+
 /// Returns the plain bytes of a compressed block; `None` if it is damaged.
 pub(super) fn decompress(stored: &[u8], plain_len: usize) -> Option<Vec<u8>> {
     if plain_len > PLAIN_BYTES_MAX {
@@ -194,7 +215,7 @@ pub(super) fn find_damage(input: &mut dyn Read) -> io::Result<Option<Damage>> {
         next.encode(&mut index);
         let head = format::read_up_to(input, BLOCK_HEAD_BYTES)?;
         let &[stored_len, plain_len, crc] = head.as_chunks().0 else {
-            return Ok(Some((offset, CUT_OFF)));
+            return Ok(Some((offset, "the head of a block is cut off")));
         };
         if head == [0; BLOCK_HEAD_BYTES] {
             let is_intact = format::read_up_to(input, index.len() + 1)? == index;

@@ -24,7 +24,7 @@ pub(super) const RECORD_HEAD_BYTES: usize = 8;
 
 pub(super) const WRONG_HEADER: &str = "not a body file of this group and format version";
 pub(super) const CRC_MISMATCH: &str = "CRC mismatch in a message record";
-pub(super) const CUT_OFF: &str = "a message record is cut off";
+const CUT_OFF: &str = "a message record is cut off";
 const TOO_LONG: &str = "a message record is longer than the limit";
 
 /// The offset of a fault, and its description.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use super::{
-    blocks::{self, BlockIndex, BlockLocation, INDEX_ENTRY_BYTES, IndexEntry},
+    blocks::{self, BlockIndex, BlockLocation},
     format::{self, BodyFileVersion, HEADER_BYTES},
 };
 use crate::{
@@ -93,17 +93,16 @@ impl MappedBodyFile {
     }
 }
 
-/// The size that a file would have without compression. It is only an estimate if the file is
-/// damaged.
+/// The size that a file would have without compression. If damage hides that size, returns the size
+/// on disk: a larger one would make every checkpoint try to rewrite the file, and fail.
 pub(super) fn read_plain_size(file: &dyn FileHandle, group: GroupId) -> io::Result<u64> {
     let size = file.size()?;
-    let (mut header, mut last) = ([0; HEADER_BYTES], [0; INDEX_ENTRY_BYTES]);
-    // An unreadable sector must not stop checkpoints that do not need this file.
-    let is_in_blocks = file.read_at(&mut header, 0).is_ok()
-        && BodyFileVersion::of_file(&header, group) == Some(BodyFileVersion::Blocks)
-        && file.read_at(&mut last, size.saturating_sub(INDEX_ENTRY_BYTES as u64)).is_ok();
-    let plain_size = HEADER_BYTES as u64 + u64::from(IndexEntry::decode(last).plain_offset);
-    Ok(if is_in_blocks { plain_size } else { size })
+    let header = blocks::read_array::<HEADER_BYTES>(file, 0);
+    let plain_len = match header.and_then(|header| BodyFileVersion::of_file(&header, group)) {
+        Some(BodyFileVersion::Blocks) => blocks::read_plain_len(file, size),
+        _ => None,
+    };
+    Ok(plain_len.map_or(size, |len| HEADER_BYTES as u64 + u64::from(len)))
 }
 
 /// Verifies a whole body file. Returns the offset and a description of the first fault, if any.

@@ -54,7 +54,7 @@ impl<'a> BodyFileWriter<'a> {
             Some(file) => file,
             None => OpenBodyFile::create(self.body_files, self.version, day)?,
         };
-        let offset = file.plain_len().saturating_add(RECORD_HEAD_BYTES as u64);
+        let offset = file.next_offset().saturating_add(RECORD_HEAD_BYTES as u64);
         file.append(record, crc);
         let location = MessageLocation::InBodyFile {
             file: file.number,
@@ -64,7 +64,7 @@ impl<'a> BodyFileWriter<'a> {
         if file.buffer.len() >= FILE_WRITE_BYTES {
             file.flush()?;
         }
-        if file.plain_len() >= BODY_FILE_BYTES_MAX {
+        if file.next_offset() >= BODY_FILE_BYTES_MAX {
             file.finish()?;
             self.full.push(file);
         } else {
@@ -103,9 +103,9 @@ impl OpenBodyFile {
     }
 
     /// The offset of the next record's head.
-    fn plain_len(&self) -> u64 {
+    fn next_offset(&self) -> u64 {
         match &self.blocks {
-            Some(blocks) => blocks.plain_len(),
+            Some(blocks) => blocks.next_offset(),
             None => self.written_bytes.saturating_add(self.buffer.len() as u64),
         }
     }
