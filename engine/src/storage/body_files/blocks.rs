@@ -155,7 +155,8 @@ impl BlockIndex {
             return Ok(None);
         };
         let start = IndexEntry::decode(last).file_offset as usize + BLOCK_HEAD_BYTES;
-        let is_plausible = |len: usize| len <= INDEX_BYTES_MAX && len % INDEX_ENTRY_BYTES == 0;
+        let is_plausible =
+            |len: usize| len <= INDEX_BYTES_MAX && len.is_multiple_of(INDEX_ENTRY_BYTES);
         if !end.checked_sub(start).is_some_and(is_plausible) {
             return Ok(None);
         }
