@@ -18,11 +18,13 @@ declare -A pid_of=()
 # Scripts that create a network replace this function.
 remove_network() { :; }
 
-# Prints the last lines that each process has written to standard error.
+# Prints the panics of each process, and the last lines that it has written to standard error.
 print_error_output() {
   local file
   for file in "$work"/*.err; do
     if [ -s "$file" ]; then
+      # A backtrace is longer than the lines that are printed below.
+      grep -m 3 -A 30 'panicked at' "$file" || true
       echo "--- end of the error output of $(basename "$file" .err):"
       tail -n 40 "$file"
     fi

@@ -154,7 +154,7 @@ pub const USERS_SECTION_BYTES: usize = 1024 * 1024;
 /// A block of a body file with this many bytes receives no further records. Larger blocks compress
 /// better, but reading one message decompresses its whole block.
 pub(crate) const BODY_BLOCK_BYTES: usize = 16 * 1024;
-/// After a block that does not compress, this many blocks are stored without an attempt.
+/// After a block that does not compress, this many blocks are not compressed either.
 pub(crate) const BODY_BLOCKS_SKIPPED: u32 = 15;
 /// A body file of this size or more, without compression, receives no further records.
 pub const BODY_FILE_BYTES_MAX: u64 = 64 * 1024 * 1024;

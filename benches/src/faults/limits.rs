@@ -38,9 +38,6 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) const STOP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Guarantee 2: a connected device gets a message within this time.
 pub(super) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a device on QUIC may take to notice that its gateway was killed: two keepalive
-/// intervals. Unlike with TCP, no kernel closes the connection.
-pub(super) const QUIC_SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Guarantee 8: how far log time may be ahead of the true time.
 pub(super) const LOG_TIME_AHEAD_MS_MAX: u64 = 700;
 /// Guarantee 6: how long nodes may take to apply the end of an incarnation.

@@ -134,7 +134,8 @@ impl Shard {
 
     /// Reads the state of an export and writes its message bodies to body files.
     fn read_state_and_bodies(&self, input: &mut dyn Read) -> Result<ReplicatedState, ImportError> {
-        // The header of the export comes before its records, and has the format for the writer.
+        // The writer needs the format of the export, which is known only after its header is read.
+        // So the writer is created at the first record.
         let (format, mut writer) = (Cell::new(0), None);
         let check_header = |header: &GroupHeader| {
             format.set(header.format);

@@ -136,7 +136,7 @@ impl BodyFiles {
         let file = self.files.open(&path, OpenMode::Read).map_err(BodyError::io("open", &path))?;
         let map = file.map().map_err(BodyError::io("map", &path))?;
         let mapped = MappedBodyFile::new(number, FileMap::new(map), self.group);
-        let mapped = Arc::new(mapped.map_err(|error| self.locate_error(error, number, 0))?);
+        let mapped = Arc::new(mapped.map_err(|error| self.to_body_error(error, number, 0))?);
         self.maps.lock().by_number.insert(number, mapped.clone());
         Ok(mapped)
     }
@@ -150,10 +150,10 @@ impl BodyFiles {
         crc: u32,
     ) -> Result<Bytes, BodyError> {
         let record = file.read_record(offset, len, crc, &self.last_block);
-        record.map_err(|error| self.locate_error(error, file.number, offset))
+        record.map_err(|error| self.to_body_error(error, file.number, offset))
     }
 
-    fn locate_error(&self, error: BodyReadError, number: u32, offset: u32) -> BodyError {
+    fn to_body_error(&self, error: BodyReadError, number: u32, offset: u32) -> BodyError {
         let (path, offset) = (self.path(number), u64::from(offset));
         match error {
             BodyReadError::Io(source) => BodyError::Io { doing: "read", path, source },
@@ -161,10 +161,10 @@ impl BodyFiles {
         }
     }
 
-    /// A writer for the new files of one checkpoint or import. `format` is the shard's active
-    /// format, so that an older release can read the files until the format is raised.
+    /// A writer for the new files of one checkpoint or import. The shard's active `format` decides
+    /// their version, so that an older release can read them until the format is raised.
     pub(crate) fn new_writer(&self, format: u8) -> BodyFileWriter<'_> {
-        BodyFileWriter::new(self, BodyFileVersion::of_format(format))
+        BodyFileWriter::new(self, BodyFileVersion::for_shard_format(format))
     }
 
     /// The size of every file without compression, by file number.

@@ -125,13 +125,6 @@ impl MessageLedger {
         }
     }
 
-    /// The connection of the user may be dead, so its time for deliveries begins at `until`.
-    pub(super) fn suspend_deadline(&mut self, user: usize, until: Instant) {
-        if let Some(since) = &mut self.connections[user].connected_since {
-            *since = until;
-        }
-    }
-
     /// Reports the messages that a connected device has awaited for too long at the time `now`.
     pub(super) fn report_overdue(&mut self, now: Instant) {
         let Some(calm_since) = self.journal.calm_since() else { return };
@@ -245,18 +238,6 @@ mod tests {
             let mut ledger = ledger();
             deliver(&mut ledger, ids);
             assert_eq!(broken_guarantees(ledger, has_drained), broken, "{ids:?}");
-        }
-    }
-
-    #[test]
-    fn a_message_is_not_overdue_while_the_connection_of_its_recipient_may_be_dead() {
-        for (timeouts, is_missed) in [(2, false), (4, true)] {
-            let mut ledger = ledger();
-            deliver(&mut ledger, &[1]);
-            ledger.connections[1].connected_since = Some(Instant::now());
-            ledger.suspend_deadline(1, Instant::now() + DELIVERY_TIMEOUT * 2);
-            ledger.report_overdue(Instant::now() + DELIVERY_TIMEOUT * timeouts);
-            assert_eq!(broken_guarantees(ledger, false) == [Guarantee::NothingMissed], is_missed);
         }
     }
 

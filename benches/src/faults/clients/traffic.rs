@@ -19,15 +19,13 @@ use super::logins::{DeviceLogins, unix_ms};
 use super::user::{ShownMessage, UserDevice, UserEvent};
 use crate::faults::limits::{
     BURST_MAX, DRAIN_TIMEOUT, LOG_TIME_AHEAD_MS_MAX, LONG_TEXT_BYTES, LONG_TEXT_ONE_IN, OFFLINE_MS,
-    ONLINE_MS, POLL_INTERVAL, QUIC_SILENCE_MAX, TEXT_BYTES,
+    ONLINE_MS, POLL_INTERVAL, TEXT_BYTES,
 };
 use crate::faults::results::{Guarantee, SeedJournal};
 
 /// Users write only within their group. The first group does not encrypt, and the second does. Each
 /// user of a group has another transport.
 const USERS_PER_GROUP: usize = 4;
-/// The place in each group of the user on QUIC.
-const QUIC_USER: usize = 3;
 /// Bursts that are written just before the silence.
 const BURSTS_BEFORE_SILENCE: usize = 8;
 
@@ -114,15 +112,6 @@ impl DeviceTraffic {
             let pause = pause_max.mul_f64(state.random.random());
             drop(state);
             tokio::time::sleep(pause).await;
-        }
-    }
-
-    /// Devices on QUIC may be left with a dead connection. They count as connected again at their
-    /// next login, or when they would have noticed the loss.
-    pub(crate) async fn on_gateway_killed(&self) {
-        let ledger = &mut self.0.lock().await.ledger;
-        for user in [QUIC_USER, USERS_PER_GROUP + QUIC_USER] {
-            ledger.suspend_deadline(user, Instant::now() + QUIC_SILENCE_MAX);
         }
     }
 

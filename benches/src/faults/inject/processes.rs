@@ -18,9 +18,6 @@ impl ServerFaultInjector<'_> {
         let mut hosts = vec![first, choose(&[first, self.choose_server()], self.random)];
         hosts.dedup();
         hosts.iter().try_for_each(|host| self.servers.kill(*host))?;
-        if hosts.iter().any(|host| TestHost::GATEWAYS.contains(host)) {
-            self.operator.runtime.block_on(self.traffic.on_gateway_killed());
-        }
         // A supervisor restarts a process at once, and its peers may not have noticed yet.
         let outage =
             choose(&[(0, 1), (MAJORITY_OUTAGE_MS.start, MAJORITY_OUTAGE_MS.end)], self.random);

@@ -12,7 +12,7 @@ pub enum DatabaseError {
     /// The database was written by a newer release.
     #[error("database version {found} is not supported: update this application")]
     TooNew {
-        /// The version.
+        /// The version of the tables in the file.
         found: i64,
     },
     /// The file is damaged. Messages at the server and on other devices are not affected.

@@ -128,12 +128,13 @@ impl BlockEncoder {
     }
 }
 
-/// The index of a file. It has no CRC: a wrong entry leads to bytes that fail the CRC of a record.
+/// The offsets of all blocks of a file. The index has no CRC. If it is damaged, a read gets the wrong
+/// bytes, and the CRC of the record reveals that.
 pub(super) struct BlockIndex(Box<[IndexEntry]>);
 
 /// The block that contains a record.
 pub(super) struct BlockLocation {
-    /// The stored bytes, in the file.
+    /// Where the bytes of the block are in the file, without its head.
     pub(super) stored: Range<usize>,
     pub(super) plain_len: usize,
     /// Where the record begins in the plain bytes of the block.
@@ -192,7 +193,7 @@ pub(super) fn read_plain_len(file: &dyn FileHandle, size: u64) -> Option<u32> {
     (last_block.after(len_at(0)?, len_at(4)?) == end).then_some(end.plain_offset)
 }
 
-/// Returns `None` if the bytes are missing or unreadable.
+/// Reads `N` bytes at `offset`. Returns `None` if the file is too short or the read fails.
 pub(super) fn read_array<const N: usize>(file: &dyn FileHandle, offset: u64) -> Option<[u8; N]> {
     let mut bytes = [0; N];
     (file.read_at(&mut bytes, offset).ok()? == N).then_some(bytes)

@@ -39,7 +39,7 @@ pub(super) enum BodyFileVersion {
 
 impl BodyFileVersion {
     /// The version that a shard with this active format writes.
-    pub(super) fn of_format(format: u8) -> Self {
+    pub(super) fn for_shard_format(format: u8) -> Self {
         if u32::from(format) < FORMAT_COMPRESSED_BODIES { Self::Plain } else { Self::Blocks }
     }
 

@@ -13,7 +13,7 @@ use switchboard_process::traces::TracesConfig;
 
 use crate::command::credentials::require_roles;
 
-/// The roles that a certificate needs, because store, chat and gateway share it.
+/// Store, chat and gateway share one certificate, so it needs all these roles.
 pub(super) const SERVER_ROLES: [CertificateRole; 3] =
     [CertificateRole::Node, CertificateRole::Chat, CertificateRole::Gateway];
 
