@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use openraft::async_runtime::WatchReceiver as _;
+use openraft::raft::AppendEntriesRequest;
 use switchboard_engine::log::SpaceLevel;
-use switchboard_engine::{META_GROUP, NodeInfo};
+use switchboard_engine::{LogId, META_GROUP, NodeInfo};
+use tokio::task::coop::{consume_budget, has_budget_remaining};
 use tokio::time::{sleep, timeout};
 
 use super::{LocalCluster, applied_index, set_node_command};
@@ -14,6 +16,9 @@ use crate::error::ProposeError;
 use crate::group::receive::ReceiveError;
 use crate::limits::SEGMENT_BYTES_MIN;
 use crate::node::Node;
+use crate::openraft::convert::to_raft;
+use crate::openraft::transport::{PeerRequest, PeerResponse};
+use crate::openraft::types::{RaftEntry, RaftPayload, RaftVote};
 use crate::planted_bugs;
 use crate::read::barrier::Consistency;
 
@@ -225,6 +230,32 @@ async fn an_append_without_entries_does_not_overtake_entries_of_its_group() {
     let leader = cluster.write_to_meta(vec![set_node_command(9)]).await;
     cluster.wait_until_applied(applied_index(&leader), &cluster.nodes).await;
     assert!(!cluster.is_any_stopped().await);
+    cluster.shutdown().await;
+}
+
+/// Tokio lets a busy task yield at its next channel operation, and resumes the futures that have
+/// yielded in reverse order.
+#[tokio::test]
+async fn appends_keep_their_order_when_the_receiving_task_is_busy() {
+    let cluster = LocalCluster::start_nodes(1).await;
+    let follower = cluster.node(1).meta();
+    let append = |prev_log_id, entries| {
+        let vote = RaftVote::new_committed(7, 9);
+        let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit: None };
+        follower.receive(PeerRequest::Append(request)).boxed()
+    };
+    let log_id = to_raft(LogId { term: 7, index: 0 });
+    let mut first = append(None, vec![RaftEntry { log_id, payload: RaftPayload::Blank }]);
+    let mut second = append(Some(log_id), Vec::new());
+    while has_budget_remaining() {
+        consume_budget().await;
+    }
+    let early = [(&mut first).now_or_never(), (&mut second).now_or_never()];
+    assert!(early.iter().all(Option::is_none), "openraft has not run yet");
+    for response in [second.await, first.await] {
+        let is_success = matches!(&response, Ok(PeerResponse::Append(it)) if it.is_success());
+        assert!(is_success, "{response:?}");
+    }
     cluster.shutdown().await;
 }
 

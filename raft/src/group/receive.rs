@@ -4,6 +4,7 @@ use futures::FutureExt;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{VoteRequest, VoteResponse};
 use openraft::storage::Snapshot;
+use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 
 use super::Group;
@@ -44,7 +45,9 @@ impl Group {
                 let arrived_at = Instant::now();
                 let committed = rpc.leader_commit.as_ref().map(|at| at.index);
                 let progress = AppendProgress::of(&rpc);
-                let response = self.raft().append_entries(rpc).boxed().await;
+                // If the task has used up its Tokio budget, the append would yield before it is
+                // queued, and a later append could overtake it.
+                let response = unconstrained(self.raft().append_entries(rpc).boxed()).await;
                 let response = response.map_err(|_| ReceiveError::Stopped)?;
                 if response.is_success() {
                     self.observe_commit(committed, arrived_at);

@@ -7,6 +7,7 @@ use switchboard_api::v1::{
     self, PeerAnswer, PeerAnswers, PeerCall, PeerCalls, peer_answer, peer_call::Call,
 };
 use switchboard_raft::PeerRequest;
+use tokio::task::coop::unconstrained;
 use tonic::Streaming;
 
 use crate::{limits, store_node::StoreNode, streams::StreamSender};
@@ -54,7 +55,9 @@ async fn answer_calls(
         let mut done = Vec::new();
         for call in next.take().into_iter().flatten() {
             let mut answer = Box::pin(answer_call(store, call));
-            match (&mut answer).now_or_never() {
+            // If this task has used up its Tokio budget, a call could yield before it is queued.
+            // Tokio resumes such calls in reverse order.
+            match unconstrained(&mut answer).now_or_never() {
                 Some(answer) => done.push(answer),
                 None => in_flight.push(answer),
             }
