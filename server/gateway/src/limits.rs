@@ -27,6 +27,8 @@ pub(crate) const QUIC_IDLE_TIMEOUT_IN_KEEPALIVES: u32 = 4;
 /// The shortest idle timeout of QUIC. A device that waits for its Welcome does not know the
 /// keepalive interval yet.
 pub(crate) const QUIC_IDLE_TIMEOUT_MIN: Duration = Duration::from_secs(120);
+/// The shortest time between two stateless resets of QUIC. After a crash, every device needs one.
+pub(crate) const QUIC_RESET_INTERVAL_MIN: Duration = Duration::from_micros(50);
 /// Pause after a failed accept. The usual cause is too many open files.
 pub(crate) const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
 

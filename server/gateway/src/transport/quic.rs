@@ -1,23 +1,63 @@
 //! The QUIC endpoint. Each device opens one bidirectional stream on its connection.
 
 use std::{
-    io,
+    fs, io,
     net::{SocketAddr, UdpSocket},
     sync::Arc,
     time::Duration,
 };
 
+use aws_lc_rs::hmac;
 use quinn::{
     Endpoint, EndpointConfig, IdleTimeout, ServerConfig, TokioRuntime, TransportConfig, VarInt,
     crypto::rustls::QuicServerConfig,
 };
+use quinn_proto::HashedConnectionIdGenerator;
 
-use crate::limits::{
-    QUIC_IDLE_TIMEOUT_IN_KEEPALIVES, QUIC_IDLE_TIMEOUT_MIN, QUIC_RECEIVE_WINDOW, QUIC_SEND_WINDOW,
+use crate::{
+    config::GatewayConfig,
+    limits::{
+        QUIC_IDLE_TIMEOUT_IN_KEEPALIVES, QUIC_IDLE_TIMEOUT_MIN, QUIC_RECEIVE_WINDOW,
+        QUIC_RESET_INTERVAL_MIN, QUIC_SEND_WINDOW,
+    },
 };
+
+/// A secret that a gateway has again after a restart.
+///
+/// When a gateway crashes, nobody closes its QUIC connections. With this secret, the restarted
+/// gateway answers their next packet with a stateless reset (RFC 9000, section 10.3).
+pub(super) struct RestartSecret(hmac::Key);
+
+impl RestartSecret {
+    /// Derives the secret from the private key, the name and the addresses of the gateway.
+    ///
+    /// Gateways that share a certificate must not share the secret. Otherwise anyone could get a
+    /// valid reset from one gateway for a live connection of another (RFC 9000, section 21.11).
+    pub(super) fn of_gateway(config: &GatewayConfig) -> io::Result<Self> {
+        let GatewayConfig { name, advertise, listen, listen_quic, tls_key, .. } = config;
+        let private_key = fs::read(tls_key.as_ref().ok_or(io::ErrorKind::NotFound)?)?;
+        let gateway = serde_json::to_vec(&(name, advertise, listen, listen_quic))?;
+        let secret = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &private_key), &gateway);
+        Ok(Self(hmac::Key::new(hmac::HMAC_SHA256, secret.as_ref())))
+    }
+
+    fn build_endpoint_config(&self) -> EndpointConfig {
+        let reset_key = hmac::sign(&self.0, b"stateless reset");
+        let reset_key = hmac::Key::new(hmac::HMAC_SHA256, reset_key.as_ref());
+        // quinn ignores packets whose connection id was not made with this key.
+        let id_key = hmac::sign(&self.0, b"connection id");
+        let id_key = u64::from_le_bytes(std::array::from_fn(|index| id_key.as_ref()[index]));
+        let mut config = EndpointConfig::new(Arc::new(reset_key));
+        config
+            .cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(id_key)))
+            .min_reset_interval(QUIC_RESET_INTERVAL_MIN);
+        config
+    }
+}
 
 pub(super) fn bind(
     tls: rustls::ServerConfig,
+    secret: &RestartSecret,
     address: SocketAddr,
     keepalive: Duration,
 ) -> io::Result<Endpoint> {
@@ -25,7 +65,7 @@ pub(super) fn bind(
     let mut config = ServerConfig::with_crypto(Arc::new(crypto));
     config.transport_config(Arc::new(build_transport_config(keepalive)));
     let socket = UdpSocket::bind(address)?;
-    Endpoint::new(EndpointConfig::default(), Some(config), socket, Arc::new(TokioRuntime))
+    Endpoint::new(secret.build_endpoint_config(), Some(config), socket, Arc::new(TokioRuntime))
 }
 
 fn build_transport_config(keepalive: Duration) -> TransportConfig {
@@ -47,7 +87,7 @@ fn build_transport_config(keepalive: Duration) -> TransportConfig {
 mod tests {
     use std::net::Ipv4Addr;
 
-    use quinn::ClientConfig;
+    use quinn::{ClientConfig, ConnectionError};
     use rustls::{
         RootCertStore,
         pki_types::{CertificateDer, pem::PemObject as _},
@@ -77,6 +117,50 @@ mod tests {
         (gateway, ClientConfig::with_root_certificates(Arc::new(roots)).unwrap())
     }
 
+    /// The secret of a gateway with this name and this private key.
+    fn secret_of(name: &str, private_key: &str) -> RestartSecret {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, private_key).unwrap();
+        let (name, tls_key) = (Some(name.to_owned()), Some(file.path().to_owned()));
+        RestartSecret::of_gateway(&GatewayConfig { name, tls_key, ..Default::default() }).unwrap()
+    }
+
+    #[test]
+    fn gateways_with_another_name_or_key_have_another_secret() {
+        let sign = |name, key| hmac::sign(&secret_of(name, key).0, b"").as_ref().to_vec();
+        assert_eq!(sign("a", "key"), sign("a", "key"));
+        assert_ne!(sign("a", "key"), sign("b", "key"));
+        assert_ne!(sign("a", "key"), sign("a", "other key"));
+    }
+
+    #[tokio::test]
+    async fn a_restarted_gateway_resets_the_connections_of_the_crashed_one() {
+        let (gateway_config, device_config) = build_tls_configs();
+        let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        let start = || {
+            let keepalive = Duration::from_secs(30);
+            bind(gateway_config.clone(), &secret_of("a", "key"), loopback, keepalive).unwrap()
+        };
+        let (crashed, restarted) = (start(), start());
+        // The port outlives the crash: it is passed from one endpoint to the other.
+        let port = UdpSocket::bind(loopback).unwrap();
+        crashed.rebind(port.try_clone().unwrap()).unwrap();
+        let device = Endpoint::client(loopback).unwrap();
+        let connecting =
+            device.connect_with(device_config, port.local_addr().unwrap(), "localhost").unwrap();
+        let accepting = async { crashed.accept().await.unwrap().await };
+        let (to_gateway, _to_device) = tokio::try_join!(connecting, accepting).unwrap();
+
+        // quinn also reads its previous socket, so the port is given up in two steps.
+        for _ in 0..2 {
+            crashed.rebind(UdpSocket::bind(loopback).unwrap()).unwrap();
+        }
+        restarted.rebind(port).unwrap();
+        let (mut ping, _pong) = to_gateway.open_bi().await.unwrap();
+        ping.write_all(b"ping").await.unwrap();
+        assert_eq!(to_gateway.closed().await, ConnectionError::Reset);
+    }
+
     #[tokio::test]
     async fn a_connection_stays_open_between_two_pings_of_the_longest_keepalive() {
         let keepalive = Duration::from_secs(3_600);
@@ -89,7 +173,7 @@ mod tests {
             .max_concurrent_uni_streams(0_u32.into());
         device_config.transport_config(Arc::new(transport));
         let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let gateway = bind(gateway_config, loopback, keepalive).unwrap();
+        let gateway = bind(gateway_config, &secret_of("a", "key"), loopback, keepalive).unwrap();
         let device = Endpoint::client(loopback).unwrap();
         let address = gateway.local_addr().unwrap();
         let connecting = device.connect_with(device_config, address, "localhost").unwrap();
