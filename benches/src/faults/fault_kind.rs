@@ -33,6 +33,8 @@ pub(super) enum FaultKind {
     CheckpointCut,
     /// The disks of all stores stall, and then all stores lose power
     Blackout,
+    /// A store with a stalled disk is killed, and restarts before the others can elect a leader
+    LostWrites,
     /// The disk of a store has little or no free space
     FullDisk,
     /// Each write and sync of a store is delayed
@@ -85,8 +87,8 @@ impl FaultKind {
             Partition | FlappingLinks | PacketLoss | SlowLink => "network",
             ClockStep => "clocks",
             Kill | KillBeforeSilence | Restart | Pause | DeadGateway => "processes",
-            PowerCut | CheckpointCut | Blackout | FullDisk | SlowDisk | FailingDisk
-            | FlippedBit | LostDisk => "disks",
+            PowerCut | CheckpointCut | Blackout | LostWrites | FullDisk | SlowDisk
+            | FailingDisk | FlippedBit | LostDisk => "disks",
             ReplaceNode | TransferLeaders | Flood => "operations",
             Upgrade => "upgrade",
         }

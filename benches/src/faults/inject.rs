@@ -46,6 +46,7 @@ impl ServerFaultInjector<'_> {
             FaultKind::PowerCut => self.cut_power(),
             FaultKind::CheckpointCut => self.cut_power_at_checkpoint(),
             FaultKind::Blackout => self.cut_all_power(),
+            FaultKind::LostWrites => self.lose_writes(),
             FaultKind::FullDisk => self.fill_disk(),
             FaultKind::SlowDisk => self.slow_down_disk(),
             FaultKind::FailingDisk => self.fail_disk(),

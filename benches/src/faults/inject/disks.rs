@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use anyhow::{Result, ensure};
 use switchboard_api::v1::NodeInfo;
-use switchboard_loadgen::process::ChildProcess;
+use switchboard_loadgen::process::{ChildProcess, Signal};
 
 use super::injector::{ServerFaultInjector, choose, sleep_within};
 use crate::faults::limits::{MAJORITY_OUTAGE_MS, OUTAGE_MS, STOP_TIMEOUT};
@@ -42,6 +42,27 @@ impl ServerFaultInjector<'_> {
         sleep_within(MAJORITY_OUTAGE_MS, self.random);
         stores.iter().try_for_each(|host| self.boot(*host))?;
         Ok("all disks stall, and all stores lose power".to_owned())
+    }
+
+    /// A leader sends entries before they are on its own disk. After the restart, its followers
+    /// have entries that it has lost. One follower is paused, so that no election comes first.
+    pub(super) fn lose_writes(&mut self) -> Result<String> {
+        let host = self.choose_store();
+        let others: Vec<_> = self.servers.stores().into_iter().filter(|it| *it != host).collect();
+        let paused = choose(&others, self.random);
+        let stall = self.delay_writes(host, STALL_MS.end * 100)?;
+        sleep_within(STALL_MS, self.random);
+        self.servers.ensure_running(paused)?;
+        self.servers.process(paused)?.signal(Signal::STOP)?;
+        self.servers.ensure_running(host)?;
+        self.servers.process(host)?.start_kill()?;
+        // A traced process cannot exit while its tracer holds a delayed call.
+        drop(stall);
+        self.servers.process(host)?.kill()?;
+        self.servers.start(host)?;
+        sleep_within(OUTAGE_MS, self.random);
+        self.servers.process(paused)?.signal(Signal::CONT)?;
+        Ok(format!("{host} loses its last writes, and restarts while {paused} is paused"))
     }
 
     /// Starts a store whose disk has failed or has lost power.

@@ -123,7 +123,13 @@ impl Guarantee {
             Self::SentIsSafe => {
                 matches!(
                     fault,
-                    PowerCut | CheckpointCut | Blackout | FailingDisk | FlippedBit | LostDisk
+                    PowerCut
+                        | CheckpointCut
+                        | Blackout
+                        | LostWrites
+                        | FailingDisk
+                        | FlippedBit
+                        | LostDisk
                 )
             }
             Self::NothingMissed => fault == KillBeforeSilence,
