@@ -58,6 +58,10 @@ impl ClientCore {
     }
 
     fn adopt_shard_map(&self, map: ShardMapResponse) {
+        if map.shards == 0 {
+            // The node has not joined a cluster yet.
+            return;
+        }
         if !map.shards.is_power_of_two() {
             warn!(shards = map.shards, "shard map ignored: shard count is not a power of two");
             return;
