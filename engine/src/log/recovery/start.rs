@@ -14,7 +14,7 @@ use super::super::segment_pool::SegmentPool;
 use super::super::shared::{LogCounters, LogShared};
 use super::super::writer::FrameWriter;
 use super::RecoveredLog;
-use super::torn_tail::{self, LogEnd};
+use super::torn_tail::LogEnd;
 use crate::fs::{FileLock, Files};
 use crate::planted;
 
@@ -113,7 +113,7 @@ fn continue_log(
     let prepared = prepared.filter(|file| file.bytes == shared.options.segment_bytes);
     writer.retire_segments(shared);
     if is_torn {
-        torn_tail::cut_torn_frame(shared, writer, prepared)?;
+        cut_torn_frame(shared, writer, prepared)?;
     } else {
         writer.write_confirmation(shared)?;
         if let Some(file) = prepared {
@@ -123,5 +123,23 @@ fn continue_log(
         }
     }
     shared.request_segment(writer.sequence().saturating_add(1));
+    Ok(())
+}
+
+/// Ends the writer's segment just before its torn frame.
+///
+/// The frame stays in the file, as evidence of the crash. The log continues in the next segment,
+/// whose header states that this segment ends before the torn frame.
+fn cut_torn_frame(
+    shared: &LogShared,
+    writer: &mut FrameWriter,
+    prepared: Option<SegmentFile>,
+) -> Result<(), LogOpenError> {
+    let next = match prepared {
+        Some(file) => file,
+        None => shared.segment_pool.prepare(writer.sequence().saturating_add(1), 0)?,
+    };
+    writer.start_segment(shared, next)?;
+    writer.retire_segments(shared);
     Ok(())
 }

@@ -1,13 +1,12 @@
-//! Step 4: finds the end of the log. Step 6 calls [`cut_torn_frame`] if a crash has left a torn
-//! frame there.
+//! Step 4: finds the end of the log. Step 6 cuts off a torn frame that a crash has left there.
 //!
 //! The log ends in the newest segment, at the first place without a valid frame. There are three
 //! cases:
 //!
 //! - *Nothing*, or a frame from an earlier use of the file: the log is complete.
 //! - *A torn frame*: a crash interrupted the last write. No callback has reported the records of
-//!   this frame as durable, so recovery ignores them. The frame stays in the file, and
-//!   [`cut_torn_frame`] continues the log in the next segment.
+//!   this frame as durable, so recovery ignores them. The frame stays in the file, and the log
+//!   continues in the next segment.
 //! - *Corruption*: a later frame states that data at this place was durable. Opening the log then
 //!   fails, because a cut would lose acknowledged records.
 
@@ -16,9 +15,6 @@ use std::path::Path;
 use super::super::error::{FileError, LogOpenError};
 use super::super::frame::scanner::{FrameScanner, NextFrame};
 use super::super::frame::{FrameHeader, HeaderProbe, LogPlace};
-use super::super::segment::SegmentFile;
-use super::super::shared::LogShared;
-use super::super::writer::FrameWriter;
 use super::directory::LogDirectory;
 
 /// Where the valid frames of a segment end.
@@ -98,22 +94,4 @@ fn find_cut_obstacle(scanner: &mut FrameScanner<'_>) -> std::io::Result<Option<C
         }
         _ => None,
     })
-}
-
-/// Ends the writer's segment just before its torn frame.
-///
-/// The frame stays in the file, as evidence of the crash. The log continues in the next segment,
-/// whose header states that this segment ends before the torn frame.
-pub(super) fn cut_torn_frame(
-    shared: &LogShared,
-    writer: &mut FrameWriter,
-    prepared: Option<SegmentFile>,
-) -> Result<(), LogOpenError> {
-    let next = match prepared {
-        Some(file) => file,
-        None => shared.segment_pool.prepare(writer.sequence().saturating_add(1), 0)?,
-    };
-    writer.start_segment(shared, next)?;
-    writer.retire_segments(shared);
-    Ok(())
 }
