@@ -8,7 +8,7 @@ use switchboard_engine::command::SetNode;
 use switchboard_engine::{Command, CommandStatus, GroupId, NodeInfo, Reply};
 use tokio::time::{sleep, timeout};
 
-use self::network::LocalNetwork;
+use self::network::TestNetwork;
 use crate::NodeId;
 use crate::error::ProposeError;
 use crate::group::Group;
@@ -21,7 +21,7 @@ mod replication;
 
 /// Nodes 1, 2, … in one process.
 struct LocalCluster {
-    network: LocalNetwork,
+    network: TestNetwork,
     nodes: Vec<Node>,
 }
 
@@ -53,7 +53,7 @@ impl LocalCluster {
 
     /// Starts `count` nodes that do not belong to a cluster yet.
     async fn start_nodes(count: u64) -> Self {
-        let network = LocalNetwork::default();
+        let network = TestNetwork::default();
         let mut nodes = Vec::new();
         for id in 1..=count {
             nodes.push(network.start_node(id, id).await);

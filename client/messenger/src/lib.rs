@@ -6,9 +6,9 @@
 //!                           │          └─ Device          connection to a gateway
 //!                           └─ Database, for reading
 //! ```
-//! Messages can be written without a network, and are sent when there is one. A received message,
-//! the new keys and its id are stored in one transaction, and only then is the message
-//! acknowledged. So a device can be killed at any time.
+//! Messages can be written without a network, and are sent when there is one. One transaction
+//! stores a received message, its id, and the keys that its decryption has changed. Only then is
+//! the message acknowledged, so a device can be killed at any time.
 //!
 //! Several processes can open the database of one device, such as an application and its extension
 //! for notifications. The gateway serves only the one that connected last.

@@ -6,7 +6,7 @@
 //! | [`Credentials`] | certificates with which two processes prove who they are |
 //! | [`RequestSource`] | the requests of a long-lived stream, made when the transport can write |
 //! | [`open_stream`], [`for_each_response`] | the responses of a stream |
-//! | [`LocalNetwork`] | streams between servers in one process |
+//! | [`InProcessNetwork`] | streams between servers in one process |
 //! | [`InboundStreams`] | whether other processes can reach this process |
 //! | [`Backoff`] | the waits between attempts |
 //! | [`read_pem_file`], [`read_text_file`] | files as editors and shells save them |
@@ -19,8 +19,8 @@
 mod backoff;
 mod credentials;
 mod endpoint;
+mod in_process_network;
 mod inbound_streams;
-mod local_network;
 mod request_source;
 mod responses;
 mod text_file;
@@ -28,8 +28,8 @@ mod text_file;
 pub use backoff::Backoff;
 pub use credentials::{CertificateFileError, Credentials, TLS_READ_BUFFER_BYTES, read_key_pair};
 pub use endpoint::{Endpoint, KeepAlive, endpoint};
+pub use in_process_network::{InProcessNetwork, IncomingMessages, LocalStream};
 pub use inbound_streams::{InboundStream, InboundStreams};
-pub use local_network::{IncomingMessages, LocalNetwork, LocalStream};
 pub use request_source::{RequestQueue, RequestSource, RequestStream};
 pub use responses::{for_each_response, open_stream};
 pub use text_file::{decode_text, normalize_pem, read_pem_file, read_text_file};

@@ -27,7 +27,7 @@ type QueuedRequest = (PeerRequest, ResponseSender);
 
 /// Connects the nodes. It has an ordered queue for each group and pair of nodes.
 #[derive(Clone, Default)]
-pub(super) struct LocalNetwork(Arc<Mutex<LocalNetworkState>>);
+pub(super) struct TestNetwork(Arc<Mutex<TestNetworkState>>);
 
 /// The system's clock plus an offset in milliseconds.
 #[derive(Debug, Default)]
@@ -44,7 +44,7 @@ impl Clock for OffsetClock {
 }
 
 #[derive(Default)]
-struct LocalNetworkState {
+struct TestNetworkState {
     /// The clock of all nodes.
     clock: Arc<OffsetClock>,
     nodes: HashMap<NodeId, Node>,
@@ -68,7 +68,7 @@ fn trusts_disk_of(node: &Node, other: &Node) -> bool {
     recorded.is_none_or(|known| known.disk_id == other.disk_id())
 }
 
-impl LocalNetwork {
+impl TestNetwork {
     /// Starts a node on the simulated disk identified by `disk`.
     pub(super) async fn start_node(&self, id: NodeId, disk: u64) -> Node {
         let mut options = NodeOptions::new("/data", id, format!("node-{id}"));
@@ -201,7 +201,7 @@ impl LocalNetwork {
 
 /// One node's connections to the others.
 struct LocalTransport {
-    network: LocalNetwork,
+    network: TestNetwork,
     from: NodeId,
 }
 

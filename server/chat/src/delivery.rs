@@ -16,7 +16,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::RwLock;
 use switchboard_api::v1::{GatewayInfo, deliver_request::Push, enqueue_request, enqueue_response};
-use switchboard_transport::{Credentials, LocalNetwork};
+use switchboard_transport::{Credentials, InProcessNetwork};
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -38,7 +38,7 @@ pub(crate) struct PushDispatcher {
     senders: RwLock<HashMap<TargetGateway, Arc<PushSender>>>,
     gateways: GatewayWatch,
     credentials: Credentials,
-    local: LocalNetwork,
+    local: InProcessNetwork,
     metrics: Arc<PushMetrics>,
     notifier: Option<Arc<Notifier>>,
     stop: CancellationToken,
@@ -50,7 +50,7 @@ impl PushDispatcher {
     pub(crate) fn start(
         gateways: GatewayWatch,
         credentials: Credentials,
-        local: LocalNetwork,
+        local: InProcessNetwork,
         notifier: Option<Arc<Notifier>>,
         stop: CancellationToken,
     ) -> Arc<Self> {

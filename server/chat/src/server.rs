@@ -15,7 +15,7 @@ use switchboard_process::{
     tls::CredentialsError,
 };
 use switchboard_sdk::{Alarms, Client, ClientOptions, Lease, Load, Registration};
-use switchboard_transport::{InboundStreams, LocalNetwork};
+use switchboard_transport::{InProcessNetwork, InboundStreams};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tonic::{server::NamedService as _, service::Routes};
@@ -88,7 +88,7 @@ pub struct ChatServer {
 /// # Errors
 /// See [`ChatStartError`]. An unreachable store is not an error.
 pub async fn start(config: ChatConfig) -> Result<ChatServer, ChatStartError> {
-    start_in(config, LocalNetwork::default()).await
+    start_in(config, InProcessNetwork::default()).await
 }
 
 /// Like [`start`], but exchanges messages with a gateway in the same process through `local`.
@@ -97,7 +97,7 @@ pub async fn start(config: ChatConfig) -> Result<ChatServer, ChatStartError> {
 /// See [`ChatStartError`].
 pub async fn start_in(
     config: ChatConfig,
-    local: LocalNetwork,
+    local: InProcessNetwork,
 ) -> Result<ChatServer, ChatStartError> {
     let grpc_listener = bind("listen", config.listen)?;
     let http_listener = bind("http", config.http)?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use switchboard_api::v1::{DeviceRef, ItemStatus, SessionInfo};
 use switchboard_sdk::{Client, Lease};
-use switchboard_transport::LocalNetwork;
+use switchboard_transport::InProcessNetwork;
 use tokio::sync::{Notify, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -21,7 +21,6 @@ use crate::{
     tokens::{TokenChecker, TokenGrant},
 };
 
-/// See the module documentation.
 pub(crate) struct Gateway {
     pub(crate) config: GatewayConfig,
     pub(crate) lease: watch::Receiver<Lease>,
@@ -47,7 +46,7 @@ impl Gateway {
     pub(crate) fn start(
         config: GatewayConfig,
         client: &Client,
-        local: LocalNetwork,
+        local: InProcessNetwork,
         lease: watch::Receiver<Lease>,
         connections: Arc<ConnectionTable>,
         tokens: Arc<TokenChecker>,
@@ -221,7 +220,7 @@ pub(crate) mod tests {
             Gateway::start(
                 config,
                 &client,
-                LocalNetwork::default(),
+                InProcessNetwork::default(),
                 lease,
                 Arc::default(),
                 tokens,

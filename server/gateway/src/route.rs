@@ -19,7 +19,7 @@ use std::{collections::HashMap, sync::Arc};
 use parking_lot::RwLock;
 use switchboard_api::v1::{ConnectionChange, DeviceRef, GatewayInfo, register_request::Kind};
 use switchboard_sdk::Client;
-use switchboard_transport::{Credentials, KeepAlive, LocalNetwork, endpoint};
+use switchboard_transport::{Credentials, InProcessNetwork, KeepAlive, endpoint};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
@@ -49,14 +49,14 @@ pub(crate) struct ChatStreams {
     broken: Arc<Notify>,
     metrics: Arc<GatewayMetrics>,
     credentials: Credentials,
-    local: LocalNetwork,
+    local: InProcessNetwork,
 }
 
 impl ChatStreams {
     /// Watches the list of chat processes until `stop` is cancelled.
     pub(crate) fn start(
         client: &Client,
-        local: LocalNetwork,
+        local: InProcessNetwork,
         broken: Arc<Notify>,
         metrics: Arc<GatewayMetrics>,
         stop: CancellationToken,

@@ -18,7 +18,7 @@ use switchboard_process::{
     metrics::{report_at_scrapes, report_health},
 };
 use switchboard_sdk::{Client, ClientOptions, Lease, Load, Registration};
-use switchboard_transport::LocalNetwork;
+use switchboard_transport::InProcessNetwork;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::{server::NamedService as _, service::Routes};
@@ -60,7 +60,7 @@ pub struct GatewayServer {
 /// # Errors
 /// See [`GatewayStartError`].
 pub async fn start(config: GatewayConfig) -> Result<GatewayServer, GatewayStartError> {
-    start_in(config, LocalNetwork::default()).await
+    start_in(config, InProcessNetwork::default()).await
 }
 
 /// Like [`start`], but exchanges messages with a chat in the same process through `local`.
@@ -69,7 +69,7 @@ pub async fn start(config: GatewayConfig) -> Result<GatewayServer, GatewayStartE
 /// See [`GatewayStartError`].
 pub async fn start_in(
     config: GatewayConfig,
-    local: LocalNetwork,
+    local: InProcessNetwork,
 ) -> Result<GatewayServer, GatewayStartError> {
     if config.tls_cert.is_some() && !config.checks_tokens() {
         for (key, address) in
@@ -91,13 +91,13 @@ pub async fn start_with(
     config: GatewayConfig,
     token_verifier: TokenVerifier,
 ) -> Result<GatewayServer, GatewayStartError> {
-    launch(config, token_verifier, LocalNetwork::default())
+    launch(config, token_verifier, InProcessNetwork::default())
 }
 
 fn launch(
     config: GatewayConfig,
     token_verifier: TokenVerifier,
-    local: LocalNetwork,
+    local: InProcessNetwork,
 ) -> Result<GatewayServer, GatewayStartError> {
     let tokens = Arc::new(TokenChecker::new(&config, token_verifier)?);
     let listeners = Listeners::bind(&config)?;

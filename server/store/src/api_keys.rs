@@ -102,7 +102,7 @@ fn describe_key(key: &ApiKeyInfo) -> v1::ApiKey {
 impl StoreNode {
     /// Generates a new key, unless the request supplies a key's hash. Then asks the leader of the
     /// meta group to store the hash.
-    pub(crate) async fn make_api_key(
+    pub(crate) async fn create_api_key(
         &self,
         mut request: v1::CreateApiKeyRequest,
     ) -> Result<v1::CreateApiKeyResponse, Status> {
@@ -119,7 +119,7 @@ impl StoreNode {
     }
 
     /// Stores the hash of a key. Called on the leader of the meta group.
-    pub(crate) async fn create_api_key(
+    pub(crate) async fn store_api_key_hash(
         &self,
         request: v1::CreateApiKeyRequest,
     ) -> Result<v1::CreateApiKeyResponse, Status> {

@@ -21,7 +21,7 @@ pub(crate) struct SeedRecord {
     /// The first violations.
     pub(crate) findings: Vec<GuaranteeViolation>,
     pub(crate) counts: BTreeMap<String, u64>,
-    /// From writing to *sent*, for senders that had not gone offline on purpose.
+    /// The time until a written message is *sent*. Excludes senders that went offline on purpose.
     pub(crate) sent: Vec<LatencySample>,
     /// From writing to being shown, if neither device had gone offline on purpose.
     pub(crate) shown: Vec<LatencySample>,

@@ -14,7 +14,7 @@ use switchboard_api::{
     },
 };
 use switchboard_transport::{
-    Backoff, Credentials, IncomingMessages, KeepAlive, LocalNetwork, RequestSource, endpoint,
+    Backoff, Credentials, InProcessNetwork, IncomingMessages, KeepAlive, RequestSource, endpoint,
     for_each_response, open_stream,
 };
 use tokio::time::{Instant, sleep};
@@ -89,7 +89,7 @@ impl PushSender {
         &self,
         address: &str,
         credentials: &Credentials,
-        local: &LocalNetwork,
+        local: &InProcessNetwork,
     ) {
         let keep_alive = KeepAlive { interval: GATEWAY_KEEP_ALIVE, timeout: GATEWAY_KEEP_ALIVE };
         let endpoint = match endpoint(address, GATEWAY_CONNECT_TIMEOUT, keep_alive, credentials) {
@@ -122,7 +122,7 @@ impl PushSender {
         &self,
         address: &str,
         channel: Channel,
-        local: &LocalNetwork,
+        local: &InProcessNetwork,
     ) -> Result<IncomingMessages<DeliverResponse>, Status> {
         let metrics = self.metrics.clone();
         let requests = self

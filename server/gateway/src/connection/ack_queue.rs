@@ -46,7 +46,6 @@ pub(crate) struct DueReceipts {
     pub(crate) seqs: Vec<u64>,
 }
 
-/// See the module documentation.
 #[derive(Debug)]
 pub(crate) struct AckQueue {
     device: DeviceRef,

@@ -92,7 +92,6 @@ pub(crate) struct IdleConversation {
     last_request_id: u64,
 }
 
-/// See the module documentation.
 #[derive(Debug)]
 pub(crate) struct DeviceConversation {
     delivery: Delivery,

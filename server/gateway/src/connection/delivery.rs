@@ -72,7 +72,6 @@ enum FetchPurpose {
     Resend,
 }
 
-/// See the module documentation.
 #[derive(Debug)]
 pub(crate) struct Delivery {
     epoch: u64,

@@ -68,7 +68,6 @@ pub(crate) enum PushOutcome {
     Fenced,
 }
 
-/// See the module documentation.
 #[derive(Debug)]
 pub(crate) struct ConnectionHandle {
     pub(crate) connection_id: u64,

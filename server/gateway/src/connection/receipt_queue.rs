@@ -51,7 +51,6 @@ pub(crate) struct CompletedReceipts {
     pub(crate) rejection: Option<ChatReply>,
 }
 
-/// See the module documentation.
 #[derive(Debug)]
 pub(crate) struct ReceiptQueue {
     /// Batches that were never sent.

@@ -73,7 +73,6 @@ struct RecipientQueue {
     retry_backoff: SeededBackoff,
 }
 
-/// See the module documentation.
 #[derive(Debug)]
 pub(crate) struct SendQueue {
     recipients: BTreeMap<Bytes, RecipientQueue>,

@@ -7,7 +7,6 @@ use switchboard_api::v1::DeviceRef;
 
 use super::conversation::{DeviceConversation, IdleConversation};
 
-/// See the module documentation.
 #[derive(Debug)]
 pub(crate) enum ConnectionState {
     Active(Box<DeviceConversation>),

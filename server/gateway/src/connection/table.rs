@@ -28,7 +28,6 @@ use crate::{
 /// other.
 const TABLE_STRIPES: usize = 64;
 
-/// See the module documentation.
 #[derive(Debug)]
 pub(crate) struct ConnectionTable {
     stripes: Vec<Mutex<HashMap<u64, Arc<ConnectionHandle>>>>,

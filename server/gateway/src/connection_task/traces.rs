@@ -38,7 +38,7 @@ impl ConnectionTraces {
     pub(super) fn observe_input(&mut self, input: &ConversationInput) {
         match input {
             ConversationInput::Frame(client_frame::Frame::Send(send)) => {
-                let message = TracedItem::message(&send.message_id);
+                let message = TracedItem::for_message(&send.message_id);
                 self.begin(TraceStep::Receive, message, AwaitedEvent::SendAnswered);
             }
             ConversationInput::Frame(client_frame::Frame::Ack(ack)) => {
@@ -90,11 +90,11 @@ impl ConnectionTraces {
             Frame::Error(error) => self.end_receive(&error.message_id, error.code().as_str_name()),
             Frame::Deliver(deliver) => {
                 let Some(message) = &deliver.message else { return };
-                let item = TracedItem::message(&message.message_id);
+                let item = TracedItem::for_message(&message.message_id);
                 self.begin(TraceStep::Deliver, item, AwaitedEvent::DeviceAck(message.seq));
             }
             Frame::Receipt(receipt) => {
-                let item = TracedItem::receipt(&receipt.message_id);
+                let item = TracedItem::for_receipt(&receipt.message_id);
                 self.begin(TraceStep::Deliver, item, AwaitedEvent::DeviceAck(receipt.seq));
             }
             _ => {}
@@ -113,7 +113,7 @@ impl ConnectionTraces {
 
     fn end_receive(&mut self, message_id: &[u8], outcome: &'static str) {
         self.end(outcome, |event, item| {
-            event == AwaitedEvent::SendAnswered && Some(item) == TracedItem::message(message_id)
+            event == AwaitedEvent::SendAnswered && Some(item) == TracedItem::for_message(message_id)
         });
     }
 

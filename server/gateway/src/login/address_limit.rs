@@ -5,7 +5,6 @@ use std::{collections::HashMap, net::IpAddr, sync::Arc};
 use metrics::Gauge;
 use parking_lot::Mutex;
 
-/// See the module documentation.
 pub(crate) struct AddressLimiter {
     /// Connections by address. The lock is taken once when a connection opens and once when it
     /// ends.

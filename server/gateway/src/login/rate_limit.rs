@@ -18,7 +18,6 @@ use crate::{
     rate_limiter::RateLimiter,
 };
 
-/// See the module documentation.
 #[derive(Debug)]
 pub(crate) struct LoginRateLimiter {
     limiter: RateLimiter,

@@ -81,7 +81,6 @@ struct UnpushedMessage {
     sessions: Vec<SessionInfo>,
 }
 
-/// See the module documentation.
 pub(super) struct ClusterModel<'a> {
     store: &'a mut ModelStore,
     bug: Option<InjectedBug>,

@@ -14,7 +14,7 @@ use switchboard_api::{
     },
 };
 use switchboard_transport::{
-    Backoff, Credentials, IncomingMessages, LocalNetwork, RequestSource, for_each_response,
+    Backoff, Credentials, InProcessNetwork, IncomingMessages, RequestSource, for_each_response,
 };
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
@@ -33,7 +33,7 @@ use crate::{
 pub(crate) struct ChatStream {
     source: Arc<RequestSource<RouteQueue>>,
     /// `Some` if the chat runs in this process.
-    local: Option<LocalNetwork>,
+    local: Option<InProcessNetwork>,
     is_live: AtomicBool,
     /// Whether the chat process has asked for reports of connects and disconnects on the open
     /// stream.
@@ -42,7 +42,7 @@ pub(crate) struct ChatStream {
 
 impl ChatStream {
     /// Creates a stream that is not connected yet. [`Self::run`] connects it.
-    pub(super) fn new(local: Option<LocalNetwork>) -> Self {
+    pub(super) fn new(local: Option<InProcessNetwork>) -> Self {
         let source = RequestSource::new(RouteQueue::new(ROUTE_QUEUE_MAX));
         Self {
             source,

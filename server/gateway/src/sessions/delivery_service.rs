@@ -27,7 +27,6 @@ use crate::{
     metrics::GatewayMetrics,
 };
 
-/// See the module documentation.
 pub(crate) struct DeliveryServer {
     pub(crate) connections: Arc<ConnectionTable>,
     pub(crate) store: Arc<StoreRequests>,

@@ -31,7 +31,6 @@ use crate::{
     limits::{DRAIN_INTERVAL, DRAIN_RATE_DEFAULT, DRAIN_RATE_MAX, DRAIN_SPREAD_MS},
 };
 
-/// See the module documentation.
 pub(crate) struct DrainServer {
     pub(crate) connections: Arc<ConnectionTable>,
     pub(crate) state: Arc<DrainState>,

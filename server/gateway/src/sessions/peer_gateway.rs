@@ -9,7 +9,6 @@ use tonic::{Status, transport::Channel};
 
 use crate::{limits::NOTICE_TIMEOUT, route::connect_channel};
 
-/// See the module documentation.
 pub(super) struct PeerGateway {
     address: String,
     credentials: Credentials,

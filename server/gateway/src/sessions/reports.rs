@@ -59,7 +59,6 @@ impl<T: Send + 'static> ReportQueue<T> {
     }
 }
 
-/// See the module documentation.
 pub(crate) struct ChatReports {
     chats: Arc<ChatStreams>,
     missed_messages: ReportQueue<DeviceRef>,

@@ -19,7 +19,6 @@ type OnResult<R> = Box<dyn FnOnce(R) + Send>;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct BatchQueueFull;
 
-/// See the module documentation.
 pub(super) struct RequestBatcher<I, R> {
     queue: mpsc::Sender<(I, OnResult<R>)>,
 }

@@ -40,7 +40,6 @@ impl SessionClaim {
     }
 }
 
-/// See the module documentation.
 pub(crate) struct StoreRequests {
     client: Client,
     claims: RequestBatcher<SessionClaim, claim_response::Result>,

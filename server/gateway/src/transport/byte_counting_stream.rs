@@ -9,7 +9,6 @@ use std::{
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// See the module documentation.
 #[derive(Debug)]
 pub(super) struct ByteCountingStream<S> {
     stream: S,

@@ -18,7 +18,6 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 use super::error::SocketError;
 use crate::limits::{CLOSE_DISCARDED_BYTES_MAX, READ_CHUNK_BYTES};
 
-/// See the module documentation.
 #[derive(Debug)]
 pub(super) struct DelimitedSocket<S> {
     stream: S,

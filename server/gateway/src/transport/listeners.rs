@@ -30,7 +30,6 @@ pub(crate) struct Listener {
     pub(crate) protocol: ListenerProtocol,
 }
 
-/// See the module documentation.
 pub(crate) struct Listeners {
     pub(crate) tcp: Vec<Listener>,
     pub(crate) quic: Option<quinn::Endpoint>,

@@ -26,7 +26,6 @@ pub(crate) enum SocketEvent {
     Flushed,
 }
 
-/// See the module documentation.
 #[derive(Debug)]
 pub(crate) struct DeviceSocket<S>(Framing<S>);
 

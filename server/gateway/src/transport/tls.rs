@@ -38,7 +38,6 @@ enum TlsWrite<'a> {
     CloseNotify,
 }
 
-/// See the module documentation.
 pub(crate) struct TlsStream<S> {
     stream: S,
     /// Boxed, so that futures that hold a stream are small.

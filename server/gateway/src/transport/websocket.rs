@@ -28,7 +28,6 @@ use crate::limits::CLOSE_DISCARDED_BYTES_MAX;
 /// Size of the read buffer that a WebSocket holds even while it is idle.
 const READ_BUFFER_BYTES: usize = 2 * 1024;
 
-/// See the module documentation.
 #[derive(Debug)]
 pub(super) struct WebSocket<S> {
     stream: Box<WebSocketStream<ByteCountingStream<S>>>,

@@ -5,7 +5,7 @@ use std::net::TcpListener;
 use switchboard_chat::ChatConfig;
 use switchboard_device::Event;
 use switchboard_gateway::GatewayConfig;
-use switchboard_transport::LocalNetwork;
+use switchboard_transport::InProcessNetwork;
 
 use crate::support::{
     TestDevice, TestGateway, address_of, free_loopback_address, gateway_config, start_store_with,
@@ -19,7 +19,7 @@ async fn messages_and_receipts_pass_although_neither_server_answers_at_its_addre
     let store_address = address_of(store.addresses(), "store-grpc");
     let silent = [(); 2].map(|()| TcpListener::bind(free_loopback_address()).unwrap());
     let advertise = |index: usize| Some(silent[index].local_addr().unwrap().to_string());
-    let local = LocalNetwork::default();
+    let local = InProcessNetwork::default();
     let config = ChatConfig {
         store: vec![store_address.to_string()],
         listen: free_loopback_address(),

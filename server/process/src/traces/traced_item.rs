@@ -42,10 +42,10 @@ pub struct TracedItem {
 }
 
 impl TracedItem {
-    /// Returns the message with this id, if it is traced.
+    /// The item for the message with this id, or `None` if the message is not traced.
     #[inline]
     #[must_use]
-    pub fn message(message_id: &[u8]) -> Option<Self> {
+    pub fn for_message(message_id: &[u8]) -> Option<Self> {
         let trace_id = trace_id(message_id, HASH_LIMIT.load(Ordering::Relaxed))?;
         Some(Self { trace_id, is_receipt: false })
     }
@@ -53,8 +53,8 @@ impl TracedItem {
     /// Returns a receipt for the message with this id, if the message is traced.
     #[inline]
     #[must_use]
-    pub fn receipt(message_id: &[u8]) -> Option<Self> {
-        Self::message(message_id).map(|message| Self { is_receipt: true, ..message })
+    pub fn for_receipt(message_id: &[u8]) -> Option<Self> {
+        Self::for_message(message_id).map(|message| Self { is_receipt: true, ..message })
     }
 
     /// Returns an item for a mailbox, if it is traced. A receipt has an `id` of its own, and names
@@ -62,7 +62,7 @@ impl TracedItem {
     #[inline]
     #[must_use]
     pub fn in_mailbox(is_receipt: bool, id: &[u8], body: &[u8]) -> Option<Self> {
-        if is_receipt { Self::receipt(confirmed_id(body)?) } else { Self::message(id) }
+        if is_receipt { Self::for_receipt(confirmed_id(body)?) } else { Self::for_message(id) }
     }
 }
 

@@ -103,7 +103,7 @@ node_requests! {
         |store, request| store.raise_format(request).await,
     // API keys, on the leader of the meta group.
     CreateApiKey(CreateApiKeyRequest) -> CreateApiKeyResponse:
-        |store, request| store.create_api_key(request).await,
+        |store, request| store.store_api_key_hash(request).await,
     ListApiKeys(ListApiKeysRequest) -> ListApiKeysResponse:
         |store, _request| Ok(store.list_api_keys()),
     RevokeApiKey(RevokeApiKeyRequest) -> RevokeApiKeyResponse:

@@ -38,7 +38,7 @@ impl ChatProcesses {
         store: &std::sync::Arc<StoreNode>,
         message: route_request::Send,
     ) -> Result<ItemStatus, ProblemDetails> {
-        let traced = TracedItem::message(&message.message_id);
+        let traced = TracedItem::for_message(&message.message_id);
         let span = traced.map(|item| TraceSpan::begin(TraceStep::Post, item));
         let mut is_repeated = false;
         for address in self.choose_addresses(store) {

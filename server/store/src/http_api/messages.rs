@@ -105,13 +105,13 @@ fn derive_message_id(
 mod tests {
     use super::*;
 
-    fn message_id_in(active_format: u32, text: &str, to: &str) -> String {
+    fn message_id_for_format(active_format: u32, text: &str, to: &str) -> String {
         derive_message_id(Some(text.to_owned()), to.as_bytes(), active_format).unwrap().to_string()
     }
 
     #[test]
     fn the_same_id_gives_the_same_message_id_for_the_same_recipient() {
-        let id = |text: &str, to: &str| message_id_in(FORMAT_DEVICE_KEYS, text, to);
+        let id = |text: &str, to: &str| message_id_for_format(FORMAT_DEVICE_KEYS, text, to);
         let uuid = "0198c5a0-7c1e-7000-8000-0123456789ab";
         assert_eq!(id(uuid, "bob"), uuid);
         assert_eq!(id("order 4711", "bob"), id("order 4711", "bob"));
@@ -131,8 +131,8 @@ mod tests {
         // The id derived by a release whose newest format is 2.
         let released = "326b6f65-e1b3-87b8-9818-d0fa0d99bc90";
         for format in 1..FORMAT_DEVICE_KEYS {
-            assert_eq!(message_id_in(format, "order 4711", "bob"), released);
+            assert_eq!(message_id_for_format(format, "order 4711", "bob"), released);
         }
-        assert_ne!(message_id_in(FORMAT_DEVICE_KEYS, "order 4711", "bob"), released);
+        assert_ne!(message_id_for_format(FORMAT_DEVICE_KEYS, "order 4711", "bob"), released);
     }
 }

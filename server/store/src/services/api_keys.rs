@@ -11,7 +11,7 @@ impl ApiKeyService for StoreApi {
         &self,
         request: Request<v1::CreateApiKeyRequest>,
     ) -> GrpcResult<v1::CreateApiKeyResponse> {
-        self.0.make_api_key(request.into_inner()).await.map(Response::new)
+        self.0.create_api_key(request.into_inner()).await.map(Response::new)
     }
 
     async fn list(

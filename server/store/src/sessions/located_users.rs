@@ -32,7 +32,7 @@ impl Default for UserSessions {
 }
 
 impl UserSessions {
-    fn into_message(self, user: &Bytes) -> locate_response::Result {
+    fn into_locate_result(self, user: &Bytes) -> locate_response::Result {
         match self {
             Self::Refused(status) => {
                 locate_response::Result { status: status.into(), ..Default::default() }
@@ -98,7 +98,7 @@ impl LocateResults {
     pub(crate) fn into_response(self) -> LocateResponse {
         let results = self.located.into_iter().zip(&self.users);
         LocateResponse {
-            results: results.map(|(located, user)| located.into_message(user)).collect(),
+            results: results.map(|(located, user)| located.into_locate_result(user)).collect(),
             staleness_ms: self.staleness_ms,
         }
     }

@@ -350,7 +350,7 @@ async fn one_of_two_nodes_can_be_removed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn moves_continue_when_the_leader_of_the_meta_group_restarts() {
     let mut nodes = start_with_spare_node().await;
-    let leader = find_meta_leader_position(&mut nodes.stores[3]).await;
+    let leader = find_meta_leader_index(&mut nodes.stores[3]).await;
     let others = nodes.stores.iter().enumerate().filter(|(at, _)| *at != leader);
     let load = SendLoad::start(others.map(|(_, store)| store));
     let plan = plan_moves(&mut nodes.stores[3], 3).await;
@@ -359,7 +359,8 @@ async fn moves_continue_when_the_leader_of_the_meta_group_restarts() {
     let request = v1::ApplyPlanRequest { placement_version, moves };
     let mut cluster = nodes.stores[3].cluster.clone();
     let progress = retry_unavailable(async || cluster.apply_plan(request.clone()).await).await;
-    // Node 4 has no vote in the meta group yet, so the leader is another node.
+    // Node 4, which streams the progress, keeps running: it has no vote in the meta group yet, so
+    // it is not the leader.
     restart(&mut nodes, leader, |_| {}).await;
     wait_for_end(progress.into_inner()).await;
     wait_until("node 4 has three replicas", async || {
@@ -537,8 +538,8 @@ async fn the_last_replica_of_a_shard_is_not_removed() {
     store.server.shutdown().await;
 }
 
-/// The position of the node that leads the meta group.
-async fn find_meta_leader_position(store: &mut TestStore) -> usize {
+/// The index in `stores` of the node that leads the meta group.
+async fn find_meta_leader_index(store: &mut TestStore) -> usize {
     wait_for("a leader of the meta group", async || {
         let status = store.cluster.status(v1::StatusRequest {}).await.unwrap().into_inner();
         status.meta_leader_node_id.checked_sub(1).map(|at| at as usize)

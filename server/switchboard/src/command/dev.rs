@@ -19,7 +19,7 @@ use switchboard_process::addresses;
 use switchboard_process::ready;
 use switchboard_sdk::{Client, ClientOptions};
 use switchboard_store::{Environment, StoreConfig};
-use switchboard_transport::LocalNetwork;
+use switchboard_transport::InProcessNetwork;
 
 use self::config::{DevConfig, SERVER_ROLES};
 use self::flags::DevFlags;
@@ -109,7 +109,7 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
     let store_addresses = vec![store_address.to_string()];
     let vapid_key_file =
         config.push.vapid_key_file.clone().map_or_else(|| vapid_key::ensure_file(data), Ok)?;
-    let local = LocalNetwork::default();
+    let local = InProcessNetwork::default();
     let chat_config = ChatConfig {
         store: store_addresses.clone(),
         name: Some("dev".to_owned()),

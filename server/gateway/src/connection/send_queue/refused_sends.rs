@@ -34,7 +34,6 @@ struct StoredIds {
     expires_at: Instant,
 }
 
-/// See the module documentation.
 #[derive(Debug, Default)]
 pub(super) struct RefusedSends {
     /// The awaited repeat for each recipient.

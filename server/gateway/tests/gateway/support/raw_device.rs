@@ -15,7 +15,6 @@ use tokio::{
 
 use super::{TestCluster, with_timeout};
 
-/// See the module documentation.
 pub(crate) struct RawDevice {
     pub(crate) stream: TcpStream,
     pub(crate) read: BytesMut,

@@ -12,7 +12,7 @@ use switchboard_chat::{ChatConfig, ChatServer};
 use switchboard_gateway::{GatewayConfig, GatewayServer};
 use switchboard_process::config::ConfigSources;
 use switchboard_process::tls::{CertificateRole, CredentialFiles};
-use switchboard_transport::LocalNetwork;
+use switchboard_transport::InProcessNetwork;
 
 use crate::command::credentials::require_roles;
 use crate::command::server::{RunningServer, config_error, start_error};
@@ -85,7 +85,7 @@ impl GatewayWithChat {
         chat: ChatConfig,
     ) -> Result<Self, CommandError> {
         require_roles(&gateway.credentials, &[CertificateRole::Gateway, CertificateRole::Chat])?;
-        let local = LocalNetwork::default();
+        let local = InProcessNetwork::default();
         let chat = switchboard_chat::start_in(chat, local.clone())
             .await
             .map_err(|error| start_error("chat", &error, error.is_configuration_error()))?;

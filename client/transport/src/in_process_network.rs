@@ -24,12 +24,12 @@ pub struct LocalStream<Request, Response> {
 /// Connects the servers that share a clone of this value. A server listens under the address that
 /// it advertises to other processes, so callers find it in the same way as any other server.
 #[derive(Clone, Debug, Default)]
-pub struct LocalNetwork {
+pub struct InProcessNetwork {
     /// For each address, a sender of `LocalStream`s. The lock guards only this map.
     listeners: Arc<Mutex<HashMap<String, Box<dyn Any + Send>>>>,
 }
 
-impl LocalNetwork {
+impl InProcessNetwork {
     /// Returns the streams that callers open to `address`. Call this before the address is
     /// advertised, because a caller that finds no listener keeps using gRPC.
     pub fn listen<Request: 'static, Response: Send + 'static>(
@@ -78,7 +78,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_stream_carries_requests_and_responses_until_the_server_ends_it() {
-        let network = LocalNetwork::default();
+        let network = InProcessNetwork::default();
         let mut streams = network.listen::<u8, String>("chat:1");
         let mut responses = network.open::<u8, String>("chat:1", iter([7]), 1).unwrap();
         let mut stream = streams.recv().await.unwrap();
@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     fn a_stream_is_refused_unless_a_running_server_takes_its_messages() {
-        let network = LocalNetwork::default();
+        let network = InProcessNetwork::default();
         let code = |address| network.open::<u8, u8>(address, iter([]), 1).err().map(|it| it.code());
         let _other_messages = network.listen::<u16, u8>("gateway:1");
         drop(network.listen::<u8, u8>("stopped:1"));
