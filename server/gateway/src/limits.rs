@@ -28,7 +28,10 @@ pub(crate) const QUIC_IDLE_TIMEOUT_IN_KEEPALIVES: u32 = 4;
 /// keepalive interval yet.
 pub(crate) const QUIC_IDLE_TIMEOUT_MIN: Duration = Duration::from_secs(120);
 /// The shortest time between two stateless resets of QUIC. After a crash, every device needs one.
-pub(crate) const QUIC_RESET_INTERVAL_MIN: Duration = Duration::from_micros(50);
+pub(crate) const QUIC_RESET_INTERVAL_MIN: Duration = Duration::from_micros(200);
+/// The length of a QUIC connection id. An id must never repeat, because its stateless reset stays
+/// valid across restarts.
+pub(crate) const QUIC_CONNECTION_ID_BYTES: usize = 16;
 /// Pause after a failed accept. The usual cause is too many open files.
 pub(crate) const ACCEPT_RETRY_PAUSE: Duration = Duration::from_millis(100);
 

@@ -20,7 +20,7 @@ use crate::{
 pub struct RevokedSessions {
     /// The revoked sessions, which the caller must close and release.
     pub sessions: Vec<Session>,
-    /// All sessions that were revoked up to this position are released. Pass it as `after` in the next call.
+    /// All sessions revoked up to this position are released. Pass it as `after` in the next call.
     pub settled: u64,
 }
 

@@ -62,8 +62,8 @@ impl Listeners {
             }
             if let Some(address) = config.listen_quic {
                 let tls = identity.server_config(&[ALPN_FRAMES])?;
-                let endpoint = quic::RestartSecret::of_gateway(config)
-                    .and_then(|secret| quic::bind(tls, &secret, address, config.keepalive()));
+                let endpoint = quic::StatelessResetKey::of_gateway(config)
+                    .and_then(|reset_key| quic::bind(tls, reset_key, address, config.keepalive()));
                 let error = |source| GatewayStartError::Quic { address, source };
                 quic = Some(endpoint.map_err(error)?);
             }

@@ -12,52 +12,40 @@ use quinn::{
     Endpoint, EndpointConfig, IdleTimeout, ServerConfig, TokioRuntime, TransportConfig, VarInt,
     crypto::rustls::QuicServerConfig,
 };
-use quinn_proto::HashedConnectionIdGenerator;
+use quinn_proto::RandomConnectionIdGenerator;
 
 use crate::{
     config::GatewayConfig,
     limits::{
-        QUIC_IDLE_TIMEOUT_IN_KEEPALIVES, QUIC_IDLE_TIMEOUT_MIN, QUIC_RECEIVE_WINDOW,
-        QUIC_RESET_INTERVAL_MIN, QUIC_SEND_WINDOW,
+        QUIC_CONNECTION_ID_BYTES, QUIC_IDLE_TIMEOUT_IN_KEEPALIVES, QUIC_IDLE_TIMEOUT_MIN,
+        QUIC_RECEIVE_WINDOW, QUIC_RESET_INTERVAL_MIN, QUIC_SEND_WINDOW,
     },
 };
 
-/// A secret that a gateway has again after a restart.
+/// The key of stateless resets (RFC 9000, section 10.3). It survives a restart.
 ///
-/// When a gateway crashes, nobody closes its QUIC connections. With this secret, the restarted
-/// gateway answers their next packet with a stateless reset (RFC 9000, section 10.3).
-pub(super) struct RestartSecret(hmac::Key);
+/// A gateway that crashes does not close its QUIC connections. After the restart, it answers their
+/// next packet with a reset, which the device accepts only if it was made with the same key.
+pub(super) struct StatelessResetKey(hmac::Key);
 
-impl RestartSecret {
-    /// Derives the secret from the private key, the name and the addresses of the gateway.
+impl StatelessResetKey {
+    /// Derives the key from the gateway's private key, name, addresses and host name.
     ///
-    /// Gateways that share a certificate must not share the secret. Otherwise anyone could get a
+    /// Gateways that share a certificate must not share this key. Otherwise anyone could get a
     /// valid reset from one gateway for a live connection of another (RFC 9000, section 21.11).
     pub(super) fn of_gateway(config: &GatewayConfig) -> io::Result<Self> {
         let GatewayConfig { name, advertise, listen, listen_quic, tls_key, .. } = config;
         let private_key = fs::read(tls_key.as_ref().ok_or(io::ErrorKind::NotFound)?)?;
-        let gateway = serde_json::to_vec(&(name, advertise, listen, listen_quic))?;
-        let secret = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &private_key), &gateway);
-        Ok(Self(hmac::Key::new(hmac::HMAC_SHA256, secret.as_ref())))
-    }
-
-    fn build_endpoint_config(&self) -> EndpointConfig {
-        let reset_key = hmac::sign(&self.0, b"stateless reset");
-        let reset_key = hmac::Key::new(hmac::HMAC_SHA256, reset_key.as_ref());
-        // quinn ignores packets whose connection id was not made with this key.
-        let id_key = hmac::sign(&self.0, b"connection id");
-        let id_key = u64::from_le_bytes(std::array::from_fn(|index| id_key.as_ref()[index]));
-        let mut config = EndpointConfig::new(Arc::new(reset_key));
-        config
-            .cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(id_key)))
-            .min_reset_interval(QUIC_RESET_INTERVAL_MIN);
-        config
+        let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+        let gateway = serde_json::to_vec(&(name, advertise, listen, listen_quic, host))?;
+        let key = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &private_key), &gateway);
+        Ok(Self(hmac::Key::new(hmac::HMAC_SHA256, key.as_ref())))
     }
 }
 
 pub(super) fn bind(
     tls: rustls::ServerConfig,
-    secret: &RestartSecret,
+    reset_key: StatelessResetKey,
     address: SocketAddr,
     keepalive: Duration,
 ) -> io::Result<Endpoint> {
@@ -65,7 +53,16 @@ pub(super) fn bind(
     let mut config = ServerConfig::with_crypto(Arc::new(crypto));
     config.transport_config(Arc::new(build_transport_config(keepalive)));
     let socket = UdpSocket::bind(address)?;
-    Endpoint::new(secret.build_endpoint_config(), Some(config), socket, Arc::new(TokioRuntime))
+    Endpoint::new(build_endpoint_config(reset_key), Some(config), socket, Arc::new(TokioRuntime))
+}
+
+fn build_endpoint_config(reset_key: StatelessResetKey) -> EndpointConfig {
+    let mut config = EndpointConfig::new(Arc::new(reset_key.0));
+    // quinn's default generator has only 2^24 ids, and ignores the ids of an earlier process.
+    config
+        .cid_generator(|| Box::new(RandomConnectionIdGenerator::new(QUIC_CONNECTION_ID_BYTES)))
+        .min_reset_interval(QUIC_RESET_INTERVAL_MIN);
+    config
 }
 
 fn build_transport_config(keepalive: Duration) -> TransportConfig {
@@ -117,17 +114,18 @@ mod tests {
         (gateway, ClientConfig::with_root_certificates(Arc::new(roots)).unwrap())
     }
 
-    /// The secret of a gateway with this name and this private key.
-    fn secret_of(name: &str, private_key: &str) -> RestartSecret {
+    /// The reset key of a gateway with this name and this private key.
+    fn reset_key_of(name: &str, private_key: &str) -> StatelessResetKey {
         let file = tempfile::NamedTempFile::new().unwrap();
         fs::write(&file, private_key).unwrap();
         let (name, tls_key) = (Some(name.to_owned()), Some(file.path().to_owned()));
-        RestartSecret::of_gateway(&GatewayConfig { name, tls_key, ..Default::default() }).unwrap()
+        StatelessResetKey::of_gateway(&GatewayConfig { name, tls_key, ..Default::default() })
+            .unwrap()
     }
 
     #[test]
-    fn gateways_with_another_name_or_key_have_another_secret() {
-        let sign = |name, key| hmac::sign(&secret_of(name, key).0, b"").as_ref().to_vec();
+    fn gateways_with_another_name_or_private_key_have_another_reset_key() {
+        let sign = |name, key| hmac::sign(&reset_key_of(name, key).0, b"").as_ref().to_vec();
         assert_eq!(sign("a", "key"), sign("a", "key"));
         assert_ne!(sign("a", "key"), sign("b", "key"));
         assert_ne!(sign("a", "key"), sign("a", "other key"));
@@ -139,7 +137,7 @@ mod tests {
         let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let start = || {
             let keepalive = Duration::from_secs(30);
-            bind(gateway_config.clone(), &secret_of("a", "key"), loopback, keepalive).unwrap()
+            bind(gateway_config.clone(), reset_key_of("a", "key"), loopback, keepalive).unwrap()
         };
         let (crashed, restarted) = (start(), start());
         // The port outlives the crash: it is passed from one endpoint to the other.
@@ -173,7 +171,7 @@ mod tests {
             .max_concurrent_uni_streams(0_u32.into());
         device_config.transport_config(Arc::new(transport));
         let loopback = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let gateway = bind(gateway_config, &secret_of("a", "key"), loopback, keepalive).unwrap();
+        let gateway = bind(gateway_config, reset_key_of("a", "key"), loopback, keepalive).unwrap();
         let device = Endpoint::client(loopback).unwrap();
         let address = gateway.local_addr().unwrap();
         let connecting = device.connect_with(device_config, address, "localhost").unwrap();

@@ -55,9 +55,7 @@ async fn answer_calls(
         let mut done = Vec::new();
         for call in next.take().into_iter().flatten() {
             let mut answer = Box::pin(answer_call(store, call));
-            // If this task has used up its Tokio budget, a call could yield before it is queued.
-            // Tokio resumes such calls in reverse order.
-            match unconstrained(&mut answer).now_or_never() {
+            match start_call(&mut answer) {
                 Some(answer) => done.push(answer),
                 None => in_flight.push(answer),
             }
@@ -89,6 +87,14 @@ async fn answer_calls(
     }
 }
 
+/// Polls a call once, so that it takes its place in a queue. Returns its answer if that is ready.
+///
+/// If the task has used up its Tokio budget, a plain poll could yield before the call is queued.
+/// Tokio resumes such calls in reverse order.
+fn start_call<F: Future + Unpin>(call: &mut F) -> Option<F::Output> {
+    unconstrained(call).now_or_never()
+}
+
 async fn answer_call(store: &StoreNode, call: PeerCall) -> PeerAnswer {
     let answer = match call.call {
         Some(Call::Raft(raft)) => answer_raft(store, raft).await,
@@ -111,4 +117,21 @@ async fn answer_raft(store: &StoreNode, call: v1::RaftCall) -> Option<peer_answe
         )
         .ok()?;
     Some(peer_answer::Answer::Raft(group.receive(request).await.ok()?.encode()))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::task::coop::{consume_budget, has_budget_remaining};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_call_is_queued_at_once_when_the_task_is_busy() {
+        let (queue, mut queued) = tokio::sync::mpsc::channel(1);
+        while has_budget_remaining() {
+            consume_budget().await;
+        }
+        start_call(&mut Box::pin(queue.send("call")));
+        assert_eq!(queued.try_recv(), Ok("call"));
+    }
 }
