@@ -1,3 +1,5 @@
+//! The entry point of libFuzzer for `checkpoint_load`.
+
 #![no_main]
 
 use switchboard_fuzz::checkpoint_load;

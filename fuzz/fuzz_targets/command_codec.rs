@@ -1,3 +1,5 @@
+//! The entry point of libFuzzer for `command_codec`.
+
 #![no_main]
 
 use switchboard_fuzz::command_codec;

@@ -1,3 +1,5 @@
+//! The entry point of libFuzzer for `device_conversation`.
+
 #![no_main]
 
 use switchboard_fuzz::device_conversation;

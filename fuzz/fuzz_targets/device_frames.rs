@@ -1,3 +1,5 @@
+//! The entry point of libFuzzer for `device_frames`.
+
 #![no_main]
 
 use switchboard_fuzz::device_frames;

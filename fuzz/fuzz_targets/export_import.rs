@@ -1,3 +1,5 @@
+//! The entry point of libFuzzer for `export_import`.
+
 #![no_main]
 
 use switchboard_fuzz::export_import;

@@ -1,3 +1,5 @@
+//! The entry point of libFuzzer for `log_recovery`.
+
 #![no_main]
 
 use switchboard_fuzz::log_recovery;

@@ -1,3 +1,5 @@
+//! The entry point of libFuzzer for `peer_codec`.
+
 #![no_main]
 
 use switchboard_fuzz::peer_codec;

@@ -1,3 +1,5 @@
+//! The entry point of libFuzzer for `state_model`.
+
 #![no_main]
 
 use switchboard_fuzz::state_model;
