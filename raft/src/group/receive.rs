@@ -45,8 +45,8 @@ impl Group {
                 let arrived_at = Instant::now();
                 let committed = rpc.leader_commit.as_ref().map(|at| at.index);
                 let progress = AppendProgress::of(&rpc);
-                // If the task has used up its Tokio budget, the append would yield before it is
-                // queued, and a later append could overtake it.
+                // Tokio makes a busy task yield at its next channel operation. Without
+                // `unconstrained`, a later append could then reach openraft before this one.
                 let response = unconstrained(self.raft().append_entries(rpc).boxed()).await;
                 let response = response.map_err(|_| ReceiveError::Stopped)?;
                 if response.is_success() {

@@ -36,11 +36,7 @@ impl ServerFaultInjector<'_> {
 
         self.cause_checkpoint(&user, &body)?;
         sleep_within(MESSAGES_TO_CUT_MS, self.random);
-        self.servers.ensure_running(host)?;
-        self.servers.process(host)?.start_kill()?;
-        // A traced process cannot exit while its tracer holds a delayed call.
-        drop(stall);
-        self.servers.process(host)?.kill()?;
+        self.kill_stalled_store(host, stall)?;
         StoreDisk(host).fail()?;
         sleep_within(MAJORITY_OUTAGE_MS, self.random);
         self.boot(host)?;

@@ -54,15 +54,25 @@ impl ServerFaultInjector<'_> {
         sleep_within(STALL_MS, self.random);
         self.servers.ensure_running(paused)?;
         self.servers.process(paused)?.signal(Signal::STOP)?;
+        self.kill_stalled_store(host, Some(stall))?;
+        self.servers.start(host)?;
+        sleep_within(OUTAGE_MS, self.random);
+        self.servers.process(paused)?.signal(Signal::CONT)?;
+        Ok(format!("{host} loses its last writes, and restarts while {paused} is paused"))
+    }
+
+    /// Kills a store and then ends `stall`, the `strace` that delays the store's system calls.
+    pub(super) fn kill_stalled_store(
+        &mut self,
+        host: TestHost,
+        stall: Option<ChildProcess>,
+    ) -> Result<()> {
         self.servers.ensure_running(host)?;
         self.servers.process(host)?.start_kill()?;
         // A traced process cannot exit while its tracer holds a delayed call.
         drop(stall);
         self.servers.process(host)?.kill()?;
-        self.servers.start(host)?;
-        sleep_within(OUTAGE_MS, self.random);
-        self.servers.process(paused)?.signal(Signal::CONT)?;
-        Ok(format!("{host} loses its last writes, and restarts while {paused} is paused"))
+        Ok(())
     }
 
     /// Starts a store whose disk has failed or has lost power.

@@ -128,8 +128,8 @@ impl BlockEncoder {
     }
 }
 
-/// The offsets of all blocks of a file. The index has no CRC. If it is damaged, a read gets the wrong
-/// bytes, and the CRC of the record reveals that.
+/// The offsets of all blocks of a file. The index has no CRC. If it is damaged, a read gets the
+/// wrong bytes, and the CRC of the record reveals that.
 pub(super) struct BlockIndex(Box<[IndexEntry]>);
 
 /// The block that contains a record.

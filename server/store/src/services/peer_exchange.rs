@@ -89,8 +89,8 @@ async fn answer_calls(
 
 /// Polls a call once, so that it takes its place in a queue. Returns its answer if that is ready.
 ///
-/// If the task has used up its Tokio budget, a plain poll could yield before the call is queued.
-/// Tokio resumes such calls in reverse order.
+/// Tokio makes a busy task yield at its next channel operation, and resumes the waiting calls in
+/// reverse order. `unconstrained` prevents this yield.
 fn start_call<F: Future + Unpin>(call: &mut F) -> Option<F::Output> {
     unconstrained(call).now_or_never()
 }
