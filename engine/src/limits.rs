@@ -101,6 +101,8 @@ pub const REVOCATIONS_MAX: usize = 100_000;
 /// A shard's users are divided into this many buckets. Expiry and sweeps visit the buckets in order
 /// on all replicas, so changing this number requires a new format.
 pub const USER_BUCKETS: usize = 1_024;
+/// Number of commands whose memory is prefetched together, before the first of them is applied.
+pub(crate) const PREFETCH_COMMANDS: usize = 16;
 /// Maximum number of 24 MiB chunks for the sessions of a shard. They hold about 200 million
 /// sessions. Further users are stored in their bucket's overflow map, which takes more memory.
 pub const USER_CHUNKS_MAX: usize = 512;

@@ -12,7 +12,7 @@ use super::{ReplicatedState, dedup::MessageIdHash};
 use crate::{
     DecodeError, EntryPayload, LogId, META_GROUP, Position,
     command::{Command, DecodedCommand, EnqueueForDevices, EntryReader, Init, RaiseFormat, Rules},
-    limits::GENERATION_MAX,
+    limits::{GENERATION_MAX, PREFETCH_COMMANDS},
     reply::{CommandStatus, Reply},
 };
 
@@ -62,13 +62,6 @@ impl ApplyContext {
         self.expired_messages.set(self.expired_messages.get() + messages);
     }
 }
-
-/// Number of commands whose memory is prefetched together, before the first of them is applied.
-/// Their cache misses then overlap.
-///
-/// The prefetch covers what each command reads first: the user's slot, and the slot for the message
-/// id in the dedup table. The addresses of later reads depend on what these slots contain.
-const PREFETCH_COMMANDS: usize = 16;
 
 impl ReplicatedState {
     /// Applies one entry and returns a reply for each of its commands, in order. Only one thread
@@ -152,20 +145,18 @@ impl ReplicatedState {
             // The dedup key is not known before `Init` is applied.
             return SmallVec::from_elem(None, commands.len());
         }
-        let dedup = self.dedup.lock();
-        let mut loaded = 0;
+        self.users.prefetch(commands.iter().filter_map(|decoded| user_of(&decoded.command)));
         let hashes = commands.iter().map(|decoded| {
-            loaded ^= user_of(&decoded.command).map_or(0, |user| self.users.prefetch(user));
             let (Command::Enqueue(enqueue)
             | Command::EnqueueForDevices(EnqueueForDevices { enqueue, .. })) = &decoded.command
             else {
                 return None;
             };
-            let hash = MessageIdHash::new(&key, &enqueue.from, &enqueue.message_id);
-            loaded ^= dedup.prefetch(&hash);
-            Some(hash)
+            Some(MessageIdHash::new(&key, &enqueue.from, &enqueue.message_id))
         });
-        let hashes = hashes.collect();
+        let hashes: SmallVec<_> = hashes.collect();
+        let dedup = self.dedup.lock();
+        let loaded = hashes.iter().flatten().fold(0, |sum, hash| sum ^ dedup.prefetch(hash));
         // If the loaded values were not used, the compiler would remove the loads.
         std::hint::black_box(loaded);
         hashes

@@ -23,6 +23,7 @@
 //! | `gateway_table` | short numbers for gateway incarnations |
 //! | `bucket`, `side_table`, `slab` | what the lock of a bucket guards |
 //! | `bulk_load` | adds the users of a checkpoint |
+//! | `prefetch` | loads the memory of users before they are changed |
 //! | `active_snapshots` | copies users before they change |
 
 mod active_snapshots;
@@ -31,6 +32,7 @@ mod bucket;
 mod bulk_load;
 mod gateway_table;
 mod mapped_words;
+mod prefetch;
 mod seqlock;
 mod session_index;
 mod shared_totals;
@@ -151,14 +153,6 @@ impl UserMap {
             Some(bucket) => bucket.read(user, read),
             None => read(None),
         })
-    }
-
-    /// Prefetches the memory that [`Self::write`] accesses first. The returned value has no
-    /// meaning, but the caller must use it. Otherwise the compiler removes the loads.
-    #[inline]
-    pub(crate) fn prefetch(&self, user: &[u8]) -> u64 {
-        let key = self.session_index.key(user);
-        self.session_index.table(key.bucket).prefetch(&key)
     }
 
     /// Changes a user. A missing record is created first. If the record is empty after the change,

@@ -29,7 +29,7 @@ use crate::state::users::{UserRecord, UserTotals};
 #[derive(Debug)]
 pub(super) struct BucketContents {
     pub(super) occupied_slots: usize,
-    mailboxes: MailboxTable,
+    pub(super) mailboxes: MailboxTable,
     long_names: LongNameRecords,
     /// Users who do not fit a slot.
     pub(super) overflow: HashMap<Bytes, UserRecord, FixedState>,

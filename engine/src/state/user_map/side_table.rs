@@ -47,6 +47,16 @@ impl MailboxTable {
         }
     }
 
+    /// The seq of the newest message in a mailbox, if the index is in use.
+    pub(super) fn newest_seq(&self, side_index: usize) -> Option<u64> {
+        let number = side_index / 2;
+        let newest = match side_index % 2 {
+            0 => self.singles.get(number)?,
+            _ => self.queues.get(number)?.as_ref()?.as_slice().last()?,
+        };
+        Some(newest.seq)
+    }
+
     /// Takes a mailbox out, to be read or changed. Its index stays reserved until
     /// [`Self::put_back`].
     pub(super) fn take(&mut self, side_index: usize) -> Mailbox {

@@ -60,6 +60,11 @@ impl<T: Default, const N: usize> Slab<T, N> {
         Ok(index * N + free)
     }
 
+    /// Returns `None` or a default item if there is no item with this number.
+    pub(super) fn get(&self, number: usize) -> Option<&T> {
+        self.chunks.get(number / N)?.as_ref()?.items.get(number % N)
+    }
+
     /// # Panics
     /// If there is no item with this number. The slots of users contain only valid numbers.
     pub(super) fn get_mut(&mut self, number: usize) -> &mut T {

@@ -48,7 +48,7 @@ impl MessageQueue {
         self.next_expiry_ms
     }
 
-    pub(super) fn as_slice(&self) -> &[QueuedMessage] {
+    pub(crate) fn as_slice(&self) -> &[QueuedMessage] {
         self.messages.get(self.start as usize..).unwrap_or(&[])
     }
 
