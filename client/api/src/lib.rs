@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod deprecated;
+pub mod direct_receipt;
 pub mod frame;
 pub mod limits;
 pub mod own_copy;

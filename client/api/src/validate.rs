@@ -14,7 +14,9 @@ mod store_requests;
 mod tests;
 
 pub use self::{
-    device_frames::{ack, hello, read, route_receipts, route_send, send, signal, window},
+    device_frames::{
+        ack, hello, read, relayed_item, route_receipts, route_send, send, signal, window,
+    },
     store_requests::{
         ack_item, api_key_name, claim_item, claim_keys, enqueue_item, enqueue_request, items,
         page_bytes, page_messages, publish_keys, purge_reason, register, release_item,

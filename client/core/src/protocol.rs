@@ -12,6 +12,7 @@
 
 mod ack_tracker;
 mod callback;
+mod direct_receipts;
 mod disconnect;
 mod duplicate_filter;
 mod event;
@@ -29,13 +30,15 @@ use switchboard_api::{
         ClientFrame, Error, Receipt, Send, SendSignal, ServerFrame, Signal, client_frame,
         error::Code, key_request, key_response, receipt, server_frame,
     },
+    direct_receipt::is_direct,
     v1::Message,
     validate::{self, ValidationError},
 };
 
 use self::{
-    ack_tracker::AckTracker, disconnect::retry_after, duplicate_filter::DuplicateFilter,
-    key_requests::KeyRequests, outbox::Outbox, read_receipts::ReadReceipts,
+    ack_tracker::AckTracker, direct_receipts::UnsettledDirectReceipts, disconnect::retry_after,
+    duplicate_filter::DuplicateFilter, key_requests::KeyRequests, outbox::Outbox,
+    read_receipts::ReadReceipts,
 };
 pub use self::{
     callback::Callback,
@@ -57,6 +60,7 @@ pub struct DeviceProtocol {
     /// Signals to send. `None` unless the device is connected to a gateway that accepts signals.
     signals: Option<VecDeque<SendSignal>>,
     acks: AckTracker,
+    direct_receipts: UnsettledDirectReceipts,
     duplicates: DuplicateFilter,
     /// Events for the application. If an event is paired with a seq, that seq may be acknowledged
     /// as soon as the application takes the event.
@@ -79,6 +83,7 @@ impl DeviceProtocol {
             key_requests: KeyRequests::default(),
             signals: None,
             acks: AckTracker::default(),
+            direct_receipts: UnsettledDirectReceipts::default(),
             duplicates: DuplicateFilter::new(seen_max),
             events: VecDeque::new(),
             key_status: KeyStatus::default(),
@@ -149,6 +154,9 @@ impl DeviceProtocol {
     /// Acknowledges a message or a receipt that the application has stored.
     pub fn acknowledge(&mut self, seq: u64) {
         self.acks.settle(seq);
+        for repeat in self.direct_receipts.settle(seq) {
+            self.acks.settle(repeat);
+        }
     }
 
     /// Counters since the start of the device.
@@ -256,7 +264,7 @@ impl DeviceProtocol {
         let (event, seq) = self.events.pop_front()?;
         let is_held = self.holds_receipts && matches!(event, Event::Receipt { .. });
         if let Some(seq) = seq.filter(|_| !is_held) {
-            self.acks.settle(seq);
+            self.acknowledge(seq);
         }
         Some(event)
     }
@@ -362,8 +370,15 @@ impl DeviceProtocol {
         let sender = ("receipt", &receipt.by_user, receipt.by_device, receipt.state);
         if !self.duplicates.insert(&sender, message_id) {
             self.stats.receipt_repeats += 1;
-            self.acks.receive_duplicate(receipt.seq);
+            if self.direct_receipts.add_repeat(receipt) {
+                self.acks.receive(receipt.seq);
+            } else {
+                self.acks.receive_duplicate(receipt.seq);
+            }
             return;
+        }
+        if is_direct(receipt.seq) {
+            self.direct_receipts.insert(receipt);
         }
         self.acks.receive(receipt.seq);
         let event = Event::Receipt {

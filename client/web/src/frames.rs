@@ -37,6 +37,7 @@ impl DeviceCore {
             forget_push_token: push_token.as_deref() == Some(""),
             push_token: push_token.unwrap_or_default(),
             accepts_signals: true,
+            accepts_direct_receipts: true,
             ..Hello::default()
         }))
     }

@@ -12,10 +12,14 @@ mod push;
 mod push_queue;
 mod push_sender;
 
-use std::{collections::HashMap, sync::Arc};
+use std::sync::Arc;
 
+use foldhash::HashMap;
 use parking_lot::RwLock;
-use switchboard_api::v1::{GatewayInfo, deliver_request::Push, enqueue_request, enqueue_response};
+use switchboard_api::v1::{
+    ConnectionRef, GatewayInfo, RelayedItem, deliver_request::Push, enqueue_request,
+    enqueue_response,
+};
 use switchboard_transport::{Credentials, InProcessNetwork};
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
@@ -55,7 +59,7 @@ impl PushDispatcher {
         stop: CancellationToken,
     ) -> Arc<Self> {
         let dispatcher = Arc::new(Self {
-            senders: RwLock::new(HashMap::new()),
+            senders: RwLock::new(HashMap::default()),
             gateways,
             credentials,
             local,
@@ -79,18 +83,38 @@ impl PushDispatcher {
         stored: impl Iterator<Item = (&'a enqueue_request::Item, &'a enqueue_response::Result)>,
     ) {
         for (item, result) in stored {
-            for (gateway, push) in make_pushes(item, result) {
-                self.push(gateway, push);
+            self.push_stored(item, result, None);
+        }
+    }
+
+    /// Queues a push of one message for each session in `result`. `receipt_to` is the connection
+    /// that accepts a direct receipt. Never blocks.
+    pub(crate) fn push_stored(
+        self: &Arc<Self>,
+        item: &enqueue_request::Item,
+        result: &enqueue_response::Result,
+        receipt_to: Option<ConnectionRef>,
+    ) {
+        for (gateway, push) in make_pushes(item, result) {
+            match self.sender(gateway) {
+                Some(sender) => sender.push(Push { receipt_to, ..push }),
+                None => self.metrics.dropped.increment(1),
             }
         }
     }
 
-    fn push(self: &Arc<Self>, gateway: TargetGateway, push: Push) {
-        let known = self.senders.read().get(&gateway).cloned();
-        match known.or_else(|| self.find_or_create_sender(gateway)) {
-            Some(sender) => sender.push(push),
-            None => self.metrics.dropped.increment(1),
+    /// Queues a direct receipt or its answer for the gateway of its connection. The item may be
+    /// lost. Never blocks.
+    pub(crate) fn relay(self: &Arc<Self>, item: RelayedItem) {
+        let Some(ConnectionRef { gateway_id, incarnation, .. }) = item.to else { return };
+        if let Some(sender) = self.sender(TargetGateway { gateway_id, incarnation }) {
+            sender.relay(item);
         }
+    }
+
+    fn sender(self: &Arc<Self>, gateway: TargetGateway) -> Option<Arc<PushSender>> {
+        let known = self.senders.read().get(&gateway).cloned();
+        known.or_else(|| self.find_or_create_sender(gateway))
     }
 
     /// Creates a sender for each gateway that the store reports as live.

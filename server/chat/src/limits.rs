@@ -166,8 +166,11 @@ const _: () = assert!(WEB_PUSHES_IN_FLIGHT_MAX <= WAKE_UPS_QUEUED_MAX);
 const _: () = assert!(PUSH_DEVICES <= PUSH_DEVICES_MAX);
 const _: () = assert!(PUSH_BACKOFF_MS <= PUSH_BACKOFF_MAX_MS);
 const _: () = assert!(DELIVER_BYTES_MAX <= GATEWAY_BYTES_MAX);
+// A request has up to `DELIVER_PUSHES_MAX` pushes, and as many relayed items.
 const _: () = assert!(
-    DELIVER_BYTES_MAX + limits::BODY_BYTES_MAX + DELIVER_PUSHES_MAX * limits::ENVELOPE_BYTES_MAX
+    DELIVER_BYTES_MAX
+        + limits::BODY_BYTES_MAX
+        + 2 * DELIVER_PUSHES_MAX * limits::ENVELOPE_BYTES_MAX
         <= limits::REQUEST_BYTES_MAX
 );
 const _: () = assert!(limits::ROUTE_ITEMS_MAX <= STREAM_ITEMS_MAX);

@@ -92,6 +92,9 @@ pub struct GatewayConfig {
     /// The longest time that acknowledged messages wait to be removed together, ms; 0 to 250.
     /// If the gateway dies meanwhile, they are delivered again.
     pub ack_delay_ms: u64,
+    /// Whether a *delivered* receipt goes straight to a sender who is connected. It is then stored
+    /// only if the sender's device does not acknowledge it within 2 s.
+    pub direct_receipts: bool,
     /// How many sends one device may make per second, averaged over time; at least 1.
     pub sends_per_second: u32,
     /// How many sends one device may make at once; 1 to 512.
@@ -146,6 +149,7 @@ impl Default for GatewayConfig {
             window_default: wire::WINDOW_DEFAULT,
             reconcile_ms: 20_000,
             ack_delay_ms: limits::ACK_DELAY_MS_MAX,
+            direct_receipts: true,
             sends_per_second: wire::SENDS_PER_SECOND,
             sends_burst: wire::SENDS_BURST,
             connections_per_address_max: wire::CONNECTIONS_PER_ADDRESS_MAX,

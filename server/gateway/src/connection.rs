@@ -2,8 +2,8 @@
 //! `connection_task`.
 //!
 //! - [`DeviceConversation`] is the protocol with the device, as a pure state machine. It consists
-//!   of the
-//!   delivery of messages, the queues for acknowledgements and receipts, and the queue of sends.
+//!   of the delivery of messages, the queues for acknowledgements and receipts, and the queue of
+//!   sends.
 //! - [`ConnectionState`] compacts the conversation of an idle connection.
 //! - [`ConnectionTable`] has a [`ConnectionHandle`] for each connection. Other tasks use the handle
 //!   to send events to the connection.
@@ -13,6 +13,7 @@ mod chat_reply;
 mod close_reason;
 mod conversation;
 mod delivery;
+mod direct_receipts;
 mod event;
 mod handle;
 mod mailbox;
@@ -29,6 +30,7 @@ pub(crate) use self::{
     conversation::{
         ConversationAction, ConversationContext, ConversationInput, DeviceConversation,
     },
+    direct_receipts::{AnswerAddress, OutgoingReceipt},
     event::ConnectionEvent,
     handle::{ConnectionHandle, PushOutcome},
     mailbox::{ClaimedSession, FetchedPage, PageRequest},

@@ -2,6 +2,7 @@
 //! the conversation's actions.
 
 mod key_requests;
+mod routing;
 mod signals;
 mod token_renewal;
 mod traces;
@@ -13,11 +14,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use switchboard_api::device::v1::{
-    self as device, ServerFrame, client_frame, error::Code, server_frame::Frame,
-};
+use switchboard_api::device::v1::{ServerFrame, client_frame, error::Code, server_frame::Frame};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
+    task::coop::consume_budget,
     time::{Sleep, sleep_until, timeout},
 };
 
@@ -25,15 +25,15 @@ use self::traces::ConnectionTraces;
 use crate::{
     clock::{now, unix_ms},
     connection::{
-        ChatReply, CloseReason, ConnectionHandle, ConnectionState, ConversationAction,
-        ConversationContext, ConversationInput, DeviceConversation, ReceiptBatch,
-        WriteStallDetector,
+        CloseReason, ConnectionHandle, ConnectionState, ConversationAction, ConversationContext,
+        ConversationInput, DeviceConversation, WriteStallDetector,
     },
     gateway::{Gateway, RegisteredConnection},
     limits::{CLOSE_TIMEOUT, FINAL_ACKS_TIMEOUT, FRAMES_PER_TURN_MAX, WRITE_QUEUE_BYTES_MAX},
     metrics::GatewayMetrics,
     rate_limiter::ConnectionLimiters,
-    route::{ChatStream, PendingReply, RouteBatch, RouteItems},
+    route::ChatStream,
+    sessions::receipt_relay::build_answer,
     transport::{DeviceSocket, SocketError, SocketEvent},
 };
 
@@ -127,10 +127,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
         ConversationContext { now: now(), unix_ms: unix_ms(), queued_bytes, ack_delay }
     }
 
+    /// Updates a context after frames were queued. All inputs of a turn share one reading of the
+    /// clocks.
+    fn with_queued_bytes(&self, context: ConversationContext) -> ConversationContext {
+        ConversationContext { queued_bytes: self.socket.queued_bytes(), ..context }
+    }
+
     /// Closes the connection, waits for its acknowledgements, and releases the session if
     /// necessary.
     async fn finish(mut self, reason: CloseReason) {
         let (applies_acks, releases) = (reason.keeps_session_valid(), reason.releases_session());
+        self.close_conversation();
         close(&mut self.socket, reason).await;
         if applies_acks {
             let _ = timeout(FINAL_ACKS_TIMEOUT, self.apply_final_acks()).await;
@@ -144,8 +151,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
         }
     }
 
+    /// Stops deliveries and sends. Direct receipts without an answer go to a chat at once, even if
+    /// the session is no longer valid, because storing a receipt needs no session.
+    fn close_conversation(&mut self) {
+        let (context, mut actions) = (self.context(), Vec::new());
+        let Some(conversation) = self.state.active() else { return };
+        conversation.close();
+        conversation.poll(context, &mut actions);
+        // An error only gives another reason to close.
+        let _ = self.execute(&mut actions);
+    }
+
     async fn serve(&mut self) -> Result<Infallible, CloseReason> {
         loop {
+            // Buffered frames and events need no I/O, so nothing else would make this task yield.
+            consume_budget().await;
             self.process_events()?;
             let stall_at = self.write_stall_at()?;
             let wake_at = self.state.active().and_then(|conversation| conversation.wake_at());
@@ -188,13 +208,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
     /// Handles the events that other tasks have sent, and then polls the conversation.
     fn process_events(&mut self) -> Result<(), CloseReason> {
         let pending = self.handle().take_events();
-        let mut actions = Vec::new();
+        let (context, mut actions) = (self.context(), Vec::new());
         if pending.tail != 0 {
-            self.handle_input(ConversationInput::TailAdvanced(pending.tail), &mut actions);
+            self.handle_input(ConversationInput::TailAdvanced(pending.tail), context, &mut actions);
         }
         for event in pending.events {
             if let Some(input) = event.into_input(self.handle().epoch())? {
-                self.handle_input(input, &mut actions);
+                self.handle_input(input, context, &mut actions);
                 self.execute(&mut actions)?;
             }
         }
@@ -204,7 +224,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
         if let Some(checked) = pending.checked_token {
             self.complete_renewal(checked);
         }
-        let context = self.context();
+        let context = self.with_queued_bytes(context);
         if let Some(conversation) = self.state.active() {
             conversation.poll(context, &mut actions);
             self.registration.handle.set_delivered_up_to(conversation.delivered_up_to());
@@ -218,7 +238,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
     /// after `FRAMES_PER_TURN_MAX` frames, or when the write queue is full.
     fn handle_frames(&mut self, first: Option<client_frame::Frame>) -> Result<(), CloseReason> {
         self.handle().record_data(self.gateway().connections.coarse_now());
-        let mut actions = Vec::new();
+        let (context, mut actions) = (self.context(), Vec::new());
         let mut next = first;
         for handled in 1.. {
             match next {
@@ -226,7 +246,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
                 Some(client_frame::Frame::KeyRequest(request)) => self.answer_key_request(request),
                 Some(client_frame::Frame::Signal(signal)) => self.relay_signal(&signal)?,
                 Some(frame) => {
-                    self.handle_input(ConversationInput::Frame(frame), &mut actions);
+                    self.handle_input(ConversationInput::Frame(frame), context, &mut actions);
                     self.execute(&mut actions)?;
                 }
                 // A newer device may send frames of a kind that this gateway does not know.
@@ -243,9 +263,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
         Ok(())
     }
 
-    fn handle_input(&mut self, input: ConversationInput, actions: &mut Vec<ConversationAction>) {
+    fn handle_input(
+        &mut self,
+        input: ConversationInput,
+        context: ConversationContext,
+        actions: &mut Vec<ConversationAction>,
+    ) {
         self.traces.observe_input(&input);
-        let context = self.context();
+        let context = self.with_queued_bytes(context);
         let RegisteredConnection { gateway, handle, .. } = &self.registration;
         let limiters = &mut self.limiters;
         let mut rate_limit_pause = || {
@@ -282,40 +307,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
                 }
                 ConversationAction::RouteSends(sends) => self.route_sends(sends),
                 ConversationAction::RouteReceipts { id, batch } => self.route_receipts(id, batch),
+                ConversationAction::SendDirectReceipt(receipt) => self.send_direct_receipt(receipt),
+                ConversationAction::AnswerDirectReceipt { answer_to, is_acknowledged } => {
+                    self.relay(build_answer(answer_to, is_acknowledged));
+                }
                 ConversationAction::Close(reason) => return Err(reason),
             }
         }
         Ok(())
     }
 
-    fn route_sends(&mut self, sends: Vec<(u64, device::Send)>) {
-        let handle = self.handle();
-        let with_reply = |(id, send)| (PendingReply::new(handle.clone(), id), send);
-        let sends = sends.into_iter().map(with_reply).collect();
-        self.route(RouteItems::Sends(sends));
-    }
-
-    fn route_receipts(&mut self, id: u64, batch: ReceiptBatch) {
-        let reply = PendingReply::new(self.handle().clone(), id);
-        self.route(RouteItems::Receipts(reply, batch));
-    }
-
-    fn route(&mut self, items: RouteItems) {
-        let batch = RouteBatch { from: self.handle().device_ref(), items };
-        if !self.chat_stream.as_ref().is_some_and(|stream| stream.is_live()) {
-            self.chat_stream = self.gateway().chat_streams.pick(self.handle().connection_id);
-        }
-        match &self.chat_stream {
-            Some(stream) => stream.submit(batch),
-            None => batch.reply(ChatReply { retry_after_ms: 100, ..ChatReply::UNAVAILABLE }),
-        }
-    }
-
     /// Waits until the store has applied what the device acknowledged before the connection ended.
     async fn apply_final_acks(&mut self) {
         // A compacted conversation has no pending acknowledgements.
-        let Some(conversation) = self.state.active() else { return };
-        conversation.close();
+        if self.state.active().is_none() {
+            return;
+        }
         while self.process_events().is_ok()
             && let Some(conversation) = self.state.active()
             && !conversation.has_applied_acks()

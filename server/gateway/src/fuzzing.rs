@@ -144,7 +144,7 @@ impl ConversationFuzzer {
                 let message = self.store_message();
                 // One of four pushes is lost.
                 if let Some(message) = message.filter(|_| !input.next().is_multiple_of(4)) {
-                    self.handle(ConversationInput::Push(message));
+                    self.handle(ConversationInput::Push { message, receipt_to: None });
                 }
             }
             2 => self.handle(ConversationInput::TailAdvanced(self.tail())),
@@ -269,6 +269,10 @@ impl ConversationFuzzer {
                 ConversationAction::RouteReceipts { id, batch } => {
                     self.check_request_id(id);
                     self.receipts.insert(id, batch);
+                }
+                ConversationAction::SendDirectReceipt(_)
+                | ConversationAction::AnswerDirectReceipt { .. } => {
+                    panic!("a direct receipt, although no sender has asked for one");
                 }
                 ConversationAction::Close(_) => self.is_closed = true,
             }

@@ -6,6 +6,7 @@
 //! | `login` | a device logs in: limits, Hello, token, claim of the session |
 //! | `tokens` | checks login tokens, and mints them |
 //! | `connection_task` | the task of one connection: its I/O |
+//! | `connection_threads` | the threads on which these tasks run |
 //! | `connection` | the protocol with a device: delivery, acknowledgements, receipts, sends |
 //! | `route` | sends and receipts travel to chats |
 //! | `reachability` | finds out whether gateway and chats reach each other |
@@ -17,7 +18,8 @@
 //! Invariants:
 //! - Only the newest session of a device gets messages.
 //! - The messages of a mailbox are written in the order of their seq.
-//! - A message is acknowledged at the store only after its receipt is durable.
+//! - A message is acknowledged at the store only after its receipt is durable, or has been
+//!   acknowledged by the sender's device.
 //! - Every queue has a bound in `limits.rs`.
 
 #![forbid(unsafe_code)]
@@ -26,6 +28,7 @@ mod clock;
 mod config;
 mod connection;
 mod connection_task;
+mod connection_threads;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod gateway;

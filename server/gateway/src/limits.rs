@@ -176,6 +176,20 @@ pub(crate) const STORED_IDS_REMEMBERED_MAX: usize = SENDS_PENDING_MAX;
 /// Maximum number of read receipt batches that are not durable yet.
 pub(crate) const READ_BATCHES_PENDING_MAX: usize = 64;
 
+// Direct receipts. A receipt that exceeds a bound is stored in the sender's mailbox instead.
+
+/// How long a direct receipt waits for the acknowledgement of the sender's device.
+pub(crate) const DIRECT_RECEIPT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of unanswered direct receipts that a connection has sent.
+pub(crate) const DIRECT_RECEIPTS_SENT_MAX: usize = 64;
+/// Maximum number of them for one sender. Their messages stay in the mailbox, and so do up to
+/// [`ACK_BATCH_MESSAGES`] others. The sum is below 10, the smallest limit of a mailbox.
+pub(crate) const DIRECT_RECEIPTS_PER_SENDER_MAX: usize = 4;
+/// Maximum number of direct receipts that a device has not acknowledged.
+pub(crate) const DIRECT_RECEIPTS_RECEIVED_MAX: usize = 128;
+/// Maximum number of direct receipts and answers queued for one Route stream.
+pub(crate) const RELAYED_QUEUED_MAX: usize = 16_384;
+
 // Batched requests to the store: claims, releases and acks of all connections.
 
 /// Maximum number of items in a batch.
@@ -228,6 +242,9 @@ pub(crate) const REPORTS_QUEUED_MAX: usize = 65_536;
 pub(crate) const NOTICES_BATCH_MAX: usize = 1_024;
 /// Timeout of one request with notices or signals.
 pub(crate) const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
+/// The HTTP/2 window of a Deliver stream. With a smaller window, a busy chat process drops pushes,
+/// and fetching their messages costs far more.
+pub(crate) const DELIVER_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 /// Maximum number of responses queued on one Deliver stream.
 pub(crate) const DELIVER_RESPONSES_QUEUED_MAX: usize = 16;
 /// Delay of the first reconciliation after a chat process's stream has ended.
@@ -288,8 +305,9 @@ const _: () = {
     assert!(ROUTE_ITEMS_MAX <= wire::ROUTE_ITEMS_MAX);
     // All pending sends of a connection may be to one user. In that case, they form one request.
     assert!(SENDS_PENDING_MAX <= ROUTE_ITEMS_MAX && ROUTE_BYTES_MAX <= SEND_BYTES_PENDING_MAX);
+    // A request has up to `ROUTE_ITEMS_MAX` sends and receipts, and as many relayed items.
     assert!(
-        SEND_BYTES_PENDING_MAX + ROUTE_ITEMS_MAX * wire::ENVELOPE_BYTES_MAX
+        SEND_BYTES_PENDING_MAX + 2 * ROUTE_ITEMS_MAX * wire::ENVELOPE_BYTES_MAX
             <= wire::REQUEST_BYTES_MAX
     );
     assert!(BATCH_ITEMS_MAX <= wire::ITEMS_PER_BATCH_MAX);

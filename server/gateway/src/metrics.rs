@@ -29,6 +29,11 @@ const COUNTERS: &[(&str, &str)] = &[
         "Requests for login keys or about login tokens that got no usable answer.",
     ),
     ("switchboard_gateway_refusals_total", "Errors sent to devices, by code or HTTP status."),
+    ("switchboard_gateway_direct_receipts_total", "Receipts sent without being stored first."),
+    (
+        "switchboard_gateway_direct_receipts_stored_total",
+        "Direct receipts that were stored after all, by reason.",
+    ),
     ("switchboard_gateway_signals_total", "Signals, such as typing notifications, by outcome."),
 ];
 
@@ -64,6 +69,8 @@ pub(crate) struct GatewayMetrics {
     pub(crate) write_stalls: Counter,
     /// Frames that violate the protocol.
     pub(crate) frames_refused: Counter,
+    /// Receipts sent without being stored first.
+    pub(crate) direct_receipts: Counter,
     /// Signals of devices within their rate.
     pub(crate) signals_accepted: Counter,
     /// Signals of devices beyond their rate.
@@ -99,6 +106,7 @@ impl GatewayMetrics {
             routes_broken: counter!("switchboard_gateway_routes_broken_total"),
             write_stalls: counter!("switchboard_gateway_stuck_total"),
             frames_refused: counter!("switchboard_gateway_frames_refused_total"),
+            direct_receipts: counter!("switchboard_gateway_direct_receipts_total"),
             signals_accepted: signals("accepted"),
             signals_rate_limited: signals("rate_limited"),
             signals_delivered: signals("delivered"),
@@ -122,6 +130,12 @@ impl GatewayMetrics {
     /// has missed messages) or `event` (of a device that has connected or disconnected).
     pub(crate) fn count_dropped(kind: &'static str, count: usize) {
         counter!("switchboard_gateway_dropped_total", "kind" => kind).increment(count as u64);
+    }
+
+    /// Counts a direct receipt that has to be stored. `reason` is `refused`, `timeout` or `closed`.
+    pub(crate) fn count_stored_direct_receipt(reason: &'static str) {
+        counter!("switchboard_gateway_direct_receipts_stored_total", "reason" => reason)
+            .increment(1);
     }
 
     /// Counts a refusal. `code` is the name of an error code, or an HTTP status.

@@ -3,7 +3,8 @@
 //! It runs the delivery code of this crate and the state machine of the store through all
 //! interleavings of events within small bounds, and through random interleavings within larger
 //! bounds. Events are: store a message, push it, connect to one of two gateways, release, fetch,
-//! acknowledge, end a lease, reconcile, and the death of a chat between storing and pushing.
+//! acknowledge, end a lease, reconcile, and the death of a chat between storing and pushing. A
+//! direct receipt can be lost, be overdue, or reach a sender who crashes before storing it.
 //!
 //! Real code: the engine's commands, sessions, mailboxes and log on simulated files; the
 //! conversations, connection table and delivery service of this crate. Modelled: the order of
@@ -17,7 +18,8 @@
 //! 3. The device gets each message once, in the order of sending.
 //! 4. A look-up returns only the newest session, and no session of an ended incarnation. Requests
 //!    with an older epoch remove nothing.
-//! 5. A message leaves the mailbox only after the device has received it and its receipt is stored.
+//! 5. A message leaves the mailbox only after the device has received it, and after its receipt
+//!    is in the sender's mailbox or on the sender's device.
 //!
 //! The last tests inject bugs, which the checker must find.
 
@@ -39,7 +41,18 @@ const CONNECT_DURING_SENDS: ExplorationBounds = ExplorationBounds {
     detected_disconnects: 0,
     acks: 0,
     reconciliations: 0,
+    direct_receipts: 0,
+    receipt_faults: 0,
     all_messages_are_slow: false,
+};
+
+/// One message is acknowledged, and its direct receipt meets up to three faults.
+const ONE_DIRECT_RECEIPT: ExplorationBounds = ExplorationBounds {
+    messages: 1,
+    acks: 1,
+    direct_receipts: 1,
+    receipt_faults: 3,
+    ..CONNECT_DURING_SENDS
 };
 
 /// Random runs without an injected bug.
@@ -86,6 +99,20 @@ fn no_message_is_lost_when_a_lease_ends() {
         lease_ends: 1,
         ..ExplorationBounds::default()
     });
+}
+
+#[test]
+fn no_direct_receipt_is_lost_when_the_recipients_gateway_ends() {
+    check_all_interleavings(ExplorationBounds {
+        lease_ends: 1,
+        receipt_faults: 1,
+        ..ONE_DIRECT_RECEIPT
+    });
+}
+
+#[test]
+fn no_direct_receipt_is_lost_when_the_sender_or_the_network_fails() {
+    check_all_interleavings(ONE_DIRECT_RECEIPT);
 }
 
 #[test]
@@ -137,4 +164,18 @@ fn finds_a_store_that_returns_sessions_of_ended_incarnations() {
 #[test]
 fn finds_a_store_that_accepts_acks_with_an_older_epoch() {
     check_bug_is_found(InjectedBug::AcksNotFenced, "older epoch");
+}
+
+#[test]
+fn finds_a_gateway_that_takes_a_written_receipt_for_an_acknowledged_one() {
+    let bug = Some(InjectedBug::WrittenReceiptsCountAsAcknowledged);
+    let violation = explore_all(ONE_DIRECT_RECEIPT, bug).expect_err("no violation");
+    assert!(violation.contains("removed without a receipt"), "{violation}");
+}
+
+#[test]
+fn finds_a_gateway_that_waits_for_a_lost_receipt_forever() {
+    let bug = Some(InjectedBug::NoReceiptTimeout);
+    let violation = explore_all(ONE_DIRECT_RECEIPT, bug).expect_err("no violation");
+    assert!(violation.contains("were not removed"), "{violation}");
 }

@@ -17,7 +17,9 @@ mod queue;
 use std::{collections::HashMap, sync::Arc};
 
 use parking_lot::RwLock;
-use switchboard_api::v1::{ConnectionChange, DeviceRef, GatewayInfo, register_request::Kind};
+use switchboard_api::v1::{
+    ConnectionChange, DeviceRef, GatewayInfo, RelayedItem, register_request::Kind,
+};
 use switchboard_sdk::Client;
 use switchboard_transport::{Credentials, InProcessNetwork, KeepAlive, endpoint};
 use tokio::sync::Notify;
@@ -97,6 +99,13 @@ impl ChatStreams {
         let count = u64::try_from(live.len()).ok().filter(|count| *count > 0)?;
         let index = usize::try_from(connection_id % count).ok()?;
         live.get(index).map(|stream| Arc::clone(stream))
+    }
+
+    /// Passes an item to another gateway through any chat process. It may be lost.
+    pub(crate) fn relay(&self, item: RelayedItem) {
+        if let Some(stream) = self.pick(rand::random()) {
+            stream.relay(item);
+        }
     }
 
     /// Tells a chat process which devices have disconnected before they got their messages. The

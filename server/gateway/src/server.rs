@@ -27,8 +27,9 @@ use tracing::warn;
 use crate::{
     config::GatewayConfig,
     connection::{ConnectionTable, close_overdue_connections},
+    connection_threads::ConnectionThreads,
     gateway::Gateway,
-    limits::{CALLER_KEEP_ALIVE, SHUTDOWN_TIMEOUT},
+    limits::{CALLER_KEEP_ALIVE, DELIVER_WINDOW_BYTES, SHUTDOWN_TIMEOUT},
     login::{LoginService, accept_quic, accept_tcp},
     metrics::GatewayMetrics,
     reachability,
@@ -114,6 +115,9 @@ fn launch(
     let options = ClientOptions::default().with_credentials(accepted.credentials.clone());
     let client = Client::connect(&config.store, options)?;
     let (shutdown, stop) = (Shutdown::new(), CancellationToken::new());
+    // Ends the tasks and threads if a later step fails.
+    let stop_on_error = stop.clone().drop_guard();
+    let threads = ConnectionThreads::start(&stop).map_err(GatewayStartError::Threads)?;
     let readiness = Readiness::new();
     let http_address = http::serve(http_listener, &readiness, Default::default(), &shutdown)?;
     addresses.push(("gateway-http", http_address));
@@ -131,6 +135,7 @@ fn launch(
     let delivery = Arc::new(DeliveryServer {
         connections: gateway.connections.clone(),
         store: gateway.store.clone(),
+        chat_streams: gateway.chat_streams.clone(),
         metrics: gateway.metrics.clone(),
         chat_stream_ended: gateway.chat_stream_ended.clone(),
         streams: Arc::clone(&inbound),
@@ -143,7 +148,8 @@ fn launch(
         reachability::run(client.clone(), gateway.clone(), inbound, advertise, readiness.clone());
     spawn_until(&stop, reachability);
     spawn_background_tasks(&gateway, client, &stop);
-    accept_devices(&gateway, listeners, &stop);
+    accept_devices(&gateway, listeners, &Arc::new(threads), &stop);
+    stop_on_error.disarm();
     let server =
         GatewayServer { addresses, gateway, registration, shutdown, stop, grpc_failed, readiness };
     Ok(server)
@@ -170,10 +176,15 @@ fn spawn_background_tasks(gateway: &Gateway, client: Client, stop: &Cancellation
     );
 }
 
-fn accept_devices(gateway: &Arc<Gateway>, listeners: Listeners, stop: &CancellationToken) {
+fn accept_devices(
+    gateway: &Arc<Gateway>,
+    listeners: Listeners,
+    threads: &Arc<ConnectionThreads>,
+    stop: &CancellationToken,
+) {
     let login = LoginService::new(gateway.clone());
     for listener in listeners.tcp {
-        gateway.tasks.spawn(accept_tcp(login.clone(), listener));
+        gateway.tasks.spawn(accept_tcp(login.clone(), listener, threads.clone()));
     }
     if let Some(endpoint) = listeners.quic {
         gateway.tasks.spawn(accept_quic(login, endpoint));
@@ -205,7 +216,7 @@ fn grpc_server(
         descriptors: FILE_DESCRIPTOR_SET,
         health_names: &[DeliveryServiceServer::<DeliveryServer>::NAME],
         ping_interval: CALLER_KEEP_ALIVE,
-        window_bytes: None,
+        window_bytes: Some(DELIVER_WINDOW_BYTES),
         streams_max: None,
     };
     let routes = Routes::new(delivery).add_service(DrainServiceServer::new(drain));

@@ -5,6 +5,7 @@
 //! - `delivery_service`: receives pushes of chats and notices of other gateways (gRPC).
 //! - `replacement_notices`: tells other gateways that a device has connected here.
 //! - `signal_relay`: passes signals to the connections of their recipients.
+//! - `receipt_relay`: hands direct receipts and their answers to connections.
 //! - `peer_gateway`: sends notices and signals to another gateway.
 //! - `reports`: tells chats which devices have connected, and which have disconnected before they
 //!   got their messages.
@@ -17,6 +18,7 @@ pub(crate) mod drain_service;
 pub(crate) mod drain_state;
 pub(crate) mod lease;
 mod peer_gateway;
+pub(crate) mod receipt_relay;
 pub(crate) mod reconciliation;
 pub(crate) mod replacement_notices;
 pub(crate) mod reports;

@@ -93,6 +93,9 @@ pub struct Hello {
     /// The device wants to get Signal frames.
     #[prost(bool, tag = "7")]
     pub accepts_signals: bool,
+    /// The device can acknowledge direct receipts; see `Receipt.seq`.
+    #[prost(bool, tag = "8")]
+    pub accepts_direct_receipts: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Send {
@@ -285,6 +288,9 @@ pub struct Receipt {
     #[prost(uint64, tag = "5")]
     pub at_ms: u64,
     /// The seq to acknowledge. 0 in a mailbox; the gateway sets it.
+    ///
+    /// A seq of 2^63 or more marks a *direct receipt*, which does not come from the mailbox. Such seqs
+    /// have no order. The device acknowledges them in `Ack.seqs`, and never uses them as `up_to_seq`.
     #[prost(uint64, tag = "6")]
     pub seq: u64,
 }

@@ -8192,6 +8192,457 @@ pub mod peer_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DeliverRequest {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    #[prost(message, repeated, tag = "2")]
+    pub pushes: ::prost::alloc::vec::Vec<deliver_request::Push>,
+    /// Connections whose device has connected to another gateway.
+    #[prost(message, repeated, tag = "3")]
+    pub replaced: ::prost::alloc::vec::Vec<deliver_request::Replaced>,
+    /// Connections whose login was revoked. The gateway closes them with UNAUTHENTICATED.
+    #[prost(message, repeated, tag = "4")]
+    pub revoked: ::prost::alloc::vec::Vec<deliver_request::Revoked>,
+    /// Connections whose device has few one-time keys left.
+    #[prost(message, repeated, tag = "5")]
+    pub keys_low: ::prost::alloc::vec::Vec<deliver_request::KeysLow>,
+    /// Signals from devices of the calling gateway. They get no status.
+    #[prost(message, repeated, tag = "6")]
+    pub signals: ::prost::alloc::vec::Vec<deliver_request::Signal>,
+    /// From `RouteRequest.relayed`. The items get no status.
+    #[prost(message, repeated, tag = "7")]
+    pub relayed: ::prost::alloc::vec::Vec<RelayedItem>,
+}
+/// Nested message and enum types in `DeliverRequest`.
+pub mod deliver_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Push {
+        #[prost(message, optional, tag = "1")]
+        pub device: ::core::option::Option<super::DeviceRef>,
+        #[prost(uint64, tag = "2")]
+        pub connection_id: u64,
+        #[prost(uint64, tag = "3")]
+        pub epoch: u64,
+        #[prost(message, optional, tag = "4")]
+        pub message: ::core::option::Option<super::Message>,
+        /// From `RouteRequest.Send`: the connection that accepts a direct receipt for the message.
+        #[prost(message, optional, tag = "5")]
+        pub receipt_to: ::core::option::Option<super::ConnectionRef>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Replaced {
+        #[prost(message, optional, tag = "1")]
+        pub device: ::core::option::Option<super::DeviceRef>,
+        #[prost(uint64, tag = "2")]
+        pub connection_id: u64,
+        /// The epoch of the replaced session.
+        #[prost(uint64, tag = "3")]
+        pub epoch: u64,
+        /// The newer connection has ended too, so the device should reconnect.
+        #[prost(bool, tag = "4")]
+        pub gone: bool,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Revoked {
+        #[prost(message, optional, tag = "1")]
+        pub device: ::core::option::Option<super::DeviceRef>,
+        #[prost(uint64, tag = "2")]
+        pub connection_id: u64,
+        #[prost(uint64, tag = "3")]
+        pub epoch: u64,
+    }
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct KeysLow {
+        #[prost(uint64, tag = "1")]
+        pub connection_id: u64,
+        #[prost(uint64, tag = "2")]
+        pub epoch: u64,
+        #[prost(uint32, tag = "3")]
+        pub one_time_keys: u32,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Signal {
+        /// The recipient.
+        #[prost(message, optional, tag = "1")]
+        pub device: ::core::option::Option<super::DeviceRef>,
+        #[prost(uint64, tag = "2")]
+        pub connection_id: u64,
+        #[prost(uint64, tag = "3")]
+        pub epoch: u64,
+        #[prost(message, optional, tag = "4")]
+        pub from: ::core::option::Option<super::DeviceRef>,
+        #[prost(bytes = "bytes", tag = "5")]
+        pub body: ::prost::bytes::Bytes,
+    }
+}
+/// A connection of a device to a gateway.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ConnectionRef {
+    #[prost(uint32, tag = "1")]
+    pub gateway_id: u32,
+    #[prost(uint64, tag = "2")]
+    pub incarnation: u64,
+    #[prost(uint64, tag = "3")]
+    pub connection_id: u64,
+}
+/// A direct receipt, or the answer to one. It is never stored, and it may be lost: unless the answer
+/// arrives in time, the gateway of the message's recipient stores the receipt in a mailbox.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RelayedItem {
+    #[prost(message, optional, tag = "1")]
+    pub to: ::core::option::Option<ConnectionRef>,
+    /// The seq of the delivered message in its recipient's mailbox.
+    #[prost(uint64, tag = "2")]
+    pub message_seq: u64,
+    #[prost(oneof = "relayed_item::Content", tags = "3, 4")]
+    pub content: ::core::option::Option<relayed_item::Content>,
+}
+/// Nested message and enum types in `RelayedItem`.
+pub mod relayed_item {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct DirectReceipt {
+        /// The device that has sent the message.
+        #[prost(message, optional, tag = "1")]
+        pub device: ::core::option::Option<super::DeviceRef>,
+        #[prost(message, optional, tag = "2")]
+        pub receipt: ::core::option::Option<super::super::device::v1::Receipt>,
+        /// The connection that waits for the answer.
+        #[prost(message, optional, tag = "3")]
+        pub answer_to: ::core::option::Option<super::ConnectionRef>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Content {
+        #[prost(message, tag = "3")]
+        Receipt(DirectReceipt),
+        /// True: the sending device has acknowledged the receipt. False: its gateway cannot deliver it.
+        #[prost(bool, tag = "4")]
+        Acknowledged(bool),
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeliverResponse {
+    #[prost(uint64, tag = "1")]
+    pub id: u64,
+    /// One for each push: OK, or FENCED if the gateway has no such connection with that epoch.
+    #[prost(enumeration = "ItemStatus", repeated, tag = "2")]
+    pub statuses: ::prost::alloc::vec::Vec<i32>,
+}
+/// Generated client implementations.
+#[cfg(feature = "grpc")]
+pub mod delivery_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Served by gateways to chat processes, other gateways and store nodes.
+    #[derive(Debug, Clone)]
+    pub struct DeliveryServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl DeliveryServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> DeliveryServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> DeliveryServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            DeliveryServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Pushes messages to connected devices. A push only saves the gateway a fetch. The message is in
+        /// the mailbox, where the gateway's reconciliation finds it if the push is lost.
+        pub async fn deliver(
+            &mut self,
+            request: impl tonic::IntoStreamingRequest<Message = super::DeliverRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::DeliverResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/switchboard.v1.DeliveryService/Deliver",
+            );
+            let mut req = request.into_streaming_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("switchboard.v1.DeliveryService", "Deliver"));
+            self.inner.streaming(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "grpc")]
+pub mod delivery_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with DeliveryServiceServer.
+    #[async_trait]
+    pub trait DeliveryService: std::marker::Send + std::marker::Sync + 'static {
+        /// Server streaming response type for the Deliver method.
+        type DeliverStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::DeliverResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Pushes messages to connected devices. A push only saves the gateway a fetch. The message is in
+        /// the mailbox, where the gateway's reconciliation finds it if the push is lost.
+        async fn deliver(
+            &self,
+            request: tonic::Request<tonic::Streaming<super::DeliverRequest>>,
+        ) -> std::result::Result<tonic::Response<Self::DeliverStream>, tonic::Status>;
+    }
+    /// Served by gateways to chat processes, other gateways and store nodes.
+    #[derive(Debug)]
+    pub struct DeliveryServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> DeliveryServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for DeliveryServiceServer<T>
+    where
+        T: DeliveryService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/switchboard.v1.DeliveryService/Deliver" => {
+                    #[allow(non_camel_case_types)]
+                    struct DeliverSvc<T: DeliveryService>(pub Arc<T>);
+                    impl<
+                        T: DeliveryService,
+                    > tonic::server::StreamingService<super::DeliverRequest>
+                    for DeliverSvc<T> {
+                        type Response = super::DeliverResponse;
+                        type ResponseStream = T::DeliverStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<
+                                tonic::Streaming<super::DeliverRequest>,
+                            >,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as DeliveryService>::deliver(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = DeliverSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for DeliveryServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "switchboard.v1.DeliveryService";
+    impl<T> tonic::server::NamedService for DeliveryServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 /// A batch of sends and receipts.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RouteRequest {
@@ -8212,6 +8663,9 @@ pub struct RouteRequest {
     /// process that has asked for them. There is no result for them.
     #[prost(message, repeated, tag = "5")]
     pub connections: ::prost::alloc::vec::Vec<ConnectionChange>,
+    /// Chat passes each item on to the gateway of its connection, or drops it. There is no result.
+    #[prost(message, repeated, tag = "6")]
+    pub relayed: ::prost::alloc::vec::Vec<RelayedItem>,
 }
 /// Nested message and enum types in `RouteRequest`.
 pub mod route_request {
@@ -8236,6 +8690,9 @@ pub mod route_request {
         /// See EnqueueRequest.Item.
         #[prost(uint64, optional, tag = "8")]
         pub device_list_version: ::core::option::Option<u64>,
+        /// The connection of the sending device, if it accepts direct receipts.
+        #[prost(message, optional, tag = "9")]
+        pub receipt_to: ::core::option::Option<super::ConnectionRef>,
     }
     /// Receipts from one device to the sender of some messages.
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -8613,407 +9070,6 @@ pub mod chat_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "switchboard.v1.ChatService";
     impl<T> tonic::server::NamedService for ChatServiceServer<T> {
-        const NAME: &'static str = SERVICE_NAME;
-    }
-}
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct DeliverRequest {
-    #[prost(uint64, tag = "1")]
-    pub id: u64,
-    #[prost(message, repeated, tag = "2")]
-    pub pushes: ::prost::alloc::vec::Vec<deliver_request::Push>,
-    /// Connections whose device has connected to another gateway.
-    #[prost(message, repeated, tag = "3")]
-    pub replaced: ::prost::alloc::vec::Vec<deliver_request::Replaced>,
-    /// Connections whose login was revoked. The gateway closes them with UNAUTHENTICATED.
-    #[prost(message, repeated, tag = "4")]
-    pub revoked: ::prost::alloc::vec::Vec<deliver_request::Revoked>,
-    /// Connections whose device has few one-time keys left.
-    #[prost(message, repeated, tag = "5")]
-    pub keys_low: ::prost::alloc::vec::Vec<deliver_request::KeysLow>,
-    /// Signals from devices of the calling gateway. They get no status.
-    #[prost(message, repeated, tag = "6")]
-    pub signals: ::prost::alloc::vec::Vec<deliver_request::Signal>,
-}
-/// Nested message and enum types in `DeliverRequest`.
-pub mod deliver_request {
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-    pub struct Push {
-        #[prost(message, optional, tag = "1")]
-        pub device: ::core::option::Option<super::DeviceRef>,
-        #[prost(uint64, tag = "2")]
-        pub connection_id: u64,
-        #[prost(uint64, tag = "3")]
-        pub epoch: u64,
-        #[prost(message, optional, tag = "4")]
-        pub message: ::core::option::Option<super::Message>,
-    }
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-    pub struct Replaced {
-        #[prost(message, optional, tag = "1")]
-        pub device: ::core::option::Option<super::DeviceRef>,
-        #[prost(uint64, tag = "2")]
-        pub connection_id: u64,
-        /// The epoch of the replaced session.
-        #[prost(uint64, tag = "3")]
-        pub epoch: u64,
-        /// The newer connection has ended too, so the device should reconnect.
-        #[prost(bool, tag = "4")]
-        pub gone: bool,
-    }
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-    pub struct Revoked {
-        #[prost(message, optional, tag = "1")]
-        pub device: ::core::option::Option<super::DeviceRef>,
-        #[prost(uint64, tag = "2")]
-        pub connection_id: u64,
-        #[prost(uint64, tag = "3")]
-        pub epoch: u64,
-    }
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-    pub struct KeysLow {
-        #[prost(uint64, tag = "1")]
-        pub connection_id: u64,
-        #[prost(uint64, tag = "2")]
-        pub epoch: u64,
-        #[prost(uint32, tag = "3")]
-        pub one_time_keys: u32,
-    }
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-    pub struct Signal {
-        /// The recipient.
-        #[prost(message, optional, tag = "1")]
-        pub device: ::core::option::Option<super::DeviceRef>,
-        #[prost(uint64, tag = "2")]
-        pub connection_id: u64,
-        #[prost(uint64, tag = "3")]
-        pub epoch: u64,
-        #[prost(message, optional, tag = "4")]
-        pub from: ::core::option::Option<super::DeviceRef>,
-        #[prost(bytes = "bytes", tag = "5")]
-        pub body: ::prost::bytes::Bytes,
-    }
-}
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DeliverResponse {
-    #[prost(uint64, tag = "1")]
-    pub id: u64,
-    /// One for each push: OK, or FENCED if the gateway has no such connection with that epoch.
-    #[prost(enumeration = "ItemStatus", repeated, tag = "2")]
-    pub statuses: ::prost::alloc::vec::Vec<i32>,
-}
-/// Generated client implementations.
-#[cfg(feature = "grpc")]
-pub mod delivery_service_client {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    use tonic::codegen::http::Uri;
-    /// Served by gateways to chat processes, other gateways and store nodes.
-    #[derive(Debug, Clone)]
-    pub struct DeliveryServiceClient<T> {
-        inner: tonic::client::Grpc<T>,
-    }
-    impl DeliveryServiceClient<tonic::transport::Channel> {
-        /// Attempt to create a new client by connecting to a given endpoint.
-        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
-        where
-            D: TryInto<tonic::transport::Endpoint>,
-            D::Error: Into<StdError>,
-        {
-            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
-            Ok(Self::new(conn))
-        }
-    }
-    impl<T> DeliveryServiceClient<T>
-    where
-        T: tonic::client::GrpcService<tonic::body::Body>,
-        T::Error: Into<StdError>,
-        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
-        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
-    {
-        pub fn new(inner: T) -> Self {
-            let inner = tonic::client::Grpc::new(inner);
-            Self { inner }
-        }
-        pub fn with_origin(inner: T, origin: Uri) -> Self {
-            let inner = tonic::client::Grpc::with_origin(inner, origin);
-            Self { inner }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> DeliveryServiceClient<InterceptedService<T, F>>
-        where
-            F: tonic::service::Interceptor,
-            T::ResponseBody: Default,
-            T: tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-                Response = http::Response<
-                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                >,
-            >,
-            <T as tonic::codegen::Service<
-                http::Request<tonic::body::Body>,
-            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
-        {
-            DeliveryServiceClient::new(InterceptedService::new(inner, interceptor))
-        }
-        /// Compress requests with the given encoding.
-        ///
-        /// This requires the server to support it otherwise it might respond with an
-        /// error.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.send_compressed(encoding);
-            self
-        }
-        /// Enable decompressing responses.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.inner = self.inner.accept_compressed(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_decoding_message_size(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.inner = self.inner.max_encoding_message_size(limit);
-            self
-        }
-        /// Pushes messages to connected devices. A push only saves the gateway a fetch. The message is in
-        /// the mailbox, where the gateway's reconciliation finds it if the push is lost.
-        pub async fn deliver(
-            &mut self,
-            request: impl tonic::IntoStreamingRequest<Message = super::DeliverRequest>,
-        ) -> std::result::Result<
-            tonic::Response<tonic::codec::Streaming<super::DeliverResponse>>,
-            tonic::Status,
-        > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.DeliveryService/Deliver",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.DeliveryService", "Deliver"));
-            self.inner.streaming(req, path, codec).await
-        }
-    }
-}
-/// Generated server implementations.
-#[cfg(feature = "grpc")]
-pub mod delivery_service_server {
-    #![allow(
-        unused_variables,
-        dead_code,
-        missing_docs,
-        clippy::wildcard_imports,
-        clippy::let_unit_value,
-        clippy::double_must_use,
-    )]
-    use tonic::codegen::*;
-    /// Generated trait containing gRPC methods that should be implemented for use with DeliveryServiceServer.
-    #[async_trait]
-    pub trait DeliveryService: std::marker::Send + std::marker::Sync + 'static {
-        /// Server streaming response type for the Deliver method.
-        type DeliverStream: tonic::codegen::tokio_stream::Stream<
-                Item = std::result::Result<super::DeliverResponse, tonic::Status>,
-            >
-            + std::marker::Send
-            + 'static;
-        /// Pushes messages to connected devices. A push only saves the gateway a fetch. The message is in
-        /// the mailbox, where the gateway's reconciliation finds it if the push is lost.
-        async fn deliver(
-            &self,
-            request: tonic::Request<tonic::Streaming<super::DeliverRequest>>,
-        ) -> std::result::Result<tonic::Response<Self::DeliverStream>, tonic::Status>;
-    }
-    /// Served by gateways to chat processes, other gateways and store nodes.
-    #[derive(Debug)]
-    pub struct DeliveryServiceServer<T> {
-        inner: Arc<T>,
-        accept_compression_encodings: EnabledCompressionEncodings,
-        send_compression_encodings: EnabledCompressionEncodings,
-        max_decoding_message_size: Option<usize>,
-        max_encoding_message_size: Option<usize>,
-    }
-    impl<T> DeliveryServiceServer<T> {
-        pub fn new(inner: T) -> Self {
-            Self::from_arc(Arc::new(inner))
-        }
-        pub fn from_arc(inner: Arc<T>) -> Self {
-            Self {
-                inner,
-                accept_compression_encodings: Default::default(),
-                send_compression_encodings: Default::default(),
-                max_decoding_message_size: None,
-                max_encoding_message_size: None,
-            }
-        }
-        pub fn with_interceptor<F>(
-            inner: T,
-            interceptor: F,
-        ) -> InterceptedService<Self, F>
-        where
-            F: tonic::service::Interceptor,
-        {
-            InterceptedService::new(Self::new(inner), interceptor)
-        }
-        /// Enable decompressing requests with the given encoding.
-        #[must_use]
-        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.accept_compression_encodings.enable(encoding);
-            self
-        }
-        /// Compress responses with the given encoding, if the client supports it.
-        #[must_use]
-        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
-            self.send_compression_encodings.enable(encoding);
-            self
-        }
-        /// Limits the maximum size of a decoded message.
-        ///
-        /// Default: `4MB`
-        #[must_use]
-        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
-            self.max_decoding_message_size = Some(limit);
-            self
-        }
-        /// Limits the maximum size of an encoded message.
-        ///
-        /// Default: `usize::MAX`
-        #[must_use]
-        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
-            self.max_encoding_message_size = Some(limit);
-            self
-        }
-    }
-    impl<T, B> tonic::codegen::Service<http::Request<B>> for DeliveryServiceServer<T>
-    where
-        T: DeliveryService,
-        B: Body + std::marker::Send + 'static,
-        B::Error: Into<StdError> + std::marker::Send + 'static,
-    {
-        type Response = http::Response<tonic::body::Body>;
-        type Error = std::convert::Infallible;
-        type Future = BoxFuture<Self::Response, Self::Error>;
-        fn poll_ready(
-            &mut self,
-            _cx: &mut Context<'_>,
-        ) -> Poll<std::result::Result<(), Self::Error>> {
-            Poll::Ready(Ok(()))
-        }
-        fn call(&mut self, req: http::Request<B>) -> Self::Future {
-            match req.uri().path() {
-                "/switchboard.v1.DeliveryService/Deliver" => {
-                    #[allow(non_camel_case_types)]
-                    struct DeliverSvc<T: DeliveryService>(pub Arc<T>);
-                    impl<
-                        T: DeliveryService,
-                    > tonic::server::StreamingService<super::DeliverRequest>
-                    for DeliverSvc<T> {
-                        type Response = super::DeliverResponse;
-                        type ResponseStream = T::DeliverStream;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::ResponseStream>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<
-                                tonic::Streaming<super::DeliverRequest>,
-                            >,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as DeliveryService>::deliver(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = DeliverSvc(inner);
-                        let codec = tonic_prost::ProstCodec::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.streaming(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                _ => {
-                    Box::pin(async move {
-                        let mut response = http::Response::new(
-                            tonic::body::Body::default(),
-                        );
-                        let headers = response.headers_mut();
-                        headers
-                            .insert(
-                                tonic::Status::GRPC_STATUS,
-                                (tonic::Code::Unimplemented as i32).into(),
-                            );
-                        headers
-                            .insert(
-                                http::header::CONTENT_TYPE,
-                                tonic::metadata::GRPC_CONTENT_TYPE,
-                            );
-                        Ok(response)
-                    })
-                }
-            }
-        }
-    }
-    impl<T> Clone for DeliveryServiceServer<T> {
-        fn clone(&self) -> Self {
-            let inner = self.inner.clone();
-            Self {
-                inner,
-                accept_compression_encodings: self.accept_compression_encodings,
-                send_compression_encodings: self.send_compression_encodings,
-                max_decoding_message_size: self.max_decoding_message_size,
-                max_encoding_message_size: self.max_encoding_message_size,
-            }
-        }
-    }
-    /// Generated gRPC service name
-    pub const SERVICE_NAME: &str = "switchboard.v1.DeliveryService";
-    impl<T> tonic::server::NamedService for DeliveryServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -8,7 +8,7 @@ use crate::{
     SYSTEM_USER,
     device::v1::{Ack, Hello, Read, Send, SendSignal, receipt},
     limits, own_copy,
-    v1::route_request,
+    v1::{RelayedItem, relayed_item, route_request},
 };
 
 /// Checks the first frame of a device, except its push token: an invalid push token must not
@@ -76,6 +76,15 @@ pub fn route_receipts(receipts: &route_request::Receipts) -> Result<(), Validati
     }
     at_most("message_ids", receipts.message_ids.len(), limits::RECEIPT_IDS_MAX)?;
     receipts.message_ids.iter().try_for_each(|id| message_id(id).map(|_| ()))
+}
+
+/// Checks an item that a gateway passes to another gateway through a chat process.
+pub fn relayed_item(item: &RelayedItem) -> Result<(), ValidationError> {
+    let Some(relayed_item::Content::Receipt(direct)) = &item.content else { return Ok(()) };
+    device("device", direct.device.as_ref())?;
+    let receipt = direct.receipt.as_ref().ok_or(ValidationError::Empty { field: "receipt" })?;
+    message_id(&receipt.message_id)?;
+    user(&receipt.by_user)
 }
 
 /// The effective window. 0 means the default; a value above the maximum means the maximum.

@@ -25,7 +25,7 @@ pub struct ReceivedMessage {
     pub body: Vec<u8>,
 }
 
-/// A receipt from the mailbox of this device: one of its messages was delivered or read.
+/// A receipt for this device: one of its messages was delivered or read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReceivedReceipt {
     /// The id of the message.
@@ -34,7 +34,7 @@ pub struct ReceivedReceipt {
     pub by_user: Vec<u8>,
     /// [`MessageState::Delivered`] or [`MessageState::Read`].
     pub state: MessageState,
-    /// The position in the mailbox.
+    /// The number with which the receipt is acknowledged.
     pub seq: u64,
 }
 

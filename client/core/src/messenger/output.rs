@@ -78,9 +78,9 @@ pub enum Action {
         /// The request.
         request: key_request::Request,
     },
-    /// Acknowledge a received message.
+    /// Acknowledge a received message or receipt.
     Acknowledge {
-        /// The position in the mailbox.
+        /// The seq with which it has arrived.
         seq: u64,
     },
     /// Report messages as read.

@@ -6,11 +6,13 @@
 //! them. Messages that are settled out of order, or that arrived on an earlier connection, are
 //! acknowledged one by one.
 //!
+//! A direct receipt is in no mailbox, so it is always acknowledged by its own seq.
+//!
 //! Invariant: `up_to_seq` is below the seq of every received message that is not settled.
 
 use std::collections::BTreeSet;
 
-use switchboard_api::device::v1::Ack;
+use switchboard_api::{device::v1::Ack, direct_receipt::is_direct};
 
 use crate::limits::ACK_SEQS_MAX;
 
@@ -19,7 +21,7 @@ use crate::limits::ACK_SEQS_MAX;
 pub(super) struct AckTracker {
     /// The seqs of messages that were received on any connection and are not settled.
     unsettled: BTreeSet<u64>,
-    /// The highest seq received on this connection.
+    /// The highest seq of the mailbox that was received on this connection.
     last_received: u64,
     /// The highest `up_to_seq` sent on this connection.
     last_sent: u64,
@@ -35,19 +37,27 @@ impl AckTracker {
         self.last_received = 0;
         self.last_sent = 0;
         self.single_seqs.clear();
+        // Only the connection that has delivered a direct receipt knows its seq.
+        self.unsettled.retain(|seq| !is_direct(*seq));
         self.is_due = false;
     }
 
     /// Records a new message.
     pub(super) fn receive(&mut self, seq: u64) {
-        self.last_received = self.last_received.max(seq);
+        if !is_direct(seq) {
+            self.last_received = self.last_received.max(seq);
+        }
         self.unsettled.insert(seq);
     }
 
     /// Records a duplicate. If the message is settled, its acknowledgement was lost and is due
     /// again.
     pub(super) fn receive_duplicate(&mut self, seq: u64) {
-        self.last_received = self.last_received.max(seq);
+        if is_direct(seq) {
+            self.single_seqs.insert(seq);
+        } else {
+            self.last_received = self.last_received.max(seq);
+        }
         self.is_due |= !self.unsettled.contains(&seq);
     }
 

@@ -113,8 +113,8 @@ pub enum Event {
         by_device: u16,
         /// The time at which the message was delivered or read, Unix milliseconds.
         at_ms: u64,
-        /// The position in the mailbox of this device, with which the receipt is acknowledged after
-        /// `Device::hold_receipts`.
+        /// The number with which the receipt is acknowledged after `Device::hold_receipts`. The
+        /// seqs of receipts have no order.
         seq: u64,
     },
     /// Read receipts that this device has sent are durable.

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use std::sync::mpsc;
 use switchboard_api::{
     device::v1::{self as proto, client_frame, server_frame},
+    direct_receipt::DIRECT_SEQ_MIN,
     v1::{DeviceRef, Message},
 };
 
@@ -206,6 +207,54 @@ fn a_held_receipt_is_acknowledged_by_the_application_and_a_message_is_not_held()
     assert_eq!(take_frames(&mut protocol, now), [client_frame::Frame::Ack(message)]);
     protocol.acknowledge(10);
     assert_eq!(take_frames(&mut protocol, now), [ack_frame(20)]);
+}
+
+fn receipt_frame(seq: u64) -> proto::ServerFrame {
+    let message_id = Bytes::copy_from_slice(&[1; 16]);
+    let receipt = proto::Receipt { message_id, seq, ..<_>::default() };
+    server_frame_of(server_frame::Frame::Receipt(receipt))
+}
+
+#[test]
+fn a_direct_receipt_and_its_repeat_are_acknowledged_by_their_own_seqs() {
+    let now = Duration::from_secs(1);
+    let mut protocol = connected_protocol(false);
+    protocol.receive_frame(message_frame(2, 20), now).unwrap();
+    for seq in [DIRECT_SEQ_MIN + 5, DIRECT_SEQ_MIN + 1] {
+        protocol.receive_frame(receipt_frame(seq), now).unwrap();
+        while protocol.take_event().is_some() {}
+        let ack = proto::Ack { up_to_seq: 20, seqs: vec![seq] };
+        assert_eq!(take_frames(&mut protocol, now), [client_frame::Frame::Ack(ack)]);
+    }
+    assert_eq!(protocol.stats().receipt_repeats, 1);
+}
+
+#[test]
+fn the_stored_repeat_of_a_held_direct_receipt_is_held_too() {
+    let now = Duration::from_secs(1);
+    let mut protocol = connected_protocol(false);
+    protocol.hold_receipts();
+    protocol.receive_frame(receipt_frame(DIRECT_SEQ_MIN), now).unwrap();
+    assert!(matches!(protocol.take_event(), Some(Event::Receipt { seq: DIRECT_SEQ_MIN, .. })));
+    protocol.receive_frame(receipt_frame(10), now).unwrap();
+    assert!(!protocol.has_events());
+    assert_eq!(take_frames(&mut protocol, now), []);
+    protocol.acknowledge(DIRECT_SEQ_MIN);
+    let ack = proto::Ack { up_to_seq: 10, seqs: vec![DIRECT_SEQ_MIN] };
+    assert_eq!(take_frames(&mut protocol, now), [client_frame::Frame::Ack(ack)]);
+}
+
+#[test]
+fn a_direct_receipt_is_not_acknowledged_on_a_later_connection() {
+    let now = Duration::from_secs(1);
+    let mut protocol = connected_protocol(false);
+    protocol.hold_receipts();
+    protocol.receive_frame(receipt_frame(DIRECT_SEQ_MIN), now).unwrap();
+    protocol.start_connection(2, 1, 0);
+    protocol.receive_frame(receipt_frame(10), now).unwrap();
+    assert_eq!(take_frames(&mut protocol, now), []);
+    protocol.acknowledge(DIRECT_SEQ_MIN);
+    assert_eq!(take_frames(&mut protocol, now), [ack_frame(10)]);
 }
 
 #[test]

@@ -233,6 +233,7 @@ impl DeviceTask {
             push_token,
             forget_push_token,
             accepts_signals: true,
+            accepts_direct_receipts: true,
         });
         let first_frame = async {
             connection.queue(&ClientFrame { frame: Some(hello) })?;

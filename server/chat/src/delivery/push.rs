@@ -48,6 +48,7 @@ pub(crate) fn make_pushes<'a>(
             connection_id: session.connection_id,
             epoch: session.epoch,
             message: Some(message),
+            receipt_to: None,
         };
         Some((gateway, push))
     })

@@ -11,7 +11,7 @@ use switchboard_api::{
     own_copy,
     silent_message::is_silent,
     v1::{
-        DeliverRequest, DeliverResponse, DeviceRef, ItemStatus, deliver_request::Push,
+        DeliverRequest, DeliverResponse, DeviceRef, ItemStatus, RelayedItem, deliver_request::Push,
         message::Kind,
     },
 };
@@ -29,6 +29,8 @@ use crate::limits::{
 pub(super) struct PushQueue {
     waiting: VecDeque<Push>,
     bytes: usize,
+    /// Direct receipts and their answers. Their number has the same limit as that of the pushes.
+    relayed: VecDeque<RelayedItem>,
     /// Whether the queue records the devices of pushes. It does so only if wake-ups are configured.
     tracks_devices: bool,
     /// The unanswered requests by id, each with the devices of its pushes. `None` stands for a push
@@ -58,6 +60,14 @@ impl PushQueue {
         self.bytes += bytes;
         self.waiting.push_back(push);
         None
+    }
+
+    /// Adds a direct receipt or its answer. Drops it if the queue is full or closed: the receipt is
+    /// then stored after a timeout.
+    pub(super) fn relay(&mut self, item: RelayedItem) {
+        if !self.is_closed && self.relayed.len() < GATEWAY_PUSHES_MAX {
+            self.relayed.push_back(item);
+        }
     }
 
     /// Handles the gateway's response to a request. Returns the devices whose push failed because
@@ -90,6 +100,7 @@ impl PushQueue {
     pub(super) fn close(&mut self) -> (usize, Vec<DeviceRef>) {
         self.is_closed = true;
         self.bytes = 0;
+        self.relayed.clear();
         let dropped = std::mem::take(&mut self.waiting);
         let mut devices = self.take_in_flight();
         if self.tracks_devices {
@@ -104,7 +115,8 @@ impl RequestQueue for PushQueue {
     type Request = DeliverRequest;
 
     fn has_request(&self) -> bool {
-        !self.waiting.is_empty() && self.in_flight.len() < DELIVER_REQUESTS_IN_FLIGHT_MAX
+        let has_items = !self.waiting.is_empty() || !self.relayed.is_empty();
+        has_items && self.in_flight.len() < DELIVER_REQUESTS_IN_FLIGHT_MAX
     }
 
     fn next_request(&mut self) -> Option<DeliverRequest> {
@@ -121,7 +133,8 @@ impl RequestQueue for PushQueue {
         self.last_id += 1;
         let tracked = if self.tracks_devices { &pushes[..] } else { &[] };
         self.in_flight.insert(self.last_id, tracked.iter().map(device_to_wake_up).collect());
-        Some(DeliverRequest { id: self.last_id, pushes, ..DeliverRequest::default() })
+        let relayed = self.relayed.drain(..self.relayed.len().min(DELIVER_PUSHES_MAX)).collect();
+        Some(DeliverRequest { id: self.last_id, pushes, relayed, ..DeliverRequest::default() })
     }
 }
 

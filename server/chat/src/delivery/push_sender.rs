@@ -9,7 +9,7 @@ use futures::StreamExt as _;
 use switchboard_api::{
     limits::GRPC_MESSAGE_BYTES_MAX,
     v1::{
-        DeliverResponse, DeviceRef, ItemStatus, deliver_request::Push,
+        DeliverResponse, DeviceRef, ItemStatus, RelayedItem, deliver_request::Push,
         delivery_service_client::DeliveryServiceClient,
     },
 };
@@ -65,6 +65,11 @@ impl PushSender {
             self.metrics.dropped.increment(1);
             self.wake_up(device_to_wake_up(&dropped).into_iter().collect());
         }
+    }
+
+    /// Queues a direct receipt or its answer. If the queue is full, drops it. Never blocks.
+    pub(super) fn relay(&self, item: RelayedItem) {
+        self.source.with_queue(|queue| queue.relay(item));
     }
 
     /// Wakes up devices that may have missed a message, unless they are connected.

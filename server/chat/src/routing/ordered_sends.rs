@@ -16,11 +16,12 @@
 //! - A failed key is removed as soon as a request shows that the gateway has read its last failure.
 //!   This is safe, because all later requests have at least the same `failures_seen`.
 
-use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use foldhash::{HashMap, HashSet};
 use switchboard_api::v1::{
-    DeviceRef, ItemStatus, enqueue_request, message::Kind, route_request::Send,
+    ConnectionRef, DeviceRef, ItemStatus, enqueue_request, message::Kind, route_request::Send,
     route_response::Result as SendAnswer,
 };
 
@@ -53,6 +54,8 @@ pub(super) struct QueuedSend {
     pub(super) item: enqueue_request::Item,
     /// Whether the other devices of the sender get a copy.
     pub(super) to_own_devices: bool,
+    /// The connection that accepts a direct receipt.
+    pub(super) receipt_to: Option<ConnectionRef>,
 }
 
 impl QueuedSend {
@@ -69,7 +72,8 @@ impl QueuedSend {
             body: send.body,
             device_list_version: send.device_list_version,
         };
-        Some(Self { id: send.id, key, item, to_own_devices: send.to_own_devices })
+        let Send { id, to_own_devices, receipt_to, .. } = send;
+        Some(Self { id, key, item, to_own_devices, receipt_to })
     }
 
     pub(super) fn sender(&self) -> &[u8] {
@@ -139,7 +143,7 @@ impl OrderedSends {
         let mut call: Vec<QueuedSend> = Vec::with_capacity(sends.len());
         // Keys for which this request starts a new batch. Later messages of the request with such a
         // key join that batch.
-        let mut started_keys: HashSet<OrderingKey> = HashSet::new();
+        let mut started_keys: HashSet<OrderingKey> = HashSet::default();
         for send in sends {
             let Some(send) = QueuedSend::new(send) else { continue };
             if self.last_failures.contains_key(&send.key) {
@@ -174,7 +178,7 @@ impl OrderedSends {
         let mut actions = SendActions::default();
         // The keys in the order of the call, and whether one of their messages failed.
         let mut keys: Vec<(OrderingKey, bool)> = Vec::new();
-        let mut positions: HashMap<OrderingKey, usize> = HashMap::new();
+        let mut positions: HashMap<OrderingKey, usize> = HashMap::default();
         for (index, send) in call.into_iter().enumerate() {
             let ItemOutcome { status, at_ms } =
                 outcomes.get(index).copied().unwrap_or(ItemOutcome::MISSING);

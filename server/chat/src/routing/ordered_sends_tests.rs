@@ -143,7 +143,7 @@ impl RoutingSimulation {
             responses: VecDeque::new(),
             failures_seen: 0,
             calls: Vec::new(),
-            messages: HashMap::new(),
+            messages: HashMap::default(),
             stored: vec![Vec::new(); SENDERS],
         }
     }

@@ -9,9 +9,10 @@
 //! - Each request is answered exactly once, after all its receipts have a result.
 //! - Receipts need no order, because the receiving device keeps the highest state.
 
-use std::{collections::HashMap, hash::Hasher as _};
+use std::hash::Hasher as _;
 
 use bytes::Bytes;
+use foldhash::HashMap;
 use prost::Message as _;
 use siphasher::sip128::{Hasher128 as _, SipHasher24};
 use switchboard_api::{

@@ -131,13 +131,20 @@ impl RouteStream {
     }
 
     fn accept(&mut self, request: RouteRequest) -> Result<(), Status> {
-        let RouteRequest { mut sends, receipts, failures_seen, mut disconnected, connections } =
-            request;
+        let RouteRequest {
+            mut sends,
+            receipts,
+            failures_seen,
+            mut disconnected,
+            connections,
+            relayed,
+        } = request;
         for (field, count) in [
             ("sends", sends.len()),
             ("receipts", receipts.len()),
             ("disconnected", disconnected.len()),
             ("connections", connections.len()),
+            ("relayed", relayed.len()),
         ] {
             validate::at_most(field, count, ROUTE_ITEMS_MAX)
                 .map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -165,6 +172,9 @@ impl RouteStream {
                 Ok(()) => self.receipts.accept(&receipts),
                 Err(error) => self.refuse(receipts.id, &error),
             }
+        }
+        for item in relayed.into_iter().filter(|item| validate::relayed_item(item).is_ok()) {
+            self.router.dispatcher.relay(item);
         }
         if let Some(notifier) = &self.router.notifier {
             disconnected.retain(|device| validate::device("disconnected", Some(device)).is_ok());
@@ -201,7 +211,9 @@ impl RouteStream {
         let (router, completed) = (self.router.clone(), self.completed.clone());
         self.router.enqueue(items, move |results| {
             let stored = call.iter().map(|send| &send.item).zip(&results);
-            router.dispatcher.push_all(stored.clone());
+            for (send, result) in call.iter().zip(&results) {
+                router.dispatcher.push_stored(&send.item, result, send.receipt_to);
+            }
             if let Some(notifier) = &router.notifier {
                 notifier.schedule_all(stored.clone());
             }

@@ -12,9 +12,9 @@
 //! Only a few small messages wait, so that they do not fill the mailbox of a device that keeps up.
 //!
 //! Invariants:
-//! - A message is acknowledged at the store only after its *delivered* receipt is durable or
-//!   refused permanently. A crash between these two steps repeats the delivery, but never loses the
-//!   receipt.
+//! - A message is acknowledged at the store only after its *delivered* receipt is durable,
+//!   refused permanently, or acknowledged by the sender's device. A crash between these two steps
+//!   repeats the delivery, but never loses the receipt.
 //! - The `up_to_seq` of an ack covers only messages that the device has acknowledged and that do
 //!   not wait for a receipt.
 
@@ -24,7 +24,7 @@ use std::{
 };
 
 use switchboard_api::{
-    limits::{ACK_SEQS_MAX, RECEIPT_IDS_MAX},
+    limits::ACK_SEQS_MAX,
     v1::{DeviceRef, ItemStatus, ack_request, message::Kind},
 };
 
@@ -36,15 +36,6 @@ use crate::{
     },
     seeded_backoff::SeededBackoff,
 };
-
-/// Receipts for one sending device, and the seqs of the messages that they confirm. These messages
-/// are removed from the mailbox after the receipts are durable.
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) struct DueReceipts {
-    pub(crate) to: DeviceRef,
-    pub(crate) message_ids: Vec<[u8; 16]>,
-    pub(crate) seqs: Vec<u64>,
-}
 
 #[derive(Debug)]
 pub(crate) struct AckQueue {
@@ -107,36 +98,20 @@ impl AckQueue {
         self.awaiting_receipt.len() + self.ready.len() + in_flight
     }
 
-    /// Adds messages that the device acknowledged. Returns the receipts that must be durable before
-    /// the messages are removed.
-    pub(crate) fn push(&mut self, messages: Vec<DeliveredMessage>) -> Vec<DueReceipts> {
-        let mut receipts: Vec<DueReceipts> = Vec::new();
+    /// Adds a message that the device acknowledged. Returns true if it needs a receipt before it is
+    /// removed.
+    pub(crate) fn push(&mut self, message: &DeliveredMessage) -> bool {
         self.has_large_message &= !self.is_empty();
-        for message in messages {
-            self.has_large_message |= message.body_len > ACK_WAITING_BODY_BYTES_MAX;
-            if message.kind == Kind::Receipt || message.is_own_copy(&self.device.user) {
-                self.ready.insert(message.seq);
-                continue;
-            }
-            self.awaiting_receipt.insert(message.seq);
-            // The window limits the number of messages, and so the cost of this search.
-            match receipts.iter_mut().rfind(|due| due.to == message.from) {
-                Some(due) if due.seqs.len() < RECEIPT_IDS_MAX => {
-                    due.message_ids.push(message.message_id);
-                    due.seqs.push(message.seq);
-                }
-                _ => receipts.push(DueReceipts {
-                    to: message.from,
-                    message_ids: vec![message.message_id],
-                    seqs: vec![message.seq],
-                }),
-            }
-        }
-        receipts
+        self.has_large_message |= message.body_len > ACK_WAITING_BODY_BYTES_MAX;
+        let needs_receipt =
+            message.kind != Kind::Receipt && !message.is_own_copy(&self.device.user);
+        let stage = if needs_receipt { &mut self.awaiting_receipt } else { &mut self.ready };
+        stage.insert(message.seq);
+        needs_receipt
     }
 
-    /// Marks the messages `seqs` as ready for removal. Call this when their receipts are durable or
-    /// refused permanently.
+    /// Marks the messages `seqs` as ready for removal. Call this when their receipts are durable,
+    /// refused permanently, or acknowledged by the sender's device.
     pub(crate) fn complete_receipts(&mut self, seqs: &[u64]) {
         for seq in seqs {
             if self.awaiting_receipt.remove(seq) {
@@ -226,6 +201,7 @@ mod tests {
             from,
             message_id: [u8::try_from(seq).unwrap(); 16],
             body_len: 1,
+            receipt_to: None,
         }
     }
 
@@ -239,14 +215,9 @@ mod tests {
     #[test]
     fn a_message_is_acknowledged_only_after_its_receipt() {
         let mut queue = bobs_queue();
-        let receipts = queue.push(vec![
-            message(10, Kind::Content, "alice"),
-            message(20, Kind::Content, "carol"),
-            message(30, Kind::Content, "alice"),
-        ]);
-        assert_eq!(receipts.len(), 2);
-        assert_eq!(receipts[0].seqs, [10, 30]);
-        assert_eq!(receipts[1].seqs, [20]);
+        for seq in [10, 20, 30] {
+            assert!(queue.push(&message(seq, Kind::Content, "alice")));
+        }
         assert_eq!(next_ack(&mut queue, None), None);
         queue.complete_receipts(&[10, 30]);
         assert_eq!(next_ack(&mut queue, None), Some((1, 10, vec![30])));
@@ -261,7 +232,7 @@ mod tests {
     #[test]
     fn a_receipt_needs_no_receipt() {
         let mut queue = bobs_queue();
-        assert_eq!(queue.push(vec![message(10, Kind::Receipt, "alice")]), []);
+        assert!(!queue.push(&message(10, Kind::Receipt, "alice")));
         assert_eq!(next_ack(&mut queue, Some(5)), Some((1, 0, vec![10])));
     }
 
@@ -272,14 +243,15 @@ mod tests {
             message_id: [0xf0; 16],
             ..message(10, Kind::Content, from)
         };
-        assert_eq!(queue.push(vec![copy("bob")]), []);
-        assert_eq!(queue.push(vec![copy("alice")]).len(), 1, "only the id looks like a copy");
+        assert!(!queue.push(&copy("bob")));
+        assert!(queue.push(&copy("alice")), "only the id looks like a copy");
     }
 
     #[test]
     fn an_ack_never_covers_a_message_that_the_device_has_not_acknowledged() {
         let mut queue = bobs_queue();
-        queue.push(vec![message(10, Kind::Receipt, "alice"), message(30, Kind::Receipt, "alice")]);
+        queue.push(&message(10, Kind::Receipt, "alice"));
+        queue.push(&message(30, Kind::Receipt, "alice"));
         assert_eq!(next_ack(&mut queue, Some(20)), Some((1, 10, vec![30])));
     }
 
@@ -288,7 +260,7 @@ mod tests {
         let now = Instant::now();
         let mut queue = bobs_queue();
         for (seq, at) in [(10, now), (20, now + DELAY / 2)] {
-            queue.push(vec![message(seq, Kind::Receipt, "alice")]);
+            queue.push(&message(seq, Kind::Receipt, "alice"));
             assert_eq!(queue.next_ack(None, DELAY, at), None);
             assert_eq!(queue.wake_at(), Some(now + DELAY));
         }
@@ -299,7 +271,9 @@ mod tests {
     #[test]
     fn messages_that_fill_half_of_the_smallest_mailbox_do_not_wait() {
         let mut queue = bobs_queue();
-        queue.push((1..=5).map(|seq| message(seq, Kind::Receipt, "alice")).collect());
+        for seq in 1..=5 {
+            queue.push(&message(seq, Kind::Receipt, "alice"));
+        }
         assert!(queue.next_ack(None, DELAY, Instant::now()).is_some());
     }
 
@@ -308,11 +282,11 @@ mod tests {
         let now = Instant::now();
         let mut queue = bobs_queue();
         let large = DeliveredMessage { body_len: 40_000, ..message(10, Kind::Content, "alice") };
-        queue.push(vec![large]);
+        queue.push(&large);
         queue.complete_receipts(&[10]);
         let (id, _) = queue.next_ack(None, DELAY, now).unwrap();
         assert!(!queue.handle_status(id, ItemStatus::Ok, now));
-        queue.push(vec![message(20, Kind::Receipt, "alice")]);
+        queue.push(&message(20, Kind::Receipt, "alice"));
         assert_eq!(queue.next_ack(None, DELAY, now), None);
     }
 
@@ -320,7 +294,7 @@ mod tests {
     fn a_shorter_delay_applies_to_messages_that_already_wait() {
         let now = Instant::now();
         let mut queue = bobs_queue();
-        queue.push(vec![message(10, Kind::Receipt, "alice")]);
+        queue.push(&message(10, Kind::Receipt, "alice"));
         assert_eq!(queue.next_ack(None, DELAY, now), None);
         assert!(queue.next_ack(None, Duration::ZERO, now).is_some());
     }
@@ -329,7 +303,7 @@ mod tests {
     fn an_unanswered_ack_is_repeated_and_a_fenced_one_is_reported() {
         let now = Instant::now();
         let mut queue = bobs_queue();
-        queue.push(vec![message(10, Kind::Receipt, "alice")]);
+        queue.push(&message(10, Kind::Receipt, "alice"));
         assert!(queue.next_ack(None, Duration::ZERO, now).is_some());
         assert!(!queue.handle_status(1, ItemStatus::Unavailable, now));
         assert!(queue.next_ack(None, Duration::ZERO, now).is_none());

@@ -5,11 +5,13 @@
 //! ```text
 //!            ┌───────────────── DeviceConversation ────────────────┐
 //!   input ─▶ │ Delivery ─ acknowledged ─▶ AckQueue ─▶ ReceiptQueue │ ─▶ actions
-//!            │ SendQueue                                           │
+//!            │ SendQueue   SentDirectReceipts                      │
+//!            │             ReceivedDirectReceipts                  │
 //!            └─────────────────────────────────────────────────────┘
 //! ```
 
 mod device_frames;
+mod receipts;
 
 use std::time::{Duration, Instant};
 
@@ -17,11 +19,10 @@ use bytes::Bytes;
 use prost::Message as _;
 use switchboard_api::{
     device::v1::{
-        self as device, Error, client_frame, error::Code, receipt::State, redirect::Reason,
-        server_frame::Frame,
+        self as device, client_frame, error::Code, redirect::Reason, server_frame::Frame,
     },
     own_copy,
-    v1::{DeviceRef, ItemStatus, Message, ack_request, message::Kind},
+    v1::{ConnectionRef, DeviceRef, ItemStatus, Message, ack_request, message::Kind},
 };
 
 use super::{
@@ -29,19 +30,25 @@ use super::{
     chat_reply::ChatReply,
     close_reason::CloseReason,
     delivery::{Delivery, DeliveryAction, IdleDelivery},
-    mailbox::{ClaimedSession, DeliveredMessage, FetchedPage, PageRequest},
-    receipt_queue::{CompletedReceipts, ReceiptBatch, ReceiptPurpose, ReceiptQueue},
+    direct_receipts::{AnswerAddress, OutgoingReceipt, ReceivedDirectReceipts, SentDirectReceipts},
+    mailbox::{ClaimedSession, FetchedPage, PageRequest},
+    receipt_queue::{ReceiptBatch, ReceiptQueue},
     send_queue::{SendQueue, SendReply},
 };
-use crate::{limits::FENCED_WAIT, metrics::GatewayMetrics};
+use crate::limits::FENCED_WAIT;
 
 /// What a conversation reacts to.
 #[derive(Debug)]
 pub(crate) enum ConversationInput {
     /// A frame of the device, after its Hello.
     Frame(client_frame::Frame),
-    /// A chat pushed a message for the current session.
-    Push(Message),
+    /// A chat pushed a message for the current session. `receipt_to` is the sender's connection, if it
+    /// accepts a direct receipt.
+    Push { message: Message, receipt_to: Option<ConnectionRef> },
+    /// Another connection has sent a direct receipt for the device.
+    DirectReceipt { receipt: device::Receipt, answer_to: AnswerAddress },
+    /// The direct receipt of this message was acknowledged by the sender's device, or refused.
+    DirectReceiptAnswered { message_seq: u64, is_acknowledged: bool },
     /// The mailbox is known to extend at least to this seq.
     TailAdvanced(u64),
     /// A fetch was answered, or failed.
@@ -68,6 +75,10 @@ pub(crate) enum ConversationAction {
     RouteSends(Vec<(u64, device::Send)>),
     /// Pass receipts to a chat.
     RouteReceipts { id: u64, batch: ReceiptBatch },
+    /// Pass a receipt to the connection of the message's sender.
+    SendDirectReceipt(OutgoingReceipt),
+    /// Tell the connection that has sent a direct receipt whether the device has acknowledged it.
+    AnswerDirectReceipt { answer_to: AnswerAddress, is_acknowledged: bool },
     /// Close the connection.
     Close(CloseReason),
 }
@@ -97,6 +108,8 @@ pub(crate) struct DeviceConversation {
     delivery: Delivery,
     acks: AckQueue,
     receipts: ReceiptQueue,
+    sent_receipts: SentDirectReceipts,
+    received_receipts: ReceivedDirectReceipts,
     sends: SendQueue,
     /// The id of the last request to a chat.
     last_request_id: u64,
@@ -113,6 +126,8 @@ impl DeviceConversation {
             delivery: Delivery::new(session, window, seed),
             acks: AckQueue::new(device, session.epoch, seed),
             receipts: ReceiptQueue::new(seed),
+            sent_receipts: SentDirectReceipts::default(),
+            received_receipts: ReceivedDirectReceipts::new(seed),
             sends: SendQueue::new(seed),
             last_request_id: 0,
             fenced_close_at: None,
@@ -122,7 +137,11 @@ impl DeviceConversation {
 
     /// Returns the state to resume from, if nothing is pending.
     pub(crate) fn idle_state(&self) -> Option<IdleConversation> {
-        let is_idle = self.acks.is_empty() && self.receipts.is_empty() && self.sends.is_empty();
+        let is_idle = self.acks.is_empty()
+            && self.receipts.is_empty()
+            && self.sent_receipts.is_empty()
+            && self.received_receipts.is_empty()
+            && self.sends.is_empty();
         if !is_idle || self.is_closed || self.fenced_close_at.is_some() {
             return None;
         }
@@ -138,6 +157,8 @@ impl DeviceConversation {
             acks: AckQueue::resume(device, idle.delivery.epoch, idle.last_ack_id, seed),
             delivery: Delivery::resume(idle.delivery, seed),
             receipts: ReceiptQueue::new(seed),
+            sent_receipts: SentDirectReceipts::default(),
+            received_receipts: ReceivedDirectReceipts::new(seed),
             sends: SendQueue::new(seed),
             last_request_id: idle.last_request_id,
             fenced_close_at: None,
@@ -183,8 +204,14 @@ impl DeviceConversation {
             ConversationInput::Frame(frame) => {
                 self.handle_frame(frame, rate_limit_pause, context, &mut delivery_actions, actions);
             }
-            ConversationInput::Push(message) => {
-                self.delivery.handle_push(message, now, &mut delivery_actions);
+            ConversationInput::Push { message, receipt_to } => {
+                self.delivery.handle_push(message, receipt_to, now, &mut delivery_actions);
+            }
+            ConversationInput::DirectReceipt { receipt, answer_to } => {
+                actions.push(self.write_direct_receipt(receipt, answer_to, context));
+            }
+            ConversationInput::DirectReceiptAnswered { message_seq, is_acknowledged } => {
+                self.handle_direct_receipt_answer(message_seq, is_acknowledged);
             }
             ConversationInput::TailAdvanced(tail) => self.delivery.advance_tail(tail),
             ConversationInput::FetchCompleted { id, page: Some(page) } => {
@@ -225,6 +252,7 @@ impl DeviceConversation {
             self.sends.next_batches(&mut self.last_request_id, now, &mut batches);
             actions.extend(batches.into_iter().map(ConversationAction::RouteSends));
         }
+        self.poll_direct_receipts(context, actions);
         while let Some((id, batch)) = self.receipts.next_batch(&mut self.last_request_id, now) {
             actions.push(ConversationAction::RouteReceipts { id, batch });
         }
@@ -248,7 +276,12 @@ impl DeviceConversation {
 
     /// The time at which [`DeviceConversation::poll`] has to be called even without an input.
     pub(crate) fn wake_at(&self) -> Option<Instant> {
-        let acknowledging = [self.receipts.wake_at(), self.acks.wake_at(), self.fenced_close_at];
+        let acknowledging = [
+            self.receipts.wake_at(),
+            self.sent_receipts.wake_at(),
+            self.acks.wake_at(),
+            self.fenced_close_at,
+        ];
         let serving = [self.delivery.wake_at(), self.sends.wake_at()];
         let serving = serving.into_iter().flatten().filter(|_| !self.is_closed);
         acknowledging.into_iter().flatten().chain(serving).min()
@@ -275,37 +308,6 @@ impl DeviceConversation {
         }
     }
 
-    fn complete_receipts(
-        &mut self,
-        completed: CompletedReceipts,
-        actions: &mut Vec<ConversationAction>,
-    ) {
-        let CompletedReceipts { purpose, message_ids, rejection } = completed;
-        match purpose {
-            // The messages are acknowledged even if their receipts were refused. Otherwise they
-            // would stay in the mailbox.
-            ReceiptPurpose::AckMailbox(seqs) => {
-                if rejection.is_some() {
-                    GatewayMetrics::count_dropped("receipt", seqs.len());
-                }
-                self.acks.complete_receipts(&seqs);
-            }
-            ReceiptPurpose::ConfirmRead => {
-                let message_ids: Vec<Bytes> =
-                    message_ids.iter().map(|id| Bytes::copy_from_slice(id)).collect();
-                actions.push(ConversationAction::Write(match rejection {
-                    None => Frame::ReadAccepted(device::ReadAccepted { message_ids }),
-                    Some(reply) => Frame::Error(Error {
-                        code: reply.code().into(),
-                        message: reply.error_message().to_owned(),
-                        retry_after_ms: 0,
-                        message_id: message_ids.into_iter().next().unwrap_or_default(),
-                    }),
-                }));
-            }
-        }
-    }
-
     fn execute(
         &mut self,
         delivery_actions: Vec<DeliveryAction>,
@@ -321,7 +323,9 @@ impl DeviceConversation {
                     actions.push(ConversationAction::Write(frame));
                 }
                 DeliveryAction::Acknowledged(messages) => {
-                    self.queue_receipts(messages, context.unix_ms);
+                    for message in messages {
+                        self.handle_acknowledged(message, context, actions);
+                    }
                 }
             }
         }
@@ -359,14 +363,6 @@ impl DeviceConversation {
         let mut delivery_actions = Vec::new();
         self.delivery.handle_ack(0, &[seq], context.now, &mut delivery_actions);
         self.execute(delivery_actions, context, actions);
-    }
-
-    fn queue_receipts(&mut self, messages: Vec<DeliveredMessage>, unix_ms: u64) {
-        for due in self.acks.push(messages) {
-            let purpose = ReceiptPurpose::AckMailbox(due.seqs);
-            let ids = due.message_ids;
-            self.receipts.push(ReceiptBatch::new(&due.to, State::Delivered, ids, unix_ms, purpose));
-        }
     }
 }
 

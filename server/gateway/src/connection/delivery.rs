@@ -29,7 +29,7 @@ mod tests;
 use std::{collections::VecDeque, time::Instant};
 
 use switchboard_api::silent_message::is_silent;
-use switchboard_api::v1::{Message, message::Kind};
+use switchboard_api::v1::{ConnectionRef, Message, message::Kind};
 
 use self::early_acks::EarlyAcks;
 use super::mailbox::{ClaimedSession, DeliveredMessage, FetchedPage, PageRequest};
@@ -190,6 +190,7 @@ impl Delivery {
     pub(crate) fn handle_push(
         &mut self,
         message: Message,
+        receipt_to: Option<ConnectionRef>,
         now: Instant,
         actions: &mut Vec<DeliveryAction>,
     ) {
@@ -197,7 +198,7 @@ impl Delivery {
         let is_next =
             message.prev_seq <= self.delivered_up_to && self.delivered_up_to < message.seq;
         if is_next && self.has_capacity() {
-            self.deliver(message, now, actions);
+            self.deliver(message, receipt_to, now, actions);
         }
     }
 
@@ -351,7 +352,7 @@ impl Delivery {
                 is_complete = false;
                 break;
             }
-            self.deliver(message, now, actions);
+            self.deliver(message, None, now, actions);
         }
         if is_complete {
             // The page reaches the end of the mailbox, so nothing up to `tail_at_fetch` or
@@ -391,10 +392,16 @@ impl Delivery {
     }
 
     /// Writes the next message, or skips it if the device has acknowledged it already.
-    fn deliver(&mut self, message: Message, now: Instant, actions: &mut Vec<DeliveryAction>) {
+    fn deliver(
+        &mut self,
+        message: Message,
+        receipt_to: Option<ConnectionRef>,
+        now: Instant,
+        actions: &mut Vec<DeliveryAction>,
+    ) {
         debug_assert!(message.seq > self.delivered_up_to);
         self.delivered_up_to = message.seq;
-        let delivered = DeliveredMessage::new(&message);
+        let delivered = DeliveredMessage::new(&message, receipt_to);
         if self.early_acks.take(message.seq) {
             self.ack_capacity = self.ack_capacity.saturating_sub(1);
             match actions.last_mut() {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use switchboard_api::{
     device::v1::{KeysLow, error::Code, redirect::Reason, server_frame::Frame},
-    v1::Message,
+    v1::{ConnectionRef, Message},
 };
 
 use super::{close_reason::CloseReason, conversation::ConversationInput};
@@ -15,7 +15,7 @@ pub(crate) enum ConnectionEvent {
     /// An input for the conversation. The epoch of the session does not matter.
     Input(ConversationInput),
     /// A chat pushed a message for the session with this epoch.
-    Push { epoch: u64, message: Message },
+    Push { epoch: u64, message: Message, receipt_to: Option<ConnectionRef> },
     /// Another connection has replaced the session with this epoch. `is_successor_gone` is true if
     /// the newer connection has ended too.
     Replaced { epoch: u64, is_successor_gone: bool },
@@ -38,8 +38,9 @@ impl ConnectionEvent {
     pub(crate) fn into_input(self, epoch: u64) -> Result<Option<ConversationInput>, CloseReason> {
         match self {
             Self::Input(input) => Ok(Some(input)),
-            Self::Push { epoch: event_epoch, message } => {
-                Ok((event_epoch == epoch).then_some(ConversationInput::Push(message)))
+            Self::Push { epoch: event_epoch, message, receipt_to } => {
+                Ok((event_epoch == epoch)
+                    .then_some(ConversationInput::Push { message, receipt_to }))
             }
             Self::Replaced { epoch: event_epoch, .. } if event_epoch != epoch => Ok(None),
             Self::Replaced { is_successor_gone, .. } => {

@@ -13,12 +13,15 @@ use std::{
 use bytes::Bytes;
 use parking_lot::Mutex;
 use switchboard_api::{
-    device::v1::Signal,
-    v1::{DeviceRef, Message, message::Kind, release_request},
+    device::v1::{Receipt, Signal},
+    v1::{ConnectionRef, DeviceRef, Message, message::Kind, release_request},
 };
 use tokio::sync::{Notify, futures::Notified};
 
-use super::{close_reason::CloseReason, conversation::ConversationInput, event::ConnectionEvent};
+use super::{
+    close_reason::CloseReason, conversation::ConversationInput, direct_receipts::AnswerAddress,
+    event::ConnectionEvent,
+};
 use crate::{
     limits::{PUSHES_QUEUED_MAX, SIGNALS_PER_CONNECTION_MAX},
     tokens::{TokenGrant, TokenRefusal},
@@ -52,10 +55,26 @@ pub(crate) struct PendingEvents {
     pub(crate) tail: u64,
     /// The result of checking a token that the device has sent to renew its login.
     pub(crate) checked_token: Option<Result<TokenGrant, TokenRefusal>>,
-    /// Number of pushes among the events.
+    /// Number of pushes and direct receipts among the events, which share one limit.
     pushes: usize,
     /// The connection has ended, and takes no further pushes.
     is_closed: bool,
+}
+
+impl PendingEvents {
+    /// Queues a push before all pushes with a higher seq. The store may answer concurrent requests
+    /// in any order, and a push that comes before its predecessor would cause a fetch.
+    fn insert_push(&mut self, epoch: u64, message: Message, receipt_to: Option<ConnectionRef>) {
+        let mut position = self.events.len();
+        for (index, event) in self.events.iter().enumerate().rev() {
+            match event {
+                ConnectionEvent::Push { message: queued, .. } if queued.seq <= message.seq => break,
+                ConnectionEvent::Push { .. } => position = index,
+                _ => {}
+            }
+        }
+        self.events.insert(position, ConnectionEvent::Push { epoch, message, receipt_to });
+    }
 }
 
 /// The result of pushing a message to a connection.
@@ -84,6 +103,7 @@ pub(crate) struct ConnectionHandle {
     token_expires_at_s: AtomicU32,
     is_redirected: AtomicBool,
     accepts_signals: AtomicBool,
+    accepts_direct_receipts: AtomicBool,
     /// `None` while there are no events, to save memory. Many tasks add events and one takes them;
     /// each holds the lock for a few instructions.
     pending: Mutex<Option<Box<PendingEvents>>>,
@@ -108,6 +128,7 @@ impl ConnectionHandle {
             token_expires_at_s: AtomicU32::new(0),
             is_redirected: AtomicBool::new(false),
             accepts_signals: AtomicBool::new(false),
+            accepts_direct_receipts: AtomicBool::new(false),
             pending: Mutex::default(),
             changed: Notify::new(),
         }
@@ -180,7 +201,12 @@ impl ConnectionHandle {
     }
 
     /// Queues a pushed message for the session `epoch`.
-    pub(crate) fn push(&self, epoch: u64, message: Message) -> PushOutcome {
+    pub(crate) fn push(
+        &self,
+        epoch: u64,
+        message: Message,
+        receipt_to: Option<ConnectionRef>,
+    ) -> PushOutcome {
         let current = self.epoch();
         if current != 0 && current != epoch {
             return PushOutcome::Fenced;
@@ -195,12 +221,37 @@ impl ConnectionHandle {
             PushOutcome::Dropped
         } else {
             pending.pushes += 1;
-            pending.events.push_back(ConnectionEvent::Push { epoch, message });
+            pending.insert_push(epoch, message, receipt_to);
             PushOutcome::Queued
         };
         drop(guard);
         self.changed.notify_one();
         outcome
+    }
+
+    /// Whether the device gets direct receipts.
+    pub(crate) fn accepts_direct_receipts(&self) -> bool {
+        self.accepts_direct_receipts.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_accepts_direct_receipts(&self, accepts: bool) {
+        self.accepts_direct_receipts.store(accepts, Ordering::Relaxed);
+    }
+
+    /// Queues a direct receipt. Returns false if the connection has ended, or if too many pushes are
+    /// queued.
+    pub(crate) fn queue_direct_receipt(&self, receipt: Receipt, answer_to: AnswerAddress) -> bool {
+        let mut guard = self.pending.lock();
+        let pending = guard.get_or_insert_default();
+        if pending.is_closed || pending.pushes >= PUSHES_QUEUED_MAX {
+            return false;
+        }
+        pending.pushes += 1;
+        let input = ConversationInput::DirectReceipt { receipt, answer_to };
+        pending.events.push_back(ConnectionEvent::Input(input));
+        drop(guard);
+        self.changed.notify_one();
+        true
     }
 
     /// Whether the device has asked for signals in its Hello.
@@ -308,7 +359,7 @@ mod tests {
         for seq in 1..=200 {
             let is_full = seq > PUSHES_QUEUED_MAX as u64;
             let expected = if is_full { PushOutcome::Dropped } else { PushOutcome::Queued };
-            assert_eq!(handle.push(5, message(seq)), expected);
+            assert_eq!(handle.push(5, message(seq), None), expected);
         }
         let pending = handle.take_events();
         assert_eq!((pending.events.len(), pending.tail), (PUSHES_QUEUED_MAX, 200));
@@ -316,11 +367,26 @@ mod tests {
     }
 
     #[test]
+    fn queued_pushes_are_handled_in_the_order_of_their_seqs() {
+        let handle = handle(&DeviceRef::default());
+        for seq in [20, 40, 10, 30] {
+            handle.push(5, message(seq), None);
+            handle.send_event(ConnectionEvent::Revoked { epoch: 4 });
+        }
+        let seq_of = |event| match event {
+            ConnectionEvent::Push { message, .. } => Some(message.seq),
+            _ => None,
+        };
+        let seqs: Vec<u64> = handle.take_events().events.into_iter().filter_map(seq_of).collect();
+        assert_eq!(seqs, [10, 20, 30, 40]);
+    }
+
+    #[test]
     fn signals_beyond_the_bound_are_dropped_and_leave_room_for_pushes() {
         let handle = handle(&DeviceRef::default());
         let queued = (0..200).filter(|_| handle.queue_signal(Signal::default())).count();
         assert_eq!(queued, SIGNALS_PER_CONNECTION_MAX);
-        assert_eq!(handle.push(5, message(1)), PushOutcome::Queued);
+        assert_eq!(handle.push(5, message(1), None), PushOutcome::Queued);
     }
 
     #[test]
@@ -330,18 +396,18 @@ mod tests {
         let receipt = Message { kind: Kind::Receipt.into(), ..message(1) };
         for (pushed, has_missed) in [(message(1), true), (receipt, false)] {
             let handle = handle(&device);
-            assert_eq!(handle.push(5, pushed), PushOutcome::Queued);
+            assert_eq!(handle.push(5, pushed, None), PushOutcome::Queued);
             assert_eq!(handle.close(), has_missed);
             // The chat has to learn that the push was not delivered.
-            assert_eq!(handle.push(5, message(2)), PushOutcome::Fenced);
+            assert_eq!(handle.push(5, message(2), None), PushOutcome::Fenced);
         }
     }
 
     #[test]
     fn a_push_for_another_epoch_is_refused_once_the_epoch_is_known() {
         let handle = handle(&DeviceRef::default());
-        assert_eq!(handle.push(4, message(1)), PushOutcome::Queued);
+        assert_eq!(handle.push(4, message(1), None), PushOutcome::Queued);
         handle.set_epoch(5);
-        assert_eq!(handle.push(4, message(2)), PushOutcome::Fenced);
+        assert_eq!(handle.push(4, message(2), None), PushOutcome::Fenced);
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use switchboard_api::{
     own_copy,
-    v1::{DeviceRef, Message, message::Kind},
+    v1::{ConnectionRef, DeviceRef, Message, message::Kind},
 };
 
 /// What delivery needs to know about a session that the store has just granted.
@@ -43,12 +43,14 @@ pub(crate) struct DeliveredMessage {
     pub(crate) from: DeviceRef,
     pub(crate) message_id: [u8; 16],
     pub(crate) body_len: usize,
+    /// The sender's connection, if the message was pushed and the sender accepts direct receipts.
+    pub(crate) receipt_to: Option<ConnectionRef>,
 }
 
 impl DeliveredMessage {
     /// Extracts the fields from `message`. The sender's id is copied, because a `Bytes` slice would
     /// keep the whole fetched page in memory.
-    pub(crate) fn new(message: &Message) -> Self {
+    pub(crate) fn new(message: &Message, receipt_to: Option<ConnectionRef>) -> Self {
         let from = message.from.as_ref().map(|from| DeviceRef {
             user: Bytes::copy_from_slice(&from.user),
             device: from.device,
@@ -59,6 +61,7 @@ impl DeliveredMessage {
             from: from.unwrap_or_default(),
             message_id: message.message_id.as_ref().try_into().unwrap_or_default(),
             body_len: message.body.len(),
+            receipt_to,
         }
     }
 

@@ -3,9 +3,12 @@
 
 use std::{collections::BTreeMap, time::Instant};
 
-use switchboard_api::{device::v1::receipt::State, v1::DeviceRef};
+use switchboard_api::{device::v1::receipt::State, limits::RECEIPT_IDS_MAX, v1::DeviceRef};
 
-use super::chat_reply::{ChatReply, ReplyOutcome};
+use super::{
+    chat_reply::{ChatReply, ReplyOutcome},
+    mailbox::DeliveredMessage,
+};
 use crate::{
     limits::{RETRY_MAX, RETRY_MIN},
     seeded_backoff::SeededBackoff,
@@ -80,6 +83,23 @@ impl ReceiptQueue {
         self.unsent.push(batch);
     }
 
+    /// Adds the *delivered* receipt of `message`, if possible to an unsent batch for its sender.
+    pub(crate) fn push_delivered(&mut self, message: DeliveredMessage, at_ms: u64) {
+        let DeliveredMessage { from, message_id, seq, .. } = message;
+        // The window limits the number of unsent batches, and so the cost of this search.
+        for batch in self.unsent.iter_mut().rev() {
+            if let ReceiptPurpose::AckMailbox(seqs) = &mut batch.purpose
+                && (&batch.to.0, batch.to.1, batch.at_ms) == (&from.user, from.device, at_ms)
+                && seqs.len() < RECEIPT_IDS_MAX
+            {
+                seqs.push(seq);
+                return batch.message_ids.push(message_id);
+            }
+        }
+        let purpose = ReceiptPurpose::AckMailbox(vec![seq]);
+        self.push(ReceiptBatch::new(&from, State::Delivered, vec![message_id], at_ms, purpose));
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.in_flight.is_empty() && self.retries.is_empty() && self.unsent.is_empty()
     }
@@ -136,9 +156,22 @@ impl ReceiptQueue {
 mod tests {
     use std::time::Duration;
 
-    use switchboard_api::v1::ItemStatus;
+    use switchboard_api::v1::{ItemStatus, Message};
 
     use super::*;
+
+    #[test]
+    fn receipts_for_one_device_share_a_batch() {
+        let (mut queue, mut last_id) = (ReceiptQueue::new(3), 0);
+        for (seq, user) in [(10, "alice"), (20, "carol"), (30, "alice")] {
+            let from = Some(DeviceRef { user: user.into(), device: 1 });
+            let message = Message { seq, from, ..Message::default() };
+            queue.push_delivered(DeliveredMessage::new(&message, None), 5);
+        }
+        let batches = std::iter::from_fn(|| queue.next_batch(&mut last_id, Instant::now()));
+        let purposes: Vec<_> = batches.map(|(_, batch)| batch.purpose).collect();
+        assert_eq!(purposes, [vec![20], vec![10, 30]].map(ReceiptPurpose::AckMailbox));
+    }
 
     #[test]
     fn receipts_are_repeated_until_they_are_durable() {

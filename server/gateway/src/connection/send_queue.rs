@@ -25,11 +25,12 @@ mod refused_sends;
 mod tests;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeSet, VecDeque},
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
+use foldhash::HashMap;
 use switchboard_api::{
     device::v1::{Error, Send, error::Code},
     v1::ItemStatus,
@@ -75,13 +76,13 @@ struct RecipientQueue {
 
 #[derive(Debug)]
 pub(crate) struct SendQueue {
-    recipients: BTreeMap<Bytes, RecipientQueue>,
+    recipients: HashMap<Bytes, RecipientQueue>,
     /// Recipients whose sends can go to a chat, in the order in which they became ready.
     ready: VecDeque<Bytes>,
     /// Recipients whose sends failed, by the time of their retry.
     retries: BTreeSet<(Instant, Bytes)>,
     /// The recipient of each send in flight, by request id.
-    in_flight: BTreeMap<u64, Bytes>,
+    in_flight: HashMap<u64, Bytes>,
     /// Number of unanswered sends.
     pending: usize,
     pending_bytes: usize,
@@ -93,10 +94,10 @@ pub(crate) struct SendQueue {
 impl SendQueue {
     pub(crate) fn new(seed: u64) -> Self {
         Self {
-            recipients: BTreeMap::new(),
+            recipients: HashMap::default(),
             ready: VecDeque::new(),
             retries: BTreeSet::new(),
-            in_flight: BTreeMap::new(),
+            in_flight: HashMap::default(),
             pending: 0,
             pending_bytes: 0,
             refused: RefusedSends::default(),
@@ -148,8 +149,9 @@ impl SendQueue {
         let seed = self.seed;
         let recipient =
             self.recipients.entry(send.to_user.clone()).or_insert_with(|| RecipientQueue {
-                in_flight: Vec::new(),
-                waiting: VecDeque::new(),
+                // Usually only one send to a recipient is pending.
+                in_flight: Vec::with_capacity(1),
+                waiting: VecDeque::with_capacity(1),
                 failing_since: None,
                 retry_backoff: SeededBackoff::new(RETRY_MIN, RETRY_MAX, seed),
             });
@@ -193,7 +195,7 @@ impl SendQueue {
             let Some(recipient) = self.recipients.get_mut(&user) else { continue };
             // If `in_flight_max` cuts the batch short, the remaining sends become ready when this
             // batch completes.
-            let mut batch = Vec::new();
+            let mut batch = Vec::with_capacity(recipient.waiting.len());
             while self.in_flight.len() < self.overload.in_flight_max()
                 && let Some(send) = recipient.waiting.pop_front()
             {

@@ -101,7 +101,8 @@ mod tests {
     fn push(seq: u64, prev_seq: u64) -> ConversationInput {
         let from = Some(DeviceRef { user: "alice".into(), device: 1 });
         let message_id = vec![1; 16].into();
-        ConversationInput::Push(Message { message_id, from, seq, prev_seq, ..Message::default() })
+        let message = Message { message_id, from, seq, prev_seq, ..Message::default() };
+        ConversationInput::Push { message, receipt_to: None }
     }
 
     fn ack(up_to_seq: u64) -> ConversationInput {

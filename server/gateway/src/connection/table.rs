@@ -4,7 +4,6 @@
 //! removed when its task ends.
 
 use std::{
-    collections::HashMap,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -12,6 +11,7 @@ use std::{
     time::Instant,
 };
 
+use foldhash::HashMap;
 use parking_lot::Mutex;
 use switchboard_api::{device::v1::redirect::Reason, v1::DeviceRef};
 

@@ -7,6 +7,7 @@
 
 use switchboard_api::{
     device::v1::{client_frame, server_frame::Frame},
+    direct_receipt::is_direct,
     v1::ItemStatus,
 };
 use switchboard_process::traces::{TraceSpan, TraceStep, TracedItem};
@@ -48,7 +49,8 @@ impl ConnectionTraces {
                     |event, _| matches!(event, AwaitedEvent::DeviceAck(seq) if is_covered(seq)),
                 ) {
                     let removal = AwaitedEvent::Removal { seq, ack_id: None };
-                    self.begin(TraceStep::Remove, Some(item), removal);
+                    // A direct receipt is in no mailbox.
+                    self.begin(TraceStep::Remove, Some(item).filter(|_| !is_direct(seq)), removal);
                 }
             }
             // After these two statuses the request is repeated.

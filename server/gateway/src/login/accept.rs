@@ -4,6 +4,7 @@
 mod tests;
 
 use std::{
+    future::poll_fn,
     io,
     net::{IpAddr, SocketAddr},
     sync::Arc,
@@ -29,6 +30,7 @@ use super::{
 use crate::{
     connection::CloseReason,
     connection_task,
+    connection_threads::ConnectionThreads,
     limits::{ACCEPT_RETRY_PAUSE, CLOSE_TIMEOUT, TCP_UNSENT_BYTES_MAX},
     metrics::GatewayMetrics,
     transport::{DeviceSocket, Listener, ListenerProtocol, TlsStream, read_proxy_header, upgrade},
@@ -39,19 +41,30 @@ use crate::{
 const WEBSOCKET_PREFIX: &[u8] = b"GE";
 
 /// Accepts connections until the gateway shuts down.
-pub(crate) async fn accept_tcp(login: Arc<LoginService>, listener: Listener) {
+pub(crate) async fn accept_tcp(
+    login: Arc<LoginService>,
+    listener: Listener,
+    threads: Arc<ConnectionThreads>,
+) {
     let Listener { name, socket, protocol } = listener;
     loop {
+        let runtime = threads.pick();
+        // Tokio registers an accepted socket with the runtime that is entered.
+        let accept = poll_fn(|context| {
+            let _entered = runtime.enter();
+            socket.poll_accept(context)
+        });
         let accepted = tokio::select! {
             () = login.gateway.drain.wait_for_shutdown() => return,
-            accepted = socket.accept() => accepted,
+            accepted = accept => accepted,
         };
         match accepted {
             Ok((stream, address)) => {
                 let (task_login, protocol) = (login.clone(), protocol.clone());
-                login.gateway.tasks.spawn(async move {
+                let task = async move {
                     handle_tcp_connection(&task_login, stream, address, protocol).await;
-                });
+                };
+                login.gateway.tasks.spawn_on(task, runtime);
             }
             Err(error) => {
                 warn!(%error, listener = name, "cannot accept a connection");

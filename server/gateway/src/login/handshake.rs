@@ -111,6 +111,9 @@ async fn claim_session<S: AsyncRead + AsyncWrite + Unpin + Send>(
     let connection = gateway.register(&device, token, lease.incarnation);
     let handle = &connection.handle;
     handle.set_accepts_signals(hello.accepts_signals);
+    handle.set_accepts_direct_receipts(
+        hello.accepts_direct_receipts && gateway.config.direct_receipts,
+    );
     let claim = SessionClaim {
         gateway_id: lease.gateway_id,
         incarnation: lease.incarnation,

@@ -13,6 +13,10 @@ pub(super) enum InjectedBug {
     EndedSessionsReturned,
     /// The store does not check the epoch of an ack.
     AcksNotFenced,
+    /// The sender's gateway answers a direct receipt before the device has stored it.
+    WrittenReceiptsCountAsAcknowledged,
+    /// A direct receipt without an answer is never stored.
+    NoReceiptTimeout,
 }
 
 /// How often each event may happen in a run.
@@ -27,6 +31,10 @@ pub(super) struct ExplorationBounds {
     pub(super) detected_disconnects: u8,
     pub(super) acks: u8,
     pub(super) reconciliations: u8,
+    /// Number of messages for which the sender accepts a direct receipt. These are the first ones.
+    pub(super) direct_receipts: u8,
+    /// How often a direct receipt or its answer may be lost, be overdue, or find the sender crashed.
+    pub(super) receipt_faults: u8,
     /// Whether every message between processes can be delayed. If false, the less important
     /// messages arrive at once. This leaves few enough interleavings to explore them all.
     pub(super) all_messages_are_slow: bool,
@@ -43,6 +51,8 @@ impl ExplorationBounds {
             detected_disconnects: 3,
             acks: 6,
             reconciliations: 3,
+            direct_receipts: 5,
+            receipt_faults: 3,
             all_messages_are_slow: true,
         }
     }

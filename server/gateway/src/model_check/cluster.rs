@@ -5,19 +5,20 @@ mod connections;
 mod final_checks;
 mod in_flight;
 mod messages;
+mod sender;
 
 use std::{collections::BTreeSet, sync::Arc, time::Instant};
 
 use bytes::Bytes;
 use switchboard_api::{
     device::v1::redirect::Reason,
-    v1::{Message, SessionInfo, deliver_request},
+    v1::{ConnectionRef, Message, SessionInfo, deliver_request},
 };
 use switchboard_engine::{
     self as engine, Command, CommandStatus, DeviceId, Enqueue, MessageKind, Reply,
 };
 
-use self::in_flight::InFlightMessage;
+use self::{in_flight::InFlightMessage, sender::ModelSender};
 use super::{
     bounds::{ExplorationBounds, InjectedBug},
     store::{ModelStore, device_ref, session_info},
@@ -55,6 +56,13 @@ pub(super) enum Transition {
     Reconcile,
     /// The device acknowledges everything that it has received on its connection.
     Ack,
+    /// The sender's device stores and acknowledges the direct receipts that it has received.
+    SenderAck,
+    /// The sender's device and gateway crash and start again.
+    SenderRestarts,
+    /// The direct receipt or answer with this index is lost.
+    LoseRelayed(usize),
+    ReceiptTimeout,
 }
 
 struct ModelGateway {
@@ -79,6 +87,7 @@ struct ModelConnection {
 struct UnpushedMessage {
     message: Message,
     sessions: Vec<SessionInfo>,
+    receipt_to: Option<ConnectionRef>,
 }
 
 pub(super) struct ClusterModel<'a> {
@@ -90,6 +99,7 @@ pub(super) struct ClusterModel<'a> {
     now: Instant,
     alice: DeviceId,
     bob: DeviceId,
+    sender: ModelSender,
     gateways: Vec<ModelGateway>,
     connections: Vec<ModelConnection>,
     in_flight: Vec<InFlightMessage>,
@@ -123,13 +133,15 @@ impl<'a> ClusterModel<'a> {
             let connections = ConnectionTable::default();
             ModelGateway { id, incarnation, holds_lease: true, connections }
         });
+        let alice = DeviceId::new(format!("alice-{run}"), 1);
         Self {
             store,
             bug,
             bounds,
             metrics: GatewayMetrics::new(),
             now: Instant::now(),
-            alice: DeviceId::new(format!("alice-{run}"), 1),
+            sender: ModelSender::connect(device_ref(&alice), 1),
+            alice,
             bob: DeviceId::new(format!("bob-{run}"), 1),
             gateways: gateways.into(),
             connections: Vec::new(),
@@ -186,6 +198,7 @@ impl<'a> ClusterModel<'a> {
                 enabled.push(Transition::Ack);
             }
         }
+        enabled.extend(self.enabled_receipt_transitions());
         enabled
     }
 
@@ -225,6 +238,19 @@ impl<'a> ClusterModel<'a> {
             Transition::Ack => {
                 self.bounds.acks -= 1;
                 self.ack();
+            }
+            Transition::SenderAck => self.store_receipts_at_sender(),
+            Transition::SenderRestarts => {
+                self.bounds.receipt_faults -= 1;
+                self.restart_sender();
+            }
+            Transition::LoseRelayed(index) => {
+                self.bounds.receipt_faults -= 1;
+                self.in_flight.remove(index);
+            }
+            Transition::ReceiptTimeout => {
+                self.bounds.receipt_faults -= 1;
+                self.time_out_receipts();
             }
         }
         if !self.bounds.all_messages_are_slow {
@@ -296,11 +322,12 @@ impl<'a> ClusterModel<'a> {
             body: enqueue.body,
             ..Message::default()
         };
-        self.unpushed.push(UnpushedMessage { message, sessions });
+        let receipt_to = (number < self.bounds.direct_receipts).then_some(self.sender.connection);
+        self.unpushed.push(UnpushedMessage { message, sessions, receipt_to });
     }
 
     fn push_message(&mut self, index: usize) {
-        let UnpushedMessage { message, sessions } = self.unpushed.remove(index);
+        let UnpushedMessage { message, sessions, receipt_to } = self.unpushed.remove(index);
         for session in sessions {
             self.in_flight.push(InFlightMessage::Push {
                 gateway_id: session.gateway_id,
@@ -309,6 +336,7 @@ impl<'a> ClusterModel<'a> {
                     connection_id: session.connection_id,
                     epoch: session.epoch,
                     message: Some(message.clone()),
+                    receipt_to,
                 },
             });
         }

@@ -122,6 +122,12 @@ impl ModelStore {
         v1::FetchResponse { messages, more: page.more, tail: page.tail }
     }
 
+    /// The numbers of the messages in the mailbox. A receipt has the number of its message.
+    pub(super) fn mailbox_numbers(&self, device: &DeviceId) -> Vec<u8> {
+        let page = self.shard.fetch(device, 0, 1_024, usize::MAX).expect("a page");
+        page.messages.iter().map(|message| message.message_id[0]).collect()
+    }
+
     /// The seqs of the messages in the mailbox.
     pub(super) fn mailbox_seqs(&self, device: &DeviceId) -> Vec<u64> {
         let page = self.shard.fetch(device, 0, 1_024, usize::MAX).expect("a page");

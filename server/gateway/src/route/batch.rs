@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use switchboard_api::{device::v1::Send, v1::DeviceRef};
+use switchboard_api::{
+    device::v1::Send,
+    v1::{ConnectionRef, DeviceRef},
+};
 
 use crate::connection::{ChatReply, ConnectionHandle, ConversationInput, ReceiptBatch};
 
@@ -12,6 +15,8 @@ use crate::connection::{ChatReply, ConnectionHandle, ConversationInput, ReceiptB
 #[derive(Debug)]
 pub(crate) struct RouteBatch {
     pub(crate) from: DeviceRef,
+    /// The connection of `from`, if it accepts direct receipts.
+    pub(crate) receipt_to: Option<ConnectionRef>,
     pub(crate) items: RouteItems,
 }
 

@@ -9,7 +9,7 @@ use futures::StreamExt as _;
 use switchboard_api::{
     limits::REQUEST_BYTES_MAX,
     v1::{
-        ConnectionChange, DeviceRef, RouteRequest, RouteResponse,
+        ConnectionChange, DeviceRef, RelayedItem, RouteRequest, RouteResponse,
         chat_service_client::ChatServiceClient,
     },
 };
@@ -70,6 +70,11 @@ impl ChatStream {
         if let Some((status, batch)) = self.source.with_queue(|queue| queue.push(batch).err()) {
             batch.reply(ChatReply { status, retry_after_ms: 50, ..ChatReply::UNAVAILABLE });
         }
+    }
+
+    /// Queues an item for another gateway, or drops it if the stream cannot take it now.
+    pub(crate) fn relay(&self, item: RelayedItem) {
+        self.source.with_queue(|queue| queue.relay(item));
     }
 
     /// Queues a report of disconnected devices. Returns false if the stream cannot take it now.

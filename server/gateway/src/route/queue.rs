@@ -1,11 +1,12 @@
 //! The batches that wait for one chat process, and the replies that are expected from it. Does no
 //! I/O.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 
 use bytes::Bytes;
+use foldhash::HashMap;
 use switchboard_api::v1::{
-    ConnectionChange, DeviceRef, ItemStatus, RouteRequest, RouteResponse,
+    ConnectionChange, DeviceRef, ItemStatus, RelayedItem, RouteRequest, RouteResponse,
     route_request::{Receipts, Send},
 };
 use switchboard_transport::RequestQueue;
@@ -14,7 +15,7 @@ use tokio::time::Instant;
 use super::batch::{PendingReply, RouteBatch, RouteItems};
 use crate::{
     connection::ChatReply,
-    limits::{ROUTE_BYTES_MAX, ROUTE_ITEMS_MAX},
+    limits::{RELAYED_QUEUED_MAX, ROUTE_BYTES_MAX, ROUTE_ITEMS_MAX},
 };
 
 /// The queue of the current stream. Dropping it replies UNAVAILABLE to all its items.
@@ -30,6 +31,8 @@ pub(super) struct RouteQueue {
     disconnected: Vec<DeviceRef>,
     /// Connects and disconnects, for the next request.
     connection_changes: Vec<ConnectionChange>,
+    /// Direct receipts and their answers, for other gateways.
+    relayed: VecDeque<RelayedItem>,
     last_id: u64,
     /// Number of failures on this stream that the gateway has read. Each request contains this
     /// number, so that the chat process knows which sends the gateway wrote before it had read a
@@ -46,10 +49,11 @@ impl RouteQueue {
         Self {
             batches_max,
             is_open: false,
-            in_flight: HashMap::new(),
+            in_flight: HashMap::default(),
             waiting: VecDeque::new(),
             disconnected: Vec::new(),
             connection_changes: Vec::new(),
+            relayed: VecDeque::new(),
             last_id: 0,
             failures_seen: 0,
             waiting_since: None,
@@ -81,6 +85,13 @@ impl RouteQueue {
         }
         self.waiting.push_back(batch);
         Ok(())
+    }
+
+    /// Appends an item that gets no reply. Drops it if the queue is closed or full.
+    pub(super) fn relay(&mut self, item: RelayedItem) {
+        if self.is_open && self.relayed.len() < RELAYED_QUEUED_MAX {
+            self.relayed.push_back(item);
+        }
     }
 
     /// Moves `devices` into the report for the next request. Reports get no reply. Returns false if
@@ -129,7 +140,8 @@ impl RouteQueue {
         self.waiting_since
     }
 
-    fn add(&mut self, request: &mut RouteRequest, RouteBatch { from, items }: RouteBatch) {
+    fn add(&mut self, request: &mut RouteRequest, batch: RouteBatch) {
+        let RouteBatch { from, receipt_to, items } = batch;
         match items {
             RouteItems::Sends(sends) => {
                 for (pending, send) in sends {
@@ -142,6 +154,7 @@ impl RouteQueue {
                         body: send.body,
                         to_own_devices: send.to_own_devices,
                         device_list_version: send.device_list_version,
+                        receipt_to,
                     });
                 }
             }
@@ -172,7 +185,7 @@ impl RequestQueue for RouteQueue {
 
     fn has_request(&self) -> bool {
         let has_report = !self.disconnected.is_empty() || !self.connection_changes.is_empty();
-        has_report || !self.waiting.is_empty()
+        has_report || !self.waiting.is_empty() || !self.relayed.is_empty()
     }
 
     /// Returns a request with as many waiting batches as fit. The first batch always fits.
@@ -184,6 +197,7 @@ impl RequestQueue for RouteQueue {
             failures_seen: self.failures_seen,
             disconnected: std::mem::take(&mut self.disconnected),
             connections: std::mem::take(&mut self.connection_changes),
+            relayed: self.relayed.drain(..self.relayed.len().min(ROUTE_ITEMS_MAX)).collect(),
             ..Default::default()
         };
         let Some(first) = self.waiting.pop_front() else { return Some(request) };
@@ -225,6 +239,7 @@ mod tests {
         };
         RouteBatch {
             from: connection.device_ref(),
+            receipt_to: None,
             items: RouteItems::Sends(ids.map(send).collect()),
         }
     }

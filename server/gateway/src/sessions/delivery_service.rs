@@ -1,6 +1,6 @@
 //! `DeliveryService`, which other processes call:
 //!
-//! - Chats push messages to the connections of this gateway.
+//! - Chats push messages to the connections of this gateway, and pass on direct receipts.
 //! - Other gateways report which sessions of this gateway they have replaced, and pass on signals.
 //! - Store nodes report which sessions have to end, because their login was revoked, and which
 //!   devices have few one-time keys left.
@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use futures::StreamExt as _;
 use switchboard_api::v1::{
-    DeliverRequest, DeliverResponse, ItemStatus,
+    DeliverRequest, DeliverResponse, ItemStatus, RelayedItem,
     deliver_request::{KeysLow, Push, Revoked},
     delivery_service_server::DeliveryService,
     release_request,
@@ -20,16 +20,20 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{signal_relay::deliver_signal, store_requests::StoreRequests};
+use super::{
+    receipt_relay::deliver_relayed, signal_relay::deliver_signal, store_requests::StoreRequests,
+};
 use crate::{
     connection::{ConnectionEvent, ConnectionTable, PushOutcome},
     limits::DELIVER_RESPONSES_QUEUED_MAX,
     metrics::GatewayMetrics,
+    route::ChatStreams,
 };
 
 pub(crate) struct DeliveryServer {
     pub(crate) connections: Arc<ConnectionTable>,
     pub(crate) store: Arc<StoreRequests>,
+    pub(crate) chat_streams: Arc<ChatStreams>,
     pub(crate) metrics: Arc<GatewayMetrics>,
     /// Notified when a chat's stream breaks, because the chat may have stored messages without
     /// pushing them.
@@ -58,6 +62,7 @@ impl DeliveryServer {
         let (connections, store) = (self.connections.clone(), self.store.clone());
         let (metrics, stop) = (self.metrics.clone(), self.stop.clone());
         let chat_stream_ended = self.chat_stream_ended.clone();
+        let chat_streams = self.chat_streams.clone();
         let stream = self.streams.opened();
         tokio::spawn(async move {
             // Returns whether the stream broke.
@@ -68,12 +73,12 @@ impl DeliveryServer {
                         Ok(None) => return false,
                         Err(_) => return true,
                     };
-                    let mut sessions_to_release = Vec::new();
-                    let response =
-                        handle_request(&connections, &metrics, request, &mut sessions_to_release);
-                    for session in sessions_to_release {
+                    let mut follow_ups = DeliveryFollowUps::default();
+                    let response = handle_request(&connections, &metrics, request, &mut follow_ups);
+                    for session in follow_ups.sessions_to_release {
                         store.try_release(session, |_| {});
                     }
+                    follow_ups.refusals.into_iter().for_each(|item| chat_streams.relay(item));
                     if responses.send(Ok(response)).await.is_err() {
                         return true;
                     }
@@ -102,16 +107,22 @@ impl DeliveryService for DeliveryServer {
     }
 }
 
+/// What the caller of [`handle_request`] has to do afterwards.
+#[derive(Debug, Default)]
+pub(crate) struct DeliveryFollowUps {
+    /// Sessions that have no connection here, because their release was lost or their claim was
+    /// answered too late. The store still regards their devices as connected.
+    pub(crate) sessions_to_release: Vec<release_request::Item>,
+    /// Answers to direct receipts that no connection has taken.
+    pub(crate) refusals: Vec<RelayedItem>,
+}
+
 /// Hands pushes and notices to their connections.
-///
-/// A session at the store has no connection here if its release was lost or its claim was answered
-/// too late. Such sessions are added to `sessions_to_release`. The caller must release them,
-/// because the store still regards their devices as connected.
 pub(crate) fn handle_request(
     connections: &ConnectionTable,
     metrics: &GatewayMetrics,
     request: DeliverRequest,
-    sessions_to_release: &mut Vec<release_request::Item>,
+    follow_ups: &mut DeliveryFollowUps,
 ) -> DeliverResponse {
     // Store nodes report a revoked session as replaced too, because gateways of older releases do
     // not know revocations. Revocations are handled first, so that the device gets the correct
@@ -135,6 +146,10 @@ pub(crate) fn handle_request(
     for signal in request.signals {
         deliver_signal(connections, metrics, signal);
     }
+    for item in request.relayed {
+        follow_ups.refusals.extend(deliver_relayed(connections, item));
+    }
+    let sessions_to_release = &mut follow_ups.sessions_to_release;
     let (mut queued, mut dropped, mut fenced) = (0, 0, 0);
     let mut statuses = Vec::with_capacity(request.pushes.len());
     for push in request.pushes {
@@ -157,7 +172,7 @@ fn handle_push(
     push: Push,
     sessions_to_release: &mut Vec<release_request::Item>,
 ) -> PushOutcome {
-    let Push { device, connection_id, epoch, message } = push;
+    let Push { device, connection_id, epoch, message, receipt_to } = push;
     let connection = connections
         .get(connection_id)
         .filter(|connection| device.as_ref().is_some_and(|device| connection.is_for(device)));
@@ -165,7 +180,7 @@ fn handle_push(
         sessions_to_release.push(release_request::Item { device, epoch });
         return PushOutcome::Fenced;
     };
-    message.map_or(PushOutcome::Fenced, |message| connection.push(epoch, message))
+    message.map_or(PushOutcome::Fenced, |message| connection.push(epoch, message, receipt_to))
 }
 
 #[cfg(test)]
@@ -187,7 +202,12 @@ mod tests {
         let notice = |epoch| Revoked { device: None, connection_id, epoch };
         let request =
             DeliverRequest { revoked: vec![notice(6), notice(7)], ..DeliverRequest::default() };
-        handle_request(&connections, &GatewayMetrics::new(), request, &mut Vec::new());
+        handle_request(
+            &connections,
+            &GatewayMetrics::new(),
+            request,
+            &mut DeliveryFollowUps::default(),
+        );
         let mut events = connection.take_events().events.into_iter().map(|it| it.into_input(7));
         assert!(matches!(events.next(), Some(Ok(None))), "an earlier session of the device");
         let Some(Err(CloseReason::Error(error))) = events.next() else { panic!("not closed") };
@@ -208,15 +228,19 @@ mod tests {
             connection_id,
             epoch,
             message: Some(Message::default()),
+            receipt_to: None,
         };
         let connected = connection.connection_id;
         let pushes = vec![push(connected, 7), push(connected, 6), push(connected + 1, 5)];
         let request = DeliverRequest { pushes, ..DeliverRequest::default() };
-        let mut sessions_to_release = Vec::new();
+        let mut follow_ups = DeliveryFollowUps::default();
         let response =
-            handle_request(&connections, &GatewayMetrics::new(), request, &mut sessions_to_release);
+            handle_request(&connections, &GatewayMetrics::new(), request, &mut follow_ups);
         let statuses: Vec<_> = response.statuses().collect();
         assert_eq!(statuses, [ItemStatus::Ok, ItemStatus::Fenced, ItemStatus::Fenced]);
-        assert_eq!(sessions_to_release, [release_request::Item { device: Some(bob), epoch: 5 }]);
+        assert_eq!(
+            follow_ups.sessions_to_release,
+            [release_request::Item { device: Some(bob), epoch: 5 }]
+        );
     }
 }

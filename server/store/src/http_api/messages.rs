@@ -54,6 +54,7 @@ pub(super) async fn send(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
         body,
         to_own_devices: false,
         device_list_version: None,
+        receipt_to: None,
     };
     validate::route_send(&message).map_err(|fault| ProblemDetails::invalid(&fault))?;
     let locate = v1::LocateRequest { users: vec![to], read: v1::Read::Lease.into() };

@@ -37,8 +37,9 @@ impl DeviceConversation {
             client_frame::Frame::Read(read) => {
                 self.handle_read(read, rate_limit_pause, context, actions);
             }
-            client_frame::Frame::Ack(ack) => match validate::ack(&ack) {
+            client_frame::Frame::Ack(mut ack) => match validate::ack(&ack) {
                 Ok(()) => {
+                    self.acknowledge_direct_receipts(&mut ack.seqs, actions);
                     self.delivery.handle_ack(
                         ack.up_to_seq,
                         &ack.seqs,

@@ -135,7 +135,7 @@ impl DeliveryModel {
             DeliveryOp::DeliverDelayedPush(index) => {
                 if !self.delayed_pushes.is_empty() {
                     let message = self.delayed_pushes.remove(index % self.delayed_pushes.len());
-                    self.delivery.handle_push(message, self.now, &mut actions);
+                    self.delivery.handle_push(message, None, self.now, &mut actions);
                 }
             }
             DeliveryOp::ReadPage => self.read_page(),
@@ -196,7 +196,7 @@ impl DeliveryModel {
         self.mailbox.insert(self.position, prev_seq);
         let message = message(self.position, prev_seq);
         match fate {
-            PushFate::Immediate => self.delivery.handle_push(message, self.now, actions),
+            PushFate::Immediate => self.delivery.handle_push(message, None, self.now, actions),
             PushFate::Delayed => self.delayed_pushes.push(message),
             PushFate::Lost => {}
         }

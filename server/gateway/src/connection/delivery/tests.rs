@@ -61,7 +61,7 @@ impl DeliveryHarness {
 
     fn push(&mut self, seq: u64, prev_seq: u64) -> Vec<DeliveryAction> {
         self.run(|delivery, now, actions| {
-            delivery.handle_push(message(seq, prev_seq), now, actions)
+            delivery.handle_push(message(seq, prev_seq), None, now, actions)
         })
     }
 

@@ -1,6 +1,8 @@
 //! Runs a device, a [`SendQueue`] and a chat with random sequences of operations, and checks that
 //! messages are stored in the order of sending.
 
+use std::collections::BTreeMap;
+
 use proptest::prelude::*;
 
 use super::{

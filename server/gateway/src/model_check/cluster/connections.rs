@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use switchboard_api::{
     device::v1::{Ack, client_frame, server_frame::Frame},
-    v1::Message,
+    v1::{ConnectionRef, Message},
 };
 use switchboard_engine as engine;
 
@@ -13,7 +13,10 @@ use super::{
     super::store::device_ref, ClusterModel, ModelConnection, ModelGateway,
     in_flight::InFlightMessage,
 };
-use crate::connection::{CloseReason, ConversationAction, ConversationContext, ConversationInput};
+use crate::{
+    connection::{CloseReason, ConversationAction, ConversationContext, ConversationInput},
+    sessions::receipt_relay::build_receipt,
+};
 
 impl ClusterModel<'_> {
     /// Makes the device abandon its current connection and connect to `gateway`.
@@ -56,7 +59,7 @@ impl ClusterModel<'_> {
         self.process_events(index);
     }
 
-    fn context(&self) -> ConversationContext {
+    pub(super) fn context(&self) -> ConversationContext {
         // A delay would add no states, because the model already delays or loses each ack in
         // flight.
         ConversationContext {
@@ -133,6 +136,15 @@ impl ClusterModel<'_> {
                 }
                 ConversationAction::RouteReceipts { id, batch } => {
                     self.in_flight.push(InFlightMessage::Receipts { connection, id, batch });
+                }
+                ConversationAction::SendDirectReceipt(receipt) => {
+                    let ModelConnection { gateway, incarnation, ref handle, .. } =
+                        self.connections[connection];
+                    let (gateway_id, connection_id) =
+                        (self.gateways[gateway].id, handle.connection_id);
+                    let answer_to = ConnectionRef { gateway_id, incarnation, connection_id };
+                    self.in_flight
+                        .push(InFlightMessage::Relayed(build_receipt(receipt, answer_to)));
                 }
                 ConversationAction::Close(CloseReason::Redirect { .. }) => self.close(connection),
                 other => panic!("unexpected action: {other:?}"),

@@ -35,6 +35,10 @@ impl ClusterModel<'_> {
             self.ack_repeatedly();
         }
         self.check_all_shown("despite reconciliation");
+        if self.bug != Some(InjectedBug::NoReceiptTimeout) {
+            self.time_out_receipts();
+            self.receive_all();
+        }
         self.check_all_removed();
     }
 
@@ -43,6 +47,8 @@ impl ClusterModel<'_> {
     fn ack_repeatedly(&mut self) {
         for _ in 0..20 {
             self.ack();
+            self.receive_all();
+            self.store_receipts_at_sender();
             self.receive_all();
         }
     }
@@ -63,10 +69,8 @@ impl ClusterModel<'_> {
         if !remaining.is_empty() {
             self.report_violation(format!("acknowledged seqs {remaining:?} were not removed"));
         }
-        let receipts = self.store.shard.stat(&self.alice).messages;
-        if receipts != u64::from(self.accepted) {
-            let accepted = self.accepted;
-            self.report_violation(format!("{receipts} receipts for {accepted} messages"));
+        if let Some(number) = (0..self.accepted).find(|number| !self.has_receipt(*number)) {
+            self.report_violation(format!("message {number} has no receipt"));
         }
     }
 

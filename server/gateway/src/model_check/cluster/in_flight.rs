@@ -1,6 +1,6 @@
 //! Messages between the processes of the model.
 
-use switchboard_api::v1::{ItemStatus, SessionInfo, deliver_request};
+use switchboard_api::v1::{ItemStatus, RelayedItem, SessionInfo, deliver_request};
 use switchboard_engine as engine;
 
 use crate::connection::{FetchedPage, PageRequest, ReceiptBatch};
@@ -19,6 +19,7 @@ pub(super) enum InFlightMessage {
     Acked { connection: usize, id: u64, status: ItemStatus },
     Receipts { connection: usize, id: u64, batch: ReceiptBatch },
     ReceiptsStored { connection: usize, id: u64 },
+    Relayed(RelayedItem),
     Release { epoch: u64 },
 }
 
@@ -32,6 +33,7 @@ impl InFlightMessage {
             Self::Claimed { .. }
                 | Self::Push { .. }
                 | Self::Replaced { .. }
+                | Self::Relayed(_)
                 | Self::Fetch { .. }
                 | Self::Page { .. }
         )

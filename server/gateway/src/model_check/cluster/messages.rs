@@ -13,13 +13,14 @@ use super::{
     },
     ClusterModel, ModelConnection, WINDOW,
     in_flight::InFlightMessage,
+    sender::SENDER_GATEWAY_ID,
 };
 use crate::{
     connection::{
         ChatReply, ClaimedSession, ConversationInput, DeviceConversation, FetchedPage, PageRequest,
         ReceiptBatch,
     },
-    sessions::delivery_service,
+    sessions::delivery_service::{self, DeliveryFollowUps},
 };
 
 impl ClusterModel<'_> {
@@ -59,6 +60,14 @@ impl ClusterModel<'_> {
                 let reply = ChatReply { status: ItemStatus::Ok, at_ms: 1, retry_after_ms: 0 };
                 self.send_input(connection, ConversationInput::ChatReplied { id, reply });
             }
+            InFlightMessage::Relayed(item) => match item.to.expect("a connection").gateway_id {
+                SENDER_GATEWAY_ID => self.deliver_to_sender(item),
+                gateway_id => {
+                    let request =
+                        DeliverRequest { relayed: vec![item], ..DeliverRequest::default() };
+                    self.deliver(gateway_id, request);
+                }
+            },
             InFlightMessage::Release { epoch } => {
                 self.store.commit(&Command::Release(Release { device: self.bob.clone(), epoch }));
             }
@@ -116,18 +125,13 @@ impl ClusterModel<'_> {
     fn deliver(&mut self, gateway_id: u32, request: DeliverRequest) {
         let index = self.gateways.iter().position(|gateway| gateway.id == gateway_id);
         let Some(index) = index else { return };
-        let mut sessions_to_release = Vec::new();
+        let mut follow_ups = DeliveryFollowUps::default();
         let connections = &self.gateways[index].connections;
-        delivery_service::handle_request(
-            connections,
-            &self.metrics,
-            request,
-            &mut sessions_to_release,
-        );
+        delivery_service::handle_request(connections, &self.metrics, request, &mut follow_ups);
         let release = |session: switchboard_api::v1::release_request::Item| {
             InFlightMessage::Release { epoch: session.epoch }
         };
-        self.in_flight.extend(sessions_to_release.into_iter().map(release));
+        self.in_flight.extend(follow_ups.sessions_to_release.into_iter().map(release));
         self.process_events_of_gateway(index);
     }
 
@@ -151,6 +155,7 @@ impl ClusterModel<'_> {
 
     fn apply_ack(&mut self, connection: usize, id: u64, mut ack: engine::Ack) {
         let before = self.store.mailbox_seqs(&self.bob);
+        let numbers_before = self.store.mailbox_numbers(&self.bob);
         let epoch = ack.epoch;
         if self.bug == Some(InjectedBug::AcksNotFenced) {
             ack.epoch = 0;
@@ -167,6 +172,11 @@ impl ClusterModel<'_> {
             let received = &self.received;
             let violation = format!("removed {removed:?}, but the device received {received:?}");
             self.report_violation(violation);
+        }
+        let remaining = self.store.mailbox_numbers(&self.bob);
+        let is_safe = |number: &u8| remaining.contains(number) || self.has_receipt(*number);
+        if let Some(number) = numbers_before.iter().find(|number| !is_safe(number)) {
+            self.report_violation(format!("message {number} was removed without a receipt"));
         }
         let status = match reply.status {
             CommandStatus::Ok => ItemStatus::Ok,

@@ -1,0 +1,143 @@
+//! Makes the *delivered* receipts for acknowledged messages, and passes direct receipts to the
+//! device.
+
+use bytes::Bytes;
+use switchboard_api::{
+    device::v1::{Error, ReadAccepted, Receipt, receipt::State, server_frame::Frame},
+    direct_receipt::is_direct,
+};
+
+use super::{
+    super::{
+        direct_receipts::{AnswerAddress, OutgoingReceipt},
+        mailbox::DeliveredMessage,
+        receipt_queue::{CompletedReceipts, ReceiptPurpose},
+    },
+    ConversationAction, ConversationContext, DeviceConversation,
+};
+use crate::{limits::WRITE_QUEUE_BYTES_MAX, metrics::GatewayMetrics};
+
+impl DeviceConversation {
+    /// Sends or queues the receipt of a message that the device has acknowledged.
+    pub(super) fn handle_acknowledged(
+        &mut self,
+        message: DeliveredMessage,
+        context: ConversationContext,
+        actions: &mut Vec<ConversationAction>,
+    ) {
+        if !self.acks.push(&message) {
+            return;
+        }
+        let Some(to) = self.sent_receipts.destination(&message) else {
+            return self.receipts.push_delivered(message, context.unix_ms);
+        };
+        let by = self.acks.device();
+        let receipt = Receipt {
+            message_id: Bytes::copy_from_slice(&message.message_id),
+            state: State::Delivered.into(),
+            by_user: by.user.clone(),
+            by_device: by.device,
+            at_ms: context.unix_ms,
+            seq: 0,
+        };
+        let (device, message_seq) = (message.from.clone(), message.seq);
+        let outgoing = OutgoingReceipt { to, device, receipt, message_seq };
+        actions.push(ConversationAction::SendDirectReceipt(outgoing));
+        self.sent_receipts.push(message, context.unix_ms, context.now);
+    }
+
+    /// Handles the answer to the direct receipt of the message `seq`.
+    pub(super) fn handle_direct_receipt_answer(&mut self, seq: u64, is_acknowledged: bool) {
+        let Some(sent) = self.sent_receipts.take(seq) else { return };
+        if is_acknowledged {
+            self.acks.complete_receipts(&[seq]);
+        } else {
+            GatewayMetrics::count_stored_direct_receipt("refused");
+            self.receipts.push_delivered(sent.message, sent.at_ms);
+        }
+    }
+
+    /// Queues the direct receipts whose answer is overdue, so that they are stored. A closed
+    /// connection waits for no answer, and refuses the receipts that its device has not acknowledged.
+    pub(super) fn poll_direct_receipts(
+        &mut self,
+        context: ConversationContext,
+        actions: &mut Vec<ConversationAction>,
+    ) {
+        if self.is_closed {
+            actions.extend(self.received_receipts.take_all().map(refuse));
+        }
+        while let Some(sent) = self.sent_receipts.take_overdue(context.now, self.is_closed) {
+            let reason = if self.is_closed { "closed" } else { "timeout" };
+            GatewayMetrics::count_stored_direct_receipt(reason);
+            self.receipts.push_delivered(sent.message, sent.at_ms);
+        }
+    }
+
+    /// Writes a direct receipt to the device, or refuses it if the session has ended or the device
+    /// does not keep up.
+    pub(super) fn write_direct_receipt(
+        &mut self,
+        receipt: Receipt,
+        answer_to: AnswerAddress,
+        context: ConversationContext,
+    ) -> ConversationAction {
+        let has_session = !self.is_closed && self.fenced_close_at.is_none();
+        let can_write = has_session && context.queued_bytes < WRITE_QUEUE_BYTES_MAX;
+        match can_write.then(|| self.received_receipts.push(answer_to)).flatten() {
+            Some(seq) => ConversationAction::Write(Frame::Receipt(Receipt { seq, ..receipt })),
+            None => refuse(answer_to),
+        }
+    }
+
+    /// Removes the seqs of direct receipts from the `seqs` of an Ack frame, and answers them.
+    pub(super) fn acknowledge_direct_receipts(
+        &mut self,
+        seqs: &mut Vec<u64>,
+        actions: &mut Vec<ConversationAction>,
+    ) {
+        for seq in seqs.extract_if(.., |seq| is_direct(*seq)) {
+            if let Some(answer_to) = self.received_receipts.take(seq) {
+                let is_acknowledged = true;
+                actions
+                    .push(ConversationAction::AnswerDirectReceipt { answer_to, is_acknowledged });
+            }
+        }
+    }
+
+    /// Handles receipts that are durable, or refused permanently.
+    pub(super) fn complete_receipts(
+        &mut self,
+        completed: CompletedReceipts,
+        actions: &mut Vec<ConversationAction>,
+    ) {
+        let CompletedReceipts { purpose, message_ids, rejection } = completed;
+        match purpose {
+            // The messages are acknowledged even if their receipts were refused. Otherwise they
+            // would stay in the mailbox.
+            ReceiptPurpose::AckMailbox(seqs) => {
+                if rejection.is_some() {
+                    GatewayMetrics::count_dropped("receipt", seqs.len());
+                }
+                self.acks.complete_receipts(&seqs);
+            }
+            ReceiptPurpose::ConfirmRead => {
+                let message_ids: Vec<Bytes> =
+                    message_ids.iter().map(|id| Bytes::copy_from_slice(id)).collect();
+                actions.push(ConversationAction::Write(match rejection {
+                    None => Frame::ReadAccepted(ReadAccepted { message_ids }),
+                    Some(reply) => Frame::Error(Error {
+                        code: reply.code().into(),
+                        message: reply.error_message().to_owned(),
+                        retry_after_ms: 0,
+                        message_id: message_ids.into_iter().next().unwrap_or_default(),
+                    }),
+                }));
+            }
+        }
+    }
+}
+
+fn refuse(answer_to: AnswerAddress) -> ConversationAction {
+    ConversationAction::AnswerDirectReceipt { answer_to, is_acknowledged: false }
+}
