@@ -10,9 +10,9 @@ use clap::Args;
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
 use switchboard_api::device::v1::Hello;
 use switchboard_device::GatewayAddress;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
-use self::tracker::{DeviceEvents, MessageTracker};
+use self::tracker::{AttemptOutcome, DeviceEvents, MessageTracker};
 use super::{BatchOptions, random_body};
 use crate::limits::LOAD_DEVICES_MAX;
 use crate::load::device::{LoadDevice, MessageId};
@@ -88,7 +88,14 @@ async fn connect_devices(
         let (body, tracker) = (body.clone(), tracker.clone());
         async move {
             let (token, window) = (token?, DELIVERY_WINDOW);
-            let hello = Hello { user, device: 1, token, window, ..Hello::default() };
+            let hello = Hello {
+                user,
+                device: 1,
+                token,
+                window,
+                accepts_direct_receipts: true,
+                ..Hello::default()
+            };
             let connected = LoadDevice::connect(gateway, hello, events).await;
             let (device, welcome) = connected.map_err(|source| LoadError::Login {
                 device: number,
@@ -118,25 +125,25 @@ impl MessageSender {
     /// report counts the message.
     async fn send(&self, id: MessageId, recipient: usize) -> Result<(), &'static str> {
         const DISCONNECTED: &str = "DISCONNECTED";
-        let mut arrival = self.tracker.expect_arrival(id, recipient);
+        let mut outcome = self.tracker.begin(id, self.number);
         loop {
-            self.tracker.record_attempt(self.number, id);
             let user = user_name(recipient as u64);
-            let sent = self.device.send(id, user, self.ttl_ms, self.body.clone());
-            let refusal = sent.map_err(|_| DISCONNECTED)?;
-            let refusal = tokio::select! {
-                Ok(()) = &mut arrival => return Ok(()),
-                refusal = refusal => refusal.map_err(|_| DISCONNECTED)?,
-                () = sleep(DELIVERY_TIMEOUT) => return Err("LOST"),
+            if self.device.send(id, user, self.ttl_ms, self.body.clone()).is_err() {
+                self.tracker.forget(&id);
+                return Err(DISCONNECTED);
+            }
+            let refusal = match timeout(DELIVERY_TIMEOUT, outcome).await.map_err(|_| "LOST")? {
+                Ok(AttemptOutcome::Delivered) => return Ok(()),
+                Ok(AttemptOutcome::Refused(refusal)) => refusal,
+                Ok(AttemptOutcome::Disconnected) | Err(_) => return Err(DISCONNECTED),
             };
             if refusal.retry_after.is_zero() {
+                self.tracker.forget(&id);
                 return Err(refusal.code);
             }
-            self.tracker.record_retry();
-            tokio::select! {
-                Ok(()) = &mut arrival => return Ok(()),
-                () = sleep(refusal.retry_after) => {}
-            }
+            sleep(refusal.retry_after).await;
+            let Some(next) = self.tracker.retry(&id) else { return Ok(()) };
+            outcome = next;
         }
     }
 }
@@ -146,8 +153,6 @@ impl LoadTarget for MessageSender {
         let id = (u128::from(self.id_prefix) << 64 | u128::from(number)).to_be_bytes();
         let recipient = choose_index(number, self.tracker.devices());
         let sent = self.send(id, recipient).await;
-        self.tracker.forget_arrival(&id, recipient);
-        self.device.forget(&id);
         let mut result = LoadCallResult::default();
         match sent {
             Ok(()) => result.items_done = 1,

@@ -5,22 +5,21 @@
 //! lost on the way is counted as lost. One acknowledgement covers all frames that are read
 //! together.
 
-use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use switchboard_api::device::v1::{
-    Ack, ClientFrame, Error, Hello, Pong, Send, ServerFrame, Welcome, client_frame, error,
-    server_frame,
+    Ack, ClientFrame, Hello, Pong, Send, ServerFrame, Welcome, client_frame, error, server_frame,
 };
-use switchboard_api::frame;
+use switchboard_api::{direct_receipt::is_direct, frame};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 
 /// How long a gateway may take to answer a Hello.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(20);
@@ -36,6 +35,10 @@ pub(crate) trait DeviceObserver: std::marker::Send + Sync + 'static {
     fn on_accepted(&self, id: &MessageId);
     /// Called when a message arrives at this device.
     fn on_delivered(&self, id: &MessageId);
+    /// Called when the gateway has refused a message from this device.
+    fn on_refused(&self, id: &MessageId, refusal: SendRefusal);
+    /// Called when the connection has ended. From then on, [`LoadDevice::send`] fails.
+    fn on_disconnected(&self) {}
 }
 
 /// A connected device.
@@ -43,9 +46,7 @@ pub(crate) struct LoadDevice {
     /// Encoded frames to write. Locked to add a frame, or to take all.
     output: Mutex<BytesMut>,
     has_output: Notify,
-    /// For each message in flight, the channel on which a refusal is reported; `None` once the
-    /// connection has ended. Locked to add or remove a channel.
-    refusals: Mutex<Option<HashMap<MessageId, oneshot::Sender<SendRefusal>>>>,
+    is_disconnected: AtomicBool,
 }
 
 /// Why the gateway did not accept a message.
@@ -70,7 +71,7 @@ impl LoadDevice {
         let device = Arc::new(LoadDevice {
             output: Mutex::new(BytesMut::new()),
             has_output: Notify::new(),
-            refusals: Mutex::new(Some(HashMap::new())),
+            is_disconnected: AtomicBool::new(false),
         });
         device.queue_frame(client_frame::Frame::Hello(hello))?;
         tokio::spawn(write_output(device.clone(), writer));
@@ -80,37 +81,26 @@ impl LoadDevice {
         let reading = device.clone();
         tokio::spawn(async move {
             read_frames(&reading, reader, input, &*observer).await;
-            // Dropping the channels notifies all waiters that the connection has ended.
-            reading.refusals.lock().take();
+            reading.is_disconnected.store(true, Ordering::SeqCst);
+            observer.on_disconnected();
         });
         Ok((device, welcome))
     }
 
-    /// Sends a message. If the gateway refuses the message, the returned receiver gets the refusal.
-    /// The receiver closes when the connection ends.
+    /// Sends a message. The observer learns what becomes of it.
     pub(crate) fn send(
         &self,
         id: MessageId,
         to_user: Bytes,
         ttl_ms: u64,
         body: Bytes,
-    ) -> io::Result<oneshot::Receiver<SendRefusal>> {
-        let (sender, refusal) = oneshot::channel();
-        let not_connected = || io::Error::from(io::ErrorKind::NotConnected);
-        self.refusals.lock().as_mut().ok_or_else(not_connected)?.insert(id, sender);
+    ) -> io::Result<()> {
+        if self.is_disconnected.load(Ordering::SeqCst) {
+            return Err(io::ErrorKind::NotConnected.into());
+        }
         let message_id = Bytes::copy_from_slice(&id);
         let send = Send { message_id, to_user, to_device: 1, ttl_ms, body, ..Send::default() };
-        self.queue_frame(client_frame::Frame::Send(send))?;
-        Ok(refusal)
-    }
-
-    /// Stops waiting for the refusal of a message.
-    pub(crate) fn forget(&self, id: &MessageId) {
-        self.take_refusal_sender(id);
-    }
-
-    fn take_refusal_sender(&self, id: &MessageId) -> Option<oneshot::Sender<SendRefusal>> {
-        self.refusals.lock().as_mut()?.remove(id)
+        self.queue_frame(client_frame::Frame::Send(send))
     }
 
     fn queue_frame(&self, frame: client_frame::Frame) -> io::Result<()> {
@@ -118,15 +108,6 @@ impl LoadDevice {
         frame::encode(&frame, &mut self.output.lock()).map_err(io::Error::other)?;
         self.has_output.notify_one();
         Ok(())
-    }
-
-    fn on_refused(&self, error: &Error) {
-        let Ok(id) = MessageId::try_from(&error.message_id[..]) else { return };
-        if let Some(sender) = self.take_refusal_sender(&id) {
-            let retry_after = Duration::from_millis(error.retry_after_ms);
-            // The receiver may have timed out.
-            let _ = sender.send(SendRefusal { code: error.code().as_str_name(), retry_after });
-        }
     }
 }
 
@@ -157,6 +138,8 @@ fn next_frame(input: &mut BytesMut) -> io::Result<Option<server_frame::Frame>> {
 async fn write_output(device: Arc<LoadDevice>, mut writer: OwnedWriteHalf) {
     loop {
         device.has_output.notified().await;
+        // Tokio runs a woken task next, so without the yield each frame would get its own write.
+        tokio::task::yield_now().await;
         let bytes = device.output.lock().split();
         if !bytes.is_empty() && writer.write_all(&bytes).await.is_err() {
             return;
@@ -173,19 +156,19 @@ async fn read_frames(
 ) {
     let mut acknowledged_seq = 0;
     loop {
-        let mut highest_seq = acknowledged_seq;
+        let mut ack = Ack { up_to_seq: acknowledged_seq, seqs: Vec::new() };
         loop {
             match next_frame(&mut input) {
-                Ok(Some(frame)) => {
-                    highest_seq = highest_seq.max(handle_frame(device, observer, &frame));
-                }
+                Ok(Some(frame)) => match handle_frame(observer, &frame) {
+                    seq if is_direct(seq) => ack.seqs.push(seq),
+                    seq => ack.up_to_seq = ack.up_to_seq.max(seq),
+                },
                 Ok(None) => break,
                 Err(_) => return,
             }
         }
-        if highest_seq > acknowledged_seq {
-            acknowledged_seq = highest_seq;
-            let ack = Ack { up_to_seq: highest_seq, seqs: Vec::new() };
+        if ack.up_to_seq > acknowledged_seq || !ack.seqs.is_empty() {
+            acknowledged_seq = ack.up_to_seq;
             if device.queue_frame(client_frame::Frame::Ack(ack)).is_err() {
                 return;
             }
@@ -198,11 +181,7 @@ async fn read_frames(
 }
 
 /// Handles a frame from the gateway. Returns the seq to acknowledge, or 0 if there is none.
-fn handle_frame(
-    device: &LoadDevice,
-    observer: &impl DeviceObserver,
-    frame: &server_frame::Frame,
-) -> u64 {
+fn handle_frame(observer: &impl DeviceObserver, frame: &server_frame::Frame) -> u64 {
     match frame {
         server_frame::Frame::Deliver(deliver) => {
             let Some(message) = &deliver.message else { return 0 };
@@ -219,7 +198,11 @@ fn handle_frame(
             0
         }
         server_frame::Frame::Error(error) => {
-            device.on_refused(error);
+            if let Ok(id) = MessageId::try_from(&error.message_id[..]) {
+                let retry_after = Duration::from_millis(error.retry_after_ms);
+                observer
+                    .on_refused(&id, SendRefusal { code: error.code().as_str_name(), retry_after });
+            }
             0
         }
         _ => 0,

@@ -13,7 +13,7 @@ use switchboard_sdk::Client;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-use crate::load::device::{DeviceObserver, LoadDevice, MessageId, micros_since};
+use crate::load::device::{DeviceObserver, LoadDevice, MessageId, SendRefusal, micros_since};
 use crate::load::schedule::CallSchedule;
 use crate::load::users::{choose_index, prefixed_user, random_id_prefix};
 use crate::{LoadError, LoginTokens};
@@ -177,16 +177,9 @@ impl Bystanders {
         let (sender, completed) = oneshot::channel();
         self.pending.senders.lock().insert(id, sender);
         let body = Bytes::from_static(&[b'x'; BODY_BYTES]);
-        let has_succeeded = match device.send(id, recipient, TTL_MS, body) {
-            Err(_) => false,
-            Ok(refusal) => tokio::select! {
-                Ok(()) = completed => true,
-                _ = refusal => false,
-                () = tokio::time::sleep(CALL_TIMEOUT) => false,
-            },
-        };
+        let has_succeeded = device.send(id, recipient, TTL_MS, body).is_ok()
+            && matches!(tokio::time::timeout(CALL_TIMEOUT, completed).await, Ok(Ok(())));
         self.pending.senders.lock().remove(&id);
-        device.forget(&id);
         has_succeeded
     }
 }
@@ -228,6 +221,11 @@ impl DeviceObserver for PendingMessages {
         if !is_for_crowd(id) {
             self.complete(id);
         }
+    }
+
+    fn on_refused(&self, id: &MessageId, _: SendRefusal) {
+        // Dropping the sender makes the call fail.
+        self.senders.lock().remove(id);
     }
 }
 

@@ -1,16 +1,17 @@
 //! Follows each message from the first attempt to send it until it is both accepted and delivered.
 
-use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use foldhash::HashMap;
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
-use crate::load::device::{DeviceObserver, MessageId, micros_since};
+use crate::load::device::{DeviceObserver, MessageId, SendRefusal, micros_since};
 use crate::load::{LatencySummary, LoadReport, new_latency_histogram};
 
 /// How long accepted messages may take to arrive after the end of the run.
@@ -24,47 +25,50 @@ type PartitionedHistogram = [Mutex<Histogram<u64>>; PARTITIONS];
 
 /// The progress of all messages of a run.
 pub(super) struct MessageTracker {
-    devices: Vec<DeviceMessages>,
+    devices: usize,
     /// Microseconds from the first attempt to send a message until it was accepted. Locked to add
     /// one value, or to copy all of them.
     accepted_us: PartitionedHistogram,
     /// Like `accepted_us`, but from the last attempt.
     accepted_since_last_attempt_us: PartitionedHistogram,
     retries: AtomicU64,
-    /// Messages that are either accepted or delivered, but not both yet. Locked to change one
-    /// entry.
-    incomplete: [Mutex<HashMap<MessageId, MessageEvent>>; PARTITIONS],
+    /// Messages that are not both accepted and delivered yet. Locked to change one entry.
+    incomplete: [Mutex<HashMap<MessageId, MessageProgress>>; PARTITIONS],
 }
 
-/// Acceptance or delivery of a message. They may be observed in either order, and the message is
-/// complete after both.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum MessageEvent {
-    Accepted,
+/// How an attempt to send a message has ended.
+#[derive(Debug)]
+pub(super) enum AttemptOutcome {
     Delivered,
+    Refused(SendRefusal),
+    Disconnected,
 }
 
-/// Messages to and from one device.
-#[derive(Default)]
-struct DeviceMessages {
-    /// For each expected message to this device, the channel on which its arrival is reported.
-    /// Locked to add or remove one message.
-    arrivals: Mutex<HashMap<MessageId, oneshot::Sender<()>>>,
-    /// Messages of this device that are not accepted yet. Locked to add or remove one message.
-    unaccepted: Mutex<HashMap<MessageId, SendAttempts>>,
+/// Acceptance and delivery may be observed in either order.
+struct MessageProgress {
+    sender: usize,
+    first_attempt_at: Instant,
+    last_attempt_at: Instant,
+    is_accepted: bool,
+    is_delivered: bool,
+    /// Gets the outcome of the current attempt. `None` once the attempt has ended.
+    attempt: Option<oneshot::Sender<AttemptOutcome>>,
 }
 
-#[derive(Debug, Clone, Copy)]
-struct SendAttempts {
-    first: Instant,
-    last: Instant,
+impl MessageProgress {
+    fn end_attempt(&mut self, outcome: AttemptOutcome) {
+        if let Some(attempt) = self.attempt.take() {
+            // The receiver may have timed out.
+            let _ = attempt.send(outcome);
+        }
+    }
 }
 
 impl MessageTracker {
     pub(super) fn new(devices: usize) -> MessageTracker {
         let histogram = |_| Mutex::new(new_latency_histogram());
         MessageTracker {
-            devices: std::iter::repeat_with(DeviceMessages::default).take(devices).collect(),
+            devices,
             accepted_us: std::array::from_fn(histogram),
             accepted_since_last_attempt_us: std::array::from_fn(histogram),
             retries: AtomicU64::new(0),
@@ -73,38 +77,52 @@ impl MessageTracker {
     }
 
     pub(super) fn devices(&self) -> usize {
-        self.devices.len()
+        self.devices
     }
 
-    /// Returns a receiver that is notified when the message arrives at the recipient.
-    pub(super) fn expect_arrival(&self, id: MessageId, recipient: usize) -> oneshot::Receiver<()> {
-        let (sender, arrival) = oneshot::channel();
-        self.devices[recipient].arrivals.lock().insert(id, sender);
-        arrival
-    }
-
-    pub(super) fn forget_arrival(&self, id: &MessageId, recipient: usize) {
-        self.devices[recipient].arrivals.lock().remove(id);
-    }
-
-    pub(super) fn record_attempt(&self, sender: usize, id: MessageId) {
+    /// Records the first attempt to send a message, and returns the receiver of its outcome.
+    pub(super) fn begin(&self, id: MessageId, sender: usize) -> oneshot::Receiver<AttemptOutcome> {
+        let (attempt, outcome) = oneshot::channel();
         let now = Instant::now();
-        let mut unaccepted = self.devices[sender].unaccepted.lock();
-        unaccepted.entry(id).or_insert(SendAttempts { first: now, last: now }).last = now;
+        let progress = MessageProgress {
+            sender,
+            first_attempt_at: now,
+            last_attempt_at: now,
+            is_accepted: false,
+            is_delivered: false,
+            attempt: Some(attempt),
+        };
+        self.partition(&id).lock().insert(id, progress);
+        outcome
     }
 
-    pub(super) fn record_retry(&self) {
+    /// Records a further attempt. Returns `None` if the message has arrived in the meantime.
+    pub(super) fn retry(&self, id: &MessageId) -> Option<oneshot::Receiver<AttemptOutcome>> {
+        let mut incomplete = self.partition(id).lock();
+        let progress = incomplete.get_mut(id).filter(|progress| !progress.is_delivered)?;
+        let (attempt, outcome) = oneshot::channel();
+        (progress.last_attempt_at, progress.attempt) = (Instant::now(), Some(attempt));
         self.retries.fetch_add(1, Ordering::Relaxed);
+        Some(outcome)
     }
 
-    fn record_event(&self, id: &MessageId, event: MessageEvent) {
-        let mut incomplete = self.incomplete[usize::from(id[15]) % PARTITIONS].lock();
-        match incomplete.get(id) {
-            // The same event was recorded before.
-            Some(seen) if *seen == event => {}
-            Some(_) => drop(incomplete.remove(id)),
-            None => drop(incomplete.insert(*id, event)),
+    /// Stops following a message that is refused permanently or cannot be sent.
+    pub(super) fn forget(&self, id: &MessageId) {
+        self.partition(id).lock().remove(id);
+    }
+
+    /// Changes the progress of a message, and removes it if that completes the message.
+    fn update(&self, id: &MessageId, change: impl FnOnce(&mut MessageProgress)) {
+        let mut incomplete = self.partition(id).lock();
+        let Entry::Occupied(mut entry) = incomplete.entry(*id) else { return };
+        change(entry.get_mut());
+        if entry.get().is_accepted && entry.get().is_delivered {
+            entry.remove();
         }
+    }
+
+    fn partition(&self, id: &MessageId) -> &Mutex<HashMap<MessageId, MessageProgress>> {
+        &self.incomplete[usize::from(id[15]) % PARTITIONS]
     }
 
     /// Waits for late deliveries, then adds the message statistics to `report`.
@@ -120,8 +138,8 @@ impl MessageTracker {
     async fn wait_for_late_deliveries(&self) -> usize {
         let deadline = Instant::now() + LATE_DELIVERY_TIMEOUT;
         loop {
-            let undelivered = |events: &Mutex<HashMap<MessageId, MessageEvent>>| {
-                events.lock().values().filter(|event| **event == MessageEvent::Accepted).count()
+            let undelivered = |messages: &Mutex<HashMap<MessageId, MessageProgress>>| {
+                messages.lock().values().filter(|progress| progress.is_accepted).count()
             };
             let missing = self.incomplete.iter().map(undelivered).sum();
             if missing == 0 || Instant::now() > deadline {
@@ -149,24 +167,36 @@ pub(super) struct DeviceEvents {
 
 impl DeviceObserver for DeviceEvents {
     fn on_accepted(&self, id: &MessageId) {
-        self.tracker.record_event(id, MessageEvent::Accepted);
-        let attempts = self.tracker.devices[self.device].unaccepted.lock().remove(id);
-        if let Some(SendAttempts { first, last }) = attempts {
-            let MessageTracker { accepted_us, accepted_since_last_attempt_us, .. } = &*self.tracker;
-            for (histogram, since) in [(accepted_us, first), (accepted_since_last_attempt_us, last)]
-            {
-                let mut histogram = histogram[self.device % PARTITIONS].lock();
-                histogram.saturating_record(micros_since(since));
+        let MessageTracker { accepted_us, accepted_since_last_attempt_us, .. } = &*self.tracker;
+        self.tracker.update(id, |progress| {
+            if std::mem::replace(&mut progress.is_accepted, true) {
+                return;
             }
-        }
+            for (histogram, since) in [
+                (accepted_us, progress.first_attempt_at),
+                (accepted_since_last_attempt_us, progress.last_attempt_at),
+            ] {
+                histogram[self.device % PARTITIONS].lock().saturating_record(micros_since(since));
+            }
+        });
     }
 
     fn on_delivered(&self, id: &MessageId) {
-        self.tracker.record_event(id, MessageEvent::Delivered);
-        // If the message is a repeat, its arrival has already been reported.
-        if let Some(sender) = self.tracker.devices[self.device].arrivals.lock().remove(id) {
-            // The receiver may have timed out.
-            let _ = sender.send(());
+        self.tracker.update(id, |progress| {
+            progress.is_delivered = true;
+            progress.end_attempt(AttemptOutcome::Delivered);
+        });
+    }
+
+    fn on_refused(&self, id: &MessageId, refusal: SendRefusal) {
+        self.tracker.update(id, |progress| progress.end_attempt(AttemptOutcome::Refused(refusal)));
+    }
+
+    fn on_disconnected(&self) {
+        for messages in &self.tracker.incomplete {
+            for progress in messages.lock().values_mut().filter(|it| it.sender == self.device) {
+                progress.end_attempt(AttemptOutcome::Disconnected);
+            }
         }
     }
 }
