@@ -30,8 +30,12 @@ pub const BINARY_VARIABLE: &str = "BINARY";
 pub struct BenchReport(pub Value);
 
 impl BenchReport {
-    /// The number at a path such as `latency_ms.p99`; NaN if there is none.
+    /// The number at a path such as `latency_ms.p99`; NaN if there is none. A run in which no
+    /// measured call was answered has no latency, although its report says 0.
     pub fn number(&self, path: &str) -> f64 {
+        if path.starts_with("latency_ms.") && self.0["calls_answered"] == 0 {
+            return f64::NAN;
+        }
         path.split('.').fold(&self.0, |value, key| &value[key]).as_f64().unwrap_or(f64::NAN)
     }
 }
@@ -90,4 +94,19 @@ fn bench(arguments: &[&str], settings: &[(&str, &str)]) -> Result<BenchReport> {
 /// Formats `pids` as the `--pid` argument of `switchboard bench`.
 pub fn pid_list(pids: &[u32]) -> String {
     pids.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_run_without_answers_meets_no_latency_target() {
+        let report =
+            |calls| BenchReport(json!({"calls_answered": calls, "latency_ms": {"p99": 0}}));
+        assert!(report(0).number("latency_ms.p99").is_nan());
+        assert!(report(1).number("latency_ms.p99") <= 25.0);
+    }
 }
