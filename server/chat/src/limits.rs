@@ -166,7 +166,8 @@ const _: () = assert!(WEB_PUSHES_IN_FLIGHT_MAX <= WAKE_UPS_QUEUED_MAX);
 const _: () = assert!(PUSH_DEVICES <= PUSH_DEVICES_MAX);
 const _: () = assert!(PUSH_BACKOFF_MS <= PUSH_BACKOFF_MAX_MS);
 const _: () = assert!(DELIVER_BYTES_MAX <= GATEWAY_BYTES_MAX);
-// A request has up to `DELIVER_PUSHES_MAX` pushes, and as many relayed items.
+// The factor 2: a request has up to `DELIVER_PUSHES_MAX` pushes, and also up to that number of
+// direct receipts and their answers.
 const _: () = assert!(
     DELIVER_BYTES_MAX
         + limits::BODY_BYTES_MAX

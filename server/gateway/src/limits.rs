@@ -305,7 +305,8 @@ const _: () = {
     assert!(ROUTE_ITEMS_MAX <= wire::ROUTE_ITEMS_MAX);
     // All pending sends of a connection may be to one user. In that case, they form one request.
     assert!(SENDS_PENDING_MAX <= ROUTE_ITEMS_MAX && ROUTE_BYTES_MAX <= SEND_BYTES_PENDING_MAX);
-    // A request has up to `ROUTE_ITEMS_MAX` sends and receipts, and as many relayed items.
+    // The factor 2: a request has up to `ROUTE_ITEMS_MAX` items, and also up to that number of
+    // direct receipts and their answers.
     assert!(
         SEND_BYTES_PENDING_MAX + 2 * ROUTE_ITEMS_MAX * wire::ENVELOPE_BYTES_MAX
             <= wire::REQUEST_BYTES_MAX

@@ -101,7 +101,8 @@ impl ChatStreams {
         live.get(index).map(|stream| Arc::clone(stream))
     }
 
-    /// Passes an item to another gateway through any chat process. It may be lost.
+    /// Passes a direct receipt or its answer to another gateway, through any chat process. Drops it
+    /// if no chat process can take it.
     pub(crate) fn relay(&self, item: RelayedItem) {
         if let Some(stream) = self.pick(rand::random()) {
             stream.relay(item);

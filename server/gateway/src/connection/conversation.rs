@@ -137,9 +137,9 @@ impl DeviceConversation {
 
     /// Returns the state to resume from, if nothing is pending.
     pub(crate) fn idle_state(&self) -> Option<IdleConversation> {
+        // `acks` also holds the messages whose direct receipt has no answer yet.
         let is_idle = self.acks.is_empty()
             && self.receipts.is_empty()
-            && self.sent_receipts.is_empty()
             && self.received_receipts.is_empty()
             && self.sends.is_empty();
         if !is_idle || self.is_closed || self.fenced_close_at.is_some() {
@@ -324,7 +324,7 @@ impl DeviceConversation {
                 }
                 DeliveryAction::Acknowledged(messages) => {
                     for message in messages {
-                        self.handle_acknowledged(message, context, actions);
+                        self.handle_acknowledged_message(message, context, actions);
                     }
                 }
             }

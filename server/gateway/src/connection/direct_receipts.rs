@@ -48,10 +48,6 @@ pub(super) struct SentDirectReceipt {
 pub(super) struct SentDirectReceipts(VecDeque<SentDirectReceipt>);
 
 impl SentDirectReceipts {
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     /// Returns the connection for a direct receipt, or `None` if the receipt must be stored. Only a
     /// few small messages may wait for an answer, so that a sender who does not answer cannot fill
     /// the mailbox.
@@ -117,7 +113,8 @@ impl ReceivedDirectReceipts {
         self.unacked.is_empty()
     }
 
-    /// Returns the seq for a new receipt, or `None` if too many are not acknowledged.
+    /// Adds a receipt and returns its seq. Returns `None` if too many earlier receipts still wait
+    /// for the acknowledgement of the device.
     pub(super) fn push(&mut self, answer_to: AnswerAddress) -> Option<u64> {
         if self.unacked.len() >= DIRECT_RECEIPTS_RECEIVED_MAX {
             return None;

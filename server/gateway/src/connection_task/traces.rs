@@ -49,7 +49,7 @@ impl ConnectionTraces {
                     |event, _| matches!(event, AwaitedEvent::DeviceAck(seq) if is_covered(seq)),
                 ) {
                     let removal = AwaitedEvent::Removal { seq, ack_id: None };
-                    // A direct receipt is in no mailbox.
+                    // A direct receipt was never stored, so it gets no span for its removal.
                     self.begin(TraceStep::Remove, Some(item).filter(|_| !is_direct(seq)), removal);
                 }
             }

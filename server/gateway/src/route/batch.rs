@@ -15,7 +15,7 @@ use crate::connection::{ChatReply, ConnectionHandle, ConversationInput, ReceiptB
 #[derive(Debug)]
 pub(crate) struct RouteBatch {
     pub(crate) from: DeviceRef,
-    /// The connection of `from`, if it accepts direct receipts.
+    /// The sender's connection, if the sender accepts direct receipts.
     pub(crate) receipt_to: Option<ConnectionRef>,
     pub(crate) items: RouteItems,
 }

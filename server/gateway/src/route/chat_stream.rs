@@ -72,7 +72,8 @@ impl ChatStream {
         }
     }
 
-    /// Queues an item for another gateway, or drops it if the stream cannot take it now.
+    /// Queues a direct receipt or its answer for another gateway. Drops it if the stream cannot
+    /// take it now.
     pub(crate) fn relay(&self, item: RelayedItem) {
         self.source.with_queue(|queue| queue.relay(item));
     }

@@ -19,7 +19,7 @@ use crate::{limits::WRITE_QUEUE_BYTES_MAX, metrics::GatewayMetrics};
 
 impl DeviceConversation {
     /// Sends or queues the receipt of a message that the device has acknowledged.
-    pub(super) fn handle_acknowledged(
+    pub(super) fn handle_acknowledged_message(
         &mut self,
         message: DeliveredMessage,
         context: ConversationContext,
