@@ -153,6 +153,32 @@ impl ByteReader {
         self.check_count(at, count, item_bytes_min)
     }
 
+    /// Reads a count, and then that many items of at least `item_bytes_min` each.
+    pub(crate) fn list<T>(
+        &mut self,
+        item_bytes_min: usize,
+        read: impl Fn(&mut Self) -> Result<T, DecodeError>,
+    ) -> Result<Vec<T>, DecodeError> {
+        (0..self.count(item_bytes_min)?).map(|_| read(self)).collect()
+    }
+
+    /// Reads a flag, and then a value if the flag is set.
+    pub(crate) fn optional<T>(
+        &mut self,
+        what: &'static str,
+        read: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
+    ) -> Result<Option<T>, DecodeError> {
+        self.bool(what)?.then(|| read(self)).transpose()
+    }
+
+    pub(crate) fn varints<const N: usize>(&mut self) -> Result<[u64; N], DecodeError> {
+        let mut values = [0; N];
+        for value in &mut values {
+            *value = self.varint()?;
+        }
+        Ok(values)
+    }
+
     fn check_count(
         &self,
         at: usize,

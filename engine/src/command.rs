@@ -5,6 +5,7 @@
 //!
 //! An [entry](EntryBuilder) of the log contains many commands and one timestamp.
 
+pub mod access;
 pub mod api_key;
 mod byte_tag;
 mod check;
@@ -19,6 +20,9 @@ pub mod session;
 pub mod shard;
 
 pub use crate::limits::ENTRY_HEAD_BYTES;
+pub use access::{
+    AccessChange, AccessCommand, AccessMark, AccessPolicy, BudgetCharge, EnqueueFromUser,
+};
 pub use api_key::{AddApiKey, ApiKeyId, RemoveApiKey};
 pub use device_keys::{ClaimKey, EnqueueForDevices, PublishKeys, SetDeviceList, SetListedDevices};
 pub use entry::{DecodedCommand, EntryBuilder, EntryReader, PushError};
@@ -32,9 +36,9 @@ pub use revocation::{ClaimWithToken, Erase, Revoke};
 pub use session::{Claim, ForgetPushToken, NO_PUSH_TOKEN, Release, Sweep, Unregister};
 pub use shard::{Init, Rules};
 
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::codec::{ByteReader, DecodeError};
+use crate::codec::{ByteReader, DecodeError, put_bytes_with_u8_len};
 
 /// A change of the state of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,6 +107,10 @@ pub enum Command {
     RemoveApiKey(RemoveApiKey),
     /// Tells the shard which devices a user's signed list contains.
     SetListedDevices(SetListedDevices),
+    /// Like `Enqueue`, but subject to the recipient's policy and to the sender's share.
+    EnqueueFromUser(EnqueueFromUser),
+    /// Changes the access list, the budgets or the reports of the given user.
+    Access(Bytes, AccessCommand),
 }
 
 /// The first byte of an encoded command. A value must never be reused for another command.
@@ -122,10 +130,12 @@ mod tag {
     pub(super) const CLAIM_KEY: u8 = 25;
     pub(super) const SET_DEVICE_LIST: u8 = 26;
     pub(super) const SET_LISTED_DEVICES: u8 = 27;
+    pub(super) const ACCESS: u8 = 28;
     pub(super) const ENQUEUE: u8 = 32;
     pub(super) const ACK: u8 = 33;
     pub(super) const PURGE: u8 = 34;
     pub(super) const ENQUEUE_FOR_DEVICES: u8 = 35;
+    pub(super) const ENQUEUE_FROM_USER: u8 = 36;
     pub(super) const INIT_CLUSTER: u8 = 48;
     pub(super) const SET_NODE: u8 = 49;
     pub(super) const REGISTER_GATEWAY: u8 = 50;
@@ -166,6 +176,13 @@ impl Command {
             Self::EnqueueForDevices(c) => {
                 put_tagged(out, tag::ENQUEUE_FOR_DEVICES, |out| c.encode(out));
             }
+            Self::EnqueueFromUser(c) => {
+                put_tagged(out, tag::ENQUEUE_FROM_USER, |out| c.encode(out))
+            }
+            Self::Access(user, c) => put_tagged(out, tag::ACCESS, |out| {
+                put_bytes_with_u8_len(out, user);
+                c.encode(out);
+            }),
             Self::Ack(c) => put_tagged(out, tag::ACK, |out| c.encode(out)),
             Self::Purge(c) => put_tagged(out, tag::PURGE, |out| c.encode(out)),
             Self::Tick => out.put_u8(tag::TICK),
@@ -208,6 +225,14 @@ impl Command {
                 let (command, record_ref) = EnqueueForDevices::decode(reader)?;
                 record = Some(record_ref);
                 Self::EnqueueForDevices(command)
+            }
+            tag::ENQUEUE_FROM_USER => {
+                let (command, record_ref) = EnqueueFromUser::decode(reader)?;
+                record = Some(record_ref);
+                Self::EnqueueFromUser(command)
+            }
+            tag::ACCESS => {
+                Self::Access(session::decode_user(reader)?, AccessCommand::decode(reader)?)
             }
             tag::PUBLISH_KEYS => {
                 let (command, record_ref) = PublishKeys::decode(reader)?;

@@ -15,11 +15,12 @@
 //! | 3 | public keys of devices, `EnqueueForDevices`, compressed body files |
 //! | 4 | `SetListedDevices`, the history of a mailbox, waiting messages for a first device |
 //! | | the recipient in the hash of a message id |
+//! | 5 | `Access`, `EnqueueFromUser`, one-time keys in reserve |
 
 /// The oldest format that this build reads.
 pub const FORMAT_OLDEST: u32 = 1;
 /// The newest format that this build reads.
-pub const FORMAT_NEWEST: u32 = 4;
+pub const FORMAT_NEWEST: u32 = 5;
 /// The first format with push tokens of more than 512 bytes and with `ForgetPushToken`.
 pub const FORMAT_PUSH_TOKENS: u32 = 2;
 /// The first format in which receipts have the same limits as content. In earlier formats, the
@@ -36,6 +37,8 @@ pub const FORMAT_DEVICE_KEYS: u32 = 3;
 /// [`MailboxHistory`](crate::MailboxHistory). From this format on, the first device of a user gets
 /// the messages that wait for the primary one, and a message id can be used for several recipients.
 pub const FORMAT_LISTED_DEVICES: u32 = 4;
+/// The first format with access lists, budgets, shares of a mailbox and reports.
+pub const FORMAT_ACCESS: u32 = 5;
 /// The first format in which body files are compressed.
 pub(crate) const FORMAT_COMPRESSED_BODIES: u32 = 3;
 /// The first format with `AddApiKey` and `RemoveApiKey`.

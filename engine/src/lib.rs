@@ -43,8 +43,9 @@ mod store;
 pub use clock::{Clock, ManualClock, SystemClock};
 pub use codec::DecodeError;
 pub use command::{
-    Ack, AddApiKey, ApiKeyId, BeginMoves, Claim, ClaimKey, ClaimWithToken, Command, EndIncarnation,
-    EndMove, Enqueue, EnqueueForDevices, EntryBuilder, EntryReader, Erase, ForgetPushToken,
+    AccessChange, AccessCommand, AccessMark, AccessPolicy, Ack, AddApiKey, ApiKeyId, BeginMoves,
+    BudgetCharge, Claim, ClaimKey, ClaimWithToken, Command, EndIncarnation, EndMove, Enqueue,
+    EnqueueForDevices, EnqueueFromUser, EntryBuilder, EntryReader, Erase, ForgetPushToken,
     GatewayKind, Init, InitCluster, MessageKind, MoveEnd, MoveStep, NO_PUSH_TOKEN, NodeState,
     NoteMove, PublishKeys, Purge, PushError, RaiseFormat, ReadmitNode, RegisterGateway, Release,
     RemoveApiKey, ReplicaMove, Revoke, Rules, SetDeviceList, SetListedDevices, SetNode,
@@ -57,8 +58,9 @@ pub use deprecated::{
 };
 pub use device::{ALL_DEVICES, DeviceId, PRIMARY_DEVICE, Session, is_valid_user};
 pub use format::{
-    FORMAT_API_KEYS, FORMAT_DEVICE_KEYS, FORMAT_FULL_RECEIPT_LIMITS, FORMAT_LISTED_DEVICES,
-    FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_PUSH_TOKENS, FORMAT_REVOCATIONS, Formats,
+    FORMAT_ACCESS, FORMAT_API_KEYS, FORMAT_DEVICE_KEYS, FORMAT_FULL_RECEIPT_LIMITS,
+    FORMAT_LISTED_DEVICES, FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_PUSH_TOKENS, FORMAT_REVOCATIONS,
+    Formats,
 };
 pub use log_id::{EntryPayload, GroupId, LogId, META_GROUP, group_of_shard};
 pub use position::Position;
@@ -72,9 +74,10 @@ pub use shard::{
     PublishedKeys, Restoration, Shard, ShardOpenError, ShardOptions, StoredMessage,
 };
 pub use state::{
-    ActiveMove, ApiKeyInfo, ApplyError, ClusterInfo, CompactUserPresence, GatewayInfo,
-    MailboxHistory, MailboxStat, MetaState, NodeInfo, NodeRole, Placement, PublishedKeyStatus,
-    RevokedSessions, SessionRecord, ShardStats, UserPresence,
+    AccessMarks, AccessStatus, ActiveMove, ApiKeyInfo, ApplyError, ClusterInfo,
+    CompactUserPresence, GatewayInfo, MailboxHistory, MailboxStat, MetaState, NodeInfo, NodeRole,
+    Placement, PublishedKeyStatus, RevokedSessions, SenderAccess, SessionRecord, ShardStats,
+    StoredReport, UserPresence,
 };
 pub use storage::{
     backup, body_files::BodyError, checkpoint::CheckpointMeta, scrub, sections::SectionError,

@@ -49,9 +49,9 @@ pub const ACK_SEQS_MAX: usize = 1_024;
 pub const RECORD_HEAD_BYTES_MAX: usize = 1 + MESSAGE_ID_BYTES + 3 + 1 + USER_BYTES_MAX;
 /// Maximum length of a message record.
 pub const RECORD_BYTES_MAX: usize = RECORD_HEAD_BYTES_MAX + BODY_BYTES_MAX;
-/// Maximum length of an encoded command. An `EnqueueForDevices` with the largest body has this
+/// Maximum length of an encoded command. An `EnqueueFromUser` with the largest body has this
 /// length.
-pub const COMMAND_BYTES_MAX: usize = RECORD_BYTES_MAX + 1 + 10 + 3 + 1 + USER_BYTES_MAX + 10 + 3;
+pub const COMMAND_BYTES_MAX: usize = RECORD_BYTES_MAX + 3 + 10 + 3 + 1 + USER_BYTES_MAX + 10 + 3;
 
 /// Default limit for the number of content messages in a mailbox.
 pub const MAILBOX_MESSAGES_MAX: u32 = 10_000;
@@ -100,6 +100,26 @@ pub const REVOCATION_LIFE_MS: u64 = TOKEN_LIFE_MAX_MS + 60 * 60 * 1000;
 /// Maximum number of revocations that a shard remembers. A further revocation is refused. Changing
 /// this number requires a new format.
 pub const REVOCATIONS_MAX: usize = 100_000;
+
+// Changing any limit of this group requires a new format.
+/// Number of a user's budgets. The engine knows the meaning of only one of them.
+pub const BUDGETS: usize = 8;
+/// The index of the budget that is charged for each new recipient.
+pub const NEW_RECIPIENTS_BUDGET: usize = 3;
+/// The longest time in which a budget refills, however much was charged.
+pub const DEBT_MS_MAX: u64 = DAY_MS;
+/// How many recipients of a user a shard remembers. A further one replaces a random one.
+pub const RECIPIENTS_MAX: usize = 16_384;
+/// Maximum number of marks or recipients in one `AccessCommand`.
+pub const ACCESS_COMMAND_USERS_MAX: usize = 768;
+/// Once this many one-time keys of a device are assigned, a stranger gets no second one.
+pub const KEYS_FOR_ANYBODY: usize = ONE_TIME_KEYS_MAX / 2;
+/// Maximum length of a report.
+pub const REPORT_BYTES_MAX: usize = 64 * 1024;
+/// How many reports of one user may wait for the back end.
+pub const USER_REPORTS_MAX: usize = 256;
+/// Maximum total length of the waiting reports of one user.
+pub const USER_REPORT_BYTES_MAX: usize = 1024 * 1024;
 
 /// A shard's users are divided into this many buckets. Expiry and sweeps visit the buckets in order
 /// on all replicas, so changing this number requires a new format.
@@ -179,6 +199,8 @@ pub const REPLAY_READ_BYTES: usize = 4 * 1024 * 1024;
 
 const _: () = {
     assert!(COMMAND_BYTES_MAX + ENTRY_HEAD_BYTES <= ENTRY_BYTES_MAX);
+    assert!(ACCESS_COMMAND_USERS_MAX * (USER_BYTES_MAX + 3) + 256 <= COMMAND_BYTES_MAX);
+    assert!(REPORT_BYTES_MAX + USER_BYTES_MAX + 32 <= COMMAND_BYTES_MAX);
     assert!(ENTRY_COMMANDS_MAX <= u16::MAX as usize);
     assert!(ACK_SEQS_MAX * 10 + 256 <= COMMAND_BYTES_MAX);
     assert!(PUSH_TOKEN_BYTES_MAX + 256 <= COMMAND_BYTES_MAX);

@@ -1,8 +1,8 @@
 //! Replies to commands.
 //!
-//! The kind of a command determines the type of its reply, even if the command is refused. A group
-//! that is not initialised refuses a command with `Unavailable`. A group that does not support the
-//! command refuses it with `Invalid`.
+//! The kind of a command determines the type of its reply, even if the command is refused. The only
+//! exception is [`Reply::NotAllowed`]. A group that is not initialised refuses a command with
+//! `Unavailable`. A group that does not support the command refuses it with `Invalid`.
 
 use smallvec::SmallVec;
 
@@ -61,6 +61,8 @@ pub enum Reply {
     Registered(RegisterReply),
     /// The reply to `EndIncarnation`.
     Ended(CommandStatus),
+    /// The reply to a message of a sender whom the recipient does not allow. Nothing was stored.
+    NotAllowed,
 }
 
 /// The reply to `Claim` and `ClaimWithToken`.
@@ -194,6 +196,7 @@ pub struct ClaimedKey {
 pub struct EnqueueReply {
     /// `Ok` if the message was stored for at least one device. `Fenced` if the recipient's device
     /// list is not at the version given in the command.
+    /// A blocked sender gets `Ok` with no device and no session.
     pub status: CommandStatus,
     /// The result for each device. For a duplicate, only devices that still have the original
     /// message are listed.

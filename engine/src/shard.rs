@@ -17,6 +17,7 @@
 //! - The log may be purged up to a checkpoint only after [`Shard::checkpoint`] has returned. Until
 //!   then, the state in memory may still read bodies from the log.
 
+mod access;
 mod checkpoint;
 mod current_session_index;
 mod error;
@@ -157,6 +158,12 @@ impl Shard {
         self.state().revocation_count()
     }
 
+    /// Number of remembered revocations of one user's logins.
+    #[must_use]
+    pub fn revocation_count_of(&self, user: &Bytes) -> usize {
+        self.state().revocation_count_of(user)
+    }
+
     /// The sessions and devices of a user. Includes the sessions of ended gateway incarnations.
     #[must_use]
     pub fn locate(&self, user: &[u8]) -> UserPresence {
@@ -215,6 +222,12 @@ impl Shard {
     #[must_use]
     pub fn listed_devices(&self, user: &[u8]) -> Option<Vec<u16>> {
         self.state().listed_devices(user)
+    }
+
+    /// The listed devices that were revoked and unregistered after the list was signed.
+    #[must_use]
+    pub fn removed_devices(&self, user: &[u8]) -> Vec<u16> {
+        self.state().removed_devices(user)
     }
 
     /// `None` if the device has published no keys.

@@ -15,6 +15,7 @@
 //! | `sessions` | claim, release, unregister, revoke and sweep; session look-ups |
 //! | `revocations` | which login tokens are revoked |
 //! | `mailboxes` | enqueue, acknowledge and purge; mailbox reads |
+//! | `access` | who may write to a user; budgets, shares of a mailbox and reports |
 //! | `expiry` | drops expired messages |
 //! | `dedup` | recognises repeated message ids |
 //! | `device_keys` | the public keys of devices |
@@ -29,6 +30,7 @@
 //!
 //! Message bodies are not part of this state. It stores only their locations on disk.
 
+mod access;
 mod apply;
 mod dedup;
 mod device_keys;
@@ -45,6 +47,8 @@ mod stats;
 mod user_map;
 mod users;
 
+pub(crate) use access::AccessTable;
+pub use access::{AccessMarks, AccessStatus, SenderAccess, StoredReport};
 pub use apply::ApplyError;
 pub(crate) use dedup::{
     Dedup, DedupEntry, DedupIndex, DedupWindow, decode_dedup, decode_dedup_index, decode_ids,
@@ -86,6 +90,9 @@ pub(crate) struct ReplicatedState {
     dedup: Mutex<Dedup>,
     /// Shared with snapshots, and copied on write while a snapshot exists.
     revocations: RwLock<Arc<Revocations>>,
+    /// Only `apply` holds this lock together with that of a user's bucket, so it may take them in
+    /// either order.
+    access: RwLock<AccessTable>,
     /// Changes are rare, so each change replaces the whole value. Readers continue to use the value
     /// that they have loaded.
     meta: RwLock<Arc<MetaState>>,
@@ -101,6 +108,7 @@ impl ReplicatedState {
             users: UserMap::new(&header.dedup_key),
             dedup: Mutex::new(Dedup::default()),
             revocations: RwLock::default(),
+            access: RwLock::default(),
             meta: RwLock::new(Arc::new(MetaState::default())),
             header: RwLock::new(header),
             expired_messages: AtomicU64::new(0),
@@ -127,6 +135,10 @@ impl ReplicatedState {
     /// Number of revocations that are remembered.
     pub(crate) fn revocation_count(&self) -> usize {
         self.revocations.read().len()
+    }
+
+    pub(crate) fn revocation_count_of(&self, user: &bytes::Bytes) -> usize {
+        self.revocations.read().count_of(user)
     }
 
     pub(crate) fn meta(&self) -> Arc<MetaState> {

@@ -390,6 +390,7 @@ fn refused_error(reply: &Reply) -> StoreError {
         Reply::Acked(reply) => reply.status,
         Reply::Purged(reply) => reply.status,
         Reply::Registered(reply) => reply.status,
+        Reply::NotAllowed => crate::CommandStatus::Invalid,
     };
     StoreError::Refused { status }
 }

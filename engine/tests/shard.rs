@@ -1,6 +1,8 @@
 //! Tests of a shard on a simulated disk: its replies, its durability, and the agreement of
 //! replicas.
 
+#[path = "shard/access.rs"]
+mod access;
 #[path = "shard/bad_input.rs"]
 mod bad_input;
 #[path = "shard/checkpoints.rs"]

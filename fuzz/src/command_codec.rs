@@ -3,10 +3,11 @@
 
 use bytes::Bytes;
 use switchboard_engine::{
-    AddApiKey, ClaimKey, ClaimWithToken, Command, DeviceId, EndIncarnation, Enqueue,
-    EnqueueForDevices, EntryBuilder, EntryReader, Erase, ForgetPushToken, GatewayKind, Init,
-    InitCluster, PublishKeys, Purge, PushError, RaiseFormat, RegisterGateway, Release,
-    RemoveApiKey, Revoke, Rules, SetDeviceList, SetNode, SetPlacement, Sweep, Unregister,
+    AccessChange, AccessCommand, AccessMark, AccessPolicy, AddApiKey, BudgetCharge, ClaimKey,
+    ClaimWithToken, Command, DeviceId, EndIncarnation, Enqueue, EnqueueForDevices, EnqueueFromUser,
+    EntryBuilder, EntryReader, Erase, ForgetPushToken, GatewayKind, Init, InitCluster, PublishKeys,
+    Purge, PushError, RaiseFormat, RegisterGateway, Release, RemoveApiKey, Revoke, Rules,
+    SetDeviceList, SetNode, SetPlacement, Sweep, Unregister,
     command::{DecodedCommand, ENTRY_HEAD_BYTES, RecordHead},
 };
 
@@ -59,6 +60,7 @@ pub fn run(data: &[u8]) {
 fn check_record(payload: &Bytes, item: &DecodedCommand) {
     let (head, body) = match &item.command {
         Command::Enqueue(enqueue)
+        | Command::EnqueueFromUser(EnqueueFromUser { enqueue, .. })
         | Command::EnqueueForDevices(EnqueueForDevices { enqueue, .. }) => {
             let Enqueue { kind, message_id, from, .. } = enqueue.clone();
             (Some(RecordHead { kind, message_id, from }), &enqueue.body)
@@ -100,6 +102,16 @@ fn build_shard_entry() -> Vec<u8> {
     let for_devices =
         EnqueueForDevices { device_list_version: 300, enqueue: enqueue(&device, 301, b"hi") };
     push(Command::EnqueueForDevices(for_devices));
+    let from_user =
+        EnqueueFromUser::new(AccessPolicy::AllowedOnly, Some(3), enqueue(&device, 302, b"hi"));
+    push(Command::EnqueueFromUser(from_user));
+    let (mut change, mut charge) = (AccessChange::default(), BudgetCharge::default());
+    change.marks.push(("eve".into(), AccessMark::Blocked, true));
+    charge.recipients.push(("bob".into(), true));
+    let report = AccessCommand::AddReport([1; 16], "report".into());
+    for command in [AccessCommand::Change(change), AccessCommand::Charge(charge), report] {
+        push(Command::Access(device.user.clone(), command));
+    }
     let keys = Bytes::from_static(b"keys");
     push(Command::PublishKeys(PublishKeys { device: device.clone(), one_time_keys: 2, keys }));
     let (claimer, request_id) = (DeviceId::new("bob", 1), [6; 16]);

@@ -9,6 +9,7 @@ pub mod back_end_copy;
 mod deprecated;
 pub mod direct_receipt;
 pub mod frame;
+pub mod franking;
 pub mod limits;
 pub mod own_copy;
 mod pre_encoded;

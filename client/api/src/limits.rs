@@ -49,6 +49,31 @@ pub const KEYS_LOW: u16 = 10;
 /// Maximum size of a user's signed device list, in bytes.
 pub const DEVICE_LIST_BYTES_MAX: usize = 4 * 1024;
 
+/// How many users a user can block, and separately allow.
+pub const ACCESS_USERS_MAX: u32 = 10_000;
+/// How many users the back end can block, allow and forbid for one user, each.
+pub const ACCESS_USERS_OF_BACK_END_MAX: u32 = 1_000_000;
+/// Entries in one change of an access list.
+pub const ACCESS_CHANGE_ENTRIES_MAX: usize = 256;
+/// Entries in a page of an access list.
+pub const ACCESS_PAGE_ENTRIES_MAX: usize = 1_024;
+/// Number of values of [`Budget`](crate::v1::Budget).
+pub const BUDGETS: usize = 8;
+/// The time in which an empty budget refills: one hour.
+pub const BUDGET_REFILL_NS: u64 = 3_600_000_000_000;
+/// The highest factor for the budgets of a user.
+pub const BUDGET_FACTOR_MAX: u32 = 1_000_000;
+/// Recipients in one item of `Charge`.
+pub const CHARGE_RECIPIENTS_MAX: usize = 512;
+/// Bytes of an encoded report.
+pub const REPORT_BYTES_MAX: usize = 64 * 1024;
+/// Bytes of the reason in a report.
+pub const REPORT_REASON_BYTES_MAX: usize = 2_048;
+/// Messages in one report.
+pub const REPORT_MESSAGES_MAX: usize = 100;
+/// Reports in a page.
+pub const REPORTS_PAGE_MAX: usize = 32;
+
 /// Items in one batch.
 pub const ITEMS_PER_BATCH_MAX: usize = 1_024;
 /// Bytes of an encoded gRPC request.
@@ -83,9 +108,9 @@ pub const DEVICE_FRAME_BYTES_MAX: usize = 128 * 1024;
 pub const READ_IDS_MAX: usize = 256;
 /// Maximum size of a signal's body, in bytes.
 pub const SIGNAL_BYTES_MAX: usize = 512;
-/// Sustained rate at which one connection may send signals, per second. They do not count as sends.
+/// Sustained rate at which one device may send signals, per second. They do not count as sends.
 pub const SIGNALS_PER_SECOND: u32 = 5;
-/// Signals that one connection may send in a burst.
+/// Signals that one device may send in a burst.
 pub const SIGNALS_BURST: u32 = 40;
 /// The window (the limit on unacknowledged deliveries per connection) if the device does not
 /// request a size.
@@ -135,6 +160,8 @@ const _: () = assert!(
         <= DEVICE_FRAME_BYTES_MAX
 );
 const _: () = assert!(READ_IDS_MAX * (MESSAGE_ID_BYTES + 2) <= DEVICE_FRAME_BYTES_MAX);
+const _: () = assert!(ACCESS_PAGE_ENTRIES_MAX * (USER_BYTES_MAX + 16) <= DEVICE_FRAME_BYTES_MAX);
+const _: () = assert!(REPORTS_PAGE_MAX * (REPORT_BYTES_MAX + 16) <= RESPONSE_BYTES_MAX);
 // The ids of one `Read` fit into one `Receipts` of a Route stream.
 const _: () = assert!(READ_IDS_MAX <= RECEIPT_IDS_MAX);
 const _: () = assert!(ROUTE_ITEMS_MAX <= ITEMS_PER_BATCH_MAX);
@@ -193,6 +220,7 @@ mod tests {
             expires_at_ms: TIME_MS_MAX,
             kind: v1::message::Kind::Receipt.into(),
             body: Bytes::from(vec![0; body]),
+            franking_tag: vec![0; crate::franking::TAG_BYTES].into(),
             prev_seq: POSITION_MAX,
         };
         let page = |messages: usize| v1::FetchResponse {
@@ -215,6 +243,7 @@ mod tests {
             stored: vec![stored; DEVICES_PER_USER_MAX],
             sessions: vec![session(); DEVICES_PER_USER_MAX],
             enqueued_at_ms: TIME_MS_MAX,
+            franking_tag: vec![0; crate::franking::TAG_BYTES].into(),
             expires_at_ms: TIME_MS_MAX,
         };
         let response = v1::EnqueueResponse { results: vec![result; ITEMS_PER_BATCH_MAX] };

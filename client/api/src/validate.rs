@@ -8,12 +8,14 @@
 //! [`ttl_ms`], [`window`], [`page_messages`] and [`page_bytes`] do not fail: they replace a value
 //! that is out of range, as the protocol specifies.
 
+mod access;
 mod device_frames;
 mod store_requests;
 #[cfg(test)]
 mod tests;
 
 pub use self::{
+    access::{access_change, report},
     device_frames::{
         ack, hello, read, relayed_item, route_receipts, route_send, send, signal, window,
     },
@@ -142,6 +144,21 @@ pub enum ValidationError {
         /// The value in the request.
         value: i32,
     },
+    /// A user names themselves in an access list or a report.
+    #[error("both user ids are the same: name another user")]
+    SameUser,
+    /// A device has set a field that only the back end may set.
+    #[error("`{field}` cannot be changed by a device: use the HTTP API")]
+    BackEndOnly {
+        /// The name of the field.
+        field: &'static str,
+    },
+    /// A budget factor is out of range.
+    #[error("invalid budget factor {factor}: must be 1 to {}", limits::BUDGET_FACTOR_MAX)]
+    BudgetFactor {
+        /// The value in the request.
+        factor: u32,
+    },
 }
 
 impl ValidationError {
@@ -177,6 +194,9 @@ impl ValidationError {
             Self::RequestTooLarge { .. } => "REQUEST_TOO_LARGE",
             Self::ReservedUser => "RESERVED_USER",
             Self::UnknownValue { .. } => "UNKNOWN_VALUE",
+            Self::SameUser => "SAME_USER",
+            Self::BackEndOnly { .. } => "BACK_END_ONLY",
+            Self::BudgetFactor { .. } => "BUDGET_FACTOR",
         }
     }
 }

@@ -269,6 +269,7 @@ impl DeviceProtocol {
                 body: outgoing.body.clone(),
                 to_own_devices: options.to_own_devices,
                 device_list_version: options.device_list_version,
+                ..Default::default()
             })
         };
         Some(ClientFrame { frame: Some(frame) })
@@ -350,7 +351,10 @@ impl DeviceProtocol {
                 return Err(Disconnect::from_redirect(redirect));
             }
             // `None` is a frame of a newer gateway that this version does not know.
-            Some(Frame::Welcome(_) | Frame::Pong(_) | Frame::Renewed(_)) | None => {}
+            Some(
+                Frame::Welcome(_) | Frame::Pong(_) | Frame::Renewed(_) | Frame::AccessChanged(_),
+            )
+            | None => {}
         }
         Ok(())
     }

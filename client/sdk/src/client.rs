@@ -1,5 +1,6 @@
 //! The client of the store.
 
+mod access;
 mod keys;
 mod mailboxes;
 mod operator;

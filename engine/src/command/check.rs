@@ -48,6 +48,9 @@ impl Command {
             }
             Self::Enqueue(c) => check_enqueue(c),
             Self::EnqueueForDevices(c) => check_enqueue(&c.enqueue),
+            Self::EnqueueFromUser(c) => check_enqueue(&c.enqueue),
+            Self::Access(user, c) if c.is_valid() => check_user(user),
+            Self::Access(..) => Err(CommandStatus::Invalid),
             Self::Ack(c) => {
                 check_device(&c.device)?;
                 check_at_most(c.seqs.len(), ACK_SEQS_MAX)
@@ -118,6 +121,10 @@ impl Command {
             Self::EnqueueForDevices(c) => {
                 varint_len(c.device_list_version) + enqueue_len(&c.enqueue)
             }
+            Self::EnqueueFromUser(c) => {
+                2 + c.device_list_version.map_or(0, varint_len) + enqueue_len(&c.enqueue)
+            }
+            Self::Access(user, c) => 1 + user.len() + c.encoded_len(),
             Self::Ack(c) => {
                 let seqs = c.seqs.iter().map(|seq| varint_len(*seq)).sum::<usize>();
                 let floor = varint_len(c.epoch) + varint_len(c.up_to_seq);

@@ -19,7 +19,7 @@ impl Command {
             Self::Erase(_) => Reply::Erased(EraseReply::refused(status)),
             Self::Sweep(_) => Reply::Swept(SweepReply { status, sessions: 0, next_cursor: None }),
             Self::ClaimKey(_) => Reply::KeyClaimed(KeyClaimReply { status, key: None }),
-            Self::Enqueue(_) | Self::EnqueueForDevices(_) => {
+            Self::Enqueue(_) | Self::EnqueueForDevices(_) | Self::EnqueueFromUser(_) => {
                 Reply::Enqueued(EnqueueReply::refused(status))
             }
             Self::Ack(_) => Reply::Acked(AckReply::refused(status)),
@@ -34,6 +34,7 @@ impl Command {
             | Self::PublishKeys(_)
             | Self::SetDeviceList(_)
             | Self::SetListedDevices(_)
+            | Self::Access(..)
             | Self::Tick
             | Self::InitCluster(_)
             | Self::SetNode(_)

@@ -21,7 +21,7 @@ use crate::{
     storage::{
         checkpoint::{write_dedup_index, write_user_count},
         id_files::IdFile,
-        state_sections::{write_header, write_meta, write_revocations},
+        state_sections::{ACCESS, write_header, write_meta, write_revocations},
     },
 };
 
@@ -99,6 +99,7 @@ impl Shard {
             let id_files = self.id_files.write(&snapshot.dedup, is_imported)?;
             write_dedup_index(sections, &snapshot.dedup, &id_files)?;
             write_revocations(sections, &snapshot.revocations)?;
+            snapshot.access.encode(|part| sections.write(ACCESS, part))?;
             write_meta(sections, &snapshot.meta)?;
             Ok::<_, CheckpointError>(WrittenCheckpoint { users, id_files })
         })?;

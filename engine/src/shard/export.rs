@@ -9,6 +9,7 @@
 //!            the order of the messages: length u32, record
 //!   kind 3   dedup table, with all message ids                      any number
 //!   kind 8   revocations                                            at most once
+//!   kind 9   access table                                           any number
 //!   kind 4   meta state                                             at most once
 //! ```
 
@@ -22,7 +23,7 @@ use crate::{
     state::{QueuedMessage, StateSnapshot, encode_user},
     storage::{
         sections::{FileKind, SectionWriter},
-        state_sections::{USERS, write_dedup, write_header, write_meta, write_revocations},
+        state_sections::{ACCESS, USERS, write_dedup, write_header, write_meta, write_revocations},
     },
 };
 
@@ -51,6 +52,7 @@ impl Shard {
         }
         write_dedup(&mut sections, &snapshot.dedup)?;
         write_revocations(&mut sections, &snapshot.revocations)?;
+        snapshot.access.encode(|part| sections.write(ACCESS, part))?;
         write_meta(&mut sections, &snapshot.meta)?;
         Ok(sections.finish()?)
     }

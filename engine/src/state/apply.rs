@@ -8,10 +8,13 @@ use std::{cell::Cell, sync::atomic::Ordering};
 use smallvec::SmallVec;
 use thiserror::Error;
 
-use super::{ReplicatedState, dedup::MessageIdHash, users::DeviceRecord};
+use super::{ReplicatedState, dedup::MessageIdHash, mailboxes::EnqueueChecks, users::DeviceRecord};
 use crate::{
     DecodeError, EntryPayload, FORMAT_LISTED_DEVICES, LogId, META_GROUP, Position,
-    command::{Command, DecodedCommand, EnqueueForDevices, EntryReader, Init, RaiseFormat, Rules},
+    command::{
+        Command, DecodedCommand, EnqueueForDevices, EnqueueFromUser, EntryReader, Init,
+        RaiseFormat, Rules,
+    },
     limits::{GENERATION_MAX, PREFETCH_COMMANDS},
     reply::{CommandStatus, Reply},
 };
@@ -156,7 +159,8 @@ impl ReplicatedState {
         self.users.prefetch(commands.iter().filter_map(|decoded| user_of(&decoded.command)));
         let hashes = commands.iter().map(|decoded| {
             let (Command::Enqueue(enqueue)
-            | Command::EnqueueForDevices(EnqueueForDevices { enqueue, .. })) = &decoded.command
+            | Command::EnqueueForDevices(EnqueueForDevices { enqueue, .. })
+            | Command::EnqueueFromUser(EnqueueFromUser { enqueue, .. })) = &decoded.command
             else {
                 return None;
             };
@@ -210,16 +214,25 @@ impl ReplicatedState {
             Command::Sweep(c) => Reply::Swept(self.sweep(&context, &c)),
             Command::Ack(c) => Reply::Acked(self.ack(&context, &c)),
             Command::Purge(c) => Reply::Purged(self.purge(&context, &c)),
-            Command::ClaimKey(c) => Reply::KeyClaimed(self.claim_key(&c)),
+            Command::ClaimKey(c) => Reply::KeyClaimed(self.claim_key(&context, &c)),
             Command::SetDeviceList(c) => Reply::Done(self.set_device_list(&c)),
             Command::SetListedDevices(c) => Reply::Done(self.set_listed_devices(&c)),
+            Command::Access(user, c) => Reply::Done(self.apply_access(&context, &user, &c)),
             command => match (command, record) {
                 (Command::Enqueue(c), Some(record)) => {
-                    Reply::Enqueued(self.enqueue(&context, &c, None, record))
+                    self.enqueue(&context, &c, EnqueueChecks::default(), record)
                 }
                 (Command::EnqueueForDevices(c), Some(record)) => {
-                    let version = Some(c.device_list_version);
-                    Reply::Enqueued(self.enqueue(&context, &c.enqueue, version, record))
+                    let device_list_version = Some(c.device_list_version);
+                    let checks = EnqueueChecks { device_list_version, default_policy: None };
+                    self.enqueue(&context, &c.enqueue, checks, record)
+                }
+                (Command::EnqueueFromUser(c), Some(record)) => {
+                    let checks = EnqueueChecks {
+                        device_list_version: c.device_list_version,
+                        default_policy: Some(c.default_policy),
+                    };
+                    self.enqueue(&context, &c.enqueue, checks, record)
                 }
                 (Command::PublishKeys(c), Some(record)) => {
                     Reply::Done(self.publish_keys(&context, &c, record))
@@ -280,6 +293,7 @@ fn user_of(command: &Command) -> Option<&[u8]> {
         Command::Release(c) => Some(&c.device.user),
         Command::Enqueue(c) => Some(&c.to_user),
         Command::EnqueueForDevices(c) => Some(&c.enqueue.to_user),
+        Command::EnqueueFromUser(c) => Some(&c.enqueue.to_user),
         Command::Ack(c) => Some(&c.device.user),
         _ => None,
     }

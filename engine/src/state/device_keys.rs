@@ -9,7 +9,7 @@ use super::{
     users::{DeviceKeys, KeyClaim, MailboxHistory, QueuedMessage, StoredDeviceList, UserRecord},
 };
 use crate::{
-    DeviceId, MessageKind,
+    DeviceId, FORMAT_ACCESS, MessageKind,
     command::{ClaimKey, PublishKeys, RecordRef, SetDeviceList, SetListedDevices},
     limits::EXPIRY_MS_MAX,
     reply::{ClaimedKey, CommandStatus, KeyClaimReply},
@@ -49,12 +49,15 @@ impl ReplicatedState {
         })
     }
 
-    pub(super) fn claim_key(&self, command: &ClaimKey) -> KeyClaimReply {
-        let claim = KeyClaim::new(&self.header.read().dedup_key, command);
+    pub(super) fn claim_key(&self, context: &ApplyContext, command: &ClaimKey) -> KeyClaimReply {
+        let secret = self.header.read().dedup_key;
+        let claim = KeyClaim::new(&secret, command);
+        let is_stranger = u32::from(context.format) >= FORMAT_ACCESS
+            && self.access.read().is_stranger(&secret, &command.device.user, &command.claimer.user);
         let key = self.users.write(&command.device.user, |user| {
             let keys = user.device_mut(command.device.device)?.keys.as_mut()?;
             let left_before = keys.one_time_keys_left();
-            let one_time_key = keys.claim(claim);
+            let one_time_key = keys.claim(claim, is_stranger);
             let one_time_keys_left = keys.one_time_keys_left();
             let (published_at, is_new) = (keys.record.seq, one_time_keys_left < left_before);
             Some(ClaimedKey { published_at, one_time_key, one_time_keys_left, is_new })
@@ -102,6 +105,25 @@ impl ReplicatedState {
 
     pub(crate) fn listed_devices(&self, user: &[u8]) -> Option<Vec<u16>> {
         self.users.read(user, |user| Some(user?.device_list()?.devices.as_ref()?.to_vec()))
+    }
+
+    pub(crate) fn removed_devices(&self, user: &[u8]) -> Vec<u16> {
+        let absent = self.users.read(user, |user| {
+            let (user, list) = (user?, user?.device_list()?);
+            let mut numbers = list.devices.as_ref()?.to_vec();
+            numbers.retain(|number| {
+                user.device(*number).is_none_or(|it| it.keys.is_none() && it.session.is_none())
+            });
+            Some((list.version, numbers))
+        });
+        // A restored shard also lacks devices, but has not revoked their tokens.
+        let (signed_at_ms, mut numbers) = absent.unwrap_or_default();
+        let is_revoked = |number| {
+            let device = DeviceId::new(Bytes::copy_from_slice(user), number);
+            self.revocations.read().covers(&device, signed_at_ms)
+        };
+        numbers.retain(|number| is_revoked(*number) && !is_revoked(crate::ALL_DEVICES));
+        numbers
     }
 
     pub(crate) fn mailbox_history(&self, device: &DeviceId) -> Option<MailboxHistory> {

@@ -19,13 +19,14 @@ use crate::{
 
 impl ReplicatedState {
     /// Drops expired messages from the buckets whose time slots have passed between `previous_ms`
-    /// and `now_ms`.
+    /// and `now_ms`, and cleans up the same buckets of the access table.
     pub(super) fn drop_expired(&self, previous_ms: u64, now_ms: u64, rules: &Rules, format: u8) {
         let (from, to) = (previous_ms / EXPIRY_SLOT_MS, now_ms / EXPIRY_SLOT_MS);
         let buckets = USER_BUCKETS as u64;
         // One round visits every bucket, so one round is enough even after a long pause.
         for slot in to.saturating_sub(buckets).max(from)..to {
             let index = usize::try_from((slot + 1) % buckets).unwrap_or(0);
+            self.clean_access_bucket(index, now_ms);
             if self.users.may_have_expired(index, now_ms) {
                 let is_affected = |user: &UserRecord| user.next_expiry_ms() <= now_ms;
                 self.users.write_bucket(index, is_affected, |_, user| {

@@ -6,4 +6,5 @@ mod acknowledge;
 mod enqueue;
 mod read;
 
+pub(super) use enqueue::EnqueueChecks;
 pub use read::MailboxStat;

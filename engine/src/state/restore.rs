@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{
-    ReplicatedState, Revocations,
+    AccessTable, ReplicatedState, Revocations,
     dedup::Dedup,
     meta::MetaState,
     user_map::BulkLoader,
@@ -23,15 +23,17 @@ impl ReplicatedState {
         self.users.insert(name, user)
     }
 
-    /// Sets the dedup table, the revocations and the meta state of a checkpoint or export.
+    /// Sets everything that a checkpoint or export has besides the header and the users.
     pub(crate) fn restore_tables(
         &mut self,
         dedup: Dedup,
         revocations: Revocations,
+        access: AccessTable,
         meta: MetaState,
     ) {
         *self.dedup.get_mut() = dedup;
         *self.revocations.get_mut() = Arc::new(revocations);
+        *self.access.get_mut() = access;
         *self.meta.get_mut() = Arc::new(meta);
     }
 

@@ -43,6 +43,11 @@ impl Revocations {
         self.by_device.is_empty()
     }
 
+    pub(crate) fn count_of(&self, user: &Bytes) -> usize {
+        let id = |device| DeviceId { user: user.clone(), device };
+        self.by_device.range(id(ALL_DEVICES)..=id(u16::MAX)).count()
+    }
+
     /// Adds a revocation. Returns false, and changes nothing, if the shard would have more than
     /// [`REVOCATIONS_MAX`] revocations.
     pub(crate) fn insert(&mut self, device: &DeviceId, revocation: Revocation) -> bool {

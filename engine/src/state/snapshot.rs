@@ -14,7 +14,8 @@ use std::sync::Arc;
 
 use super::user_map::SnapshotCopies;
 use super::{
-    GroupHeader, MetaState, ReplicatedState, Revocations, dedup::DedupWindow, users::UserRecord,
+    AccessTable, GroupHeader, MetaState, ReplicatedState, Revocations, dedup::DedupWindow,
+    users::UserRecord,
 };
 
 /// The state of a group as of one entry. Each bucket can be visited once.
@@ -23,6 +24,7 @@ pub(crate) struct StateSnapshot {
     pub(crate) header: GroupHeader,
     pub(crate) dedup: DedupWindow,
     pub(crate) revocations: Arc<Revocations>,
+    pub(crate) access: AccessTable,
     pub(crate) meta: Arc<MetaState>,
     /// Number of users.
     pub(crate) users: u64,
@@ -39,6 +41,7 @@ impl StateSnapshot {
             header: state.header(),
             dedup,
             revocations: Arc::clone(&state.revocations.read()),
+            access: state.access.read().clone(),
             meta,
             users: state.stats().users,
             copies: state.users.snapshots().begin(),

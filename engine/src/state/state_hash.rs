@@ -5,6 +5,8 @@
 //! differ between replicas. The hash does not cover the last applied log id, which is reported
 //! separately.
 
+use std::convert::Infallible;
+
 use bytes::{BufMut, BytesMut};
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -32,6 +34,10 @@ impl StateSnapshot {
         // the same hash.
         encode_revocations(&mut buffer, &self.revocations);
         encode_meta(&mut buffer, &self.meta);
+        let Ok(()) = self.access.encode::<Infallible>(|part| {
+            buffer.put_u128_le(xxh3_128(part));
+            Ok(())
+        });
         xxh3_128(&buffer)
     }
 }

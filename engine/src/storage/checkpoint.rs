@@ -7,6 +7,7 @@
 //!   kind 2   users, with the locations of their messages                 any number
 //!   kind 6   dedup index, with the numbers of the id files               once
 //!   kind 8   revocations                                                 at most once
+//!   kind 9   access table                                                any number
 //!   kind 4   meta state (meta group only)                                at most once
 //! ```
 //! INDEX is the log index, as 16 hexadecimal digits. Message bodies are in body files, message ids

@@ -6,6 +6,7 @@
 //! kind 3   dedup table (exports only: a checkpoint has an index of id files)
 //! kind 4   meta state (meta group only)
 //! kind 8   revocations, if there are any
+//! kind 9   parts of the access table, unless it is empty
 //! ```
 
 mod loader;
@@ -31,6 +32,7 @@ pub(crate) const USERS: u8 = 2;
 pub(crate) const DEDUP: u8 = 3;
 pub(crate) const META: u8 = 4;
 pub(crate) const REVOCATIONS: u8 = 8;
+pub(crate) const ACCESS: u8 = 9;
 
 /// Why the state in a checkpoint or export cannot be loaded.
 #[derive(Debug, Error)]

@@ -34,6 +34,14 @@ fn checkpoints_and_restarts_do_not_change_the_meta_group() {
     }
 }
 
+#[test]
+fn checkpoints_and_restarts_do_not_change_lists_budgets_and_shares() {
+    for seed in 1..=4 {
+        let [often, seldom] = [seed, seed + 100].map(|it| TestReplica::new(it, <_>::default()));
+        run_with_seed(seed, (often, seldom), crate::access::any_access_command);
+    }
+}
+
 fn run_with_seed(seed: u64, pair: (TestReplica, TestReplica), command: fn(&mut Random) -> Command) {
     // The first replica takes checkpoints and restarts often, the second one seldom.
     let (mut often, mut seldom) = pair;

@@ -18,6 +18,7 @@ const CHECKPOINT: &str = include_str!("golden/checkpoint-v1.hex");
 const EXPORT: &str = include_str!("golden/export-v1.hex");
 const EXPORT_2: &str = include_str!("golden/export-v2.hex");
 const EXPORT_KEYS: &str = include_str!("golden/export-keys-v3.hex");
+const EXPORT_ACCESS: &str = include_str!("golden/export-access-v5.hex");
 const META: &str = include_str!("golden/export-meta-v1.hex");
 const BODY_FILE: &str = include_str!("golden/old-v1.hex");
 const COMPRESSED_BODY_FILE: &str = include_str!("golden/old-blocks-v3.hex");
@@ -165,4 +166,15 @@ fn the_bytes_of_an_export_of_the_meta_group_are_stable() {
     let other = TestReplica::of_group(4, META_GROUP);
     other.shard.import(&mut &from_hex(META)[..]).expect("import");
     assert_eq!(other.shard.state_hash(), replica.shard.state_hash());
+}
+
+#[test]
+fn the_bytes_of_an_export_with_an_access_table_are_stable_and_can_be_imported() {
+    let (shard, mut export) = (crate::access::BobsShard::sample().replica.shard, Vec::new());
+    shard.export(&mut export).expect("export");
+    assert_golden("export-access-v5.hex", &export, EXPORT_ACCESS);
+    let other = TestReplica::new(2, ShardOptions::default());
+    other.shard.import(&mut &from_hex(EXPORT_ACCESS)[..]).expect("import");
+    assert_eq!(other.shard.state_hash(), shard.state_hash());
+    assert_eq!(other.shard.franking_secret(), shard.franking_secret());
 }

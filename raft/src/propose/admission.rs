@@ -11,8 +11,8 @@
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
-use switchboard_engine::Command;
 use switchboard_engine::log::SpaceLevel;
+use switchboard_engine::{AccessCommand, Command};
 
 /// The free space on a node's disk when it was last measured. All groups of the node share it.
 #[derive(Debug, Default)]
@@ -50,6 +50,8 @@ fn stores_data(command: &Command) -> bool {
     match command {
         Command::Enqueue(_)
         | Command::EnqueueForDevices(_)
+        | Command::EnqueueFromUser(_)
+        | Command::Access(_, AccessCommand::AddReport(..))
         | Command::PublishKeys(_)
         | Command::SetDeviceList(_)
         | Command::SetListedDevices(_)
@@ -61,6 +63,7 @@ fn stores_data(command: &Command) -> bool {
         | Command::Unregister(_)
         | Command::ForgetPushToken(_)
         | Command::ClaimKey(_)
+        | Command::Access(..)
         | Command::Revoke(_)
         | Command::Erase(_)
         | Command::Sweep(_)

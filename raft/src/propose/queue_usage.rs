@@ -60,6 +60,8 @@ fn command_bytes(command: &Command) -> usize {
         Command::SetListedDevices(set) => set.user.len() + 2 * set.devices.len(),
         Command::Enqueue(enqueue) => enqueue_bytes(enqueue),
         Command::EnqueueForDevices(checked) => enqueue_bytes(&checked.enqueue),
+        Command::EnqueueFromUser(checked) => enqueue_bytes(&checked.enqueue),
+        Command::Access(..) => command.encoded_len(),
         Command::Ack(ack) => ack.device.user.len() + 8 * ack.seqs.len(),
         Command::Purge(purge) => purge.device.user.len() + purge.reason.len(),
         Command::SetNode(node) => node.address.len(),

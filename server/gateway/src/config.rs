@@ -1,5 +1,7 @@
 //! The configuration of a gateway process.
 
+mod budgets;
+
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::PathBuf,
@@ -16,6 +18,7 @@ use switchboard_process::{
     traces::TracesConfig,
 };
 
+pub use self::budgets::BudgetsConfig;
 use crate::limits;
 
 /// Issuers at which anybody can register an application and get the tokens of its users.
@@ -115,7 +118,8 @@ pub struct GatewayConfig {
     /// Whether a *delivered* receipt goes straight to a sender who is connected. It is then stored
     /// only if the sender's device does not acknowledge it within 2 s.
     pub direct_receipts: bool,
-    /// How many sends one device may make per second, averaged over time; at least 1.
+    /// How many sends one device may make per second, averaged over time; at least 1. A multiple of
+    /// the default also multiplies those `budgets` that have their default.
     pub sends_per_second: u32,
     /// How many sends one device may make at once; 1 to 512.
     pub sends_burst: u32,
@@ -134,6 +138,8 @@ pub struct GatewayConfig {
     /// list, or a string with commas. Empty: all.
     #[serde(deserialize_with = "string_list")]
     pub allowed_origins: Vec<String>,
+    /// What one user may do in an hour.
+    pub budgets: BudgetsConfig,
     /// Logging.
     pub log: LogConfig,
     /// Which messages are traced, and where their spans go.
@@ -178,6 +184,7 @@ impl Default for GatewayConfig {
             limit_loopback: false,
             trusted_proxies: Vec::new(),
             allowed_origins: Vec::new(),
+            budgets: BudgetsConfig::default(),
             log: LogConfig::default(),
             traces: TracesConfig::default(),
         }
@@ -244,6 +251,7 @@ impl Config for GatewayConfig {
                 format!("has the invalid origin `{origin}`: must be scheme://host[:port]");
             faults.check(is_origin(origin), "allowed_origins", &message);
         }
+        self.budgets.validate(faults);
         self.log.validate("log", faults);
         self.traces.validate(self.insecure, faults);
     }

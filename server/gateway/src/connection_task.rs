@@ -2,6 +2,7 @@
 //! the conversation's actions.
 
 mod key_requests;
+mod read_throttle;
 mod routing;
 mod signals;
 mod token_renewal;
@@ -21,7 +22,7 @@ use tokio::{
     time::{Sleep, sleep_until, timeout},
 };
 
-use self::traces::ConnectionTraces;
+use self::{read_throttle::ReadThrottle, traces::ConnectionTraces};
 use crate::{
     clock::{now, unix_ms},
     connection::{
@@ -31,10 +32,10 @@ use crate::{
     gateway::{Gateway, RegisteredConnection},
     limits::{CLOSE_TIMEOUT, FINAL_ACKS_TIMEOUT, FRAMES_PER_TURN_MAX, WRITE_QUEUE_BYTES_MAX},
     metrics::GatewayMetrics,
-    rate_limiter::ConnectionLimiters,
     route::ChatStream,
     sessions::receipt_relay::build_answer,
     transport::{DeviceSocket, SocketError, SocketEvent},
+    user_limits::Demand,
 };
 
 /// Everything that the gateway holds for a connected device.
@@ -42,8 +43,7 @@ struct ConnectionTask<S> {
     socket: DeviceSocket<S>,
     registration: RegisteredConnection,
     state: ConnectionState,
-    /// `None` until the first send or signal, because most connections never need them.
-    limiters: Option<Box<ConnectionLimiters>>,
+    throttle: ReadThrottle,
     /// The stream to a chat. The connection uses the same stream until the stream ends.
     chat_stream: Option<Arc<ChatStream>>,
     write_stall: WriteStallDetector,
@@ -66,7 +66,7 @@ pub(crate) fn spawn<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         socket,
         registration,
         state: ConnectionState::Active(conversation),
-        limiters: None,
+        throttle: ReadThrottle::default(),
         chat_stream: None,
         write_stall: WriteStallDetector::default(),
         is_renewing_token: false,
@@ -138,6 +138,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
     async fn finish(mut self, reason: CloseReason) {
         let (applies_acks, releases) = (reason.keeps_session_valid(), reason.releases_session());
         self.close_conversation();
+        self.throttle.count_close(self.socket.bytes_written());
+        self.poll_throttle();
+        self.gateway().user_limits.charge_soon(self.handle().user());
         close(&mut self.socket, reason).await;
         if applies_acks {
             let _ = timeout(FINAL_ACKS_TIMEOUT, self.apply_final_acks()).await;
@@ -169,10 +172,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
             self.process_events()?;
             let stall_at = self.write_stall_at()?;
             let wake_at = self.state.active().and_then(|conversation| conversation.wake_at());
-            let wake_at = wake_at.into_iter().chain(stall_at).min();
+            let read_at = self.poll_throttle();
+            let wake_at = wake_at.into_iter().chain(stall_at).chain(read_at).min();
             // The timer is boxed, so that an idle connection needs no memory for it.
             let timer = wake_at.map(|at| Box::pin(sleep_until(at.into())));
-            let can_read = self.socket.queued_bytes() < WRITE_QUEUE_BYTES_MAX;
+            let can_read = read_at.is_none() && self.socket.queued_bytes() < WRITE_QUEUE_BYTES_MAX;
             let event = tokio::select! {
                 event = self.socket.drive(can_read) => event,
                 () = self.registration.handle.changed() => continue,
@@ -185,6 +189,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
                 Err(error) => return Err(socket_failure_reason(self.gateway(), &error)),
             }
         }
+    }
+
+    fn poll_throttle(&mut self) -> Option<Instant> {
+        let RegisteredConnection { gateway, handle, .. } = &self.registration;
+        self.throttle.poll(&gateway.user_limits, handle.user(), self.socket.bytes_read())
     }
 
     /// Returns the time by which the device has to read more; `None` while nothing is queued. Fails
@@ -235,12 +244,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
     }
 
     /// Handles `first`, and then the frames that are already in the socket's read buffer. Stops
-    /// after `FRAMES_PER_TURN_MAX` frames, or when the write queue is full.
+    /// after `FRAMES_PER_TURN_MAX` frames, when the throttle is due, or when the write queue is full.
     fn handle_frames(&mut self, first: Option<client_frame::Frame>) -> Result<(), CloseReason> {
         self.handle().record_data(self.gateway().connections.coarse_now());
         let (context, mut actions) = (self.context(), Vec::new());
         let mut next = first;
         for handled in 1.. {
+            self.throttle.count_received(next.as_ref());
             match next {
                 Some(client_frame::Frame::Renew(renew)) => self.renew_token(renew.token),
                 Some(client_frame::Frame::KeyRequest(request)) => self.answer_key_request(request),
@@ -252,7 +262,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
                 // A newer device may send frames of a kind that this gateway does not know.
                 None => {}
             }
-            if handled >= FRAMES_PER_TURN_MAX || self.socket.queued_bytes() >= WRITE_QUEUE_BYTES_MAX
+            if handled >= FRAMES_PER_TURN_MAX
+                || self.throttle.is_due()
+                || self.socket.queued_bytes() >= WRITE_QUEUE_BYTES_MAX
             {
                 break;
             }
@@ -272,11 +284,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
         self.traces.observe_input(&input);
         let context = self.with_queued_bytes(context);
         let RegisteredConnection { gateway, handle, .. } = &self.registration;
-        let limiters = &mut self.limiters;
-        let mut rate_limit_pause = || {
-            let limiters = limiters.get_or_insert_with(|| ConnectionLimiters::boxed(context.now));
-            gateway.send_rate.pause(&mut limiters.sends, context.now)
+        let demand = match &input {
+            ConversationInput::Frame(frame) => Demand::of_frame(frame),
+            _ => None,
         };
+        let mut rate_limit_pause =
+            || gateway.user_limits.admit(handle.user_and_device(), demand.as_ref()?, context.now);
         let conversation = self.state.activate(|| handle.device_ref());
         conversation.handle(input, &mut rate_limit_pause, context, actions);
     }
@@ -286,6 +299,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
             self.traces.observe_action(&action);
             match action {
                 ConversationAction::Write(frame) => {
+                    self.throttle.count_written(&frame);
                     match &frame {
                         Frame::Deliver(_) | Frame::Receipt(_) => {
                             self.gateway().metrics.delivered.increment(1);

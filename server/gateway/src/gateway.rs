@@ -12,13 +12,13 @@ use crate::{
     config::GatewayConfig,
     connection::{ConnectionEvent, ConnectionHandle, ConnectionTable},
     metrics::GatewayMetrics,
-    rate_limiter::SendRate,
     route::ChatStreams,
     sessions::{
         drain_state::DrainState, replacement_notices::ReplacementNotifier, reports::ChatReports,
         signal_relay::SignalRelay, store_requests::StoreRequests,
     },
     tokens::{TokenChecker, TokenGrant},
+    user_limits::UserLimits,
 };
 
 pub(crate) struct Gateway {
@@ -37,8 +37,7 @@ pub(crate) struct Gateway {
     pub(crate) drain: Arc<DrainState>,
     /// The tasks of listeners and connections.
     pub(crate) tasks: TaskTracker,
-    /// The send rate limit for each device.
-    pub(crate) send_rate: SendRate,
+    pub(crate) user_limits: Arc<UserLimits>,
 }
 
 impl Gateway {
@@ -73,7 +72,7 @@ impl Gateway {
                 stop.clone(),
             ),
             tokens,
-            send_rate: SendRate::new(config.sends_per_second, config.sends_burst),
+            user_limits: Arc::new(UserLimits::new(&config)),
             drain: Arc::default(),
             tasks: TaskTracker::new(),
             config,

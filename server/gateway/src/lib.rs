@@ -8,6 +8,7 @@
 //! | `connection_task` | the task of one connection: its I/O |
 //! | `connection_threads` | the threads on which these tasks run |
 //! | `connection` | the protocol with a device: delivery, acknowledgements, receipts, sends |
+//! | `user_limits` | the budgets and rates of each user |
 //! | `route` | sends and receipts travel to chats |
 //! | `reachability` | finds out whether gateway and chats reach each other |
 //! | `sessions` | claims, releases, lease, pushes, reconciliation, drain |
@@ -46,8 +47,9 @@ mod sessions;
 mod start_error;
 mod tokens;
 mod transport;
+mod user_limits;
 
-pub use config::GatewayConfig;
+pub use config::{BudgetsConfig, GatewayConfig};
 pub use server::{GatewayServer, start, start_in, start_with};
 pub use start_error::GatewayStartError;
 pub use tokens::{

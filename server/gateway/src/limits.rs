@@ -123,6 +123,12 @@ pub(crate) const PAGE_BYTES_MAX: usize = 256 * 1024;
 /// Maximum number of public-key requests in flight, over all connections. Further requests are
 /// refused.
 pub(crate) const KEY_REQUESTS_IN_FLIGHT_MAX: usize = 1_024;
+/// Maximum number of key requests in flight for one user.
+pub(crate) const KEY_REQUESTS_PER_USER_MAX: u32 = 32;
+/// The same while more than half of all slots are taken.
+pub(crate) const KEY_REQUESTS_PER_USER_WHEN_BUSY: u32 = 2;
+/// The time to wait that a device is told if no slot for a key request is free.
+pub(crate) const KEY_REQUEST_RETRY_AFTER: Duration = Duration::from_millis(250);
 /// Maximum number of fetches in flight, over all connections.
 pub(crate) const FETCHES_IN_FLIGHT_MAX: usize = 256;
 /// Maximum number of remembered early acks: seqs that the device acknowledged individually before
@@ -295,6 +301,52 @@ pub(crate) const SIGNAL_WRITE_QUEUE_BYTES_MAX: usize = 32 * 1024;
 
 /// Open spans of one connection. Further steps of traced messages get no span.
 pub(crate) const OPEN_SPANS_MAX: usize = 64;
+
+// Budgets and rates of users
+
+/// Number of locks for the accounts of users.
+pub(crate) const ACCOUNT_STRIPES: usize = 64;
+/// An account without large debts is forgotten after this time without use.
+pub(crate) const ACCOUNT_IDLE_MAX: Duration = Duration::from_secs(30);
+/// The store learns what users have spent at least this often.
+pub(crate) const CHARGE_INTERVAL: Duration = Duration::from_secs(2);
+/// A user who has spent this part of a budget is charged before the next round.
+pub(crate) const UNCHARGED_NS_MAX: u64 = switchboard_api::limits::BUDGET_REFILL_NS / 32;
+/// The shortest time between two batches of charges.
+pub(crate) const URGENT_CHARGE_INTERVAL: Duration = Duration::from_millis(50);
+/// How long a shutdown waits for the last charges.
+pub(crate) const LAST_CHARGES_TIMEOUT: Duration = Duration::from_secs(1);
+/// Maximum number of recipients in one batch of charges.
+pub(crate) const CHARGE_BATCH_RECIPIENTS_MAX: usize = 8_192;
+/// Maximum number of a user's recipients that wait for a charge. A further one stays a stranger until
+/// the next message.
+pub(crate) const UNCHARGED_RECIPIENTS_MAX: usize = 4_096;
+/// How many recipients an account remembers, so that it does not name them in each charge.
+pub(crate) const RECENT_RECIPIENTS_MAX: usize = 448;
+/// The longest wait that a device is told, because the back end may raise the budget meanwhile.
+pub(crate) const BUDGET_PAUSE_MAX: Duration = Duration::from_secs(60);
+/// Removing a device costs as much as changing this many entries of the access list.
+pub(crate) const DEVICE_REMOVAL_CHANGES: usize = 50;
+/// A smaller upload of keys costs this many bytes, because each is a write to the log.
+pub(crate) const KEY_UPLOAD_BYTES_MIN: usize = 4_096;
+/// So many logins of a user in each [`CHARGE_INTERVAL`] create no account.
+pub(crate) const LOGINS_UNCHECKED: u8 = 4;
+/// Number of counters for these logins. Users who share one get an account, but no lower rate.
+pub(crate) const LOGIN_COUNTERS: usize = 65_536;
+/// The work that a user can always do, in small messages. It matches the default budget.
+pub(crate) const WORK_PER_SECOND: u32 = 10;
+/// A user who is this far ahead of [`WORK_PER_SECOND`] is heavy.
+pub(crate) const WORK_BURST: u32 = 2_000;
+/// The work per second and core that all heavy users share.
+pub(crate) const HEAVY_WORK_PER_CORE: u32 = 500;
+/// So many bytes are as much work as a small message.
+pub(crate) const WORK_UNIT_BYTES: u32 = 4_096;
+/// The work of a login, or of a request that needs a call and a write of its own.
+pub(crate) const LOG_WRITE_WORK: u32 = 16;
+/// The most work that the downloads of one connection count as.
+pub(crate) const CLOSE_WORK_MAX: u32 = WORK_BURST / 2;
+/// A connection reports its work to the account in steps of this size.
+pub(crate) const WORK_STEP: u32 = 32;
 
 const _: () = {
     // A page with one message fits into the empty queue of a connection.

@@ -34,6 +34,7 @@ const COUNTERS: &[(&str, &str)] = &[
         "switchboard_gateway_direct_receipts_stored_total",
         "Direct receipts that were stored after all, by reason.",
     ),
+    ("switchboard_gateway_limited_total", "How often users were held back, by budget or rate."),
     ("switchboard_gateway_signals_total", "Signals, such as typing notifications, by outcome."),
 ];
 
@@ -88,6 +89,10 @@ impl GatewayMetrics {
             "switchboard_gateway_connections",
             "Open connections, before and after login."
         );
+        describe_gauge!(
+            "switchboard_gateway_limited_users",
+            "Users who were held back in the last 2 seconds."
+        );
         let claims = |outcome: &'static str| counter!("switchboard_gateway_claims_total", "outcome" => outcome);
         let signals = |name| counter!("switchboard_gateway_signals_total", "outcome" => name);
         Self {
@@ -136,6 +141,15 @@ impl GatewayMetrics {
     pub(crate) fn count_stored_direct_receipt(reason: &'static str) {
         counter!("switchboard_gateway_direct_receipts_stored_total", "reason" => reason)
             .increment(1);
+    }
+
+    /// `limit` is the name of a budget, `sends_per_second`, `logins` or `frames`.
+    pub(crate) fn count_limited(limit: &'static str) {
+        counter!("switchboard_gateway_limited_total", "limit" => limit).increment(1);
+    }
+
+    pub(crate) fn report_limited_users(users: u32) {
+        gauge!("switchboard_gateway_limited_users").set(users);
     }
 
     /// Counts a refusal. `code` is the name of an error code, or an HTTP status.

@@ -17,6 +17,11 @@ impl RateLimiter {
         Self { next_slot: now }
     }
 
+    /// Whether the whole burst is available.
+    pub(crate) fn is_unused(&self, now: Instant) -> bool {
+        self.next_slot <= now
+    }
+
     /// Accepts an event if its slot is at most `burst` in the future. Otherwise returns how far in
     /// the future the slot is, and reserves nothing.
     pub(crate) fn check(
@@ -32,19 +37,6 @@ impl RateLimiter {
         }
         self.next_slot = slot + interval;
         Ok(())
-    }
-}
-
-/// The rate limiters of one connection.
-#[derive(Debug)]
-pub(crate) struct ConnectionLimiters {
-    pub(crate) sends: RateLimiter,
-    pub(crate) signals: RateLimiter,
-}
-
-impl ConnectionLimiters {
-    pub(crate) fn boxed(now: Instant) -> Box<Self> {
-        Box::new(Self { sends: RateLimiter::new(now), signals: RateLimiter::new(now) })
     }
 }
 

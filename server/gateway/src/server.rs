@@ -29,7 +29,7 @@ use crate::{
     connection::{ConnectionTable, close_overdue_connections},
     connection_threads::ConnectionThreads,
     gateway::Gateway,
-    limits::{CALLER_KEEP_ALIVE, DELIVER_WINDOW_BYTES, SHUTDOWN_TIMEOUT},
+    limits::{CALLER_KEEP_ALIVE, DELIVER_WINDOW_BYTES, LAST_CHARGES_TIMEOUT, SHUTDOWN_TIMEOUT},
     login::{LoginService, accept_quic, accept_tcp},
     metrics::GatewayMetrics,
     reachability,
@@ -39,6 +39,7 @@ use crate::{
     start_error::GatewayStartError,
     tokens::{TokenChecker, TokenVerifier},
     transport::{Listeners, require_loopback},
+    user_limits::charging,
 };
 
 /// A running gateway process.
@@ -135,6 +136,7 @@ fn launch(
     let delivery = Arc::new(DeliveryServer {
         connections: gateway.connections.clone(),
         store: gateway.store.clone(),
+        user_limits: gateway.user_limits.clone(),
         chat_streams: gateway.chat_streams.clone(),
         metrics: gateway.metrics.clone(),
         chat_stream_ended: gateway.chat_stream_ended.clone(),
@@ -162,6 +164,7 @@ fn spawn_background_tasks(gateway: &Gateway, client: Client, stop: &Cancellation
         lease::follow(gateway.lease.clone(), connections.clone(), gateway.drain.clone()),
     );
     spawn_until(stop, close_overdue_connections(connections.clone(), gateway.config.keepalive()));
+    spawn_until(stop, charging::run(gateway.user_limits.clone(), client.clone()));
     let reload_interval = Duration::from_millis(gateway.config.tls_reload_ms);
     spawn_until(stop, gateway.tokens.clone().keep_keys_current(reload_interval));
     spawn_until(
@@ -252,6 +255,9 @@ impl GatewayServer {
         if timeout(SHUTDOWN_TIMEOUT, self.gateway.tasks.wait()).await.is_err() {
             warn!("shutdown timed out with open connections");
         }
+        let (limits, client) = (&self.gateway.user_limits, self.gateway.store.client());
+        let _ =
+            timeout(LAST_CHARGES_TIMEOUT, charging::finish(limits.clone(), client.clone())).await;
         self.registration.deregister().await;
         self.stop.cancel();
         self.shutdown.trigger();

@@ -190,6 +190,8 @@ fn user_of(command: &Command) -> Option<&[u8]> {
         Command::SetListedDevices(c) => Some(&c.user),
         Command::Enqueue(c) => Some(&c.to_user),
         Command::EnqueueForDevices(c) => Some(&c.enqueue.to_user),
+        Command::EnqueueFromUser(c) => Some(&c.enqueue.to_user),
+        Command::Access(user, _) => Some(user),
         Command::Ack(c) => Some(&c.device.user),
         Command::Purge(c) => Some(&c.device.user),
         _ => None,

@@ -4,7 +4,7 @@ use std::{net::SocketAddr, path::PathBuf};
 
 use serde::{Deserialize, Serialize};
 use switchboard_api::limits as contract;
-use switchboard_engine::{Formats, Rules};
+use switchboard_engine::{AccessPolicy, Formats, Rules};
 use switchboard_process::{
     config::{Config, Faults},
     telemetry::LogConfig,
@@ -54,6 +54,9 @@ pub struct StoreConfig {
     pub log_bytes_max: u64,
     /// The size of a log segment; 4 MiB to 256 MiB.
     pub segment_bytes: u64,
+    /// Who may write to users who have no policy of their own: `everybody` or `allowed_only`. Give
+    /// all nodes the same value. Needs format 5.
+    pub access_policy: DefaultPolicy,
     /// The limits of mailboxes and devices.
     pub limits: LimitsConfig,
     /// What the process logs to standard error.
@@ -63,6 +66,26 @@ pub struct StoreConfig {
     /// The formats that the node reads. Not configurable: only tests change them.
     #[serde(skip)]
     pub formats: Formats,
+}
+
+/// Who may write to users who have no policy of their own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum DefaultPolicy {
+    /// Every user who is neither blocked nor forbidden.
+    Everybody,
+    /// Only users whom the recipient or the back end has allowed.
+    AllowedOnly,
+}
+
+impl From<DefaultPolicy> for AccessPolicy {
+    fn from(policy: DefaultPolicy) -> Self {
+        match policy {
+            DefaultPolicy::Everybody => Self::Everybody,
+            DefaultPolicy::AllowedOnly => Self::AllowedOnly,
+        }
+    }
 }
 
 /// Limits of mailboxes, devices, duplicate detection and proposals. `waiting_items_max` and
@@ -84,7 +107,8 @@ pub struct LimitsConfig {
     /// How many message ids a shard keeps to detect duplicates; 1,000 to 100,000,000.
     pub dedup_ids_max: u32,
     /// Drop the oldest messages of a full mailbox to make room, although they were already reported
-    /// as sent. If false, new messages are refused (MAILBOX_FULL).
+    /// as sent. If false, new messages are refused (MAILBOX_FULL). A user's message drops only
+    /// messages of the same sender.
     pub mailbox_drop_oldest: bool,
     /// Maximum number of queued commands per shard. Further commands are refused (OVERLOADED).
     pub waiting_items_max: usize,
@@ -110,6 +134,7 @@ impl Default for StoreConfig {
             checkpoint_bytes: switchboard_raft::limits::CHECKPOINT_BYTES,
             log_bytes_max: switchboard_raft::limits::LOG_BYTES_MAX,
             segment_bytes: 64 << 20,
+            access_policy: DefaultPolicy::Everybody,
             limits: LimitsConfig::default(),
             // openraft logs every election of every group at INFO, so only its errors are logged.
             log: LogConfig { filter: "info,openraft=error".to_owned(), ..LogConfig::default() },

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use switchboard_api::v1::{self, DeviceRef, SessionInfo, message, register_request};
 use switchboard_engine::{
-    DeviceId, GatewayKind, MessageKind, MoveStep, ReplicaMove, Session, StoredMessage,
+    AccessStatus, DeviceId, GatewayKind, MessageKind, MoveStep, ReplicaMove, Session, StoredMessage,
 };
 
 /// Converts a device that was validated before. Without validation, a missing device or an invalid
@@ -36,7 +36,7 @@ pub(crate) fn message_kind(kind: i32) -> MessageKind {
     }
 }
 
-pub(crate) fn message(stored: StoredMessage) -> v1::Message {
+pub(crate) fn message(stored: StoredMessage, franking_tag: Bytes) -> v1::Message {
     let kind = match stored.kind {
         MessageKind::Content => message::Kind::Content,
         MessageKind::Receipt => message::Kind::Receipt,
@@ -50,6 +50,15 @@ pub(crate) fn message(stored: StoredMessage) -> v1::Message {
         kind: kind.into(),
         body: stored.body,
         prev_seq: stored.prev_seq,
+        franking_tag,
+    }
+}
+
+pub(crate) fn budgets(status: &AccessStatus) -> v1::charge_response::Result {
+    v1::charge_response::Result {
+        status: v1::ItemStatus::Ok.into(),
+        debts_ns: status.debts_ns.into(),
+        budget_factor: status.budget_factor,
     }
 }
 

@@ -11,8 +11,7 @@ use switchboard_api::{
     validate,
 };
 use switchboard_engine::{
-    ClaimKey, ClaimedKey, Command, DeviceId, FORMAT_DEVICE_KEYS, KeyClaimReply, PublishKeys,
-    PublishedKeys, Reply,
+    ClaimKey, ClaimedKey, Command, DeviceId, FORMAT_DEVICE_KEYS, KeyClaimReply, PublishKeys, Reply,
 };
 use tonic::Status;
 
@@ -69,6 +68,14 @@ impl StoreNode {
         let mut devices = request.devices;
         devices.sort_unstable();
         devices.dedup();
+        if !self.may_reach(&request.user, &claimer.user).await? {
+            // The answer of a device that has run out of one-time keys. It uses up nothing.
+            for number in devices.drain(..) {
+                let keys = self.read_published_keys(device(number)).await?;
+                let key = keys.map(|(_, keys)| Bytes::copy_from_slice(&keys.fallback_key));
+                results.insert(number, (ItemStatus::Ok, key.unwrap_or_default()));
+            }
+        }
         for _ in 0..limits::KEY_CLAIM_ATTEMPTS_MAX {
             let command = |number: &u32| {
                 let (device, claimer) = (device(*number), claimer.clone());
@@ -115,6 +122,23 @@ impl StoreNode {
         if is_new && one_time_keys_left == KEYS_LOW {
             notify_keys_low(self, &device, one_time_keys_left);
         }
+        let published = self.read_published_keys(device).await?;
+        let Some((_, keys)) = published.filter(|(at, _)| *at == published_at) else {
+            return Ok(None);
+        };
+        let one_time_key =
+            one_time_key.and_then(|number| keys.one_time_keys.get(usize::from(number)));
+        // The key is copied, because a reference into a memory-mapped file would keep the file
+        // mapped.
+        let key = Bytes::copy_from_slice(one_time_key.unwrap_or(&keys.fallback_key));
+        Ok(Some((ItemStatus::Ok, key)))
+    }
+
+    /// Returns the position at which the keys were published, and the keys.
+    async fn read_published_keys(
+        &self,
+        device: DeviceId,
+    ) -> Result<Option<(u64, DeviceKeys)>, Status> {
         let shard = self.replica_for_user(&device.user)?.shard().clone();
         // Keys may have to be read from the disk, which blocks.
         let read = tokio::task::spawn_blocking(move || shard.published_keys(&device));
@@ -123,16 +147,10 @@ impl StoreNode {
             Ok(Err(error)) => return Err(errors::unreadable_message(&error)),
             Err(error) => return Err(errors::internal(format!("the read task ended: {error}"))),
         };
-        let current = published.filter(|published| published.published_at == published_at);
-        let Some(PublishedKeys { keys, .. }) = current else { return Ok(None) };
-        let keys = DeviceKeys::decode(keys)
+        let Some(published) = published else { return Ok(None) };
+        let keys = DeviceKeys::decode(published.keys)
             .map_err(|error| errors::internal(format!("published keys are unreadable: {error}")))?;
-        let one_time_key =
-            one_time_key.and_then(|number| keys.one_time_keys.get(usize::from(number)));
-        // The key is copied, because a reference into a memory-mapped file would keep the file
-        // mapped.
-        let key = Bytes::copy_from_slice(one_time_key.unwrap_or(&keys.fallback_key));
-        Ok(Some((ItemStatus::Ok, key)))
+        Ok(Some((published.published_at, keys)))
     }
 }
 

@@ -14,7 +14,7 @@ use tonic::Status;
 
 use crate::{
     batch_proposal::{propose_items, status_of},
-    convert, errors,
+    convert, errors, limits,
     store_node::StoreNode,
 };
 
@@ -24,27 +24,18 @@ impl StoreNode {
         request: v1::DevicesRequest,
     ) -> Result<v1::DevicesResponse, Status> {
         let user = &request.user;
-        let (list, registered) = self
-            .read_on_leader(user, |shard| (shard.device_list(user), shard.locate(user).devices))
-            .await?;
+        let read = |shard: &Shard| {
+            (shard.device_list(user), shard.locate(user).devices, shard.removed_devices(user))
+        };
+        let (list, registered, removed) = self.read_on_leader(user, read).await?;
         let Some((version, signed)) = list else { return Ok(v1::DevicesResponse::default()) };
         let unlisted = listed_devices(&signed).into_iter().flat_map(|listed| {
             registered.iter().filter(move |it| !listed.contains(it)).map(|it| u32::from(*it))
         });
         let unlisted_devices = unlisted.collect();
         let device_list = Some(v1::DeviceList { version, signed, previous_version: 0 });
-        Ok(v1::DevicesResponse { device_list, unlisted_devices })
-    }
-
-    async fn read_on_leader<T>(
-        &self,
-        user: &[u8],
-        read: impl FnOnce(&Shard) -> T,
-    ) -> Result<T, Status> {
-        let group = self.replica_for_user(user)?;
-        let barrier = group.barrier(switchboard_raft::Consistency::Lease).await;
-        barrier.map_err(|error| errors::from_barrier_error(&error))?;
-        Ok(read(group.shard()))
+        let removed_devices = removed.into_iter().map(u32::from).collect();
+        Ok(v1::DevicesResponse { device_list, unlisted_devices, removed_devices })
     }
 
     /// Replaces a user's list if the change is authentic. The shard compares `previous_version`
@@ -98,10 +89,11 @@ impl StoreNode {
         let mut status =
             self.replace_device_list(user.clone(), list, ListRequest::Remove(number)).await?;
         if status == ItemStatus::Ok {
-            self.name_listed_devices(user).await?;
+            self.name_listed_devices(user.clone()).await?;
             // The device's sessions end before the device is removed, so that no gateway still
             // serves it.
-            let revoked = v1::RevokeRequest { devices: request.device.iter().cloned().collect() };
+            let revoked =
+                v1::RevokeRequest { devices: vec![self.choose_revocation(user, number)?] };
             let results = self.revoke(revoked).await?.results;
             status = results.first().map_or(ItemStatus::Unavailable, |result| result.status());
         }
@@ -110,6 +102,21 @@ impl StoreNode {
             status = self.propose_for_status(Command::Unregister(Unregister { device })).await?;
         }
         Ok(v1::RemoveDeviceResponse { status: errors::fail_if_retryable(status)?.into() })
+    }
+
+    /// Chooses what to revoke for a device that its user removes. All users of a shard share the room
+    /// for revocations, and a part of it stays free for operators.
+    fn choose_revocation(&self, user: Bytes, device: u32) -> Result<DeviceRef, Status> {
+        let shard = self.replica_for_user(&user)?.shard().clone();
+        let (own, all) = (shard.revocation_count_of(&user), shard.revocation_count());
+        match own {
+            0 if all >= limits::REVOCATIONS_BY_USERS_MAX => Err(errors::no_room_for_revocation()),
+            // A revocation for all devices replaces the user's others, so it needs no room.
+            1.. if own >= limits::REVOCATIONS_PER_USER_MAX || all >= limits::REVOCATIONS_SCARCE => {
+                Ok(DeviceRef { user, device: 0 })
+            }
+            _ => Ok(DeviceRef { user, device }),
+        }
     }
 
     pub(crate) async fn propose_for_status(&self, command: Command) -> Result<ItemStatus, Status> {

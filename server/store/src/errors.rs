@@ -356,11 +356,22 @@ pub(crate) fn list_refused(error: &switchboard_api::signed_list::ListChangeError
     status(Code::InvalidArgument, "LIST_REFUSED", error.to_string(), None)
 }
 
-/// Turns a retryable item status of a request about keys into an error for the whole call.
+pub(crate) fn no_room_for_revocation() -> Status {
+    let message = "the login of the device was not revoked, because its shard has too many \
+                   revocations: ask the operator to revoke it. It gets no more encrypted messages";
+    status(Code::FailedPrecondition, "TOO_MANY_REVOCATIONS", message.to_owned(), None)
+}
+
+pub(crate) fn forged_report(index: usize) -> Status {
+    let message = format!("wrong proof for `messages[{index}]`: report it exactly as it arrived");
+    status(Code::InvalidArgument, "WRONG_PROOF", message, None)
+}
+
+/// Turns a retryable status of a request with one item into an error for the whole call.
 pub(crate) fn fail_if_retryable(status: ItemStatus) -> Result<ItemStatus, Status> {
     match status {
         ItemStatus::Unavailable | ItemStatus::Overloaded => {
-            Err(Status::unavailable("the store cannot answer a request about keys: repeat it"))
+            Err(Status::unavailable("the store cannot answer the request now: repeat it"))
         }
         status => Ok(status),
     }

@@ -4,6 +4,7 @@
 //!  services/                    one file per gRPC service: checks a request and passes it on
 //!  http_api/                    the same for back ends and the console, over HTTP with API keys
 //!     ├─ sessions/  mailboxes/  what clients do with devices and messages
+//!     ├─ access.rs  reports.rs  who may write to whom, and how much; what users report
 //!     ├─ leases/  events/       gateway and chat processes; changes of sessions for watchers
 //!     ├─ placement/  cluster/   where replicas are and how they move; what operators do
 //!     ▼
@@ -16,6 +17,7 @@
 
 #![forbid(unsafe_code)]
 
+mod access;
 mod api_keys;
 mod batch_proposal;
 mod cluster;
@@ -35,6 +37,7 @@ mod mailboxes;
 mod metrics;
 mod peers;
 mod placement;
+mod reports;
 mod response_size;
 mod server;
 mod services;
@@ -43,7 +46,7 @@ mod shard_rules;
 mod store_node;
 mod streams;
 
-pub use config::{LimitsConfig, StoreConfig};
+pub use config::{DefaultPolicy, LimitsConfig, StoreConfig};
 pub use peers::membership::MembershipFileError;
 pub use server::{
     ApiKeyFileError, Environment, StoreFailure, StoreServer, StoreStartError, start, start_with,

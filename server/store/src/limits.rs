@@ -4,6 +4,15 @@ use std::time::Duration;
 
 use switchboard_api::limits;
 
+// Revocations by users
+
+/// A user with this many revocations who removes another device needs new tokens on all devices.
+pub(crate) const REVOCATIONS_PER_USER_MAX: usize = 64;
+/// While a shard has this many revocations, each user can keep only one.
+pub(crate) const REVOCATIONS_SCARCE: usize = switchboard_engine::limits::REVOCATIONS_MAX / 4;
+/// While a shard has this many revocations, only operators can add one.
+pub(crate) const REVOCATIONS_BY_USERS_MAX: usize = 2 * REVOCATIONS_SCARCE;
+
 // Calls
 
 /// Maximum number of requests in flight on one enqueue stream. At the maximum, the stream is not

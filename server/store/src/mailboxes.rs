@@ -6,3 +6,4 @@ pub(crate) mod deepest;
 mod enqueue;
 mod enqueue_stream;
 mod fetch;
+mod franking;

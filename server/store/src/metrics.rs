@@ -26,6 +26,10 @@ const COUNTERS: &[(&str, &str)] = &[
         "switchboard_store_evicted_devices_total",
         "Idle devices removed with their mailboxes, because their user registered too many.",
     ),
+    (
+        "switchboard_store_kept_out_total",
+        "Messages and receipts of senders who are blocked or not allowed, by reason.",
+    ),
     ("switchboard_store_rpc_errors_total", "Calls that failed as a whole."),
     ("switchboard_store_http_api_errors_total", "Failed requests of back ends, by reason."),
     (

@@ -205,6 +205,7 @@ fn build_store_node(
         shard_map: watch::Sender::default(),
         move_progress: MoveProgressTable::default(),
         leases: LeaseTable::new(Duration::from_millis(config.lease_ms)),
+        default_policy: config.access_policy.into(),
         logins_per_s: config.logins_per_s(),
         events: SessionEventLog::new(clock.unix_ms()),
         revocation_applied: Notify::new(),

@@ -1,6 +1,7 @@
 //! The gRPC services, one file each. A handler checks the request and the caller's permissions and
 //! passes the request to the node that answers it.
 
+mod access;
 mod api_keys;
 mod cluster;
 mod gateways;
@@ -9,6 +10,7 @@ mod keys;
 mod mailboxes;
 mod peer_exchange;
 mod peers;
+mod reports;
 mod sessions;
 mod users;
 

@@ -8,4 +8,4 @@ mod located_users;
 mod revocations;
 pub(crate) mod revoked_sessions;
 
-pub(crate) use gateway_notice::notify_keys_low;
+pub(crate) use gateway_notice::{notify_access_changed, notify_keys_low};

@@ -10,9 +10,9 @@ pub(crate) mod move_progress;
 use std::{net::SocketAddr, path::PathBuf, sync::Arc};
 
 use switchboard_api::v1::{self, DeviceRef};
-use switchboard_engine::{Clock, Command, MetaState, Reply};
+use switchboard_engine::{AccessPolicy, Clock, Command, MetaState, Reply, Shard};
 use switchboard_process::Shutdown;
-use switchboard_raft::{Group, Node, shard_of};
+use switchboard_raft::{Consistency, Group, Node, shard_of};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tonic::Status;
 
@@ -36,6 +36,8 @@ pub(crate) struct StoreNode {
     /// Logins per second that all gateways together may accept. The budget shrinks as proposals
     /// queue up.
     pub(crate) logins_per_s: u32,
+    /// Who may write to users who have no policy of their own.
+    pub(crate) default_policy: AccessPolicy,
     /// The latest shard map, for clients that watch it.
     pub(crate) shard_map: watch::Sender<v1::ShardMapResponse>,
     pub(crate) move_progress: MoveProgressTable,
@@ -64,6 +66,17 @@ impl StoreNode {
             Some(count) => errors::no_leader(shard_of(user, count)),
             None => errors::not_initialized(),
         })
+    }
+
+    /// Reads the user's shard once this node is sure that it leads it.
+    pub(crate) async fn read_on_leader<T>(
+        &self,
+        user: &[u8],
+        read: impl FnOnce(&Shard) -> T,
+    ) -> Result<T, Status> {
+        let group = self.replica_for_user(user)?;
+        group.barrier(Consistency::Lease).await.map_err(|it| errors::from_barrier_error(&it))?;
+        Ok(read(group.shard()))
     }
 
     /// The replica of a shard on this node.

@@ -11,7 +11,7 @@ use std::{
 
 use prost::Message as _;
 
-const PROTO_FILES: [&str; 12] = [
+const PROTO_FILES: [&str; 14] = [
     "switchboard/v1/session.proto",
     "switchboard/v1/gateway.proto",
     "switchboard/v1/mailbox.proto",
@@ -23,6 +23,8 @@ const PROTO_FILES: [&str; 12] = [
     "switchboard/v1/user.proto",
     "switchboard/v1/api_key.proto",
     "switchboard/v1/key.proto",
+    "switchboard/v1/access.proto",
+    "switchboard/v1/report.proto",
     "switchboard/device/v1/device.proto",
 ];
 

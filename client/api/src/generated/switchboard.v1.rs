@@ -57,6 +57,9 @@ pub struct Message {
     /// empty, or the seq is unknown, because the store answered DUPLICATE.
     #[prost(uint64, tag = "8")]
     pub prev_seq: u64,
+    /// The store's proof for a report: see `ReportedMessage`. Empty unless the body has a commitment.
+    #[prost(bytes = "bytes", tag = "9")]
+    pub franking_tag: ::prost::bytes::Bytes,
 }
 /// Nested message and enum types in `Message`.
 pub mod message {
@@ -173,6 +176,8 @@ pub enum ItemStatus {
     Overloaded = 7,
     /// No result: the outcome is unknown, or no leader was reachable. Safe to try again.
     Unavailable = 8,
+    /// The recipient does not accept messages from this sender.
+    NotAllowed = 9,
 }
 impl ItemStatus {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -190,6 +195,7 @@ impl ItemStatus {
             Self::UnknownGateway => "UNKNOWN_GATEWAY",
             Self::Overloaded => "OVERLOADED",
             Self::Unavailable => "UNAVAILABLE",
+            Self::NotAllowed => "NOT_ALLOWED",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -204,8 +210,792 @@ impl ItemStatus {
             "UNKNOWN_GATEWAY" => Some(Self::UnknownGateway),
             "OVERLOADED" => Some(Self::Overloaded),
             "UNAVAILABLE" => Some(Self::Unavailable),
+            "NOT_ALLOWED" => Some(Self::NotAllowed),
             _ => None,
         }
+    }
+}
+/// What an access list says about another user. In a change, an unset field keeps its value.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AccessEntry {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub user: ::prost::bytes::Bytes,
+    /// Nothing of this user arrives, and this user is not told.
+    #[prost(bool, optional, tag = "2")]
+    pub blocked: ::core::option::Option<bool>,
+    /// This user may write under the policy ALLOWED_ONLY.
+    #[prost(bool, optional, tag = "3")]
+    pub allowed: ::core::option::Option<bool>,
+    /// This user is refused with NOT_ALLOWED under every policy. A device cannot change this field.
+    #[prost(bool, optional, tag = "4")]
+    pub forbidden: ::core::option::Option<bool>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeAccessRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub items: ::prost::alloc::vec::Vec<change_access_request::Item>,
+}
+/// Nested message and enum types in `ChangeAccessRequest`.
+pub mod change_access_request {
+    /// Takes effect as a whole or not at all.
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Item {
+        /// The owner of the list.
+        #[prost(bytes = "bytes", tag = "1")]
+        pub user: ::prost::bytes::Bytes,
+        /// At most 256. None may name the owner or `switchboard:system`.
+        #[prost(message, repeated, tag = "2")]
+        pub entries: ::prost::alloc::vec::Vec<super::AccessEntry>,
+        #[prost(enumeration = "super::AccessPolicy", optional, tag = "3")]
+        pub policy: ::core::option::Option<i32>,
+        /// Multiplies all budgets of the user, 1 to 1,000,000, and fills them. A device cannot change
+        /// this field.
+        #[prost(uint32, optional, tag = "4")]
+        pub budget_factor: ::core::option::Option<u32>,
+        /// A device of the user asks for the change. Only operators may call without this field.
+        #[prost(bool, tag = "5")]
+        pub is_from_device: bool,
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChangeAccessResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<change_access_response::Result>,
+}
+/// Nested message and enum types in `ChangeAccessResponse`.
+pub mod change_access_response {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Result {
+        /// TOO_LARGE: the list is full.
+        #[prost(enumeration = "super::ItemStatus", tag = "1")]
+        pub status: i32,
+        /// See `GetAccessResponse.version`.
+        #[prost(uint64, tag = "2")]
+        pub version: u64,
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetAccessRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub user: ::prost::bytes::Bytes,
+    /// The last user of the previous page. Empty: the first page.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub after_user: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetAccessResponse {
+    /// At most 1,024, ascending by the bytes of `user`.
+    #[prost(message, repeated, tag = "1")]
+    pub entries: ::prost::alloc::vec::Vec<AccessEntry>,
+    /// Whether another page follows.
+    #[prost(bool, tag = "2")]
+    pub more: bool,
+    #[prost(enumeration = "AccessPolicy", tag = "3")]
+    pub policy: i32,
+    /// What CLUSTER_DEFAULT stands for.
+    #[prost(enumeration = "AccessPolicy", tag = "4")]
+    pub default_policy: i32,
+    /// Differs after each change of the list or the policy. 0: the user has neither.
+    #[prost(uint64, tag = "5")]
+    pub version: u64,
+    #[prost(uint32, tag = "6")]
+    pub budget_factor: u32,
+    /// How much of each budget is used. The index is a `Budget`. See `ChargeResponse.Result`.
+    #[prost(uint64, repeated, tag = "7")]
+    pub debts_ns: ::prost::alloc::vec::Vec<u64>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckAccessRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub items: ::prost::alloc::vec::Vec<check_access_request::Item>,
+}
+/// Nested message and enum types in `CheckAccessRequest`.
+pub mod check_access_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Item {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub user: ::prost::bytes::Bytes,
+        #[prost(bytes = "bytes", tag = "2")]
+        pub sender: ::prost::bytes::Bytes,
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckAccessResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<check_access_response::Result>,
+}
+/// Nested message and enum types in `CheckAccessResponse`.
+pub mod check_access_response {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Result {
+        /// NOT_ALLOWED also stands for a blocked sender.
+        #[prost(enumeration = "super::ItemStatus", tag = "1")]
+        pub status: i32,
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChargeRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub items: ::prost::alloc::vec::Vec<charge_request::Item>,
+}
+/// Nested message and enum types in `ChargeRequest`.
+pub mod charge_request {
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Item {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub user: ::prost::bytes::Bytes,
+        /// The costs before the user's factor. The index is a `Budget`. The cost of NEW_RECIPIENTS is
+        /// charged once for each of `recipients` that the store does not know yet.
+        #[prost(uint64, repeated, tag = "2")]
+        pub costs_ns: ::prost::alloc::vec::Vec<u64>,
+        /// At most 512.
+        #[prost(message, repeated, tag = "3")]
+        pub recipients: ::prost::alloc::vec::Vec<Recipient>,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Recipient {
+        #[prost(bytes = "bytes", tag = "1")]
+        pub user: ::prost::bytes::Bytes,
+        /// All messages for this recipient had `Send.is_automatic`.
+        #[prost(bool, tag = "2")]
+        pub is_automatic: bool,
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ChargeResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<charge_response::Result>,
+}
+/// Nested message and enum types in `ChargeResponse`.
+pub mod charge_response {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Result {
+        #[prost(enumeration = "super::ItemStatus", tag = "1")]
+        pub status: i32,
+        /// The time until each budget is full again. At one hour or more, the budget is used up.
+        #[prost(uint64, repeated, tag = "2")]
+        pub debts_ns: ::prost::alloc::vec::Vec<u64>,
+        #[prost(uint32, tag = "3")]
+        pub budget_factor: u32,
+    }
+}
+/// Who may write to a user.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum AccessPolicy {
+    /// As the store's setting `access_policy` says.
+    ClusterDefault = 0,
+    /// Every user who is neither blocked nor forbidden.
+    Everybody = 1,
+    /// Only allowed users.
+    AllowedOnly = 2,
+}
+impl AccessPolicy {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::ClusterDefault => "CLUSTER_DEFAULT",
+            Self::Everybody => "EVERYBODY",
+            Self::AllowedOnly => "ALLOWED_ONLY",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "CLUSTER_DEFAULT" => Some(Self::ClusterDefault),
+            "EVERYBODY" => Some(Self::Everybody),
+            "ALLOWED_ONLY" => Some(Self::AllowedOnly),
+            _ => None,
+        }
+    }
+}
+/// The budgets of a user. Each refills evenly, and completely in one hour. So a cost is a time: the
+/// time in which the budget regains what was used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum Budget {
+    Messages = 0,
+    MessageBytes = 1,
+    ReadReceipts = 2,
+    NewRecipients = 3,
+    KeyClaims = 4,
+    KeyBytes = 5,
+    /// Changed entries of the access list, and removed devices.
+    AccountChanges = 6,
+    Reports = 7,
+}
+impl Budget {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::Messages => "MESSAGES",
+            Self::MessageBytes => "MESSAGE_BYTES",
+            Self::ReadReceipts => "READ_RECEIPTS",
+            Self::NewRecipients => "NEW_RECIPIENTS",
+            Self::KeyClaims => "KEY_CLAIMS",
+            Self::KeyBytes => "KEY_BYTES",
+            Self::AccountChanges => "ACCOUNT_CHANGES",
+            Self::Reports => "REPORTS",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "MESSAGES" => Some(Self::Messages),
+            "MESSAGE_BYTES" => Some(Self::MessageBytes),
+            "READ_RECEIPTS" => Some(Self::ReadReceipts),
+            "NEW_RECIPIENTS" => Some(Self::NewRecipients),
+            "KEY_CLAIMS" => Some(Self::KeyClaims),
+            "KEY_BYTES" => Some(Self::KeyBytes),
+            "ACCOUNT_CHANGES" => Some(Self::AccountChanges),
+            "REPORTS" => Some(Self::Reports),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+#[cfg(feature = "grpc")]
+pub mod access_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Decides who may write to a user, and how much a user may send. Each call fails with
+    /// FAILED_PRECONDITION until the cluster writes storage format 5.
+    #[derive(Debug, Clone)]
+    pub struct AccessServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl AccessServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> AccessServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> AccessServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            AccessServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Changes the access lists and the settings of users. A change is in force when its result is OK.
+        /// A repeated change is harmless.
+        pub async fn change(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChangeAccessRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeAccessResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/switchboard.v1.AccessService/Change",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("switchboard.v1.AccessService", "Change"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns the settings of a user, and a page of the user's access list.
+        pub async fn get(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetAccessRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetAccessResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/switchboard.v1.AccessService/Get",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("switchboard.v1.AccessService", "Get"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Says whether senders may reach users. A gateway asks this before it passes on a signal.
+        pub async fn check(
+            &mut self,
+            request: impl tonic::IntoRequest<super::CheckAccessRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckAccessResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/switchboard.v1.AccessService/Check",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("switchboard.v1.AccessService", "Check"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Charges the budgets of users for what their devices have done. For gateways.
+        pub async fn charge(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ChargeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ChargeResponse>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/switchboard.v1.AccessService/Charge",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("switchboard.v1.AccessService", "Charge"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "grpc")]
+pub mod access_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with AccessServiceServer.
+    #[async_trait]
+    pub trait AccessService: std::marker::Send + std::marker::Sync + 'static {
+        /// Changes the access lists and the settings of users. A change is in force when its result is OK.
+        /// A repeated change is harmless.
+        async fn change(
+            &self,
+            request: tonic::Request<super::ChangeAccessRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ChangeAccessResponse>,
+            tonic::Status,
+        >;
+        /// Returns the settings of a user, and a page of the user's access list.
+        async fn get(
+            &self,
+            request: tonic::Request<super::GetAccessRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetAccessResponse>,
+            tonic::Status,
+        >;
+        /// Says whether senders may reach users. A gateway asks this before it passes on a signal.
+        async fn check(
+            &self,
+            request: tonic::Request<super::CheckAccessRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::CheckAccessResponse>,
+            tonic::Status,
+        >;
+        /// Charges the budgets of users for what their devices have done. For gateways.
+        async fn charge(
+            &self,
+            request: tonic::Request<super::ChargeRequest>,
+        ) -> std::result::Result<tonic::Response<super::ChargeResponse>, tonic::Status>;
+    }
+    /// Decides who may write to a user, and how much a user may send. Each call fails with
+    /// FAILED_PRECONDITION until the cluster writes storage format 5.
+    #[derive(Debug)]
+    pub struct AccessServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> AccessServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for AccessServiceServer<T>
+    where
+        T: AccessService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/switchboard.v1.AccessService/Change" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangeSvc<T: AccessService>(pub Arc<T>);
+                    impl<
+                        T: AccessService,
+                    > tonic::server::UnaryService<super::ChangeAccessRequest>
+                    for ChangeSvc<T> {
+                        type Response = super::ChangeAccessResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChangeAccessRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AccessService>::change(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/switchboard.v1.AccessService/Get" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetSvc<T: AccessService>(pub Arc<T>);
+                    impl<
+                        T: AccessService,
+                    > tonic::server::UnaryService<super::GetAccessRequest>
+                    for GetSvc<T> {
+                        type Response = super::GetAccessResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetAccessRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AccessService>::get(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/switchboard.v1.AccessService/Check" => {
+                    #[allow(non_camel_case_types)]
+                    struct CheckSvc<T: AccessService>(pub Arc<T>);
+                    impl<
+                        T: AccessService,
+                    > tonic::server::UnaryService<super::CheckAccessRequest>
+                    for CheckSvc<T> {
+                        type Response = super::CheckAccessResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::CheckAccessRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AccessService>::check(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = CheckSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/switchboard.v1.AccessService/Charge" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChargeSvc<T: AccessService>(pub Arc<T>);
+                    impl<
+                        T: AccessService,
+                    > tonic::server::UnaryService<super::ChargeRequest>
+                    for ChargeSvc<T> {
+                        type Response = super::ChargeResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ChargeRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as AccessService>::charge(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChargeSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for AccessServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "switchboard.v1.AccessService";
+    impl<T> tonic::server::NamedService for AccessServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -269,6 +1059,15 @@ pub mod claim_response {
         /// Unset until the cluster writes storage format 4.
         #[prost(message, optional, tag = "9")]
         pub mailbox_history: ::core::option::Option<super::MailboxHistory>,
+        /// See `GetAccessResponse.version`.
+        #[prost(uint64, tag = "10")]
+        pub access_version: u64,
+        /// The user has blocked or forbidden somebody, so all receipts must pass through the store.
+        #[prost(bool, tag = "11")]
+        pub refuses_direct_receipts: bool,
+        /// Unset: all budgets of the user are full, and the factor is 1.
+        #[prost(message, optional, tag = "12")]
+        pub budgets: ::core::option::Option<super::charge_response::Result>,
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2060,6 +2859,10 @@ pub mod enqueue_request {
         /// stored. 0: the recipient has no list. Unset: not checked.
         #[prost(uint64, optional, tag = "7")]
         pub device_list_version: ::core::option::Option<u64>,
+        /// Applies the recipient's access policy, and the sender's share of the mailbox. Chat sets this
+        /// field for every sender but `switchboard:system`. A block applies in any case.
+        #[prost(bool, tag = "8")]
+        pub is_from_user: bool,
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -2085,7 +2888,7 @@ pub mod enqueue_response {
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Result {
         /// OK if the message was stored for at least one device. `stored` has the status for each
-        /// device.
+        /// device. If the recipient has blocked the sender, the result is OK and `stored` is empty.
         #[prost(enumeration = "super::ItemStatus", tag = "1")]
         pub status: i32,
         #[prost(message, repeated, tag = "2")]
@@ -2096,6 +2899,9 @@ pub mod enqueue_response {
         pub enqueued_at_ms: u64,
         #[prost(uint64, tag = "5")]
         pub expires_at_ms: u64,
+        /// See `Message.franking_tag`.
+        #[prost(bytes = "bytes", tag = "6")]
+        pub franking_tag: ::prost::bytes::Bytes,
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -5961,6 +6767,10 @@ pub struct DevicesResponse {
     /// only those of its own user.
     #[prost(uint32, repeated, tag = "2")]
     pub unlisted_devices: ::prost::alloc::vec::Vec<u32>,
+    /// The devices of the list that a back end or an operator has removed since it was signed, as long
+    /// as the store remembers the revocation. A gateway tells a device only those of its own user.
+    #[prost(uint32, repeated, tag = "3")]
+    pub removed_devices: ::prost::alloc::vec::Vec<u32>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RemoveDeviceRequest {
@@ -6518,6 +7328,561 @@ pub mod key_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// The part of a message to which its sender commits, and which a report discloses.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportableContent {
+    /// 16 bytes: the id under which the devices show the message.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub message_id: ::prost::bytes::Bytes,
+    /// The text in UTF-8, or the bytes of the application.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub body: ::prost::bytes::Bytes,
+    #[prost(bool, tag = "3")]
+    pub is_text: bool,
+}
+/// A message with the proof that the reported user has sent it to the reporter.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportedMessage {
+    #[prost(message, optional, tag = "1")]
+    pub content: ::core::option::Option<ReportableContent>,
+    /// 32 bytes, from inside the encryption. It opens the commitment in the envelope.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub franking_key: ::prost::bytes::Bytes,
+    /// These two come from the `Message` that carried the envelope.
+    #[prost(uint64, tag = "3")]
+    pub enqueued_at_ms: u64,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub franking_tag: ::prost::bytes::Bytes,
+}
+/// At most 65,536 bytes when encoded.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Report {
+    /// 16 bytes, chosen by the device. A report that is sent again keeps its id.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub id: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub reporter: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub reported_user: ::prost::bytes::Bytes,
+    /// The words of the reporter, at most 2,048 bytes.
+    #[prost(string, tag = "4")]
+    pub reason: ::prost::alloc::string::String,
+    /// At most 100, and possibly none.
+    #[prost(message, repeated, tag = "5")]
+    pub messages: ::prost::alloc::vec::Vec<ReportedMessage>,
+    /// Set by the store when it lists the report, Unix milliseconds.
+    #[prost(uint64, tag = "6")]
+    pub received_at_ms: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SubmitReportRequest {
+    #[prost(message, optional, tag = "1")]
+    pub report: ::core::option::Option<Report>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SubmitReportResponse {
+    /// MAILBOX_FULL: too many reports of this user wait for the back end. Send the report again later.
+    #[prost(enumeration = "ItemStatus", tag = "1")]
+    pub status: i32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListReportsRequest {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    /// The last report of the previous page. Empty: the first page.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub after_reporter: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub after_id: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListReportsResponse {
+    /// At most 32, ascending by reporter and id.
+    #[prost(message, repeated, tag = "1")]
+    pub reports: ::prost::alloc::vec::Vec<Report>,
+    /// Whether the shard has another page.
+    #[prost(bool, tag = "2")]
+    pub more: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveReportRequest {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub reporter: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub id: ::prost::bytes::Bytes,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveReportResponse {
+    #[prost(enumeration = "ItemStatus", tag = "1")]
+    pub status: i32,
+}
+/// Generated client implementations.
+#[cfg(feature = "grpc")]
+pub mod report_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Reports of users about other users. A report stays until the back end removes it. Each call fails
+    /// with FAILED_PRECONDITION until the cluster writes storage format 5.
+    #[derive(Debug, Clone)]
+    pub struct ReportServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl ReportServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> ReportServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ReportServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ReportServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Checks the proof of each message, and stores the report. A wrong proof fails the call with
+        /// INVALID_ARGUMENT.
+        pub async fn submit(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SubmitReportRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SubmitReportResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/switchboard.v1.ReportService/Submit",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("switchboard.v1.ReportService", "Submit"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns a page of the reports of one shard.
+        pub async fn list(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListReportsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListReportsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/switchboard.v1.ReportService/List",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("switchboard.v1.ReportService", "List"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Removes a report. The result is OK even if there is no such report.
+        pub async fn remove(
+            &mut self,
+            request: impl tonic::IntoRequest<super::RemoveReportRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveReportResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/switchboard.v1.ReportService/Remove",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("switchboard.v1.ReportService", "Remove"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "grpc")]
+pub mod report_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ReportServiceServer.
+    #[async_trait]
+    pub trait ReportService: std::marker::Send + std::marker::Sync + 'static {
+        /// Checks the proof of each message, and stores the report. A wrong proof fails the call with
+        /// INVALID_ARGUMENT.
+        async fn submit(
+            &self,
+            request: tonic::Request<super::SubmitReportRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SubmitReportResponse>,
+            tonic::Status,
+        >;
+        /// Returns a page of the reports of one shard.
+        async fn list(
+            &self,
+            request: tonic::Request<super::ListReportsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListReportsResponse>,
+            tonic::Status,
+        >;
+        /// Removes a report. The result is OK even if there is no such report.
+        async fn remove(
+            &self,
+            request: tonic::Request<super::RemoveReportRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::RemoveReportResponse>,
+            tonic::Status,
+        >;
+    }
+    /// Reports of users about other users. A report stays until the back end removes it. Each call fails
+    /// with FAILED_PRECONDITION until the cluster writes storage format 5.
+    #[derive(Debug)]
+    pub struct ReportServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ReportServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ReportServiceServer<T>
+    where
+        T: ReportService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/switchboard.v1.ReportService/Submit" => {
+                    #[allow(non_camel_case_types)]
+                    struct SubmitSvc<T: ReportService>(pub Arc<T>);
+                    impl<
+                        T: ReportService,
+                    > tonic::server::UnaryService<super::SubmitReportRequest>
+                    for SubmitSvc<T> {
+                        type Response = super::SubmitReportResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SubmitReportRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ReportService>::submit(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = SubmitSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/switchboard.v1.ReportService/List" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListSvc<T: ReportService>(pub Arc<T>);
+                    impl<
+                        T: ReportService,
+                    > tonic::server::UnaryService<super::ListReportsRequest>
+                    for ListSvc<T> {
+                        type Response = super::ListReportsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListReportsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ReportService>::list(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/switchboard.v1.ReportService/Remove" => {
+                    #[allow(non_camel_case_types)]
+                    struct RemoveSvc<T: ReportService>(pub Arc<T>);
+                    impl<
+                        T: ReportService,
+                    > tonic::server::UnaryService<super::RemoveReportRequest>
+                    for RemoveSvc<T> {
+                        type Response = super::RemoveReportResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::RemoveReportRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ReportService>::remove(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = RemoveSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ReportServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "switchboard.v1.ReportService";
+    impl<T> tonic::server::NamedService for ReportServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RevokeRequest {
     /// Device 0: all devices of the user.
@@ -7065,7 +8430,7 @@ pub struct WatchShardRequest {
 pub struct ForwardedCall {
     #[prost(
         oneof = "forwarded_call::Call",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86"
     )]
     pub call: ::core::option::Option<forwarded_call::Call>,
 }
@@ -7145,6 +8510,20 @@ pub mod forwarded_call {
         Activity(super::ActivityRequest),
         #[prost(message, tag = "71")]
         DeepestMailboxes(super::DeepestMailboxesRequest),
+        #[prost(message, tag = "80")]
+        ChangeAccess(super::ChangeAccessRequest),
+        #[prost(message, tag = "81")]
+        GetAccess(super::GetAccessRequest),
+        #[prost(message, tag = "82")]
+        CheckAccess(super::CheckAccessRequest),
+        #[prost(message, tag = "83")]
+        Charge(super::ChargeRequest),
+        #[prost(message, tag = "84")]
+        SubmitReport(super::SubmitReportRequest),
+        #[prost(message, tag = "85")]
+        ListReports(super::ListReportsRequest),
+        #[prost(message, tag = "86")]
+        RemoveReport(super::RemoveReportRequest),
     }
 }
 /// Sent to the leader of a group.
@@ -7376,7 +8755,7 @@ pub mod peer_answer {
 pub struct ForwardedAnswer {
     #[prost(
         oneof = "forwarded_answer::Answer",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86"
     )]
     pub answer: ::core::option::Option<forwarded_answer::Answer>,
 }
@@ -7457,6 +8836,20 @@ pub mod forwarded_answer {
         Activity(super::ActivityResponse),
         #[prost(message, tag = "71")]
         DeepestMailboxes(super::DeepestMailboxesResponse),
+        #[prost(message, tag = "80")]
+        ChangeAccess(super::ChangeAccessResponse),
+        #[prost(message, tag = "81")]
+        GetAccess(super::GetAccessResponse),
+        #[prost(message, tag = "82")]
+        CheckAccess(super::CheckAccessResponse),
+        #[prost(message, tag = "83")]
+        Charge(super::ChargeResponse),
+        #[prost(message, tag = "84")]
+        SubmitReport(super::SubmitReportResponse),
+        #[prost(message, tag = "85")]
+        ListReports(super::ListReportsResponse),
+        #[prost(message, tag = "86")]
+        RemoveReport(super::RemoveReportResponse),
     }
 }
 /// A gRPC status.
@@ -8250,6 +9643,9 @@ pub struct DeliverRequest {
     /// From `RouteRequest.relayed`. The items get no status.
     #[prost(message, repeated, tag = "7")]
     pub relayed: ::prost::alloc::vec::Vec<RelayedItem>,
+    /// Connections whose user has a new access list, policy or budget factor.
+    #[prost(message, repeated, tag = "8")]
+    pub access_changed: ::prost::alloc::vec::Vec<deliver_request::AccessChanged>,
 }
 /// Nested message and enum types in `DeliverRequest`.
 pub mod deliver_request {
@@ -8311,6 +9707,20 @@ pub mod deliver_request {
         pub from: ::core::option::Option<super::DeviceRef>,
         #[prost(bytes = "bytes", tag = "5")]
         pub body: ::prost::bytes::Bytes,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct AccessChanged {
+        #[prost(message, optional, tag = "1")]
+        pub device: ::core::option::Option<super::DeviceRef>,
+        #[prost(uint64, tag = "2")]
+        pub connection_id: u64,
+        /// These are as in `ClaimResponse.Result`.
+        #[prost(uint64, tag = "3")]
+        pub access_version: u64,
+        #[prost(bool, tag = "4")]
+        pub refuses_direct_receipts: bool,
+        #[prost(message, optional, tag = "5")]
+        pub budgets: ::core::option::Option<super::charge_response::Result>,
     }
 }
 /// A connection of a device to a gateway.

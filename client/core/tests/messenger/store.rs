@@ -532,6 +532,9 @@ impl TestCluster {
                 });
                 Response::Claim(v1::ClaimKeysResponse { results: results.collect() })
             }
+            Request::ChangeAccess(_) | Request::GetAccess(_) | Request::Report(_) => {
+                panic!("unexpected request")
+            }
             Request::Remove(request) => {
                 let removed = request.device.unwrap();
                 let status = self.set_list(from.0, request.device_list);

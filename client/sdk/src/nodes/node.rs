@@ -5,9 +5,10 @@ use std::sync::Arc;
 use switchboard_api::{
     limits::GRPC_MESSAGE_BYTES_MAX,
     v1::{
-        api_key_service_client::ApiKeyServiceClient, cluster_service_client::ClusterServiceClient,
-        gateway_service_client::GatewayServiceClient, key_service_client::KeyServiceClient,
-        mailbox_service_client::MailboxServiceClient, session_service_client::SessionServiceClient,
+        access_service_client::AccessServiceClient, api_key_service_client::ApiKeyServiceClient,
+        cluster_service_client::ClusterServiceClient, gateway_service_client::GatewayServiceClient,
+        key_service_client::KeyServiceClient, mailbox_service_client::MailboxServiceClient,
+        report_service_client::ReportServiceClient, session_service_client::SessionServiceClient,
         user_service_client::UserServiceClient,
     },
 };
@@ -88,6 +89,14 @@ impl NodeClient {
 
     pub(crate) fn keys(&self) -> KeyServiceClient<Channel> {
         KeyServiceClient::new(self.unary_calls.clone())
+    }
+
+    pub(crate) fn access(&self) -> AccessServiceClient<Channel> {
+        AccessServiceClient::new(self.unary_calls.clone())
+    }
+
+    pub(crate) fn reports(&self) -> ReportServiceClient<Channel> {
+        ReportServiceClient::new(self.unary_calls.clone())
     }
 
     pub(crate) fn api_keys(&self) -> ApiKeyServiceClient<Channel> {

@@ -72,6 +72,7 @@ impl StoreData {
             expires_at_ms: u64::MAX,
             kind: item.kind,
             body: item.body,
+            ..Default::default()
         });
         let stored = stored_on_primary_device(seq, prev_seq, ItemStatus::Ok);
         enqueue_response::Result { stored, sessions, enqueued_at_ms: seq, ..result(ItemStatus::Ok) }

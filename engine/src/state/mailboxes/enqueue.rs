@@ -3,7 +3,7 @@
 use smallvec::SmallVec;
 
 use crate::{
-    ALL_DEVICES, MessageKind, PRIMARY_DEVICE,
+    ALL_DEVICES, AccessPolicy, MessageKind, PRIMARY_DEVICE, Reply, SenderAccess,
     command::{Enqueue, RecordRef},
     limits::EXPIRY_MS_MAX,
     reply::{CommandStatus, DeviceEnqueueReply, EnqueueReply},
@@ -15,14 +15,26 @@ use crate::{
     },
 };
 
+/// What the three commands that store a message differ in.
+#[derive(Clone, Copy, Debug, Default)]
+pub(in crate::state) struct EnqueueChecks {
+    /// Set if the message was encrypted for the devices in the user's signed list.
+    pub(in crate::state) device_list_version: Option<u64>,
+    /// Set if the recipient's policy and the sender's share apply.
+    pub(in crate::state) default_policy: Option<AccessPolicy>,
+}
+
 impl ReplicatedState {
     pub(in crate::state) fn enqueue(
         &self,
         context: &ApplyContext,
         command: &Enqueue,
-        device_list_version: Option<u64>,
+        checks: EnqueueChecks,
         record: RecordRef,
-    ) -> EnqueueReply {
+    ) -> Reply {
+        // No policy applies to receipts, because a user may write to somebody who cannot answer.
+        let policy = checks.default_policy.filter(|_| command.kind == MessageKind::Content);
+        let access = self.access.read().sender_access(&command.to_user, &command.from.user, policy);
         let key = || self.header.read().dedup_key;
         let hash = |format| MessageIdHash::of(&key(), command, format);
         let id = context.message_id_hash.unwrap_or_else(|| hash(context.format));
@@ -35,13 +47,24 @@ impl ReplicatedState {
             self.dedup.lock().seq_of(&older_id)
         });
         if let Some(seq) = original_seq {
-            return self.build_duplicate_reply(context, command, seq);
+            let mut reply = self.build_duplicate_reply(context, command, seq);
+            if access != SenderAccess::Granted {
+                reply.stored.clear();
+                reply.sessions.clear();
+            }
+            if access == SenderAccess::Blocked && reply.enqueued_at_ms == 0 {
+                reply.enqueued_at_ms = self.access.read().discarded_at_ms(seq);
+            }
+            return Reply::Enqueued(reply);
+        }
+        if access == SenderAccess::NotAllowed {
+            return Reply::NotAllowed;
         }
         let reply = self.users.write(&command.to_user, |user| {
-            if device_list_version.is_some_and(|version| version != user.device_list_version()) {
+            if checks.device_list_version.is_some_and(|it| it != user.device_list_version()) {
                 return EnqueueReply::refused(CommandStatus::Fenced);
             }
-            enqueue_to_user(user, context, command, device_list_version.is_some(), record)
+            enqueue_to_user(self, user, context, command, checks, access, record)
         });
         // If no mailbox accepted the message, its id is not remembered, so that the sender can
         // retry with the same id.
@@ -49,7 +72,7 @@ impl ReplicatedState {
             let seq = context.position.get();
             self.dedup.lock().insert(id, seq, context.now_ms, &context.rules);
         }
-        reply
+        Reply::Enqueued(reply)
     }
 
     /// Builds the reply to a duplicate. The reply lists the mailboxes that still contain the
@@ -86,14 +109,16 @@ impl ReplicatedState {
     }
 }
 
-/// `is_for_list`: the message was encrypted for the devices in the user's signed list.
 fn enqueue_to_user(
+    state: &ReplicatedState,
     user: &mut UserRecord,
     context: &ApplyContext,
     command: &Enqueue,
-    is_for_list: bool,
+    checks: EnqueueChecks,
+    access: SenderAccess,
     record: RecordRef,
 ) -> EnqueueReply {
+    let is_for_list = checks.device_list_version.is_some();
     let numbers: SmallVec<[u16; 16]> = if command.to_device == ALL_DEVICES {
         // If nothing is stored in a new record, it is removed again after the command.
         if user.has_device(PRIMARY_DEVICE) {
@@ -117,12 +142,20 @@ fn enqueue_to_user(
         let (kind, len) = (command.kind, command.body.len());
         QueuedMessage::in_log(context.position, prev_seq, expires_at_ms, ttl_ms, kind, record, len)
     };
-    let refusal =
-        if numbers.is_empty() { CommandStatus::Invalid } else { CommandStatus::MailboxFull };
-    let mut reply = EnqueueReply::refused(refusal);
+    if numbers.is_empty() {
+        return EnqueueReply::refused(CommandStatus::Invalid);
+    }
+    let mut reply = EnqueueReply::refused(CommandStatus::MailboxFull);
+    if access == SenderAccess::Blocked {
+        state.access.write().record_discard(context);
+        let (status, enqueued_at_ms) = (CommandStatus::Ok, context.now_ms);
+        return EnqueueReply { status, enqueued_at_ms, expires_at_ms, ..reply };
+    }
+    let has_shares = checks.default_policy.is_some();
     for number in numbers {
         let device = user.device_or_insert(number);
-        let (device_reply, dropped) = enqueue_to_device(device, context, command, build_message);
+        let (device_reply, dropped) =
+            enqueue_to_device(state, device, context, command, has_shares, build_message);
         reply.dropped = reply.dropped.saturating_add(dropped);
         if device_reply.status == CommandStatus::Ok {
             reply.status = CommandStatus::Ok;
@@ -138,9 +171,11 @@ fn enqueue_to_user(
 /// Enqueues the message for one device. Returns the device's reply and the number of older messages
 /// dropped to make room.
 fn enqueue_to_device(
+    state: &ReplicatedState,
     device: &mut DeviceRecord,
     context: &ApplyContext,
     command: &Enqueue,
+    has_shares: bool,
     build_message: impl Fn(u64, u64) -> QueuedMessage,
 ) -> (DeviceEnqueueReply, u32) {
     let (number, body_len) = (device.number, command.body.len());
@@ -148,12 +183,13 @@ fn enqueue_to_device(
     // Read the tail before dropping messages. Gateways compare `prev_seq` with the seq that they
     // delivered last, even if that message is dropped now.
     let prev_seq = device.mailbox.tail();
-    let dropped = if context.rules.drop_oldest && command.kind == MessageKind::Content {
-        device.mailbox.drop_oldest(body_len, &context.rules)
-    } else {
-        0
-    };
-    let has_room = device.mailbox.has_room(command.kind, body_len, &context.rules, context.format);
+    let (has_share, mut dropped) =
+        if has_shares { state.reserve_share(context, command, device) } else { (true, 0) };
+    if has_share && context.rules.drop_oldest && command.kind == MessageKind::Content {
+        dropped += device.mailbox.drop_oldest(body_len, &context.rules);
+    }
+    let has_room = has_share
+        && device.mailbox.has_room(command.kind, body_len, &context.rules, context.format);
     if dropped > 0 || (!has_room && command.kind == MessageKind::Content) {
         device.record_loss(context.format);
     }

@@ -51,6 +51,7 @@ impl ReplicatedState {
             return EraseReply::refused(CommandStatus::Overloaded);
         }
         let sessions = self.sessions_claimed_before(&user, context.position.get());
+        self.access.write().erase(&command.user);
         self.users.write(&command.user, |user| {
             let mut reply = EraseReply { sessions, ..EraseReply::refused(CommandStatus::Ok) };
             for device in user.devices_mut() {

@@ -12,7 +12,7 @@ use super::QueuedMessage;
 use crate::{
     codec::{ByteReader, DecodeError},
     command::ClaimKey,
-    limits::{KEYS_PER_CLAIMER_MAX, ONE_TIME_KEYS_MAX},
+    limits::{KEYS_FOR_ANYBODY, KEYS_PER_CLAIMER_MAX, ONE_TIME_KEYS_MAX},
 };
 
 /// The published keys of one device.
@@ -77,13 +77,15 @@ impl DeviceKeys {
     }
 
     /// Assigns a one-time key and returns its number. A repeated claim gets the same key. `None` if
-    /// no key is left, or if the user has claimed [`KEYS_PER_CLAIMER_MAX`] of them.
-    pub(crate) fn claim(&mut self, claim: KeyClaim) -> Option<u16> {
+    /// no key is left, or if the user has claimed their share.
+    pub(crate) fn claim(&mut self, claim: KeyClaim, is_stranger: bool) -> Option<u16> {
         let known = self.claims.iter().position(|it| *it == claim);
         let number = known.unwrap_or(self.claims.len());
         if known.is_none() {
             let claimed = self.claims.iter().filter(|it| it.user == claim.user).count();
-            if self.one_time_keys_left() == 0 || claimed >= KEYS_PER_CLAIMER_MAX {
+            let is_scarce = is_stranger && self.claims.len() >= KEYS_FOR_ANYBODY;
+            let share = if is_scarce { 1 } else { KEYS_PER_CLAIMER_MAX };
+            if self.one_time_keys_left() == 0 || claimed >= share {
                 return None;
             }
             self.claims.push(claim);
@@ -131,20 +133,31 @@ mod tests {
     #[test]
     fn each_claim_gets_its_own_key_and_a_repeated_claim_gets_the_same() {
         let mut keys = DeviceKeys::new(QueuedMessage::for_test(1, 0), 3);
-        assert_eq!(keys.claim(claim("ann", 1, 1)), Some(0));
-        assert_eq!(keys.claim(claim("ann", 2, 1)), Some(1));
-        assert_eq!(keys.claim(claim("ann", 1, 1)), Some(0));
-        assert_eq!(keys.claim(claim("eve", 1, 1)), Some(2));
+        assert_eq!(keys.claim(claim("ann", 1, 1), false), Some(0));
+        assert_eq!(keys.claim(claim("ann", 2, 1), false), Some(1));
+        assert_eq!(keys.claim(claim("ann", 1, 1), false), Some(0));
+        assert_eq!(keys.claim(claim("eve", 1, 1), false), Some(2));
         assert_eq!(keys.one_time_keys_left(), 0);
-        assert_eq!(keys.claim(claim("eve", 1, 2)), None);
-        assert_eq!(keys.claim(claim("ann", 2, 1)), Some(1));
+        assert_eq!(keys.claim(claim("eve", 1, 2), false), None);
+        assert_eq!(keys.claim(claim("ann", 2, 1), false), Some(1));
+    }
+
+    #[test]
+    fn a_few_strangers_cannot_claim_all_keys() {
+        let mut keys = DeviceKeys::new(QueuedMessage::for_test(1, 0), 100);
+        for n in 0..200 {
+            keys.claim(claim(&format!("eve-{}", n / 20), 1, n), true);
+        }
+        assert_eq!(keys.one_time_keys_left(), 44);
+        assert!(keys.claim(claim("newcomer", 1, 0), true).is_some());
+        assert!((0..16).all(|n| keys.claim(claim("friend", 1, n), false).is_some()));
     }
 
     #[test]
     fn one_user_cannot_claim_all_keys() {
         let mut keys = DeviceKeys::new(QueuedMessage::for_test(1, 0), 100);
-        let claimed = (0..100).filter_map(|n| keys.claim(claim("eve", n.into(), n))).count();
+        let claimed = (0..100).filter_map(|n| keys.claim(claim("eve", n.into(), n), false)).count();
         assert_eq!(claimed, KEYS_PER_CLAIMER_MAX);
-        assert!(keys.claim(claim("ann", 1, 0)).is_some());
+        assert!(keys.claim(claim("ann", 1, 0), false).is_some());
     }
 }

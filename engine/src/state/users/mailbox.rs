@@ -78,6 +78,10 @@ impl Mailbox {
         self.usage_by_kind().total()
     }
 
+    pub(crate) fn usage_of(&self, kind: MessageKind) -> MailboxUsage {
+        self.usage_by_kind().of_kind(kind)
+    }
+
     /// The highest seq; 0 if the mailbox is empty.
     pub(crate) fn tail(&self) -> u64 {
         self.as_slice().last().map_or(0, |message| message.seq)
@@ -144,7 +148,7 @@ impl Mailbox {
         rules: &Rules,
         divisor: u32,
     ) -> bool {
-        let usage = self.usage_by_kind().of_kind(kind);
+        let usage = self.usage_of(kind);
         usage.messages < u64::from(rules.mailbox_messages_max / divisor)
             && usage.bytes.saturating_add(body_len as u64)
                 <= rules.mailbox_bytes_max / u64::from(divisor)

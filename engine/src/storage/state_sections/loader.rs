@@ -2,13 +2,13 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::{DEDUP, HEADER, META, REVOCATIONS, StateLoadError};
+use super::{ACCESS, DEDUP, HEADER, META, REVOCATIONS, StateLoadError};
 use crate::{
     GroupId,
     codec::ByteReader,
     state::{
-        Dedup, DedupWindow, GroupHeader, MetaState, ReplicatedState, Revocations, decode_dedup,
-        decode_meta, decode_revocations,
+        AccessTable, Dedup, DedupWindow, GroupHeader, MetaState, ReplicatedState, Revocations,
+        decode_dedup, decode_meta, decode_revocations,
     },
 };
 
@@ -18,6 +18,7 @@ pub(crate) struct StateLoader {
     state: Option<ReplicatedState>,
     encoded_dedup: BytesMut,
     revocations: Option<Revocations>,
+    access: AccessTable,
     meta: Option<MetaState>,
 }
 
@@ -40,6 +41,10 @@ impl StateLoader {
                 let last_position = self.state(at)?.header().last_position();
                 let decoded = decode_revocations(payload, last_position).map_err(invalid)?;
                 self.revocations = Some(decoded);
+            }
+            ACCESS => {
+                let last_position = self.state(at)?.header().last_position();
+                self.access.decode(payload, last_position).map_err(invalid)?;
             }
             _ => {
                 let reason = "a section of this kind is not allowed here";
@@ -80,7 +85,7 @@ impl StateLoader {
         }
         let (revocations, meta) = (self.revocations, self.meta);
         let revocations = revocations.unwrap_or_default();
-        state.restore_tables(Dedup::new(dedup), revocations, meta.unwrap_or_default());
+        state.restore_tables(Dedup::new(dedup), revocations, self.access, meta.unwrap_or_default());
         Ok(state)
     }
 }

@@ -269,6 +269,9 @@ impl Server {
                 }
                 Response::Remove(v1::RemoveDeviceResponse { status: status.into() })
             }
+            Request::ChangeAccess(_) | Request::GetAccess(_) | Request::Report(_) => {
+                panic!("no simulated user blocks or reports")
+            }
             Request::Devices(v1::DevicesRequest { user }) => {
                 let list = self.shard.device_list(&user);
                 let device_list = list.map(|(version, signed)| v1::DeviceList {

@@ -40,6 +40,7 @@ pub(crate) fn make_pushes<'a>(
             kind: item.kind,
             body: item.body.clone(),
             prev_seq,
+            franking_tag: result.franking_tag.clone(),
         };
         let gateway =
             TargetGateway { gateway_id: session.gateway_id, incarnation: session.incarnation };
@@ -91,6 +92,7 @@ mod tests {
             sessions: vec![session(1, 7), session(2, 8), session(3, 9)],
             enqueued_at_ms: 100,
             expires_at_ms: 200,
+            ..Default::default()
         }
     }
 

@@ -64,6 +64,7 @@ impl QueuedSend {
     fn new(send: Send) -> Option<Self> {
         let key = OrderingKey::new(send.from.as_ref()?, send.to.as_ref()?);
         let item = enqueue_request::Item {
+            is_from_user: send.from.as_ref()?.user != switchboard_api::SYSTEM_USER,
             to: send.to,
             message_id: send.message_id,
             from: send.from,

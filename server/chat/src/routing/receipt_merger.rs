@@ -220,6 +220,7 @@ fn receipt_item(receipt: &PendingReceipt) -> enqueue_request::Item {
         kind: Kind::Receipt.into(),
         body: body.encode_to_vec().into(),
         device_list_version: None,
+        is_from_user: true,
     }
 }
 

@@ -51,6 +51,7 @@ impl ChatReply {
             ItemStatus::Overloaded => Code::Overloaded,
             ItemStatus::Unavailable => Code::Unavailable,
             ItemStatus::Fenced => Code::DevicesChanged,
+            ItemStatus::NotAllowed => Code::NotAllowed,
             _ => Code::Internal,
         }
     }
@@ -64,6 +65,7 @@ impl ChatReply {
             ItemStatus::Overloaded => "the servers are busy",
             ItemStatus::Unavailable => "the servers cannot be reached",
             ItemStatus::Fenced => "the recipient's devices have changed",
+            ItemStatus::NotAllowed => "the recipient does not accept messages from you",
             _ => "the message was refused",
         }
     }

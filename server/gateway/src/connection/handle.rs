@@ -152,6 +152,14 @@ impl ConnectionHandle {
         DeviceRef { user: Bytes::copy_from_slice(&self.user), device: self.device }
     }
 
+    pub(crate) fn user(&self) -> &[u8] {
+        &self.user
+    }
+
+    pub(crate) fn user_and_device(&self) -> (&[u8], u32) {
+        (&self.user, self.device)
+    }
+
     pub(crate) fn is_for(&self, device: &DeviceRef) -> bool {
         self.device == device.device && *self.user == device.user[..]
     }

@@ -1,5 +1,5 @@
-//! Answers the requests of a device about public keys. The store has the keys; the gateway only
-//! makes sure that a device acts for its own user.
+//! Answers the requests of a device about public keys, its access list and reports. The store has the
+//! data; the gateway only makes sure that a device acts for its own user, within the user's limits.
 
 use std::time::Duration;
 
@@ -8,19 +8,28 @@ use switchboard_api::{
         Error, KeyRequest, KeyResponse, error::Code, key_request::Request, key_response::Response,
         server_frame::Frame,
     },
-    v1::DeviceRef,
+    limits::ACCESS_USERS_MAX,
+    v1::{DeviceRef, ItemStatus},
+    validate,
 };
 use switchboard_sdk::Error as StoreError;
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    sync::OwnedSemaphorePermit,
+};
 
 use super::ConnectionTask;
 use crate::{
-    clock::now, connection::ConversationInput, gateway::Gateway, rate_limiter::ConnectionLimiters,
+    clock::now,
+    connection::ConversationInput,
+    gateway::Gateway,
+    limits::{BUDGET_PAUSE_MAX, KEY_REQUEST_RETRY_AFTER},
+    sessions::store_requests::needs_upgrade,
+    user_limits::Demand,
 };
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
-    /// Answers a key request in a background task. The request counts against the device's send
-    /// rate limit.
+    /// Answers a key request in a background task.
     pub(super) fn answer_key_request(&mut self, request: KeyRequest) {
         let KeyRequest { id, request } = request;
         let Some(request) = request else {
@@ -28,26 +37,41 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
                 build_error(Code::Invalid, "unknown kind of request about keys", Duration::ZERO);
             return self.handle().send_input(build_response_input(id, Response::Error(error)));
         };
-        let now = now();
-        let limiters = self.limiters.get_or_insert_with(|| ConnectionLimiters::boxed(now));
-        let pause = self.registration.gateway.send_rate.pause(&mut limiters.sends, now);
         let handle = self.handle().clone();
-        let permit = self.gateway().store.acquire_key_request_permit();
-        let (None, Some(permit)) = (pause, permit) else {
-            let message = "too many requests about keys: repeat this one later";
-            let error =
-                build_error(Code::RateLimited, message, pause.unwrap_or(Duration::from_secs(1)));
-            return handle.send_input(build_response_input(id, Response::Error(error)));
+        let permit = match self.admit_key_request(&request) {
+            Ok(permit) => permit,
+            Err(pause) => {
+                let message = "too many requests: repeat this one later";
+                let error = build_error(Code::RateLimited, message, pause);
+                return handle.send_input(build_response_input(id, Response::Error(error)));
+            }
         };
         let (gateway, may_reset) = (self.gateway().clone(), self.registration.may_reset);
         tokio::spawn(async move {
             let response = ask_store(&gateway, handle.device_ref(), may_reset, request).await;
             drop(permit);
+            gateway.user_limits.end_key_request(handle.user(), now());
             handle.send_input(build_response_input(
                 id,
                 response.unwrap_or_else(|error| response_from_store_error(&error)),
             ));
         });
+    }
+
+    /// Takes a slot of the gateway and one of the user, and spends the request's demand. The error is
+    /// the time to wait.
+    fn admit_key_request(&self, request: &Request) -> Result<OwnedSemaphorePermit, Duration> {
+        let (store, limits) = (&self.gateway().store, &self.gateway().user_limits);
+        let (device @ (user, _), now) = (self.handle().user_and_device(), now());
+        let permit = store.acquire_key_request_permit().ok_or(KEY_REQUEST_RETRY_AFTER)?;
+        if !limits.begin_key_request(user, store.is_busy_with_key_requests(), now) {
+            return Err(KEY_REQUEST_RETRY_AFTER);
+        }
+        let Some(pause) = limits.admit(device, &Demand::of_request(user, request), now) else {
+            return Ok(permit);
+        };
+        limits.end_key_request(user, now);
+        Err(pause)
     }
 }
 
@@ -79,6 +103,7 @@ async fn ask_store(
             let mut response = client.devices(request).await?;
             if user != device.user {
                 response.unlisted_devices.clear();
+                response.removed_devices.clear();
                 if response.device_list.is_none() {
                     gateway.reports.report_wait_for_keys(device, user);
                 }
@@ -90,16 +115,46 @@ async fn ask_store(
             request.device = Some(DeviceRef { device: removed, ..device });
             Response::Remove(client.remove_device(request).await?)
         }
+        Request::ChangeAccess(mut item) => {
+            (item.user, item.is_from_device) = (device.user, true);
+            validate::access_change(&item)?;
+            match client.change_access(vec![item]).await?.pop() {
+                Some(result) if result.status() == ItemStatus::Ok => Response::ChangeAccess(result),
+                result => build_refusal(result.map(|it| it.status())),
+            }
+        }
+        Request::GetAccess(mut request) => {
+            request.user = device.user;
+            Response::GetAccess(client.get_access(request).await?)
+        }
+        Request::Report(mut report) => {
+            report.reporter = device.user;
+            match client.submit_report(report).await? {
+                response if response.status() == ItemStatus::Ok => Response::Report(response),
+                response => build_refusal(Some(response.status())),
+            }
+        }
+    })
+}
+
+/// Explains why the store has not taken a change of the access list, or a report.
+fn build_refusal(status: Option<ItemStatus>) -> Response {
+    Response::Error(match status {
+        Some(ItemStatus::TooLarge) => {
+            let message = format!("the list is full with {ACCESS_USERS_MAX} users: remove some");
+            build_error(Code::TooLarge, &message, Duration::ZERO)
+        }
+        Some(ItemStatus::MailboxFull) => {
+            let message = "too many of your reports have not been handled: repeat this one later";
+            build_error(Code::RateLimited, message, BUDGET_PAUSE_MAX)
+        }
+        _ => build_error(Code::Unavailable, "the store did not answer", Duration::from_secs(1)),
     })
 }
 
 fn response_from_store_error(failure: &StoreError) -> Response {
     let (code, retry_after) = match failure {
-        // The cluster still writes an older storage format. It accepts the request after its
-        // upgrade.
-        StoreError::Rejected { reason, .. } if reason == "FORMAT_TOO_OLD" => {
-            (Code::Unavailable, Duration::from_secs(60))
-        }
+        _ if needs_upgrade(failure) => (Code::Unavailable, Duration::from_secs(60)),
         StoreError::Rejected { .. } => (Code::Invalid, Duration::ZERO),
         _ => (Code::Unavailable, Duration::from_secs(1)),
     };
@@ -110,7 +165,7 @@ fn build_error(code: Code, message: &str, retry_after: Duration) -> Error {
     Error {
         code: code.into(),
         message: message.to_owned(),
-        retry_after_ms: u64::try_from(retry_after.as_millis()).unwrap_or(u64::MAX),
+        retry_after_ms: u64::try_from(retry_after.as_micros().div_ceil(1_000)).unwrap_or(u64::MAX),
         ..Error::default()
     }
 }

@@ -5,19 +5,13 @@ use std::time::Duration;
 
 use switchboard_api::{
     device::v1::{SendSignal, ServerFrame, Signal, error::Code, server_frame::Frame},
-    limits::{SIGNALS_BURST, SIGNALS_PER_SECOND},
     v1::ItemStatus,
     validate,
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::ConnectionTask;
-use crate::{
-    clock::now,
-    connection::CloseReason,
-    limits::SIGNAL_WRITE_QUEUE_BYTES_MAX,
-    rate_limiter::{ConnectionLimiters, SendRate},
-};
+use crate::{clock::now, connection::CloseReason, limits::SIGNAL_WRITE_QUEUE_BYTES_MAX};
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
     /// Passes on a signal of the device. The device gets no answer, so it does not learn whether
@@ -30,9 +24,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
             };
             CloseReason::error(code, fault.to_string(), Duration::ZERO)
         })?;
-        let (rate, now) = (SendRate::new(SIGNALS_PER_SECOND, SIGNALS_BURST), now());
-        let limiters = self.limiters.get_or_insert_with(|| ConnectionLimiters::boxed(now));
-        if rate.pause(&mut limiters.signals, now).is_some() {
+        if !self.gateway().user_limits.admit_signal(self.handle().user_and_device(), now()) {
             self.gateway().metrics.signals_rate_limited.increment(1);
         } else {
             self.gateway().metrics.signals_accepted.increment(1);

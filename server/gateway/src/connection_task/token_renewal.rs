@@ -15,17 +15,16 @@ use super::ConnectionTask;
 use crate::{
     clock::now,
     metrics::GatewayMetrics,
-    rate_limiter::ConnectionLimiters,
     tokens::{TokenGrant, TokenRefusal},
+    user_limits::Demand,
 };
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
     /// Checks a new token in a background task. Only one renewal runs at a time, and each counts
     /// against the device's send rate limit.
     pub(super) fn renew_token(&mut self, token: String) {
-        let now = now();
-        let limiters = self.limiters.get_or_insert_with(|| ConnectionLimiters::boxed(now));
-        let pause = self.registration.gateway.send_rate.pause(&mut limiters.sends, now);
+        let device = self.handle().user_and_device();
+        let pause = self.gateway().user_limits.admit(device, &Demand::default(), now());
         if self.is_renewing_token || pause.is_some() {
             let retry_after_ms = pause.map_or(1_000, |pause| pause.as_millis() as u64 + 1);
             let message = "too many renewals: wait for the answer to the last one".to_owned();

@@ -24,7 +24,7 @@ use super::{
     service::LoginService,
 };
 use crate::{
-    clock::unix_ms,
+    clock::{now, unix_ms},
     connection::{ClaimedSession, CloseReason, ConnectionTable, DeviceConversation},
     connection_task::socket_failure_reason,
     gateway::{Gateway, RegisteredConnection},
@@ -51,6 +51,10 @@ pub(super) async fn log_in<S: AsyncRead + AsyncWrite + Unpin + Send>(
         CloseReason::error(Code::Invalid, fault.to_string(), Duration::ZERO)
     })?;
     let token = login.gateway.tokens.check(&hello).await.map_err(token_refused_reason)?;
+    // After the token, so that nobody can use up the logins of another user.
+    if let Some(pause) = login.gateway.user_limits.admit_login(&hello.user, now()) {
+        return Err(CloseReason::error(Code::RateLimited, "too many logins of this user", pause));
+    }
     if has_random_number && !is_number_free(&login.gateway, &hello).await {
         return Err(claim_failed_reason(&login.gateway, Code::Unavailable));
     }
@@ -135,6 +139,12 @@ async fn claim_session<S: AsyncRead + AsyncWrite + Unpin + Send>(
     let result = claimed.await.ok_or(CloseReason::DeviceGone)?;
     let epoch = check_claim_result(gateway, &result, token)?;
     handle.set_epoch(epoch);
+    if result.refuses_direct_receipts {
+        handle.set_accepts_direct_receipts(false);
+    }
+    if let Some(budgets) = &result.budgets {
+        gateway.user_limits.update(&device.user, budgets, now());
+    }
     if let Some(session) = result.replaced {
         // The claim may have waited for so long that the device has left for another gateway.
         let is_device_gone = socket.has_ended();
@@ -164,6 +174,7 @@ async fn claim_session<S: AsyncRead + AsyncWrite + Unpin + Send>(
         accepts_signals: true,
         device: device.device,
         mailbox_history: result.mailbox_history,
+        access_version: result.access_version,
     });
     if socket.queue(&ServerFrame { frame: Some(welcome) }).is_err() {
         connection.release(false);

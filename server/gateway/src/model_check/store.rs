@@ -117,6 +117,7 @@ impl ModelStore {
             },
             body: stored.body,
             prev_seq: stored.prev_seq,
+            ..Default::default()
         };
         let messages = page.messages.into_iter().map(message).collect();
         v1::FetchResponse { messages, more: page.more, tail: page.tail }

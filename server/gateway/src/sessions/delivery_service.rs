@@ -2,15 +2,16 @@
 //!
 //! - Chats push messages to the connections of this gateway, and pass on direct receipts.
 //! - Other gateways report which sessions of this gateway they have replaced, and pass on signals.
-//! - Store nodes report which sessions have to end, because their login was revoked, and which
-//!   devices have few one-time keys left.
+//! - Store nodes report which sessions have to end, because their login was revoked, which
+//!   devices have few one-time keys left, and whose access list has changed.
 
 use std::sync::Arc;
 
 use futures::StreamExt as _;
+use switchboard_api::device::v1::{self as device, server_frame::Frame};
 use switchboard_api::v1::{
     DeliverRequest, DeliverResponse, ItemStatus, RelayedItem,
-    deliver_request::{KeysLow, Push, Revoked},
+    deliver_request::{AccessChanged, KeysLow, Push, Revoked},
     delivery_service_server::DeliveryService,
     release_request,
 };
@@ -24,15 +25,18 @@ use super::{
     receipt_relay::deliver_relayed, signal_relay::deliver_signal, store_requests::StoreRequests,
 };
 use crate::{
-    connection::{ConnectionEvent, ConnectionTable, PushOutcome},
+    clock::now,
+    connection::{ConnectionEvent, ConnectionTable, ConversationInput, PushOutcome},
     limits::DELIVER_RESPONSES_QUEUED_MAX,
     metrics::GatewayMetrics,
     route::ChatStreams,
+    user_limits::UserLimits,
 };
 
 pub(crate) struct DeliveryServer {
     pub(crate) connections: Arc<ConnectionTable>,
     pub(crate) store: Arc<StoreRequests>,
+    pub(crate) user_limits: Arc<UserLimits>,
     pub(crate) chat_streams: Arc<ChatStreams>,
     pub(crate) metrics: Arc<GatewayMetrics>,
     /// Notified when a chat's stream breaks, because the chat may have stored messages without
@@ -62,7 +66,7 @@ impl DeliveryServer {
         let (connections, store) = (self.connections.clone(), self.store.clone());
         let (metrics, stop) = (self.metrics.clone(), self.stop.clone());
         let chat_stream_ended = self.chat_stream_ended.clone();
-        let chat_streams = self.chat_streams.clone();
+        let (chat_streams, limits) = (self.chat_streams.clone(), self.user_limits.clone());
         let stream = self.streams.opened();
         tokio::spawn(async move {
             // Returns whether the stream broke.
@@ -73,6 +77,9 @@ impl DeliveryServer {
                         Ok(None) => return false,
                         Err(_) => return true,
                     };
+                    for notice in &request.access_changed {
+                        handle_access_change(&connections, &limits, notice);
+                    }
                     let mut follow_ups = DeliveryFollowUps::default();
                     let response = handle_request(&connections, &metrics, request, &mut follow_ups);
                     for session in follow_ups.sessions_to_release {
@@ -165,6 +172,24 @@ pub(crate) fn handle_request(
     metrics.pushes_dropped.increment(dropped);
     metrics.pushes_fenced.increment(fenced);
     DeliverResponse { id: request.id, statuses }
+}
+
+/// Does not compare epochs, because the notice may overtake the answer to the claim.
+fn handle_access_change(
+    connections: &ConnectionTable,
+    limits: &UserLimits,
+    notice: &AccessChanged,
+) {
+    let connection = connections.get(notice.connection_id).zip(notice.device.as_ref());
+    let Some((connection, _)) = connection.filter(|(it, device)| it.is_for(device)) else { return };
+    if notice.refuses_direct_receipts {
+        connection.set_accepts_direct_receipts(false);
+    }
+    if let Some(budgets) = &notice.budgets {
+        limits.update(connection.user(), budgets, now());
+    }
+    let changed = device::AccessChanged { access_version: notice.access_version };
+    connection.send_input(ConversationInput::FrameForDevice(Frame::AccessChanged(changed)));
 }
 
 fn handle_push(

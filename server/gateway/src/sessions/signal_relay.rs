@@ -1,8 +1,8 @@
 //! Passes signals to the connected devices of their recipients. Nothing is stored or repeated.
 //!
 //! ```text
-//! connections ─▶ queue ─▶ Locate ─┬─▶ a connection of this gateway
-//!                                 └─▶ a queue for each other gateway ─▶ its DeliveryService
+//! connections ─▶ queue ─▶ Locate, Check ─┬─▶ a connection of this gateway
+//!                                        └─▶ a queue for each other gateway ─▶ its DeliveryService
 //! ```
 //! There is one task per destination gateway, so an unresponsive gateway does not delay the signals
 //! for the others.
@@ -13,8 +13,8 @@ use bytes::Bytes;
 use switchboard_api::{
     device::v1::{SendSignal, Signal},
     v1::{
-        DeliverRequest, DeviceRef, GatewayInfo, ItemStatus, Read, SessionInfo, deliver_request,
-        register_request::Kind,
+        DeliverRequest, DeviceRef, GatewayInfo, ItemStatus, Read, SessionInfo,
+        check_access_request, deliver_request, register_request::Kind,
     },
 };
 use switchboard_sdk::{Client, Lease};
@@ -25,7 +25,10 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
-use super::peer_gateway::{PeerGateway, gateway_of};
+use super::{
+    peer_gateway::{PeerGateway, gateway_of},
+    store_requests::needs_upgrade,
+};
 use crate::{
     connection::ConnectionTable,
     limits::{
@@ -109,15 +112,37 @@ impl SignalRouter {
         let Ok(Ok(located)) = located else {
             return self.metrics.signals_dropped.increment(batch.len() as u64);
         };
-        for (signal, result) in batch.iter().zip(located.results) {
-            if result.status() != ItemStatus::Ok {
-                self.metrics.signals_dropped.increment(1);
+        let failed = located.results.iter().filter(|it| it.status() != ItemStatus::Ok).count();
+        self.metrics.signals_dropped.increment(failed as u64);
+        let located = batch.iter().zip(located.results);
+        let located: Vec<_> = located.filter(|(_, it)| !it.sessions.is_empty()).collect();
+        let check = |(signal, _): &(&QueuedSignal, _)| check_access_request::Item {
+            user: signal.to_user.clone(),
+            sender: signal.from.user.clone(),
+        };
+        let statuses = self.check_access(located.iter().map(check).collect()).await;
+        for ((signal, result), status) in located.into_iter().zip(statuses) {
+            let sessions = result.sessions.iter();
+            match status {
+                ItemStatus::Ok => sessions
+                    .filter(|session| session.device.as_ref() != Some(&signal.from))
+                    .for_each(|session| self.route(signal, session, gateways)),
+                ItemStatus::NotAllowed => {}
+                _ => self.metrics.signals_dropped.increment(1),
             }
-            for session in &result.sessions {
-                if session.device.as_ref() != Some(&signal.from) {
-                    self.route(signal, session, gateways);
-                }
-            }
+        }
+    }
+
+    async fn check_access(&self, items: Vec<check_access_request::Item>) -> Vec<ItemStatus> {
+        let count = items.len();
+        if count == 0 {
+            return Vec::new();
+        }
+        match timeout(SIGNAL_LOCATE_TIMEOUT, self.client.check_access(items)).await {
+            Ok(Ok(results)) => results.iter().map(|result| result.status()).collect(),
+            // Such a store has no access lists.
+            Ok(Err(error)) if needs_upgrade(&error) => vec![ItemStatus::Ok; count],
+            _ => vec![ItemStatus::Unavailable; count],
         }
     }
 

@@ -7,7 +7,7 @@ use switchboard_api::v1::{
     FetchRequest, ItemStatus, ack_request, ack_response, claim_request, claim_response,
     release_request, release_response,
 };
-use switchboard_sdk::Client;
+use switchboard_sdk::{Client, Error};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, oneshot},
     time::sleep,
@@ -84,6 +84,10 @@ impl StoreRequests {
         self.key_requests.clone().try_acquire_owned().ok()
     }
 
+    pub(crate) fn is_busy_with_key_requests(&self) -> bool {
+        self.key_requests.available_permits() < KEY_REQUESTS_IN_FLIGHT_MAX / 2
+    }
+
     /// Claims a session. Returns `None` if the process shuts down meanwhile.
     pub(crate) async fn claim(&self, claim: SessionClaim) -> Option<claim_response::Result> {
         let (sender, result) = oneshot::channel();
@@ -154,6 +158,12 @@ impl StoreRequests {
             connection.send_input(ConversationInput::FetchCompleted { id, page });
         });
     }
+}
+
+/// Whether the store lacks the call, because it runs an older release or writes an older format.
+pub(crate) fn needs_upgrade(error: &Error) -> bool {
+    let Error::Rejected { reason, .. } = error else { return false };
+    matches!(&reason[..], "FORMAT_TOO_OLD" | "UNIMPLEMENTED")
 }
 
 fn failed_claim(status: ItemStatus) -> claim_response::Result {

@@ -23,6 +23,7 @@ pub(super) struct DelimitedSocket<S> {
     stream: S,
     /// `None` while the socket is idle, to save memory.
     buffers: Option<Box<SocketBuffers>>,
+    bytes_read: u32,
     bytes_written: u32,
 }
 
@@ -34,7 +35,7 @@ struct SocketBuffers {
 
 impl<S: AsyncRead + AsyncWrite + Unpin> DelimitedSocket<S> {
     pub(super) fn new(stream: S) -> Self {
-        Self { stream, buffers: None, bytes_written: 0 }
+        Self { stream, buffers: None, bytes_read: 0, bytes_written: 0 }
     }
 
     pub(super) fn queue(&mut self, frame: &ServerFrame) -> Result<(), SocketError> {
@@ -43,6 +44,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> DelimitedSocket<S> {
 
     pub(super) fn queued_bytes(&self) -> usize {
         self.buffers.as_ref().map_or(0, |buffers| buffers.write.len())
+    }
+
+    /// Number of bytes read from the underlying stream. The count wraps around.
+    pub(super) fn bytes_read(&self) -> u32 {
+        self.bytes_read
     }
 
     /// Number of bytes written to the underlying stream. The count wraps around.
@@ -72,7 +78,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> DelimitedSocket<S> {
                 self.buffers = None;
             }
         }
-        if ready!(self.poll_read(cx))? == 0 {
+        let count = ready!(self.poll_read(cx))?;
+        self.bytes_read = self.bytes_read.wrapping_add(count as u32);
+        if count == 0 {
             let incomplete = self.buffers.as_ref().map_or(&[][..], |buffers| &buffers.read);
             Decoder::new().finish(incomplete)?;
             return Poll::Ready(Ok(None));

@@ -63,6 +63,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> DeviceSocket<S> {
         }
     }
 
+    /// Number of bytes read from the underlying stream. The count wraps around.
+    pub(crate) fn bytes_read(&self) -> u32 {
+        match &self.0 {
+            Framing::Delimited(socket) => socket.bytes_read(),
+            Framing::WebSocket(socket) => socket.bytes_read(),
+        }
+    }
+
     /// Number of bytes written to the underlying stream. The count wraps around.
     pub(crate) fn bytes_written(&self) -> u32 {
         match &self.0 {

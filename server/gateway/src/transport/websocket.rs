@@ -81,6 +81,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocket<S> {
         self.queued_bytes
     }
 
+    /// Number of bytes read from the underlying stream. The count wraps around.
+    pub(super) fn bytes_read(&self) -> u32 {
+        self.stream.get_ref().bytes_read()
+    }
+
     /// Number of bytes written to the underlying stream. The count wraps around.
     pub(super) fn bytes_written(&self) -> u32 {
         self.stream.get_ref().bytes_written()

@@ -71,6 +71,12 @@ batch_requests! {
     EraseRequest { users: Bytes }, |user| user => EraseResponse(erase_response),
     EnqueueRequest { items: v1::enqueue_request::Item }, |item| user_of(&item.to)
         => EnqueueResponse(enqueue_response),
+    ChangeAccessRequest { items: v1::change_access_request::Item }, |item| &item.user
+        => ChangeAccessResponse(change_access_response),
+    CheckAccessRequest { items: v1::check_access_request::Item }, |item| &item.user
+        => CheckAccessResponse(check_access_response),
+    ChargeRequest { items: v1::charge_request::Item }, |item| &item.user
+        => ChargeResponse(charge_response),
     AckRequest { items: v1::ack_request::Item }, |item| user_of(&item.device)
         => AckResponse(ack_response),
     StatRequest { items: v1::stat_request::Item }, |item| user_of(&item.device)

@@ -84,6 +84,21 @@ node_requests! {
     Stat(StatRequest) -> StatResponse: |store, request| Ok(store.stat(request)),
     Ack(AckRequest) -> AckResponse: |store, request| store.ack(request).await,
     Purge(PurgeRequest) -> PurgeResponse: |store, request| store.purge(request).await,
+    // Access lists, budgets and reports, on the leader of the user's shard.
+    ChangeAccess(ChangeAccessRequest) -> ChangeAccessResponse:
+        |store, request| store.change_access(request).await,
+    GetAccess(GetAccessRequest) -> GetAccessResponse:
+        |store, request| store.read_access(request).await,
+    CheckAccess(CheckAccessRequest) -> CheckAccessResponse:
+        |store, request| Ok(store.check_access(request).await),
+    Charge(ChargeRequest) -> ChargeResponse:
+        |store, request| store.charge(request).await,
+    SubmitReport(SubmitReportRequest) -> SubmitReportResponse:
+        |store, request| store.submit_report(request).await,
+    ListReports(ListReportsRequest) -> ListReportsResponse:
+        |store, request| store.read_reports(request).await,
+    RemoveReport(RemoveReportRequest) -> RemoveReportResponse:
+        |store, request| store.remove_report(request).await,
     // Gateway and chat processes, on the leader of the meta group.
     Register(RegisterRequest) -> RegisterResponse: |store, request| store.register(request).await,
     Deregister(DeregisterRequest) -> DeregisterResponse:

@@ -128,6 +128,7 @@ async fn enqueue(
     let route_request::Send { from, to, message_id, ttl_ms, body, .. } = message;
     let kind = Kind::Content.into();
     let item = enqueue_request::Item {
+        is_from_user: from.as_ref().is_some_and(|it| it.user != switchboard_api::SYSTEM_USER),
         to,
         message_id,
         from,

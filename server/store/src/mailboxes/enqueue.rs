@@ -8,12 +8,13 @@ use switchboard_api::{
     validate,
 };
 use switchboard_engine::{
-    Command, CommandStatus, Enqueue, EnqueueForDevices, EnqueueReply, FORMAT_DEVICE_KEYS, Reply,
-    Session,
+    Command, CommandStatus, Enqueue, EnqueueForDevices, EnqueueFromUser, EnqueueReply,
+    FORMAT_ACCESS, FORMAT_DEVICE_KEYS, Reply, Session,
 };
 use switchboard_process::traces::{BatchSpans, TraceStep, TracedItem};
 use tonic::Status;
 
+use super::franking::FrankedMessage;
 use crate::{
     batch_proposal::{BatchProposal, ItemReply, status_of},
     convert, errors,
@@ -21,15 +22,32 @@ use crate::{
     store_node::StoreNode,
 };
 
+/// What the response needs of a request whose items have become commands.
+struct PendingResponse {
+    spans: BatchSpans,
+    /// With their positions in the request.
+    franked: Vec<(usize, FrankedMessage)>,
+}
+
+impl PendingResponse {
+    fn new(request: &v1::EnqueueRequest) -> Self {
+        let franked = request.items.iter().enumerate().filter_map(|(position, item)| {
+            let (from, to) = (item.from.as_ref()?, item.to.as_ref()?);
+            Some((position, FrankedMessage::new(&from.user, &to.user, &item.body)?))
+        });
+        Self { spans: begin_spans(request), franked: franked.collect() }
+    }
+}
+
 impl StoreNode {
     /// Enqueues messages for users whose shards this node leads.
     pub(crate) async fn enqueue_locally(
         &self,
         request: v1::EnqueueRequest,
     ) -> Result<v1::EnqueueResponse, Status> {
-        let spans = begin_spans(&request);
+        let pending = PendingResponse::new(&request);
         let replies = self.propose_enqueues(request).replies().await.into_call_replies()?;
-        Ok(self.enqueue_response(replies, spans))
+        Ok(self.enqueue_response(replies, pending))
     }
 
     /// Enqueues messages for any users. All of them are proposed or forwarded when this method is
@@ -42,7 +60,7 @@ impl StoreNode {
     ) -> impl Future<Output = Result<v1::EnqueueResponse, Status>> + Send {
         let mut results = MergedResults::new(request.items.len());
         let DividedBatch { local, remote } = divide(request, &self.remote_leaders());
-        let spans = begin_spans(&local.request);
+        let pending = PendingResponse::new(&local.request);
         let batch = self.propose_enqueues(local.request);
         let forwarded: Vec<_> = remote
             .into_iter()
@@ -59,10 +77,11 @@ impl StoreNode {
                 } else {
                     replies.into_call_replies()?
                 };
-                return Ok(self.enqueue_response(replies, spans));
+                return Ok(self.enqueue_response(replies, pending));
             }
-            let respond =
-                async { self.enqueue_response(batch.replies().await.into_stream_replies(), spans) };
+            let respond = async {
+                self.enqueue_response(batch.replies().await.into_stream_replies(), pending)
+            };
             let (local_response, responses) = tokio::join!(respond, join_all(forwarded));
             results.insert(&local.positions, local_response.results);
             for (positions, response) in responses {
@@ -81,8 +100,9 @@ impl StoreNode {
 
     /// Proposes messages to their shards, in order, without waiting.
     fn propose_enqueues(&self, request: v1::EnqueueRequest) -> BatchProposal {
+        let format = self.active_format();
         // Before `FORMAT_DEVICE_KEYS`, no user has a device list, so there is nothing to check.
-        let can_check_devices = self.active_format() >= FORMAT_DEVICE_KEYS;
+        let can_check_devices = format >= FORMAT_DEVICE_KEYS;
         let commands = request.items.into_iter().map(|item| {
             validate::enqueue_item(&item).map_err(|fault| fault.status())?;
             let v1::enqueue_request::Item { to, message_id, from, ttl_ms, kind, body, .. } = item;
@@ -98,6 +118,10 @@ impl StoreNode {
                 body,
             };
             Ok(match item.device_list_version.filter(|_| can_check_devices) {
+                version if item.is_from_user && format >= FORMAT_ACCESS => {
+                    let checked = EnqueueFromUser::new(self.default_policy, version, enqueue);
+                    Command::EnqueueFromUser(checked)
+                }
                 None => Command::Enqueue(enqueue),
                 Some(device_list_version) => {
                     Command::EnqueueForDevices(EnqueueForDevices { device_list_version, enqueue })
@@ -107,16 +131,32 @@ impl StoreNode {
         BatchProposal::propose(self, commands)
     }
 
-    fn enqueue_response(&self, replies: Vec<ItemReply>, spans: BatchSpans) -> v1::EnqueueResponse {
-        let results: Vec<EnqueueResult> = self.raft_node.meta().shard().meta(|meta| {
+    fn enqueue_response(
+        &self,
+        replies: Vec<ItemReply>,
+        pending: PendingResponse,
+    ) -> v1::EnqueueResponse {
+        let mut results: Vec<EnqueueResult> = self.raft_node.meta().shard().meta(|meta| {
             let is_live = |s: &Session| !meta.has_ended(s.gateway_id, s.incarnation);
             let result = |reply| match reply {
                 Ok(Reply::Enqueued(enqueued)) => enqueue_result(enqueued, is_live),
+                Ok(Reply::NotAllowed) => {
+                    count_kept_out("not_allowed");
+                    v1::EnqueueRequest::status_only_result(ItemStatus::NotAllowed)
+                }
                 other => v1::EnqueueRequest::status_only_result(status_of(&other)),
             };
             replies.into_iter().map(result).collect()
         });
-        spans.end(&results, |result| result.status().as_str_name());
+        for (position, message) in pending.franked {
+            // Only a message that is pushed needs its tag now.
+            if let Some(result) = results.get_mut(position).filter(|it| !it.sessions.is_empty())
+                && let Some(group) = self.raft_node.shard_for(&message.recipient)
+            {
+                result.franking_tag = message.tag(group.shard(), result.enqueued_at_ms);
+            }
+        }
+        pending.spans.end(&results, |result| result.status().as_str_name());
         v1::EnqueueResponse { results }
     }
 }
@@ -129,7 +169,14 @@ fn begin_spans(request: &v1::EnqueueRequest) -> BatchSpans {
     BatchSpans::begin(TraceStep::Commit, traced)
 }
 
+fn count_kept_out(reason: &'static str) {
+    metrics::counter!("switchboard_store_kept_out_total", "reason" => reason).increment(1);
+}
+
 fn enqueue_result(enqueued: EnqueueReply, is_live: impl Fn(&Session) -> bool) -> EnqueueResult {
+    if enqueued.status == CommandStatus::Ok && enqueued.stored.is_empty() {
+        count_kept_out("blocked");
+    }
     if enqueued.dropped > 0 {
         metrics::counter!("switchboard_store_dropped_oldest_total")
             .increment(enqueued.dropped.into());
@@ -157,5 +204,6 @@ fn enqueue_result(enqueued: EnqueueReply, is_live: impl Fn(&Session) -> bool) ->
             .collect(),
         enqueued_at_ms: enqueued.enqueued_at_ms,
         expires_at_ms: enqueued.expires_at_ms,
+        franking_tag: bytes::Bytes::new(),
     }
 }

@@ -9,6 +9,7 @@ use switchboard_engine::Position;
 use switchboard_raft::Consistency;
 use tonic::Status;
 
+use super::franking::FrankedMessage;
 use crate::{convert, errors, forwarding::batches::BatchRequest as _, store_node::StoreNode};
 
 impl StoreNode {
@@ -33,7 +34,7 @@ impl StoreNode {
         }
         let messages_max = validate::page_messages(request.messages_max) as usize;
         let bytes_max = validate::page_bytes(request.bytes_max) as usize;
-        let shard = group.shard().clone();
+        let (shard, user) = (group.shard().clone(), device.user.clone());
         // Old bodies are read from the disk, which blocks.
         let read = tokio::task::spawn_blocking(move || {
             shard.fetch(&device, request.after_seq, messages_max, bytes_max)
@@ -43,11 +44,12 @@ impl StoreNode {
             Ok(Err(error)) => return Err(errors::unreadable_message(&error)),
             Err(error) => return Err(errors::internal(format!("the fetch task ended: {error}"))),
         };
-        Ok(v1::FetchResponse {
-            messages: page.messages.into_iter().map(convert::message).collect(),
-            more: page.more,
-            tail: page.tail,
-        })
+        let messages = page.messages.into_iter().map(|stored| {
+            let franked = FrankedMessage::new(&stored.from.user, &user, &stored.body);
+            let tag = franked.map(|it| it.tag(group.shard(), stored.enqueued_at_ms));
+            convert::message(stored, tag.unwrap_or_default())
+        });
+        Ok(v1::FetchResponse { messages: messages.collect(), more: page.more, tail: page.tail })
     }
 
     /// Returns mailbox statistics from this node's replicas.

@@ -30,6 +30,7 @@ const GAUGES: &[(&str, &str)] = &[
         "Log index of the latest checkpoint of a shard on this node.",
     ),
     ("switchboard_store_revocations", "Revoked logins that a shard remembers."),
+    ("switchboard_store_reports", "Reports of users that wait in a shard for the back end."),
     ("switchboard_store_processes", "Live gateway and chat processes."),
     (
         "switchboard_store_leader",
@@ -94,6 +95,7 @@ fn report_replica(shard: &str, group: &Group) {
         .absolute(group.shard().expired_messages());
     set("switchboard_store_dedup_ids", state.dedup_ids);
     set("switchboard_store_revocations", group.shard().revocation_count() as u64);
+    set("switchboard_store_reports", group.shard().report_count() as u64);
     let horizon = Duration::from_millis(state.dedup_horizon_ms);
     gauge("switchboard_store_dedup_horizon_seconds").set(horizon.as_secs_f64());
     set("switchboard_store_log_retained_bytes", raft.log_bytes);

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use switchboard_api::{
     FILE_DESCRIPTOR_SET, limits as contract,
     v1::{
-        api_key_service_server::ApiKeyServiceServer, cluster_service_server::ClusterServiceServer,
-        gateway_service_server::GatewayServiceServer, key_service_server::KeyServiceServer,
-        mailbox_service_server::MailboxServiceServer, peer_service_server::PeerServiceServer,
+        access_service_server::AccessServiceServer, api_key_service_server::ApiKeyServiceServer,
+        cluster_service_server::ClusterServiceServer, gateway_service_server::GatewayServiceServer,
+        key_service_server::KeyServiceServer, mailbox_service_server::MailboxServiceServer,
+        peer_service_server::PeerServiceServer, report_service_server::ReportServiceServer,
         session_service_server::SessionServiceServer, user_service_server::UserServiceServer,
     },
 };
@@ -33,6 +34,8 @@ const OPTIONS: GrpcOptions = GrpcOptions {
         UserServiceServer::<StoreApi>::NAME,
         ApiKeyServiceServer::<StoreApi>::NAME,
         KeyServiceServer::<StoreApi>::NAME,
+        AccessServiceServer::<StoreApi>::NAME,
+        ReportServiceServer::<StoreApi>::NAME,
     ],
     ping_interval: limits::HTTP2_PING_INTERVAL,
     window_bytes: Some(limits::HTTP2_WINDOW_BYTES),
@@ -63,6 +66,8 @@ pub(super) fn build_server(
         .add_service(instrument(store, UserServiceServer::new(api())))
         .add_service(instrument(store, ApiKeyServiceServer::new(api())))
         .add_service(instrument(store, KeyServiceServer::new(api())))
+        .add_service(instrument(store, AccessServiceServer::new(api())))
+        .add_service(instrument(store, ReportServiceServer::new(api())))
         .add_service(peers);
     GrpcServer::new(routes, OPTIONS, readiness, accepted)
 }

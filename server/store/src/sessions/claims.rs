@@ -73,6 +73,12 @@ impl StoreNode {
                 result.one_time_keys = status.one_time_keys.into();
                 result.device_list_version = status.device_list_version;
                 result.mailbox_history = mailbox_history(group.shard(), &device, result.epoch);
+                let access = group.shard().access_status(&device.user, group.shard().log_time_ms());
+                result.access_version = access.version;
+                result.refuses_direct_receipts = access.excludes_users;
+                let has_record =
+                    access.budget_factor > 1 || access.debts_ns.iter().any(|it| *it > 0);
+                result.budgets = has_record.then(|| convert::budgets(&access));
             }
         }
         Ok(v1::ClaimResponse { results })

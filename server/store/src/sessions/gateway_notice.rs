@@ -1,16 +1,23 @@
 //! Notifications that the store sends to gateways about connected devices.
 
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
+use bytes::Bytes;
+use futures::future::join_all;
 use switchboard_api::v1::{
-    DeliverRequest, deliver_request::KeysLow, delivery_service_client::DeliveryServiceClient,
+    DeliverRequest,
+    deliver_request::{AccessChanged, KeysLow},
+    delivery_service_client::DeliveryServiceClient,
 };
 use switchboard_engine::DeviceId;
 use switchboard_transport::{Credentials, KeepAlive, endpoint};
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::{limits, store_node::StoreNode};
+use crate::{convert, limits, store_node::StoreNode};
 
 /// Sends notices to a gateway, and waits until it has handled them.
 pub(super) async fn notify_gateway(
@@ -54,4 +61,35 @@ pub(crate) fn notify_keys_low(store: &StoreNode, device: &DeviceId, one_time_key
             tracing::debug!(%status, "notice about one-time keys failed");
         }
     });
+}
+
+/// Tells the connected devices of `users` about their new lists and settings. Returns those who have
+/// blocked or forbidden somebody, and whose gateway did not answer.
+pub(crate) async fn notify_access_changed(store: &StoreNode, users: Vec<Bytes>) -> BTreeSet<Bytes> {
+    let mut by_gateway = BTreeMap::<String, Vec<AccessChanged>>::new();
+    for user in BTreeSet::from_iter(users) {
+        let Some(group) = store.raft_node.shard_for(&user) else { continue };
+        let status = group.shard().access_status(&user, group.shard().log_time_ms());
+        for session in group.shard().locate(&user).sessions {
+            if let Some(address) = store.gateway_address(session.gateway_id, session.incarnation) {
+                by_gateway.entry(address).or_default().push(AccessChanged {
+                    device: Some(convert::device_ref(session.device)),
+                    connection_id: session.connection_id,
+                    access_version: status.version,
+                    refuses_direct_receipts: status.excludes_users,
+                    budgets: Some(convert::budgets(&status)),
+                });
+            }
+        }
+    }
+    let notify = |(address, notices): (String, Vec<AccessChanged>)| async move {
+        let request =
+            DeliverRequest { id: 1, access_changed: notices.clone(), ..DeliverRequest::default() };
+        let status =
+            notify_gateway(&address, &store.peers.credentials, vec![request]).await.err()?;
+        tracing::warn!(address, %status, "gateway was not told of a changed access list");
+        Some(notices)
+    };
+    let missed = join_all(by_gateway.into_iter().map(notify)).await.into_iter().flatten().flatten();
+    missed.filter(|it| it.refuses_direct_receipts).filter_map(|it| Some(it.device?.user)).collect()
 }

@@ -1,0 +1,154 @@
+//! The encoding of the access table in checkpoints and exports, and for the state hash: a sequence of
+//! records, each with a kind and a user. An empty table has no bytes.
+
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::{
+    AccessBucket, AccessMarks, AccessTable,
+    budgets::RecipientSet,
+    list::AccessList,
+    shares::{LedgerEntry, SenderLedger},
+};
+use crate::{
+    AccessPolicy, CommandStatus,
+    codec::{ByteReader, DecodeError, put_bytes_with_u8_len, put_count, put_varint},
+    limits::USERS_SECTION_BYTES,
+};
+
+const LIST: u8 = 1;
+const RECIPIENTS: u8 = 2;
+const DEBTS: u8 = 3;
+const LEDGER: u8 = 4;
+const REPORT: u8 = 5;
+/// This record has no user.
+const DISCARD: u8 = 6;
+
+fn begin_record(out: &mut BytesMut, kind: u8, user: &[u8]) {
+    out.put_u8(kind);
+    put_bytes_with_u8_len(out, user);
+}
+
+impl AccessTable {
+    /// Passes the records to `write`, in parts that can each be decoded alone.
+    pub(crate) fn encode<E>(&self, mut write: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+        let mut out = BytesMut::new();
+        let mut flush = |out: &mut BytesMut, bytes_min: usize| {
+            if out.len() >= bytes_min { write(&out.split()) } else { Ok(()) }
+        };
+        for bucket in &self.buckets {
+            bucket.encode(&mut out);
+            flush(&mut out, USERS_SECTION_BYTES)?;
+        }
+        for ((user, id), report) in self.reports.iter() {
+            begin_record(&mut out, REPORT, user);
+            out.put_slice(id);
+            out.put_u64_le(report.received_at_ms);
+            put_count(&mut out, report.content.len());
+            out.put_slice(&report.content);
+            flush(&mut out, USERS_SECTION_BYTES)?;
+        }
+        for (seq, at_ms) in self.discard_times.iter() {
+            begin_record(&mut out, DISCARD, &[]);
+            out.put_u64_le(*seq);
+            out.put_u64_le(*at_ms);
+            flush(&mut out, USERS_SECTION_BYTES)?;
+        }
+        flush(&mut out, 1)
+    }
+
+    /// Adds the records of one part. No seq may be above `last_position`.
+    pub(crate) fn decode(&mut self, part: Bytes, last_position: u64) -> Result<(), DecodeError> {
+        let reader = &mut ByteReader::new(part);
+        while reader.remaining() > 0 {
+            let (at, kind, user) = (reader.offset(), reader.u8()?, reader.bytes_with_u8_len()?);
+            let (bucket, name) = (self.bucket_mut(&user), user[..].into());
+            let is_valid = match kind {
+                LIST => bucket.lists.insert(name, Arc::new(decode_list(reader)?)).is_none(),
+                RECIPIENTS => {
+                    let hashes = reader.list(4, ByteReader::u32)?;
+                    hashes.is_sorted()
+                        && bucket.recipients.insert(name, RecipientSet(hashes)).is_none()
+                }
+                DEBTS => bucket.paid_at_ns.insert(name, reader.varints()?).is_none(),
+                LEDGER => {
+                    let (mailbox, ledger) = ((reader.u16()?, reader.u8()?), decode_ledger(reader)?);
+                    ledger.entries.iter().map(|it| it.seq).chain([last_position]).is_sorted()
+                        && bucket.ledgers.entry(name).or_default().insert(mailbox, ledger).is_none()
+                }
+                REPORT => {
+                    let (id, at_ms, len) = (reader.array()?, reader.u64()?, reader.count(1)?);
+                    self.add_report(&user, id, &reader.bytes(len)?, at_ms) == CommandStatus::Ok
+                }
+                DISCARD => {
+                    let (seq, at_ms) = (reader.u64()?, reader.u64()?);
+                    Arc::make_mut(&mut self.discard_times).push_back((seq, at_ms));
+                    seq <= last_position
+                }
+                tag => return Err(DecodeError::Tag { what: "access record", tag, at }),
+            };
+            if !is_valid {
+                return Err(DecodeError::Range { what: "access record", at });
+            }
+        }
+        Ok(())
+    }
+}
+
+impl AccessBucket {
+    fn encode(&self, out: &mut BytesMut) {
+        for (user, list) in &self.lists {
+            begin_record(out, LIST, user);
+            out.put_u64_le(list.version);
+            out.put_u8(list.policy.to_u8());
+            out.put_u32_le(list.budget_factor);
+            put_count(out, list.entries.len());
+            for (other, marks) in &list.entries {
+                put_bytes_with_u8_len(out, other);
+                out.put_u8(marks.0);
+            }
+        }
+        for (user, RecipientSet(hashes)) in &self.recipients {
+            begin_record(out, RECIPIENTS, user);
+            put_count(out, hashes.len());
+            hashes.iter().for_each(|hash| out.put_u32_le(*hash));
+        }
+        for (user, paid_at_ns) in &self.paid_at_ns {
+            begin_record(out, DEBTS, user);
+            paid_at_ns.iter().for_each(|at_ns| put_varint(out, *at_ns));
+        }
+        for (user, ledgers) in &self.ledgers {
+            for ((device, kind), ledger) in ledgers {
+                begin_record(out, LEDGER, user);
+                out.put_u16_le(*device);
+                out.put_u8(*kind);
+                put_count(out, ledger.entries.len());
+                for entry in &ledger.entries {
+                    out.put_u64_le(entry.seq);
+                    out.put_u32_le(entry.sender);
+                    out.put_u32_le(entry.body_bytes);
+                }
+            }
+        }
+    }
+}
+
+fn decode_list(reader: &mut ByteReader) -> Result<AccessList, DecodeError> {
+    let mut list = AccessList::default();
+    (list.version, list.policy) = (reader.u64()?, AccessPolicy::decode(reader)?);
+    list.budget_factor = reader.u32()?;
+    for _ in 0..reader.count(2)? {
+        list.set_marks(&reader.bytes_with_u8_len()?, AccessMarks(reader.u8()?));
+    }
+    Ok(list)
+}
+
+fn decode_ledger(reader: &mut ByteReader) -> Result<SenderLedger, DecodeError> {
+    let mut ledger = SenderLedger::default();
+    for _ in 0..reader.count(8 + 4 + 4)? {
+        let (seq, sender, body_bytes) = (reader.u64()?, reader.u32()?, reader.u32()?);
+        ledger.push(LedgerEntry { seq, sender, body_bytes });
+    }
+    Ok(ledger)
+}

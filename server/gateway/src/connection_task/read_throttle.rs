@@ -1,0 +1,92 @@
+//! Counts the work that a connection causes, and stops reading while its user has to wait. An error for
+//! each frame would cost the gateway as much as the frame.
+
+use std::time::Instant;
+
+use prost::Message as _;
+use switchboard_api::device::v1::{
+    KeyRequest, client_frame::Frame, key_request::Request, server_frame::Frame as Response,
+};
+
+use crate::{
+    clock::now,
+    limits::{CLOSE_WORK_MAX, LOG_WRITE_WORK, WORK_STEP, WORK_UNIT_BYTES},
+    user_limits::UserLimits,
+};
+
+#[derive(Debug, Default)]
+pub(super) struct ReadThrottle {
+    /// Work that the user's account does not know yet. A unit is [`WORK_UNIT_BYTES`].
+    work_bytes: u32,
+    /// The socket's count at the last poll.
+    bytes_read: u32,
+    /// So many acks and read receipts are free, because other users have caused them.
+    expected_answers: u32,
+    /// Boxed to keep idle connections small.
+    paused_until: Option<Box<Instant>>,
+}
+
+impl ReadThrottle {
+    /// `None` is a part of a frame, or a frame of an unknown kind.
+    pub(super) fn count_received(&mut self, frame: Option<&Frame>) {
+        let units = match frame {
+            None => return self.add(WORK_UNIT_BYTES / 16),
+            Some(Frame::Ack(_)) => self.count_unexpected(1),
+            Some(Frame::Read(read)) => self.count_unexpected(read.message_ids.len().max(1) as u32),
+            Some(Frame::KeyRequest(KeyRequest { request: Some(request), .. })) => match request {
+                Request::Devices(_) | Request::GetAccess(_) => 2,
+                Request::Claim(claim) => 2 + claim.devices.len() as u32,
+                _ => LOG_WRITE_WORK,
+            },
+            Some(_) => 1,
+        };
+        self.add(units.saturating_mul(WORK_UNIT_BYTES));
+    }
+
+    pub(super) fn count_written(&mut self, frame: &Response) {
+        match frame {
+            Response::Deliver(_) => self.expected_answers = self.expected_answers.saturating_add(2),
+            Response::Receipt(_) => self.expected_answers = self.expected_answers.saturating_add(1),
+            Response::KeyResponse(response) => self.add(response.encoded_len() as u32),
+            _ => {}
+        }
+    }
+
+    /// A device that reconnects without acknowledging gets the same messages again. So a connection
+    /// that ends pays a little for what it has received.
+    pub(super) fn count_close(&mut self, bytes_written: u32) {
+        self.add((bytes_written / 4).min(CLOSE_WORK_MAX * WORK_UNIT_BYTES));
+    }
+
+    fn count_unexpected(&mut self, answers: u32) -> u32 {
+        let expected = answers.min(self.expected_answers);
+        self.expected_answers -= expected;
+        answers - expected
+    }
+
+    fn add(&mut self, work_bytes: u32) {
+        self.work_bytes = self.work_bytes.saturating_add(work_bytes);
+    }
+
+    /// Whether [`Self::poll`] must be called before the next frame.
+    pub(super) fn is_due(&self) -> bool {
+        self.work_bytes >= WORK_STEP * WORK_UNIT_BYTES
+    }
+
+    /// Returns the time before which the socket must not be read.
+    pub(super) fn poll(
+        &mut self,
+        limits: &UserLimits,
+        user: &[u8],
+        bytes_read: u32,
+    ) -> Option<Instant> {
+        self.add(bytes_read.wrapping_sub(self.bytes_read));
+        self.bytes_read = bytes_read;
+        if self.is_due() {
+            let (units, now) = (std::mem::take(&mut self.work_bytes) / WORK_UNIT_BYTES, now());
+            self.paused_until = limits.count_work(user, units, now).map(|it| Box::new(now + it));
+        }
+        self.paused_until.take_if(|until| **until <= now());
+        self.paused_until.as_deref().copied()
+    }
+}

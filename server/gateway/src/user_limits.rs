@@ -1,0 +1,201 @@
+//! What a user may do, over all of the user's connections.
+//!
+//! ```text
+//!   frame ─▶ demand ─▶ the user's account ─▶ admitted, or a time to wait
+//!                        │ costs    ▲ debts, also those made at other gateways
+//!                        ▼          │
+//!                     charging ─▶ the user's shard
+//! ```
+//! No frame waits for the store: the gateway decides by its own copy of the debts, and charges in the
+//! background. Only users who have been active lately have an account, so an idle connection costs
+//! nothing.
+
+mod account;
+pub(crate) mod charging;
+mod demand;
+mod fair_share;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    hash::BuildHasher as _,
+    sync::atomic::{AtomicU8, Ordering},
+    time::{Duration, Instant},
+};
+
+use foldhash::{HashMap, quality::RandomState};
+use parking_lot::Mutex;
+use switchboard_api::{
+    limits::{SENDS_PER_SECOND, SIGNALS_BURST, SIGNALS_PER_SECOND},
+    v1::charge_response,
+};
+use tokio::sync::Notify;
+
+pub(crate) use self::demand::Demand;
+use self::{
+    account::{BudgetPrices, UserAccount},
+    fair_share::FairShare,
+};
+use crate::{
+    config::{BudgetsConfig, GatewayConfig},
+    limits::{
+        ACCOUNT_STRIPES, KEY_REQUESTS_PER_USER_MAX, KEY_REQUESTS_PER_USER_WHEN_BUSY,
+        LOG_WRITE_WORK, LOGIN_COUNTERS, LOGINS_UNCHECKED, WORK_PER_SECOND, WORK_STEP,
+    },
+    rate_limiter::SendRate,
+};
+
+type AccountStripe = HashMap<Box<[u8]>, Box<UserAccount>>;
+
+pub(crate) struct UserLimits {
+    /// Each lock guards the accounts of the users whose hash selects it.
+    stripes: Box<[Mutex<AccountStripe>]>,
+    hasher: RandomState,
+    /// Recent logins by hash of the user. Only a user whose counter is high needs an account.
+    login_counters: Box<[AtomicU8]>,
+    prices: BudgetPrices,
+    send_rate: SendRate,
+    fair_share: FairShare,
+    /// Users whose costs should not wait for the next round of charges.
+    urgent: Mutex<Vec<Box<[u8]>>>,
+    urgent_added: Notify,
+}
+
+impl UserLimits {
+    pub(crate) fn new(config: &GatewayConfig) -> Self {
+        // An operator who allows faster devices does not want the defaults to hold them back.
+        let scale = config.sends_per_second.div_ceil(SENDS_PER_SECOND);
+        let mut amounts = config.budgets.amounts();
+        for ((_, amount), (_, default)) in
+            amounts.iter_mut().zip(BudgetsConfig::default().amounts())
+        {
+            if *amount == default {
+                *amount *= u64::from(scale);
+            }
+        }
+        let cores = std::thread::available_parallelism().map_or(1, |it| it.get() as u32);
+        Self {
+            stripes: (0..ACCOUNT_STRIPES).map(|_| Mutex::default()).collect(),
+            hasher: RandomState::default(),
+            login_counters: (0..LOGIN_COUNTERS).map(|_| AtomicU8::new(0)).collect(),
+            prices: BudgetPrices::new(amounts),
+            send_rate: SendRate::new(config.sends_per_second, config.sends_burst),
+            fair_share: FairShare::new(scale, cores),
+            urgent: Mutex::default(),
+            urgent_added: Notify::new(),
+        }
+    }
+
+    fn stripe(&self, user: &[u8]) -> &Mutex<AccountStripe> {
+        &self.stripes[self.hasher.hash_one(user) as usize % ACCOUNT_STRIPES]
+    }
+
+    fn with_account<R>(
+        &self,
+        user: &[u8],
+        now: Instant,
+        access: impl FnOnce(&mut UserAccount) -> R,
+    ) -> R {
+        let mut stripe = self.stripe(user).lock();
+        let account = match stripe.get_mut(user) {
+            Some(account) => account,
+            None => stripe.entry(user.into()).or_insert(Box::new(UserAccount::new(now))),
+        };
+        account.used_at = now;
+        access(account)
+    }
+
+    /// Spends a demand and one send of the device's rate. If either is used up, spends nothing and
+    /// returns how long the device has to wait.
+    pub(crate) fn admit(
+        &self,
+        (user, device): (&[u8], u32),
+        demand: &Demand,
+        now: Instant,
+    ) -> Option<Duration> {
+        self.with_account(user, now, |account| {
+            let mut sends = account.device(device, now).sends;
+            if let Some(pause) = self.send_rate.pause(&mut sends, now) {
+                return Some(account.hold_back("sends_per_second", pause));
+            }
+            let pause = account.spend(demand, &self.prices, now);
+            if pause.is_none() {
+                account.device(device, now).sends = sends;
+            }
+            if !account.workload.is_heavy(now) {
+                self.fair_share.note_ordinary_user();
+            }
+            if account.has_large_costs(&self.prices) {
+                self.mark_urgent(user, account);
+            }
+            pause
+        })
+    }
+
+    pub(crate) fn admit_signal(&self, (user, device): (&[u8], u32), now: Instant) -> bool {
+        let rate = SendRate::new(SIGNALS_PER_SECOND, SIGNALS_BURST);
+        self.with_account(user, now, |it| rate.pause(&mut it.device(device, now).signals, now))
+            .is_none()
+    }
+
+    /// Returns how long the device has to wait, if its user is ahead of the fair share.
+    pub(crate) fn admit_login(&self, user: &[u8], now: Instant) -> Option<Duration> {
+        let counter = &self.login_counters[self.hasher.hash_one(user) as usize % LOGIN_COUNTERS];
+        let count = |count: u8| (count < LOGINS_UNCHECKED).then(|| count + 1);
+        let is_rare = counter.fetch_update(Ordering::Relaxed, Ordering::Relaxed, count).is_ok();
+        if is_rare && !self.stripe(user).lock().contains_key(user) {
+            return None;
+        }
+        self.with_account(user, now, |account| {
+            // One busy device of the user is at most a step ahead, and must not lock the others out.
+            let step = Duration::from_secs(WORK_STEP.div_ceil(WORK_PER_SECOND).into());
+            if let Some(pause) = account.workload.pause(now + step) {
+                return Some(account.hold_back("logins", pause));
+            }
+            self.fair_share.count(&mut account.workload, LOG_WRITE_WORK, account.factor, now);
+            None
+        })
+    }
+
+    /// Counts work that is done already. Returns how long the socket must not be read.
+    pub(crate) fn count_work(&self, user: &[u8], units: u32, now: Instant) -> Option<Duration> {
+        self.with_account(user, now, |account| {
+            self.fair_share.count(&mut account.workload, units, account.factor, now);
+            let pause = account.workload.pause(now)?;
+            Some(account.hold_back("frames", pause))
+        })
+    }
+
+    /// Takes one of the user's slots for key requests, until [`Self::end_key_request`].
+    pub(crate) fn begin_key_request(&self, user: &[u8], is_busy: bool, now: Instant) -> bool {
+        let max = if is_busy { KEY_REQUESTS_PER_USER_WHEN_BUSY } else { KEY_REQUESTS_PER_USER_MAX };
+        self.with_account(user, now, |account| {
+            let has_room = account.key_requests < max;
+            account.key_requests += u32::from(has_room);
+            has_room
+        })
+    }
+
+    pub(crate) fn end_key_request(&self, user: &[u8], now: Instant) {
+        self.with_account(user, now, |account| account.key_requests -= 1);
+    }
+
+    /// Takes over the debts and the factor that the store has reported.
+    pub(crate) fn update(&self, user: &[u8], budgets: &charge_response::Result, now: Instant) {
+        self.with_account(user, now, |account| account.update(budgets, &self.prices, now));
+    }
+
+    /// Charges the user's costs now, because a device may go on at another gateway.
+    pub(crate) fn charge_soon(&self, user: &[u8]) {
+        if let Some(account) = self.stripe(user).lock().get_mut(user) {
+            self.mark_urgent(user, account);
+        }
+    }
+
+    fn mark_urgent(&self, user: &[u8], account: &mut UserAccount) {
+        if !std::mem::replace(&mut account.is_urgent, true) {
+            self.urgent.lock().push(user.into());
+            self.urgent_added.notify_one();
+        }
+    }
+}

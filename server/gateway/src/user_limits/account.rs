@@ -1,0 +1,215 @@
+//! One user's budgets and rates, as this gateway knows them.
+
+use std::{
+    hash::BuildHasher as _,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use foldhash::HashSet;
+use switchboard_api::{
+    limits::{BUDGET_REFILL_NS, BUDGETS, CHARGE_RECIPIENTS_MAX, DEVICES_PER_USER_MAX},
+    v1::{
+        Budget,
+        charge_request::{self, Recipient},
+        charge_response,
+    },
+};
+
+use super::{Demand, fair_share::Workload};
+use crate::{
+    limits::{
+        ACCOUNT_IDLE_MAX, BUDGET_PAUSE_MAX, RECENT_RECIPIENTS_MAX, UNCHARGED_NS_MAX,
+        UNCHARGED_RECIPIENTS_MAX,
+    },
+    metrics::GatewayMetrics,
+    rate_limiter::RateLimiter,
+};
+
+const NEW_RECIPIENTS: usize = Budget::NewRecipients as usize;
+const REFILL: Duration = Duration::from_nanos(BUDGET_REFILL_NS);
+
+/// For each budget, its name and the time in which it regains one unit.
+pub(super) struct BudgetPrices {
+    names: [&'static str; BUDGETS],
+    unit_ns: [u64; BUDGETS],
+}
+
+impl BudgetPrices {
+    pub(super) fn new(amounts: [(&'static str, u64); BUDGETS]) -> Self {
+        let unit_ns = amounts.map(|(_, amount)| BUDGET_REFILL_NS / amount.max(1));
+        Self { names: amounts.map(|(name, _)| name), unit_ns }
+    }
+}
+
+pub(super) struct DeviceRates {
+    number: u32,
+    pub(super) sends: RateLimiter,
+    pub(super) signals: RateLimiter,
+}
+
+pub(super) struct UserAccount {
+    /// When each budget is full again.
+    paid_at: [Instant; BUDGETS],
+    pub(super) factor: u32,
+    /// The amounts that the store does not know yet. Each recipient counts as new until then.
+    uncharged: [u64; BUDGETS],
+    uncharged_recipients: Vec<Recipient>,
+    /// Hashes of recipients that need no further charge.
+    recent_recipients: HashSet<u64>,
+    devices: Vec<DeviceRates>,
+    pub(super) workload: Workload,
+    pub(super) key_requests: u32,
+    pub(super) used_at: Instant,
+    pub(super) is_urgent: bool,
+    /// The name of a limit that has held the user back since it was last reported.
+    pub(super) limited_by: Option<&'static str>,
+    is_charging: bool,
+}
+
+impl UserAccount {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            paid_at: [now; BUDGETS],
+            factor: 1,
+            uncharged: [0; BUDGETS],
+            uncharged_recipients: Vec::new(),
+            recent_recipients: HashSet::default(),
+            devices: Vec::with_capacity(1),
+            workload: Workload::new(now),
+            key_requests: 0,
+            used_at: now,
+            is_urgent: false,
+            limited_by: None,
+            is_charging: false,
+        }
+    }
+
+    /// A user who keeps changing device numbers shares the last rates among them.
+    pub(super) fn device(&mut self, number: u32, now: Instant) -> &mut DeviceRates {
+        let known = self.devices.iter().position(|device| device.number == number);
+        if known.is_none() && self.devices.len() < DEVICES_PER_USER_MAX {
+            let unused = RateLimiter::new(now);
+            self.devices.push(DeviceRates { number, sends: unused, signals: unused });
+        }
+        let index = known.unwrap_or(self.devices.len() - 1);
+        &mut self.devices[index]
+    }
+
+    pub(super) fn hold_back(&mut self, limit: &'static str, pause: Duration) -> Duration {
+        GatewayMetrics::count_limited(limit);
+        self.limited_by = Some(limit);
+        pause
+    }
+
+    fn cost(&self, prices: &BudgetPrices, budget: usize, amount: u64) -> Duration {
+        Duration::from_nanos(prices.unit_ns[budget].saturating_mul(amount) / u64::from(self.factor))
+    }
+
+    /// Spends all of the demand, or else returns how long to wait.
+    pub(super) fn spend(
+        &mut self,
+        demand: &Demand,
+        prices: &BudgetPrices,
+        now: Instant,
+    ) -> Option<Duration> {
+        let recent = &self.recent_recipients;
+        let recipient = demand.recipient.as_ref().map(|it| (recent.hasher().hash_one(it), it));
+        let recipient = recipient.filter(|(hash, _)| !recent.contains(hash));
+        let (mut amounts, mut paid_at) = (demand.amounts, self.paid_at);
+        amounts[NEW_RECIPIENTS] = recipient.is_some().into();
+        for (budget, amount) in amounts.into_iter().enumerate().filter(|(_, it)| *it > 0) {
+            // A demand above the whole budget passes when the budget is full.
+            let cost = self.cost(prices, budget, amount).min(REFILL);
+            let debt = paid_at[budget].saturating_duration_since(now) + cost;
+            if debt > REFILL {
+                let pause = (debt - REFILL).min(BUDGET_PAUSE_MAX);
+                return Some(self.hold_back(prices.names[budget], pause));
+            }
+            paid_at[budget] = now + debt;
+        }
+        self.paid_at = paid_at;
+        self.uncharged.iter_mut().zip(amounts).for_each(|(sum, amount)| *sum += amount);
+        if let Some((hash, recipient)) = recipient
+            && self.uncharged_recipients.len() < UNCHARGED_RECIPIENTS_MAX
+        {
+            if self.recent_recipients.len() >= RECENT_RECIPIENTS_MAX {
+                self.recent_recipients.clear();
+            }
+            self.recent_recipients.insert(hash);
+            // A slice would keep the frame's buffer in memory.
+            let user = Bytes::copy_from_slice(&recipient.user);
+            self.uncharged_recipients.push(Recipient { user, ..*recipient });
+        }
+        None
+    }
+
+    pub(super) fn has_large_costs(&self, prices: &BudgetPrices) -> bool {
+        let mut costs = self.uncharged.iter().zip(prices.unit_ns);
+        costs.any(|(amount, unit_ns)| unit_ns.saturating_mul(*amount) >= UNCHARGED_NS_MAX)
+    }
+
+    /// `None` if there is nothing to charge, or if the previous charge is still in flight.
+    pub(super) fn begin_charge(
+        &mut self,
+        user: &[u8],
+        prices: &BudgetPrices,
+    ) -> Option<charge_request::Item> {
+        // An urgent charge that has to wait is begun when the previous one ends.
+        self.is_urgent &= self.is_charging;
+        if self.is_charging || self.uncharged == [0; BUDGETS] {
+            return None;
+        }
+        self.is_charging = true;
+        let mut amounts = std::mem::take(&mut self.uncharged);
+        let mut recipients = std::mem::take(&mut self.uncharged_recipients);
+        self.keep_recipients(recipients.split_off(recipients.len().min(CHARGE_RECIPIENTS_MAX)));
+        amounts[NEW_RECIPIENTS] = 1;
+        let costs = amounts.iter().zip(prices.unit_ns).map(|(it, ns)| ns.saturating_mul(*it));
+        let user = Bytes::copy_from_slice(user);
+        Some(charge_request::Item { user, costs_ns: costs.collect(), recipients })
+    }
+
+    /// `to_repeat` are the recipients of a charge that has failed. Its other costs are not repeated,
+    /// because the store may have them.
+    pub(super) fn end_charge(&mut self, to_repeat: Vec<Recipient>) {
+        self.is_charging = false;
+        self.keep_recipients(to_repeat);
+    }
+
+    fn keep_recipients(&mut self, recipients: Vec<Recipient>) {
+        self.uncharged_recipients.extend(recipients);
+        self.uncharged[NEW_RECIPIENTS] = self.uncharged_recipients.len() as u64;
+    }
+
+    pub(super) fn update(
+        &mut self,
+        budgets: &charge_response::Result,
+        prices: &BudgetPrices,
+        now: Instant,
+    ) {
+        // These debts may lack the charge in flight. Its answer brings newer ones.
+        if self.is_charging && self.factor == budgets.budget_factor {
+            return;
+        }
+        if budgets.budget_factor > self.factor {
+            self.workload = Workload::new(now);
+        }
+        self.factor = budgets.budget_factor.max(1);
+        for (budget, debt_ns) in budgets.debts_ns.iter().enumerate().take(BUDGETS) {
+            let uncharged = self.cost(prices, budget, self.uncharged[budget]);
+            self.paid_at[budget] = now + Duration::from_nanos(*debt_ns) + uncharged;
+        }
+    }
+
+    /// Whether a new account would give the user hardly more than this one.
+    pub(super) fn can_be_forgotten(&self, now: Instant) -> bool {
+        let soon = now + Duration::from_nanos(UNCHARGED_NS_MAX);
+        now >= self.used_at + ACCOUNT_IDLE_MAX
+            && !self.is_charging
+            && self.workload.is_paid(now)
+            && self.key_requests == 0
+            && self.paid_at.iter().all(|at| *at <= soon)
+            && self.devices.iter().all(|device| device.sends.is_unused(now))
+    }
+}

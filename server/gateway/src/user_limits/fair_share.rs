@@ -1,0 +1,120 @@
+//! Keeps the gateway quick for ordinary users while some others spend their budgets at once, or send
+//! frames that no budget pays for. The unit of work is one small message.
+//!
+//! A user who has worked far above the sustained rate is *heavy*. While other users are sending, the
+//! heavy ones share one rate, but each keeps at least the sustained rate.
+
+use std::{
+    sync::atomic::{AtomicU32, Ordering::Relaxed},
+    time::{Duration, Instant},
+};
+
+use crate::limits::{CHARGE_INTERVAL, HEAVY_WORK_PER_CORE, WORK_BURST, WORK_PER_SECOND};
+
+/// The time in which a user at rest earns a whole burst.
+const BURST: Duration = Duration::from_secs((WORK_BURST / WORK_PER_SECOND) as u64);
+
+/// The work of one user.
+pub(super) struct Workload {
+    /// When the sustained rate will have paid for all work so far.
+    paid_at: Instant,
+    /// When a heavy user may go on.
+    resume_at: Option<Instant>,
+}
+
+impl Workload {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { paid_at: now, resume_at: None }
+    }
+
+    pub(super) fn is_heavy(&self, now: Instant) -> bool {
+        self.paid_at > now + BURST
+    }
+
+    pub(super) fn is_paid(&self, now: Instant) -> bool {
+        self.paid_at <= now && self.pause(now).is_none()
+    }
+
+    pub(super) fn shares_rate(&self, now: Instant) -> bool {
+        self.resume_at.is_some_and(|at| at + CHARGE_INTERVAL > now)
+    }
+
+    pub(super) fn pause(&self, now: Instant) -> Option<Duration> {
+        self.resume_at.filter(|at| *at > now).map(|at| at - now)
+    }
+}
+
+pub(super) struct FairShare {
+    scale: u32,
+    shared_per_second: u32,
+    heavy_users: AtomicU32,
+    /// For how many more rounds the heavy users make way for others.
+    contended_rounds: AtomicU32,
+}
+
+impl FairShare {
+    /// `scale` multiplies all rates.
+    pub(super) fn new(scale: u32, cores: u32) -> Self {
+        let (heavy_users, contended_rounds) = Default::default();
+        let shared_per_second = HEAVY_WORK_PER_CORE * cores.max(2);
+        Self { scale, shared_per_second, heavy_users, contended_rounds }
+    }
+
+    pub(super) fn note_ordinary_user(&self) {
+        // Most calls only read, so that the cores keep sharing the cache line.
+        if self.contended_rounds.load(Relaxed) != 2 {
+            self.contended_rounds.store(2, Relaxed);
+        }
+    }
+
+    pub(super) fn begin_round(&self, heavy_users: u32) {
+        self.heavy_users.store(heavy_users, Relaxed);
+        let _ = self.contended_rounds.fetch_update(Relaxed, Relaxed, |it| it.checked_sub(1));
+    }
+
+    /// Counts work that is done already. `factor` is that of the user's budgets.
+    pub(super) fn count(&self, load: &mut Workload, units: u32, factor: u32, now: Instant) {
+        let at_one_per_second = Duration::from_secs(units.into()) / self.scale / factor;
+        let sustained = at_one_per_second / WORK_PER_SECOND;
+        load.paid_at = (load.paid_at.max(now) + sustained).min(now + 2 * BURST);
+        if !load.is_heavy(now) {
+            return;
+        }
+        if !load.shares_rate(now) {
+            self.heavy_users.fetch_add(1, Relaxed);
+        }
+        let is_contended = self.contended_rounds.load(Relaxed) > 0;
+        let sharers = if is_contended { self.heavy_users.load(Relaxed).max(1) } else { 1 };
+        let shared = at_one_per_second / self.shared_per_second * sharers;
+        // The time since the last pause counts too, so a user below the rate never waits.
+        let earliest = now.checked_sub(Duration::from_secs(1)).unwrap_or(now);
+        let from = load.resume_at.map_or(now, |at| at.max(earliest));
+        load.resume_at = Some(from + shared.min(sustained));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the units per second of one of `users` heavy users.
+    fn heavy_rate(users: u32, is_contended: bool) -> f64 {
+        let (share, start) = (FairShare::new(1, 2), Instant::now());
+        let mut load = Workload::new(start);
+        share.count(&mut load, WORK_BURST, 1, start);
+        assert_eq!(load.pause(start), None, "a burst is free");
+        share.begin_round(users - 1);
+        if is_contended {
+            share.note_ordinary_user();
+        }
+        share.count(&mut load, 1_000, 1, start);
+        assert!(load.is_paid(start + 2 * BURST));
+        1_000.0 / load.pause(start).unwrap().as_secs_f64()
+    }
+
+    #[test]
+    fn heavy_users_share_one_rate_while_others_are_sending() {
+        assert_eq!([1, 10, 100, 500].map(|it| heavy_rate(it, true)), [1_000.0, 100.0, 10.0, 10.0]);
+        assert_eq!(heavy_rate(500, false), 1_000.0);
+    }
+}
