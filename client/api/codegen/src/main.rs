@@ -31,6 +31,15 @@ const PROTO_FILES: [&str; 14] = [
 /// Devices use the messages of the protocol, but no gRPC.
 const GRPC_ONLY: &str = "#[cfg(feature = \"grpc\")]";
 
+/// `ClientFrame` was released with `Eq` and `Hash`, which prost does not derive for a message that
+/// contains a list of messages.
+const HASHABLE: [&str; 4] = [
+    ".switchboard.device.v1.ClientFrame",
+    ".switchboard.device.v1.KeyRequest",
+    ".switchboard.v1.ChangeAccessRequest.Item",
+    ".switchboard.v1.Report",
+];
+
 fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
     let api = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let committed = api.join("src/generated");
@@ -54,7 +63,11 @@ fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
 fn generate(proto: &Path, out: &Path) -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(PROTO_FILES, [proto])?;
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
-    tonic_prost_build::configure()
+    let mut builder = tonic_prost_build::configure();
+    for message in HASHABLE {
+        builder = builder.type_attribute(message, "#[derive(Eq, Hash)]");
+    }
+    builder
         .bytes(".")
         .client_mod_attribute(".", GRPC_ONLY)
         .server_mod_attribute(".", GRPC_ONLY)

@@ -238,6 +238,7 @@ pub struct ChangeAccessRequest {
 /// Nested message and enum types in `ChangeAccessRequest`.
 pub mod change_access_request {
     /// Takes effect as a whole or not at all.
+    #[derive(Eq, Hash)]
     #[derive(Clone, PartialEq, ::prost::Message)]
     pub struct Item {
         /// The owner of the list.
@@ -7355,6 +7356,7 @@ pub struct ReportedMessage {
     pub franking_tag: ::prost::bytes::Bytes,
 }
 /// At most 65,536 bytes when encoded.
+#[derive(Eq, Hash)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Report {
     /// 16 bytes, chosen by the device. A report that is sent again keeps its id.
