@@ -1,4 +1,5 @@
 /** Finding a user, and the deepest mailboxes. */
+import { accessTables } from "./access.js";
 import { request } from "./api.js";
 import { element, find, hint, table, update, withCode } from "./dom.js";
 import { formatBytes, formatCount, formatDuration, formatNumber, toSentence } from "./format.js";
@@ -82,13 +83,19 @@ function userTable(user, { shards, now_ms, scopes }) {
   ];
 }
 
+async function loadUser(path, overview) {
+  const showAccess = (access) => accessTables(access, (entry) => describeId(entry).text);
+  const access = request(`users/${path}/access`).then(showAccess, failure);
+  return [userTable(await request(`users/${path}`), overview), await access];
+}
+
 async function showUser(path, overview) {
   const lookUp = ++lookUps;
   update(find("found"), hint("Searching…"));
   // Browsers remove these from a path, even if they are percent-encoded.
   const shown = [".", ".."].includes(path)
     ? hint(withCode(`A browser cannot ask for this id: use \`switchboard mailbox stat ${path}\`.`))
-    : await request(`users/${path}`).then((user) => userTable(user, overview), failure);
+    : await loadUser(path, overview).catch(failure);
   if (lookUp !== lookUps) return;
   update(find("found"), shown);
   find("found").scrollIntoView({ block: "nearest" });

@@ -23,16 +23,20 @@ pub(crate) enum Scope {
     EraseUsers = 3,
     ReadCluster = 4,
     OperateCluster = 5,
+    ChangeAccess = 6,
+    HandleReports = 7,
 }
 
 impl Scope {
-    pub(crate) const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 8] = [
         Self::SendMessages,
         Self::ReadUsers,
         Self::RevokeUsers,
         Self::EraseUsers,
         Self::ReadCluster,
         Self::OperateCluster,
+        Self::ChangeAccess,
+        Self::HandleReports,
     ];
 
     /// The scope's name, as used in requests and in the documentation.
@@ -44,6 +48,8 @@ impl Scope {
             Self::EraseUsers => "users:erase",
             Self::ReadCluster => "cluster:read",
             Self::OperateCluster => "cluster:operate",
+            Self::ChangeAccess => "users:access",
+            Self::HandleReports => "reports:handle",
         }
     }
 

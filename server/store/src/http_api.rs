@@ -7,6 +7,7 @@
 //! ```
 //! `openapi.json` describes the API. A test compares this description with [`ROUTES`].
 
+mod access;
 mod actions;
 mod attention;
 mod caller;
@@ -18,6 +19,7 @@ mod messages;
 mod overview;
 mod plans;
 mod problem;
+mod reports;
 mod request;
 #[cfg(test)]
 mod tests;
@@ -65,7 +67,7 @@ struct Route {
     answer: fn(Arc<HttpApi>, ApiRequest) -> BoxFuture<'static, ApiResult>,
 }
 
-static ROUTES: [Route; 10] = [
+static ROUTES: [Route; 15] = [
     Route {
         method: Method::POST,
         path: "/v1/messages",
@@ -95,6 +97,36 @@ static ROUTES: [Route; 10] = [
         path: "/v1/users/{user}/devices/{device}",
         scope: Scope::EraseUsers,
         answer: |api, request| users::remove_device(api, request).boxed(),
+    },
+    Route {
+        method: Method::GET,
+        path: "/v1/users/{user}/access",
+        scope: Scope::ReadUsers,
+        answer: |api, request| access::describe(api, request).boxed(),
+    },
+    Route {
+        method: Method::POST,
+        path: "/v1/users/{user}/access",
+        scope: Scope::ChangeAccess,
+        answer: |api, request| access::change_settings(api, request).boxed(),
+    },
+    Route {
+        method: Method::POST,
+        path: "/v1/access",
+        scope: Scope::ChangeAccess,
+        answer: |api, request| access::change_pairs(api, request).boxed(),
+    },
+    Route {
+        method: Method::GET,
+        path: "/v1/reports",
+        scope: Scope::HandleReports,
+        answer: |api, request| reports::list(api, request).boxed(),
+    },
+    Route {
+        method: Method::DELETE,
+        path: "/v1/users/{user}/reports/{id}",
+        scope: Scope::HandleReports,
+        answer: |api, request| reports::remove(api, request).boxed(),
     },
     Route {
         method: Method::GET,
@@ -201,8 +233,8 @@ impl HttpApi {
         let (caller, _permit) = caller?;
         let body = body.unwrap_or_else(|_| Err(ProblemDetails::slow_body()))?;
         tracing::debug!(route = route.path, key = caller.key_id(), "request of a back end");
-        let request = ApiRequest::new(caller, path, body);
-        request.refuse_unused_parameters(&route.method, head.uri.query())?;
+        let request = ApiRequest::new(caller, path, head.uri.query(), body);
+        request.refuse_unused_parameters(&route.method)?;
         let answer = (route.answer)(self.clone(), request);
         timeout(limits::API_ANSWER_TIMEOUT, answer)
             .await

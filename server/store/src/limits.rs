@@ -133,6 +133,10 @@ pub const REQUEST_ID_BYTES_MAX: usize = 256;
 /// For how many UUIDs in the `id` of a message a node remembers the recipient. Each takes about 60
 /// bytes.
 pub(crate) const UUID_RECIPIENTS_MAX: usize = 200_000;
+/// Maximum number of pairs in one change of access lists. A pair has up to two items.
+pub(crate) const API_PAIRS_MAX: usize = limits::ITEMS_PER_BATCH_MAX / 2;
+/// How many shards one request asks for their reports at the same time.
+pub(crate) const REPORT_SHARDS_IN_FLIGHT_MAX: usize = 4;
 /// How long a body may take to arrive.
 pub const API_BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the answer to a request may take after the body has arrived.

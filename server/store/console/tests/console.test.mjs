@@ -56,6 +56,9 @@ test("on a phone, users are found, and their ids stay text", async () => {
   const recipients = [{ to: MARKUP_USER }, { to_base64: "/wA=" }];
   await Promise.all(recipients.flatMap((recipient) => Array(5).fill(recipient)).map(send));
 
+  await switchboard("user", "block", "careful", MARKUP_USER);
+  await switchboard("user", "access", "careful", "--policy=allowed_only", "--budget-factor=3");
+
   const phone = await Console.open(browser, node(2).url, PHONE);
   const found = phone.get("region", "Find a user");
   // A look-up fails during an election, so it is repeated.
@@ -71,6 +74,7 @@ test("on a phone, users are found, and their ids stay text", async () => {
     [MARKUP_USER, /<img src=x onerror=alert\(1\)>\/\?#\s+shard \d.*offline\s+5/s],
     ["nobody", /no session and no waiting messages/],
     ["x".repeat(65), /64/],
+    ["careful", /Only allowed users.*<img src=x \S+\s+blocked\s+Budgets × 3/s],
   ]) {
     const type = async () => {
       await phone.get("heading", "Find a user").click();

@@ -18,7 +18,7 @@ use super::{
     ApiResult, HttpApi,
     chat_processes::is_waiting,
     problem::ProblemDetails,
-    request::{ApiRequest, text_or_base64, with_whole_numbers},
+    request::{ApiRequest, required_bytes, text_or_base64, with_whole_numbers},
     users::read_device_list,
     uuid_recipients::{EarlierRecipient, UuidUse},
 };
@@ -41,12 +41,10 @@ struct SendMessage {
 pub(super) async fn send(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
     let SendMessage { to, to_base64, from, from_base64, text, body_base64, id, ttl_ms } =
         request.json()?;
-    let to = text_or_base64("to", to, "to_base64", to_base64)?
-        .ok_or_else(|| ProblemDetails::missing_field("to", "to_base64"))?;
+    let to = required_bytes("to", to, "to_base64", to_base64)?;
     let from = text_or_base64("from", from, "from_base64", from_base64)?
         .unwrap_or(Bytes::from_static(SYSTEM_USER));
-    let body = text_or_base64("text", text, "body_base64", body_base64)?
-        .ok_or_else(|| ProblemDetails::missing_field("text", "body_base64"))?;
+    let body = required_bytes("text", text, "body_base64", body_base64)?;
     let shard = api.store.raft_node.shard_count().map(|count| shard_of(&to, count));
     let format = api.store.active_format();
     let given_uuid = id.as_deref().and_then(|id| Uuid::parse_str(id).ok());

@@ -10,7 +10,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use metrics::counter;
-use serde_json::json;
+use serde_json::{Value, json};
 use switchboard_api::{limits as contract, v1::ItemStatus, validate::ValidationError};
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
@@ -44,6 +44,22 @@ impl ProblemDetails {
     /// Sets the delay for the `Retry-After` header.
     pub(super) fn retry_after(self, wait: Duration) -> Self {
         Self { retry_after: Some(wait), ..self }
+    }
+
+    /// Names the part of the request that is wrong.
+    pub(super) fn at(self, place: &str) -> Self {
+        Self { detail: format!("{place}: {}", self.detail), ..self }
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        let Self { status, reason, detail, .. } = self;
+        json!({
+            "type": format!("/v1/openapi.json#{reason}"),
+            "title": status.canonical_reason(),
+            "status": status.as_u16(),
+            "detail": detail,
+            "reason": reason,
+        })
     }
 
     // Before the request is read
@@ -173,6 +189,35 @@ impl ProblemDetails {
         Self::new(StatusCode::BAD_REQUEST, "DEVICE_RANGE", detail)
     }
 
+    pub(super) fn invalid_report_id() -> Self {
+        let detail = "invalid `id` in the path: use the UUID of a report";
+        Self::new(StatusCode::BAD_REQUEST, "INVALID", detail)
+    }
+
+    pub(super) fn invalid_cursor() -> Self {
+        let detail = "invalid query: use only `cursor`, with `next_cursor` of the previous page";
+        Self::new(StatusCode::BAD_REQUEST, "INVALID_CURSOR", detail)
+    }
+
+    pub(super) fn too_many_pairs(count: usize) -> Self {
+        let detail = format!("`pairs` has {count} items: send at most {}", limits::API_PAIRS_MAX);
+        Self::new(StatusCode::BAD_REQUEST, "TOO_MANY_PAIRS", detail)
+    }
+
+    pub(super) fn from_access_status(status: ItemStatus) -> Self {
+        match status {
+            ItemStatus::TooLarge => {
+                let detail = "the access list is full: remove entries";
+                Self::new(StatusCode::CONFLICT, "ACCESS_LIST_FULL", detail)
+            }
+            ItemStatus::Unavailable => {
+                let detail = "the user's shard or gateway has not confirmed the change: try again";
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, status.as_str_name(), detail)
+            }
+            _ => Self::from_item_status(status),
+        }
+    }
+
     /// A user was revoked or erased, but a gateway has not closed all of their connections in time.
     pub(super) fn still_connected() -> Self {
         let detail = "the login tokens are revoked, but a gateway has not closed all connections \
@@ -191,6 +236,10 @@ impl ProblemDetails {
             ItemStatus::MailboxFull => {
                 (StatusCode::CONFLICT, "the mailbox is full: the user has to connect first")
             }
+            ItemStatus::NotAllowed => (
+                StatusCode::CONFLICT,
+                "the recipient does not accept messages from this sender: allow the pair first",
+            ),
             ItemStatus::TooLarge => (StatusCode::PAYLOAD_TOO_LARGE, "the message is too large"),
             ItemStatus::Overloaded => {
                 (StatusCode::TOO_MANY_REQUESTS, "the store is overloaded: try again later")
@@ -230,15 +279,9 @@ impl From<Status> for ProblemDetails {
 
 impl IntoResponse for ProblemDetails {
     fn into_response(self) -> Response {
-        let Self { status, reason, detail, retry_after } = self;
-        let body = json!({
-            "type": format!("/v1/openapi.json#{reason}"),
-            "title": status.canonical_reason(),
-            "status": status.as_u16(),
-            "detail": detail,
-            "reason": reason,
-        });
-        let mut response = (status, body.to_string()).into_response();
+        let Self { status, retry_after, .. } = self;
+
+        let mut response = (status, self.to_json().to_string()).into_response();
         let headers = response.headers_mut();
         let content_type = HeaderValue::from_static("application/problem+json");
         headers.insert(header::CONTENT_TYPE, content_type);

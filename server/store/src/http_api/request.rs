@@ -1,19 +1,20 @@
 //! An authenticated request.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, ops::RangeInclusive};
 
 use axum::http::Method;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 use serde::{
-    Deserialize as _, Deserializer,
+    Deserialize, Deserializer,
     de::{DeserializeOwned, Error as _},
 };
 use serde_json::{Map, Value};
 use switchboard_api::{v1::DeviceRef, validate};
 use switchboard_process::decode_base64;
 use switchboard_transport::decode_text;
+use uuid::Uuid;
 
 use super::{caller::ApiCaller, problem::ProblemDetails};
 
@@ -24,16 +25,18 @@ pub(super) struct ApiRequest {
     user: Bytes,
     /// The last part of the path.
     last_segment: String,
+    query: String,
     body: Bytes,
 }
 
 impl ApiRequest {
-    pub(super) fn new(caller: ApiCaller, path: &str, body: Bytes) -> Self {
+    pub(super) fn new(caller: ApiCaller, path: &str, query: Option<&str>, body: Bytes) -> Self {
         // The path is parsed by hand, because axum's extractors reject user ids that are not UTF-8.
         let user = path.strip_prefix("/v1/users/").and_then(|rest| rest.split('/').next());
         let user = Cow::from(percent_decode_str(user.unwrap_or_default()));
         let last_segment = path.rsplit('/').next().unwrap_or_default().to_owned();
-        Self { caller, last_segment, user: Bytes::copy_from_slice(&user), body }
+        let query = query.unwrap_or_default().to_owned();
+        Self { caller, last_segment, query, user: Bytes::copy_from_slice(&user), body }
     }
 
     /// Returns the user id from the URL path.
@@ -49,18 +52,37 @@ impl ApiRequest {
         Ok(DeviceRef { user: self.user()?, device })
     }
 
+    pub(super) fn report_id(&self) -> Result<Uuid, ProblemDetails> {
+        self.last_segment.parse().map_err(|_| ProblemDetails::invalid_report_id())
+    }
+
+    /// Decodes the hexadecimal `cursor` of the query. Other parameters are refused, because a caller
+    /// who misspells this one would get the first page forever.
+    pub(super) fn cursor(
+        &self,
+        bytes: RangeInclusive<usize>,
+    ) -> Result<Option<Bytes>, ProblemDetails> {
+        if self.query.is_empty() {
+            return Ok(None);
+        }
+        let digit = |digit: &u8| char::from(*digit).to_digit(16);
+        let byte = |pair: &[u8]| Some((digit(pair.first()?)? << 4 | digit(pair.get(1)?)?) as u8);
+        let digits = self.query.strip_prefix("cursor=").unwrap_or_default();
+        let cursor: Option<Bytes> = digits.as_bytes().chunks(2).map(byte).collect();
+        cursor
+            .filter(|it| bytes.contains(&it.len()))
+            .map(Some)
+            .ok_or_else(ProblemDetails::invalid_cursor)
+    }
+
     pub(super) fn has_body(&self) -> bool {
         !self.body.is_empty()
     }
 
     /// Refuses the parts of a request that no handler reads. They may be meant to limit its effect,
     /// as `?device=2` does. A `GET` has no effect, and may have a query that defeats caches.
-    pub(super) fn refuse_unused_parameters(
-        &self,
-        method: &Method,
-        query: Option<&str>,
-    ) -> Result<(), ProblemDetails> {
-        let mut parameters = query.unwrap_or_default().split('&').filter(|it| !it.is_empty());
+    pub(super) fn refuse_unused_parameters(&self, method: &Method) -> Result<(), ProblemDetails> {
+        let mut parameters = self.query.split('&').filter(|it| !it.is_empty());
         if let Some(parameter) = parameters.next().filter(|_| method != Method::GET) {
             let name = parameter.split('=').next().unwrap_or_default();
             return Err(ProblemDetails::unknown_parameter(name, "query"));
@@ -91,6 +113,20 @@ impl ApiRequest {
     }
 }
 
+/// An object without objects in it. serde alone would also take an array for a struct, and an object
+/// for the name of a variant.
+pub(super) struct FlatObject<T>(pub(super) T);
+
+impl<'de, T: DeserializeOwned> Deserialize<'de> for FlatObject<T> {
+    fn deserialize<D: Deserializer<'de>>(json: D) -> Result<Self, D::Error> {
+        let fields = Map::deserialize(json)?;
+        if let Some((name, _)) = fields.iter().find(|(_, value)| value.is_object()) {
+            return Err(D::Error::custom(format!("{name}: must not be an object")));
+        }
+        serde_path_to_error::deserialize(Value::Object(fields)).map(Self).map_err(D::Error::custom)
+    }
+}
+
 /// Reads a value whose integers may be written like `60000.0`, which JSON Schema allows and Python
 /// produces. For `#[serde(deserialize_with)]`.
 pub(super) fn with_whole_numbers<'de, D: Deserializer<'de>, T: DeserializeOwned>(
@@ -108,11 +144,15 @@ pub(super) fn with_whole_numbers<'de, D: Deserializer<'de>, T: DeserializeOwned>
     T::deserialize(value).map_err(D::Error::custom)
 }
 
-/// Adds a user id to an object: as text, or in base64 under another key if it is not UTF-8.
 pub(super) fn insert_user(object: &mut Map<String, Value>, user: &[u8]) {
+    insert_user_as(object, "user", user);
+}
+
+/// Adds a user id to an object: as text, or in base64 under another key if it is not UTF-8.
+pub(super) fn insert_user_as(object: &mut Map<String, Value>, key: &str, user: &[u8]) {
     match std::str::from_utf8(user) {
-        Ok(text) => object.insert("user".to_owned(), text.into()),
-        Err(_) => object.insert("user_base64".to_owned(), STANDARD.encode(user).into()),
+        Ok(text) => object.insert(key.to_owned(), text.into()),
+        Err(_) => object.insert(format!("{key}_base64"), STANDARD.encode(user).into()),
     };
 }
 
@@ -132,4 +172,14 @@ pub(super) fn text_or_base64(
         },
         (None, None) => Ok(None),
     }
+}
+
+pub(super) fn required_bytes(
+    field: &'static str,
+    text: Option<String>,
+    base64_field: &'static str,
+    base64: Option<String>,
+) -> Result<Bytes, ProblemDetails> {
+    text_or_base64(field, text, base64_field, base64)?
+        .ok_or_else(|| ProblemDetails::missing_field(field, base64_field))
 }

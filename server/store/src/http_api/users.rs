@@ -159,7 +159,7 @@ pub(super) async fn erase(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
 /// Sends a single-user request to the leader of the user's shard. If no leader answers, for example
 /// because it has just crashed, retries for up to [`limits::API_REPEAT_MAX`]. The request must
 /// therefore be safe to retry.
-async fn ask_leader<R: BatchRequest>(
+pub(super) async fn ask_leader<R: BatchRequest>(
     store: &StoreNode,
     request: R,
     is_answer: impl Fn(&R::ItemResult) -> bool,

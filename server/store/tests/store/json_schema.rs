@@ -60,6 +60,8 @@ fn check(description: &Value, schema: &Value, value: &Value, at: &str, faults: &
             "maximum" => value.as_f64().is_none_or(|number| number <= rule.as_f64().unwrap()),
             "allOf" => rule.as_array().unwrap().iter().all(matches),
             "oneOf" => rule.as_array().unwrap().iter().filter(|it| matches(it)).count() == 1,
+            "anyOf" => rule.as_array().unwrap().iter().any(matches),
+            "maxItems" => array.is_none_or(|items| items.len() as u64 <= rule.as_u64().unwrap()),
             "not" => !matches(rule),
             "enum" => rule.as_array().unwrap().contains(value),
             "const" => value == rule,

@@ -8,6 +8,7 @@ mod enqueue;
 mod fetch;
 mod gateways;
 mod harness;
+mod http_access;
 mod http_api;
 mod json_schema;
 mod limits;

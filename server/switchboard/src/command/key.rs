@@ -28,9 +28,11 @@ pub(crate) enum KeyCommand {
 
 Scopes:
   messages:send     send messages, as the system or for any user
-  users:read        see devices, connections and waiting messages of users
+  users:read        see devices, waiting messages and access lists of users
   users:revoke      end sessions and refuse older login tokens
   users:erase       erase all stored data of users
+  users:access      block, allow and forbid users; set policies and budgets
+  reports:handle    read and remove the reports of users
   cluster:read      see nodes, shards, gateways and chats
   cluster:operate   drain nodes, move shards and transfer leadership")]
 pub(crate) struct KeyCreateArgs {

@@ -1,6 +1,8 @@
-//! `user revoke USER[/DEV]`, `user erase USER`, and the commands about devices.
+//! `user revoke USER[/DEV]`, `user erase USER`, and the commands about devices, access and reports.
 
+mod access;
 mod devices;
+mod reports;
 
 use std::io::{IsTerminal as _, Write as _};
 
@@ -14,19 +16,26 @@ use super::store_client::{StoreArgs, check_status};
 use crate::limits::REVOCATION_TIMEOUT;
 use crate::output::{CommandError, ErrorContext, OutputFormat, object, row};
 
-/// List or remove the devices of a user, end their logins, or delete all their data
+/// Manage a user's devices, logins, access list and reports, or delete all their data
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
   switchboard user devices alice
   switchboard user remove-device alice/2
   switchboard user revoke alice
   switchboard user revoke alice/2
+  switchboard user block alice mallory
+  switchboard user reports
   switchboard user erase alice")]
 pub(crate) enum UserCommand {
     Devices(devices::UserDevicesArgs),
     RemoveDevice(devices::UserRemoveDeviceArgs),
     Revoke(UserRevokeArgs),
     Erase(UserEraseArgs),
+    Access(access::UserAccessArgs),
+    #[command(flatten)]
+    AccessList(access::AccessListCommand),
+    Reports(reports::UserReportsArgs),
+    RemoveReport(reports::UserRemoveReportArgs),
 }
 
 /// Refuse all login tokens issued to a user so far, and close the user's connections
@@ -71,6 +80,10 @@ impl UserCommand {
             UserCommand::RemoveDevice(remove) => remove.run(output).await,
             UserCommand::Revoke(revoke) => revoke.run(output).await,
             UserCommand::Erase(erase) => erase.run(output).await,
+            UserCommand::Access(access) => access.run(output).await,
+            UserCommand::AccessList(change) => change.run(output).await,
+            UserCommand::Reports(reports) => reports.run(output).await,
+            UserCommand::RemoveReport(remove) => remove.run(output).await,
         }
     }
 }
