@@ -353,3 +353,12 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} drops signals for typing and presence"
           runbook_url: docs/operations/delivery-problems.md#typing-or-presence-is-not-shown
+
+      # A back end that handles reports empties each shard now and then.
+      - alert: SwitchboardReportsWait
+        expr: max by (shard) (switchboard_store_reports) > 0
+        for: 1d
+        labels: { severity: warning }
+        annotations:
+          summary: "Shard {{ $labels.shard }} has had unhandled reports of users for a day"
+          runbook_url: docs/monitoring.md#reports-wait

@@ -559,3 +559,15 @@ tests:
         eval_time: 30m
         exp_samples:
           - { labels: '{alertname="SwitchboardDeviceCertificateExpires",instance="bad"}', value: 1 }
+
+  - interval: 1m
+    input_series:
+      - series: switchboard_store_reports{shard="0"}
+        values: 1x1450
+      - series: switchboard_store_reports{shard="1"}
+        values: 3x700 0x5 2x745
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1445m
+        exp_samples:
+          - { labels: '{alertname="SwitchboardReportsWait"}', value: 1 }
