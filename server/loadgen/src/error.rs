@@ -14,7 +14,7 @@ pub enum LoadError {
     #[error("the store did not register the load generator as a gateway in time")]
     Registration,
     /// A gateway address is not plain TCP, the only transport that this benchmark supports.
-    #[error("unsupported gateway address `{0}`: `bench message` needs plain TCP")]
+    #[error("unsupported gateway address `{0}`: this benchmark needs plain TCP")]
     NotPlainTcp(switchboard_device::GatewayAddress),
     /// A device of the run could not log in.
     #[error("device {device} cannot log in at {gateway}: {source}")]

@@ -3,6 +3,7 @@
 //!
 //! | module | measures |
 //! |---|---|
+//! | [`abuse`] | what users feel of accounts that use the protocol as hard as they can |
 //! | [`mod@bench`] | throughput and latency of claims, look-ups, enqueues, and messages between devices |
 //! | [`cluster_check`] | whether a cluster is as fast as expected |
 //! | [`connections`] | the memory of idle connections |
@@ -15,6 +16,7 @@
 
 #![forbid(unsafe_code)]
 
+pub mod abuse;
 pub mod bench;
 pub mod cluster_check;
 pub mod connections;

@@ -38,4 +38,9 @@ pub const STORM_GATEWAYS_MAX: usize = 64;
 /// open-file limit.
 pub const STORM_DEVICES_PER_WORKER_MAX: usize = 10_000;
 
+/// Maximum number of loud accounts, and of victims. An account has 16 connections.
+pub(crate) const ABUSE_USERS_MAX: usize = 1_000;
+/// A friend's message counts as lost if it has not arrived this long after the loud phase.
+pub(crate) const ABUSE_DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
+
 const _: () = assert!(CONVERSATION_IN_FLIGHT_MAX >= 1);

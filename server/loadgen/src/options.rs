@@ -10,6 +10,8 @@ use clap::Args;
 use switchboard_api::limits::BODY_BYTES_MAX;
 use switchboard_device::GatewayAddress;
 
+use crate::LoadError;
+
 /// Maximum value of a duration option: one day.
 const SECONDS_MAX: f64 = 86_400.0;
 
@@ -26,6 +28,16 @@ pub struct GatewayOptions {
         env = "SWITCHBOARD_GATEWAY"
     )]
     pub addresses: Vec<GatewayAddress>,
+}
+
+impl GatewayOptions {
+    pub(crate) fn tcp_addresses(&self) -> Result<Vec<String>, LoadError> {
+        let tcp_address = |gateway: &GatewayAddress| match gateway {
+            GatewayAddress::Tcp(address) => Ok(address.clone()),
+            other => Err(LoadError::NotPlainTcp(other.clone())),
+        };
+        self.addresses.iter().map(tcp_address).collect()
+    }
 }
 
 /// The messages that a benchmark sends.

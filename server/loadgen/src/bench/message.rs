@@ -9,7 +9,6 @@ use bytes::Bytes;
 use clap::Args;
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
 use switchboard_api::device::v1::Hello;
-use switchboard_device::GatewayAddress;
 use tokio::time::{sleep, timeout};
 
 use self::tracker::{AttemptOutcome, DeviceEvents, MessageTracker};
@@ -74,12 +73,7 @@ async fn connect_devices(
     let id_prefix = random_id_prefix();
     let body = random_body(options.messages.size);
     let ttl_ms = options.messages.ttl.as_millis() as u64;
-    let tcp_address = |gateway: &GatewayAddress| match gateway {
-        GatewayAddress::Tcp(address) => Ok(address.clone()),
-        other => Err(LoadError::NotPlainTcp(other.clone())),
-    };
-    let gateways = options.gateways.addresses.iter().map(tcp_address);
-    let gateways = gateways.collect::<Result<Vec<String>, _>>()?;
+    let gateways = options.gateways.tcp_addresses()?;
     let connect = |number: usize| {
         let gateway = &gateways[number % gateways.len()];
         let user = user_name(number as u64);

@@ -24,7 +24,7 @@ use tokio::sync::Notify;
 /// How long a gateway may take to answer a Hello.
 const WELCOME_TIMEOUT: Duration = Duration::from_secs(20);
 /// Free space in the input buffer before each read.
-const READ_BYTES: usize = 16 * 1024;
+pub(crate) const READ_BYTES: usize = 16 * 1024;
 
 /// Identifies a message of a run.
 pub(crate) type MessageId = [u8; 16];
@@ -129,7 +129,7 @@ async fn wait_for_welcome(reader: &mut OwnedReadHalf, input: &mut BytesMut) -> i
     }
 }
 
-fn next_frame(input: &mut BytesMut) -> io::Result<Option<server_frame::Frame>> {
+pub(crate) fn next_frame(input: &mut BytesMut) -> io::Result<Option<server_frame::Frame>> {
     let frame: Option<ServerFrame> = frame::Decoder::new().next(input).map_err(io::Error::other)?;
     // A frame of an unknown kind is replaced by a Pong, which is ignored.
     Ok(frame.map(|frame| frame.frame.unwrap_or(server_frame::Frame::Pong(Pong { nonce: 0 }))))

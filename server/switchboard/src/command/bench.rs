@@ -1,6 +1,7 @@
 //! The commands `bench …`: they parse options and print a report. The measurements are in
 //! `switchboard-loadgen`.
 
+mod abuse;
 mod args;
 mod connections;
 mod message;
@@ -25,6 +26,7 @@ use crate::output::{CommandError, OutputFormat, report_table, write_json_file};
   switchboard bench connections --count 15000 --pid 4711
   switchboard bench message --rate 2000
   switchboard bench storm --devices 20000 --gateways 3
+  switchboard bench abuse --accounts 10
   switchboard bench replay conversations.jsonl.gz")]
 pub(crate) enum BenchCommand {
     Locate(Box<store::BenchLocateArgs>),
@@ -33,6 +35,7 @@ pub(crate) enum BenchCommand {
     Connections(Box<connections::BenchConnectionsArgs>),
     Message(Box<message::BenchMessageArgs>),
     Storm(Box<storm::BenchStormArgs>),
+    Abuse(Box<abuse::BenchAbuseArgs>),
     Replay(Box<replay::BenchReplayArgs>),
 }
 
@@ -54,6 +57,7 @@ impl BenchCommand {
             BenchCommand::Connections(connections) => connections.run(output).await,
             BenchCommand::Message(message) => message.run(output).await,
             BenchCommand::Storm(storm) => storm.run(output).await,
+            BenchCommand::Abuse(abuse) => abuse.run(output).await,
             BenchCommand::Replay(replay) => replay.run(output).await,
         }
     }
