@@ -13,7 +13,7 @@ use crate::support::{
 };
 
 /// Starts a server that gives one answer to all requests. Returns its URL and the requests.
-fn serve(status: StatusCode, body: &'static str) -> (String, Receiver<(Parts, String)>) {
+pub(crate) fn serve(status: StatusCode, body: &'static str) -> (String, Receiver<(Parts, String)>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
     let (url, (sender, requests)) =
