@@ -214,6 +214,12 @@ mod tests {
     }
 
     #[test]
+    #[cfg(target_os = "linux")]
+    fn a_file_system_that_reports_no_size_is_not_full() {
+        assert!(RealFiles.space_free(Path::new("/proc")).unwrap() > 1 << 40);
+    }
+
+    #[test]
     fn direct_writes_are_visible_to_other_handles_and_must_be_aligned() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("file");

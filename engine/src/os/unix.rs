@@ -66,11 +66,12 @@ pub(crate) fn try_lock(file: &File) -> io::Result<()> {
 pub(crate) fn space_free(dir: &Path) -> io::Result<u64> {
     // Apple's `statvfs` counts blocks in 32 bits, which is too few for a large disk.
     #[cfg(target_vendor = "apple")]
-    let space = rustix::fs::statfs(dir).map(|space| (space.f_bavail, u64::from(space.f_bsize)));
+    let space = rustix::fs::statfs(dir).map(|it| (it.f_blocks, it.f_bavail, u64::from(it.f_bsize)));
     #[cfg(not(target_vendor = "apple"))]
-    let space = rustix::fs::statvfs(dir).map(|space| (space.f_bavail, space.f_frsize));
-    let (blocks, block_bytes) = space?;
-    Ok(blocks.saturating_mul(block_bytes))
+    let space = rustix::fs::statvfs(dir).map(|it| (it.f_blocks, it.f_bavail, it.f_frsize));
+    let (blocks, free_blocks, block_bytes) = space?;
+    // ramfs and some FUSE file systems report no size at all, which does not mean that they are full.
+    Ok(if blocks == 0 { i64::MAX as u64 } else { free_blocks.saturating_mul(block_bytes) })
 }
 
 /// Returns a monotonic time that also advances while the machine sleeps.

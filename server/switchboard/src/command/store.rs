@@ -110,7 +110,8 @@ pub(super) async fn start_store(
                  directory with --data",
             ),
             StoreStartError::Open(_) => command_error
-                .with_help(format!("run `switchboard log inspect {data}` to see what it contains")),
+                .with_help(format!("check that {data} is writable and has free space. `switchboard log inspect {data}` \
+                 shows what it contains")),
             _ => command_error,
         }
     })
