@@ -8,9 +8,9 @@ use std::{cell::Cell, sync::atomic::Ordering};
 use smallvec::SmallVec;
 use thiserror::Error;
 
-use super::{ReplicatedState, dedup::MessageIdHash, mailboxes::EnqueueChecks, users::DeviceRecord};
+use super::{ReplicatedState, dedup::MessageIdHash, users::DeviceRecord};
 use crate::{
-    DecodeError, EntryPayload, FORMAT_LISTED_DEVICES, LogId, META_GROUP, Position,
+    AccessPolicy, DecodeError, EntryPayload, FORMAT_LISTED_DEVICES, LogId, META_GROUP, Position,
     command::{
         Command, DecodedCommand, EnqueueForDevices, EnqueueFromUser, EntryReader, Init,
         RaiseFormat, Rules,
@@ -70,6 +70,15 @@ impl ApplyContext {
     pub(super) fn lists_devices(&self) -> bool {
         u32::from(self.format) >= FORMAT_LISTED_DEVICES
     }
+}
+
+/// The checks that differ between the three commands that store a message.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct EnqueueChecks {
+    /// Set if the message was encrypted for the devices in the user's signed list.
+    pub(super) device_list_version: Option<u64>,
+    /// Set if the recipient's policy and the sender's share apply.
+    pub(super) default_policy: Option<AccessPolicy>,
 }
 
 impl ReplicatedState {

@@ -6,5 +6,4 @@ mod acknowledge;
 mod enqueue;
 mod read;
 
-pub(super) use enqueue::EnqueueChecks;
 pub use read::MailboxStat;

@@ -138,7 +138,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
     async fn finish(mut self, reason: CloseReason) {
         let (applies_acks, releases) = (reason.keeps_session_valid(), reason.releases_session());
         self.close_conversation();
-        self.throttle.count_close(self.socket.bytes_written());
+        self.throttle.count_close(self.state.active().map_or(0, |it| it.unacked_bytes()));
         self.poll_throttle();
         self.gateway().user_limits.charge_soon(self.handle().user());
         close(&mut self.socket, reason).await;

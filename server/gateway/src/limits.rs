@@ -335,16 +335,16 @@ pub(crate) const LOGINS_UNCHECKED: u8 = 4;
 pub(crate) const LOGIN_COUNTERS: usize = 65_536;
 /// The work that a user can always do, in small messages. It matches the default budget.
 pub(crate) const WORK_PER_SECOND: u32 = 10;
-/// A user who is this far ahead of [`WORK_PER_SECOND`] is heavy.
-pub(crate) const WORK_BURST: u32 = 2_000;
+/// A user who is this far ahead of [`WORK_PER_SECOND`] is heavy. A device's burst of sends fits.
+pub(crate) const WORK_BURST: u32 = 600;
 /// The work per second and core that all heavy users share.
 pub(crate) const HEAVY_WORK_PER_CORE: u32 = 500;
 /// So many bytes are as much work as a small message.
 pub(crate) const WORK_UNIT_BYTES: u32 = 4_096;
 /// The work of a login, or of a request that needs a call and a write of its own.
 pub(crate) const LOG_WRITE_WORK: u32 = 16;
-/// The most work that the downloads of one connection count as.
-pub(crate) const CLOSE_WORK_MAX: u32 = WORK_BURST / 2;
+/// The most work that the unacknowledged messages of one connection count as.
+pub(crate) const CLOSE_WORK_MAX: u32 = WORK_BURST;
 /// A connection reports its work to the account in steps of this size.
 pub(crate) const WORK_STEP: u32 = 32;
 

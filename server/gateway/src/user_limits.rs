@@ -122,7 +122,7 @@ impl UserLimits {
             if pause.is_none() {
                 account.device(device, now).sends = sends;
             }
-            if !account.workload.is_heavy(now) {
+            if account.workload.is_ordinary(now) {
                 self.fair_share.note_ordinary_user();
             }
             if account.has_large_costs(&self.prices) {

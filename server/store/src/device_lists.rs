@@ -91,7 +91,7 @@ impl StoreNode {
         if status == ItemStatus::Ok {
             self.name_listed_devices(user.clone()).await?;
             // The device's sessions end before the device is removed, so that no gateway still
-            // serves it.
+            // serves it. The list comes first, so a stolen device leaves it even if this step fails.
             let revoked =
                 v1::RevokeRequest { devices: vec![self.choose_revocation(user, number)?] };
             let results = self.revoke(revoked).await?.results;

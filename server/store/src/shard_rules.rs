@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use switchboard_engine::{Command, MetaState, RaiseFormat};
+use switchboard_engine::{AccessPolicy, Command, FORMAT_ACCESS, MetaState, RaiseFormat};
 use switchboard_raft::{Group, Node, Overloaded, ProposeError};
 
 use crate::{limits, store_node::StoreNode};
@@ -26,12 +26,16 @@ pub(crate) async fn run(store: Arc<StoreNode>) {
     let token = store.shutdown.token();
     let mut checks = tokio::time::interval(limits::RULES_CHECK_INTERVAL);
     checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut must_check_policy = store.default_policy == AccessPolicy::AllowedOnly;
     loop {
         tokio::select! {
             () = token.cancelled() => return,
             _ = checks.tick() => {}
         }
         for group in store.shard_replicas().iter().filter(|group| group.is_leader()) {
+            if std::mem::take(&mut must_check_policy) && store.active_format() < FORMAT_ACCESS {
+                tracing::warn!("`access_policy` has no effect until `switchboard cluster upgrade`");
+            }
             let set = set_rules(&store.raft_node, group);
             match token.run_until_cancelled(set).await {
                 Some(Ok(())) => {}

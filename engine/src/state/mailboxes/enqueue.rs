@@ -3,26 +3,17 @@
 use smallvec::SmallVec;
 
 use crate::{
-    ALL_DEVICES, AccessPolicy, MessageKind, PRIMARY_DEVICE, Reply, SenderAccess,
+    ALL_DEVICES, MessageKind, PRIMARY_DEVICE, Reply, SenderAccess,
     command::{Enqueue, RecordRef},
     limits::EXPIRY_MS_MAX,
     reply::{CommandStatus, DeviceEnqueueReply, EnqueueReply},
     state::{
         ReplicatedState,
-        apply::ApplyContext,
+        apply::{ApplyContext, EnqueueChecks},
         dedup::MessageIdHash,
         users::{DeviceRecord, QueuedMessage, UserRecord},
     },
 };
-
-/// What the three commands that store a message differ in.
-#[derive(Clone, Copy, Debug, Default)]
-pub(in crate::state) struct EnqueueChecks {
-    /// Set if the message was encrypted for the devices in the user's signed list.
-    pub(in crate::state) device_list_version: Option<u64>,
-    /// Set if the recipient's policy and the sender's share apply.
-    pub(in crate::state) default_policy: Option<AccessPolicy>,
-}
 
 impl ReplicatedState {
     pub(in crate::state) fn enqueue(

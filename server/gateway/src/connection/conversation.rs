@@ -171,6 +171,10 @@ impl DeviceConversation {
         self.delivery.delivered_up_to()
     }
 
+    pub(crate) fn unacked_bytes(&self) -> usize {
+        self.delivery.unacked_bytes()
+    }
+
     /// Whether a message was stored during this session but has not reached the device.
     pub(crate) fn has_missed_messages(&self) -> bool {
         self.delivery.has_missed_messages(&self.acks.device().user)

@@ -174,6 +174,10 @@ impl Delivery {
         self.known_tail > self.delivered_up_to.max(self.epoch) || self.unacked.iter().any(is_missed)
     }
 
+    pub(crate) fn unacked_bytes(&self) -> usize {
+        self.unacked.iter().map(|message| message.body_len).sum()
+    }
+
     /// Number of messages written and not acknowledged.
     pub(crate) fn unacked_len(&self) -> usize {
         self.unacked.len()

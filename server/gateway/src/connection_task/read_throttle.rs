@@ -53,9 +53,9 @@ impl ReadThrottle {
     }
 
     /// A device that reconnects without acknowledging gets the same messages again. So a connection
-    /// that ends pays a little for what it has received.
-    pub(super) fn count_close(&mut self, bytes_written: u32) {
-        self.add((bytes_written / 4).min(CLOSE_WORK_MAX * WORK_UNIT_BYTES));
+    /// that ends pays for them.
+    pub(super) fn count_close(&mut self, unacked_bytes: usize) {
+        self.add(unacked_bytes.min((CLOSE_WORK_MAX * WORK_UNIT_BYTES) as usize) as u32);
     }
 
     fn count_unexpected(&mut self, answers: u32) -> u32 {
@@ -88,5 +88,31 @@ impl ReadThrottle {
         }
         self.paused_until.take_if(|until| **until <= now());
         self.paused_until.as_deref().copied()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use switchboard_api::device::v1::Read;
+
+    use super::*;
+
+    #[test]
+    fn answers_to_delivered_messages_are_free_and_everything_else_is_work() {
+        let ack = Frame::Ack(Default::default());
+        let read = Frame::Read(Read { message_ids: vec!["id".into(); 100], ..Read::default() });
+        let mut throttle = ReadThrottle::default();
+        for _ in 0..100 {
+            throttle.count_written(&Response::Deliver(Default::default()));
+            throttle.count_received(Some(&ack));
+        }
+        throttle.count_received(Some(&read));
+        assert_eq!(throttle.work_bytes, 0);
+        for frame in [ack, read, Frame::Ping(Default::default()), Frame::Renew(Default::default())]
+        {
+            throttle.count_received(Some(&frame));
+        }
+        throttle.count_close(7 * WORK_UNIT_BYTES as usize);
+        assert_eq!(throttle.work_bytes / WORK_UNIT_BYTES, 110);
     }
 }

@@ -1,7 +1,7 @@
 //! Keeps the gateway quick for ordinary users while some others spend their budgets at once, or send
 //! frames that no budget pays for. The unit of work is one small message.
 //!
-//! A user who has worked far above the sustained rate is *heavy*. While other users are sending, the
+//! A user who has worked far above the sustained rate is *heavy*. While ordinary users send, the
 //! heavy ones share one rate, but each keeps at least the sustained rate.
 
 use std::{
@@ -27,7 +27,12 @@ impl Workload {
         Self { paid_at: now, resume_at: None }
     }
 
-    pub(super) fn is_heavy(&self, now: Instant) -> bool {
+    /// Far from heavy, so that users under the same load do not make way for each other.
+    pub(super) fn is_ordinary(&self, now: Instant) -> bool {
+        self.paid_at <= now + BURST / 8 && !self.shares_rate(now)
+    }
+
+    fn is_heavy(&self, now: Instant) -> bool {
         self.paid_at > now + BURST
     }
 

@@ -88,6 +88,6 @@ fn only_a_user_who_logs_in_again_and_again_is_held_back() {
     let pause = (0..100_000).find_map(|_| limits.admit_login(EVE, now)).unwrap();
     assert_eq!(limits.admit_login(EVE, now + pause), None);
     assert_eq!(limits.admit_login(b"ann", now), None);
-    limits.begin_round(now + Duration::from_secs(400));
+    limits.begin_round(now + Duration::from_secs(600));
     assert_eq!(count_accounts(&limits), 0);
 }

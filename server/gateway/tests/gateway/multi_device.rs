@@ -125,9 +125,10 @@ async fn a_message_to_oneself_is_delivered_or_refused_whatever_its_id() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_device_with_a_full_mailbox_does_not_block_the_others() {
+    // A stranger's share of the mailbox.
     const MESSAGES_MAX: u32 = 20;
     let cluster = TestCluster::start_with_store(|config| {
-        config.limits.mailbox_messages_max = MESSAGES_MAX;
+        config.limits.mailbox_messages_max = 70;
     })
     .await;
     let mut alice = start_device("alice", 1, &cluster);
