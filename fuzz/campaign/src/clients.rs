@@ -1,5 +1,6 @@
 //! The clients of a seed. They know only what an application can see.
 
+mod accident_run;
 mod accidents;
 mod histories;
 mod ledger;
@@ -9,6 +10,7 @@ mod store_calls;
 mod traffic;
 mod user;
 
+pub(super) use accident_run::AccidentRun;
 pub(super) use accidents::check_accidents;
 pub(super) use histories::{check_histories, ensure_histories_were_decided};
 pub(super) use logins::DeviceLogins;

@@ -10,7 +10,7 @@ use switchboard_loadgen::process::SwitchboardProcess;
 use switchboard_sdk::{Client, ClientOptions};
 
 use super::injector::ServerFaultInjector;
-use crate::clients::{store_message, user_name};
+use crate::clients::{AccidentRun, store_message, user_name};
 use crate::limits::{RECOVERY_TIMEOUT, STOP_TIMEOUT};
 use crate::results::Guarantee;
 
@@ -30,19 +30,29 @@ impl ServerFaultInjector<'_> {
         for user in users.iter().cycle().take(MAILBOXES * MESSAGES_PER_MAILBOX) {
             self.enqueue_one(&self.operator.client, user)?;
         }
+        let mut accident =
+            AccidentRun::new(&self.operator.client, self.logins, &format!("saved-{number}"));
+        let (writer, reader) = self.run_in_time(accident.begin())?;
+        self.operator.runtime.block_on(reader.shutdown());
         std::fs::create_dir(BACKUP_DIR)?;
         self.run_command(&format!("backup create {BACKUP_FILE}"))?;
         let saved = users.iter().map(|user| self.run_command(&peek_command(user)));
         let saved = saved.collect::<Result<Vec<_>>>()?;
         // The backup lacks this message, but the restored cluster must not use its seq again.
         let last_seq = self.enqueue_one(&self.operator.client, &users[0])?;
+        self.run_in_time(accident.write_after_backup(&writer))?;
 
         self.run_offline(&format!("backup verify {BACKUP_FILE}"))?;
         let bytes = self.check_damaged_copies()?;
         self.run_offline(&format!("backup restore {BACKUP_FILE} --data {RESTORED_DIR}"))?;
-        self.check_restored(&users, &saved, last_seq)?;
+        self.check_restored(&users, &saved, last_seq, accident)?;
         std::fs::remove_dir_all(BACKUP_DIR)?;
         Ok(format!("a backup of {bytes} bytes is made and restored"))
+    }
+
+    fn run_in_time<T>(&self, step: impl Future<Output = Result<T>>) -> Result<T> {
+        let step = async { tokio::time::timeout(RECOVERY_TIMEOUT, step).await };
+        self.operator.runtime.block_on(step).context("devices that encrypt make no progress")?
     }
 
     /// Runs a command that does not call the cluster under test.
@@ -80,7 +90,13 @@ impl ServerFaultInjector<'_> {
 
     /// `saved` are the mailboxes of `users` at the backup. `last_seq` is the highest seq that the
     /// old cluster has given to the first user.
-    fn check_restored(&self, users: &[String], saved: &[String], last_seq: u64) -> Result<()> {
+    fn check_restored(
+        &self,
+        users: &[String],
+        saved: &[String],
+        last_seq: u64,
+        mut accident: AccidentRun<'_>,
+    ) -> Result<()> {
         let dev = format!("dev --data {RESTORED_DIR} --free-ports");
         let mut dev = self.servers.command(self.servers.operator_release(), &dev);
         dev.stdin(Stdio::null()).stderr(self.servers.logs.open("restored")?);
@@ -109,6 +125,10 @@ impl ServerFaultInjector<'_> {
         let replay = self.replay_conversation(&gateway);
         self.journal.check(Guarantee::Backups, replay.is_ok(), || {
             format!("a conversation fails after a restore: {replay:?}")
+        });
+        let repair = self.run_in_time(accident.check_restore(&gateway));
+        self.journal.check(Guarantee::TicksAreTrue, repair.is_ok(), || {
+            format!("after a restore, this step fails: {}: {repair:?}", accident.awaited)
         });
         let status = dev.process_mut().terminate(STOP_TIMEOUT)?;
         ensure!(status.success(), "the restored messenger did not stop cleanly ({status})");

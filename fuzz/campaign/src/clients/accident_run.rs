@@ -1,0 +1,201 @@
+//! The steps of an accident: what its writer, its reader and their back end do.
+
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use switchboard_api::v1::{ItemStatus, unregister_request};
+use switchboard_device::{Device, DeviceOptions};
+use switchboard_messenger::{DatabaseKey, MessageState, Messenger, MessengerEvent, Update};
+use switchboard_sdk::Client;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use super::logins::DeviceLogins;
+use super::store_calls::first_device;
+use crate::limits::POLL_INTERVAL;
+
+pub(crate) struct AccidentRun<'a> {
+    pub(super) client: &'a Client,
+    logins: &'a DeviceLogins,
+    writer: String,
+    pub(super) reader: String,
+    key: DatabaseKey,
+    /// The address that devices use in place of the gateways of the seed.
+    pub(super) restored_gateway: Option<String>,
+    /// The current step, for the report of a violation.
+    pub(crate) awaited: &'static str,
+}
+
+/// A running device, and its link code once it has one.
+pub(super) struct App {
+    pub(super) messenger: Messenger,
+    link_code: watch::Receiver<Option<String>>,
+}
+
+impl<'a> AccidentRun<'a> {
+    pub(crate) fn new(client: &'a Client, logins: &'a DeviceLogins, name: &str) -> Self {
+        let (writer, reader) = (format!("writer-{name}"), format!("reader-{name}"));
+        let key = DatabaseKey::create();
+        Self { client, logins, writer, reader, key, restored_gateway: None, awaited: "" }
+    }
+
+    /// Returns the first devices of the writer and the reader.
+    pub(super) async fn start_both(&self) -> Result<(Messenger, Messenger)> {
+        let writer = self.start(&self.writer, 1, "first").await?.messenger;
+        Ok((writer, self.start(&self.reader, 1, "first").await?.messenger))
+    }
+
+    /// Like [`Self::start_both`], and delivers the text `before`.
+    pub(crate) async fn begin(&mut self) -> Result<(Messenger, Messenger)> {
+        let (writer, first) = self.start_both().await?;
+        self.wait("the first device is linked", || async { Ok(first.is_linked().await?) }).await?;
+        self.write(&writer, "before", MessageState::Delivered).await?;
+        Ok((writer, first))
+    }
+
+    pub(super) async fn finish(
+        &mut self,
+        writer: &Messenger,
+        current: &Messenger,
+        expected: &[&str],
+    ) -> Result<()> {
+        self.wait_for_texts(current, expected).await?;
+        let reader = self.reader.clone();
+        let are_delivered = || async {
+            let messages = writer.page(&*reader, None, 10).await?.messages;
+            Ok(messages.iter().all(|message| message.state == MessageState::Delivered))
+        };
+        self.wait("the writer sees all texts as delivered", are_delivered).await?;
+        writer.shutdown().await;
+        current.shutdown().await;
+        Ok(())
+    }
+
+    /// Returns the new device of the reader.
+    pub(super) async fn reset_account(
+        &mut self,
+        number: u16,
+        writer: &Messenger,
+    ) -> Result<Messenger> {
+        let (new, _) = self.install(number).await?;
+        new.reset_account().await?;
+        self.wait_for_new_key(number, writer).await?;
+        let is_done =
+            || async { Ok(!new.is_resetting().await? && !new.is_removing_devices().await?) };
+        self.wait("the reset has removed the other devices", is_done).await?;
+        Ok(new)
+    }
+
+    /// Erases the reader, and returns the first device of a new account with the same name.
+    pub(super) async fn erase_and_return(&mut self, writer: &Messenger) -> Result<Messenger> {
+        let (client, user) = (self.client, first_device(&self.reader).user);
+        let erase = || async {
+            let results = client.erase(vec![user.clone()]).await.unwrap_or_default();
+            Ok(results.iter().any(|it| it.status() == ItemStatus::Ok))
+        };
+        self.wait("the reader is erased", erase).await?;
+        let new = self.start(&self.reader, 2, "2").await?.messenger;
+        self.wait_for_new_key(2, writer).await?;
+        Ok(new)
+    }
+
+    async fn wait_for_new_key(&mut self, number: u16, writer: &Messenger) -> Result<()> {
+        let reader = self.reader.clone();
+        let has_new_key = || async {
+            writer.safety_number(&*reader).await?;
+            Ok(writer.devices(&*reader).await? == [number]
+                && writer.has_changed_key(&*reader).await?)
+        };
+        self.wait("the writer sees the new key", has_new_key).await
+    }
+
+    /// Removes the reader's first device, until the second one has taken it out of the signed list.
+    pub(super) async fn remove_first_by_back_end(&mut self, second: &Messenger) -> Result<()> {
+        let (client, device) = (self.client, first_device(&self.reader));
+        let remove = || async {
+            let item = unregister_request::Item { device: Some(device.clone()) };
+            if client.revoke(vec![device.clone()]).await.is_ok()
+                && client.unregister(vec![item]).await.is_ok()
+            {
+                second.unlinked_devices().await?;
+            }
+            Ok(second.is_only_device().await?)
+        };
+        self.wait("the removed device leaves the signed list", remove).await
+    }
+
+    pub(super) async fn start(&self, user: &str, number: u16, database: &str) -> Result<App> {
+        let connection = match &self.restored_gateway {
+            Some(gateway) => {
+                let gateways = vec![format!("tcp://{gateway}").parse()?];
+                Device::start(DeviceOptions {
+                    manual_ack: true,
+                    ..DeviceOptions::new(user.to_owned(), number, gateways)
+                })
+            }
+            None => self.logins.start_numbered(user, number, 0)?,
+        };
+        let path = format!("{user}-{database}.db");
+        let (messenger, mut updates) =
+            Messenger::open(user, number, Path::new(&path), &self.key, connection).await?;
+        let (code_sender, link_code) = watch::channel(None);
+        tokio::spawn(async move {
+            while let Some(update) = updates.recv().await {
+                if let Update::Messenger(MessengerEvent::NotLinked { code, .. }) = update {
+                    code_sender.send_replace(Some(code));
+                }
+            }
+        });
+        Ok(App { messenger, link_code })
+    }
+
+    /// Returns a new device of the reader, and its link code.
+    pub(super) async fn install(&mut self, number: u16) -> Result<(Messenger, String)> {
+        let App { messenger, mut link_code } =
+            self.start(&self.reader, number, &number.to_string()).await?;
+        self.awaited = "the new device shows a link code";
+        let code = link_code.wait_for(Option::is_some).await?.clone().unwrap_or_default();
+        Ok((messenger, code))
+    }
+
+    pub(super) async fn write(
+        &mut self,
+        writer: &Messenger,
+        text: &str,
+        state: MessageState,
+    ) -> Result<()> {
+        let id = writer.send(&*self.reader, text).await?;
+        let has_state = || async {
+            let message = writer.sent_message(id).await?;
+            let refusal = message.as_ref().and_then(|it| it.refusal.as_ref());
+            ensure!(refusal.is_none(), "the text `{text}` has failed: {refusal:?}");
+            Ok(message.is_some_and(|it| it.state >= state))
+        };
+        self.wait("a text is sent or delivered", has_state).await
+    }
+
+    pub(super) async fn wait_for_texts(
+        &mut self,
+        reader: &Messenger,
+        texts: &[&str],
+    ) -> Result<()> {
+        let writer = self.writer.clone();
+        let has_texts = || async {
+            let messages = reader.page(&*writer, None, 10).await?.messages;
+            Ok(messages.iter().filter_map(|it| it.body.text()).eq(texts.iter().copied()))
+        };
+        self.wait("the reader shows each text once and in order", has_texts).await
+    }
+
+    pub(super) async fn wait<F: Future<Output = Result<bool>>>(
+        &mut self,
+        step: &'static str,
+        is_done: impl Fn() -> F,
+    ) -> Result<()> {
+        self.awaited = step;
+        while !is_done().await? {
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+}
