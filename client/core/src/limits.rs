@@ -50,6 +50,9 @@ pub(crate) const REPAIRS_PER_HOUR_MAX: u32 = 2 * DEVICES_PER_USER_MAX as u32;
 /// Ids of earlier messages in one answer, and heads of chains in one message.
 pub(crate) const IDS_PER_NOTICE_MAX: usize = 256;
 
+/// Heads that a device puts into one message. Each has room for the reason of a failure.
+pub(crate) const HEADS_PER_NOTICE_MAX: usize = 64;
+
 /// The newest rows in which a device looks for the heads of chains.
 pub(crate) const HEAD_SEARCH_ROWS_MAX: usize = 50_000;
 

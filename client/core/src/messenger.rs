@@ -12,6 +12,7 @@
 //! | `incoming` | decrypts messages, and stores them |
 //! | `undelivered` | keeps messages until they are delivered, and repeats them |
 //! | `catch_up` | notices at a login that messages were lost, and finds them |
+//! | `heads` | tells other devices the last messages of the chains |
 //! | `notices` | what devices tell each other about lost messages |
 //! | `row_work` | what the runtime does for all that in the database |
 //! | `missing_messages` | requests the messages that this device lacks |
@@ -42,6 +43,7 @@ mod activities;
 mod catch_up;
 mod contact;
 mod contact_keys;
+mod heads;
 mod held_messages;
 mod incoming;
 mod link_code;
@@ -437,6 +439,7 @@ impl MessengerState {
                 response.unlisted_devices.iter().filter_map(|it| u16::try_from(*it).ok());
             self.unlinked_devices = unlinked.collect();
             self.receive_own_list(response.device_list);
+            self.adopt_removals(&response.removed_devices);
             self.continue_catch_up();
             self.open_held();
             self.change_device_list();
@@ -458,6 +461,7 @@ impl MessengerState {
         self.open_held();
         self.check_undelivered(user);
         self.continue_catch_up();
+        self.request_missing_messages();
         self.send_waiting(user);
         self.continue_setups();
     }

@@ -1,7 +1,5 @@
 //! Chooses the events of a history.
 
-use std::num::NonZeroUsize;
-
 use rand::{RngExt as _, seq::IndexedRandom as _};
 use switchboard_core::{messenger::MessageState, runtime::Call};
 
@@ -15,8 +13,6 @@ use crate::{
 const EVENTS: usize = 60;
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
-/// Leaves a device five one-time keys, which is quicker and lets them run out.
-const FEW_KEYS: NonZeroUsize = NonZeroUsize::new(20).unwrap();
 
 /// Runs the history of a seed.
 ///
@@ -27,7 +23,7 @@ pub fn run_history(seed: u64, planted: Option<PlantedBug>) -> Result<Tally, Stri
     let mut world = World::new(seed, mailbox_messages_max, planted);
     world.kill_probability = if seed.is_multiple_of(3) { 0.03 } else { 0.0 };
     if !seed.is_multiple_of(101) {
-        world.key_divisor = FEW_KEYS;
+        world.use_few_keys();
     }
     USERS.iter().for_each(|user| _ = world.install(user, None));
     let events: Vec<String> = (0..EVENTS).filter_map(|step| world.random_event(step)).collect();
@@ -53,7 +49,7 @@ impl World {
         let Some(&device) = own.choose(&mut self.rng) else {
             return Some(format!("{user} starts again on {}", self.reset(user, None)));
         };
-        let what = match self.rng.random_range(0..100) {
+        let what = match self.rng.random_range(0..102) {
             0..36 => {
                 let count = *[1, 1, 2, 3, 12].choose(&mut self.rng)?;
                 (0..count).for_each(|it| _ = self.send(device, other, &format!("{step}.{it}")));
@@ -100,7 +96,7 @@ impl World {
     fn random_accident(&mut self, device: DeviceIndex, own: &[DeviceIndex]) -> Option<String> {
         let (user, number) = (self.devices[device].user, self.devices[device].number);
         let remaining = own.iter().copied().find(|other| *other != device);
-        Some(match self.rng.random_range(0..23) {
+        Some(match self.rng.random_range(0..25) {
             0..5 => {
                 self.back_up_device(device);
                 "makes a backup".to_owned()
@@ -158,8 +154,18 @@ impl World {
             }
             21 => {
                 let days = *[-400, -1, 0, 1, 400].choose(&mut self.rng)?;
-                self.devices[device].clock_ahead_ms = days * DAY_MS as i64;
+                self.set_clock(device, days);
                 format!("gets a clock that is {days} days ahead")
+            }
+            22 => {
+                self.connect(device);
+                self.call(device, Call::ResetAccount);
+                "resets the account".to_owned()
+            }
+            23 => {
+                self.steal(device);
+                self.remove_by_back_end(device);
+                "is stolen, and removed by the back end".to_owned()
             }
             _ => {
                 self.erase(user);

@@ -13,7 +13,12 @@ fn main() -> ExitCode {
     let (mut total, mut violations) = (Tally::default(), 0);
     for seed in first..first.saturating_add(count) {
         match run_history(seed, None) {
-            Ok(tally) => total.add(&tally),
+            Ok(tally) => {
+                if tally.false_alarms > 0 {
+                    eprintln!("seed {seed} has a false alarm");
+                }
+                total.add(&tally);
+            }
             Err(report) => {
                 println!("seed {seed}: {report}\n");
                 violations += 1;

@@ -1,6 +1,6 @@
 //! Remembers what people have written and seen, and checks the promises against their screens.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 
 use switchboard_core::{
     messenger::{MessageState, MessengerEvent},
@@ -89,8 +89,24 @@ pub(crate) struct Oracle {
     early_receipt: Option<String>,
 }
 
-fn state_on(device: &Device, user: &str, id: [u8; 16]) -> Option<MessageState> {
-    device.page(user).messages.iter().find(|it| it.key.message_id == id).map(|it| it.state)
+/// The states of the messages that a device shows, by conversation and id.
+fn read_screen(device: &Device) -> HashMap<(&'static str, [u8; 16]), MessageState> {
+    let read_conversation = |user| {
+        device.page(user).messages.into_iter().map(move |it| ((user, it.key.message_id), it.state))
+    };
+    USERS.into_iter().flat_map(read_conversation).collect()
+}
+
+/// Whether all devices of its user that show a message have another user key than `device`.
+fn is_only_with_other_keys(
+    device: &Device,
+    devices: &[Device],
+    states: &[Option<MessageState>],
+) -> bool {
+    let own_number = |it: &Device| it.state().safety_number(it.user.as_bytes());
+    let mut readers =
+        devices.iter().zip(states).filter(|(it, state)| it.user == device.user && state.is_some());
+    readers.all(|(reader, _)| own_number(reader) != own_number(device))
 }
 
 impl Oracle {
@@ -176,13 +192,14 @@ impl Oracle {
         let alarmed = self.devices.iter().filter(|it| it.has_reported_old_copy && !it.has_copy);
         let (written, false_alarms) = (self.messages.len() as u64, alarmed.count() as u64);
         let mut tally = Tally { written, false_alarms, ..Tally::default() };
+        let screens: Vec<_> = devices.iter().map(read_screen).collect();
         for (position, message) in self.messages.iter().enumerate() {
             let from = devices[message.writer].user;
-            let state = |device: &Device| {
+            let state = |(device, screen): (&Device, &HashMap<_, _>)| {
                 let other = if device.user == from { message.to } else { from };
-                state_on(device, other, message.id)
+                screen.get(&(other, message.id)).copied()
             };
-            let states: Vec<_> = devices.iter().map(state).collect();
+            let states: Vec<_> = devices.iter().zip(&screens).map(state).collect();
             let checked = self.check_secrecy(position, devices, &states);
             let checked =
                 checked.and_then(|()| self.check_delivery(position, devices, &states, &mut tally));
@@ -244,6 +261,13 @@ impl Oracle {
         if states[writer] == Some(MessageState::Sent) {
             return Err("has one tick for good".to_owned());
         }
+        let has_tick = |it: &DeviceIndex| is_in_use(*it) && states[*it] == Some(MessageState::Sent);
+        if states[writer] == Some(MessageState::Refused)
+            && !has_arrived
+            && let Some(index) = (0..devices.len()).find(has_tick)
+        {
+            return Err(format!("has failed, but keeps its tick on device {index}"));
+        }
         for (index, facts) in
             self.devices.iter().enumerate().filter(|_| is_delivered(&states[writer]))
         {
@@ -256,15 +280,17 @@ impl Oracle {
             }
             let other = if device.user == from { to } else { from };
             // A copy that cannot be decrypted does not show its conversation.
-            let mut marks =
-                device.page(other).marks.into_iter().chain(device.page(device.user).marks);
+            let mut marks = [other, device.user].into_iter().flat_map(|it| device.page(it).marks);
             let is_on_own_device = (0..devices.len())
                 .any(|it| is_in_use(it) && devices[it].user == device.user && states[it].is_some());
-            let is_beyond_reach = facts.unknown_at_loss.contains(other) || facts.has_seen_restore;
+            let is_beyond_reach = || {
+                facts.unknown_at_loss.contains(other)
+                    || (facts.has_seen_restore && is_only_with_other_keys(device, devices, states))
+            };
             match states[index] {
                 Some(_) => tally.shown += 1,
                 None if marks.any(|mark| mark.kind == MarkKind::Gap) => tally.gaps += 1,
-                None if is_beyond_reach && !is_on_own_device => tally.warned += 1,
+                None if is_beyond_reach() && !is_on_own_device => tally.warned += 1,
                 // The sender was warned of a key that is not the recipient's.
                 None if self.is_only_with_others(devices, states, to) && device.user == to => {}
                 None => {

@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use switchboard_engine::{
     Command, DeviceId, EntryBuilder, EntryPayload, FORMAT_NEWEST, Init, LogId, RaiseFormat, Reply,
-    Rules, Shard, ShardOptions,
+    Revoke, Rules, Shard, ShardOptions, Unregister,
     fs::{Files, sim::SimFiles},
     log::{Log, LogOptions, Record, WriterMode},
 };
@@ -88,6 +88,12 @@ impl Server {
         let entry = Record::Entry { group: GROUP, log_id, payload: payload.clone() };
         self.log.append_wait(vec![entry]).expect("the disk has no faults");
         self.shard.apply(log_id, payload).expect("the entry is valid").remove(0)
+    }
+
+    pub(crate) fn remove_device(&mut self, device: DeviceId) {
+        self.state.revoked.insert((device.user.to_vec(), device.device));
+        self.apply(&Command::Revoke(Revoke { device: device.clone() }));
+        self.apply(&Command::Unregister(Unregister { device }));
     }
 
     pub(crate) fn waiting_messages(&self, device: &DeviceId) -> u64 {

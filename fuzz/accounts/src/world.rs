@@ -28,10 +28,13 @@ pub struct World {
     pub(crate) devices: Vec<Device>,
     pub(crate) oracle: Oracle,
     pub(crate) rng: StdRng,
+    /// Chooses the turns of the devices. It is separate, so that a seed keeps its events when devices
+    /// send other frames.
+    turn_rng: StdRng,
     /// The probability that a device is killed in its turn.
-    pub(crate) kill_probability: f64,
+    pub kill_probability: f64,
     /// Devices have this many times fewer one-time keys than real ones.
-    pub(crate) key_divisor: NonZeroUsize,
+    key_divisor: NonZeroUsize,
     device_backups: Vec<Option<MemoryRows>>,
     server_backup: Option<ServerBackup>,
 }
@@ -46,11 +49,18 @@ impl World {
             devices: Vec::new(),
             oracle: Oracle::default(),
             rng: StdRng::seed_from_u64(seed),
+            turn_rng: StdRng::seed_from_u64(!seed),
             kill_probability: 0.0,
             key_divisor: NonZeroUsize::MIN,
             device_backups: Vec::new(),
             server_backup: None,
         }
+    }
+
+    /// Gives the devices that start from now on five one-time keys, which is quicker and lets them
+    /// run out.
+    pub fn use_few_keys(&mut self) {
+        self.key_divisor = const { NonZeroUsize::new(20).unwrap() };
     }
 
     /// Lets all devices work until none has anything left to do.
@@ -60,7 +70,7 @@ impl World {
     pub fn run(&mut self) {
         for _ in 0..TURNS_MAX {
             let (count, mut is_busy) = (self.devices.len(), false);
-            let first = self.rng.random_range(0..count.max(1));
+            let first = self.turn_rng.random_range(0..count.max(1));
             for index in (0..count).map(|turn| (first + turn) % count) {
                 if self.devices[index].is_online() {
                     is_busy |= self.take_turn(index);
@@ -77,7 +87,7 @@ impl World {
     fn take_turn(&mut self, index: DeviceIndex) -> bool {
         let device = &mut self.devices[index];
         // A kill loses either the frames that have just arrived, or those that were to be sent.
-        let is_busy = match self.rng.random() {
+        let is_busy = match self.turn_rng.random() {
             true => {
                 device.exchange_frames(&mut self.server)
                     || device.transact(None, self.server.now_ms)
@@ -88,14 +98,15 @@ impl World {
             }
         };
         self.oracle.observe(index, device);
-        if is_busy && self.rng.random_bool(self.kill_probability) {
+        if is_busy && self.turn_rng.random_bool(self.kill_probability) {
             self.restart(index);
             self.devices[index].connect(&mut self.server);
         }
         is_busy
     }
 
-    fn restart(&mut self, index: DeviceIndex) {
+    /// The application is killed, and starts without a connection.
+    pub fn restart(&mut self, index: DeviceIndex) {
         let rows = std::mem::take(&mut self.devices[index].rows);
         let Device { user, number, clock_ahead_ms, .. } = self.devices[index];
         self.devices[index] = self.open_device(user, number, rows);
@@ -169,6 +180,11 @@ impl World {
     /// Takes a device offline.
     pub fn disconnect(&mut self, index: DeviceIndex) {
         self.devices[index].disconnect(&mut self.server);
+    }
+
+    /// Sets the clock of a device.
+    pub fn set_clock(&mut self, index: DeviceIndex, days_ahead: i64) {
+        self.devices[index].clock_ahead_ms = days_ahead * 86_400_000;
     }
 
     /// The device is gone for good.
@@ -281,6 +297,12 @@ impl World {
     pub fn purge(&mut self, index: DeviceIndex) {
         let (device, reason) = (self.devices[index].id(), Bytes::new());
         self.server.apply(&Command::Purge(Purge { device, reason }));
+    }
+
+    /// The back end removes a device.
+    pub fn remove_by_back_end(&mut self, index: DeviceIndex) {
+        self.disconnect(index);
+        self.server.remove_device(self.devices[index].id());
     }
 
     /// The operator erases a user, who gives up all devices.

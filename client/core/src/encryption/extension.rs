@@ -96,4 +96,7 @@ pub(crate) struct Head {
     /// The other user of the conversation, as the device that has the message sees it.
     #[prost(bytes = "vec", tag = "3")]
     pub(crate) conversation: Vec<u8>,
+    /// For the sender's devices: the message has failed for this reason, and need not be the last.
+    #[prost(string, optional, tag = "4")]
+    pub(crate) refusal: Option<String>,
 }

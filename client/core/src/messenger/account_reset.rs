@@ -68,6 +68,8 @@ impl MessengerState {
         let is_finished = self.account.finish_reset(key);
         if is_finished {
             self.unconfirmed_list = None;
+            // A request for heads makes each contact look up the new list.
+            self.begin_catch_up();
             let new_devices: Vec<u16> = self.setups.keys().copied().collect();
             new_devices.into_iter().for_each(|device| self.cancel_setup(device));
         }

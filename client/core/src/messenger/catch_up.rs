@@ -1,25 +1,22 @@
 //! Finds messages that this device has lost, although no later message of their chain has shown it.
 //!
 //! At each login, the device compares the history of its mailbox with what it remembers. After a
-//! loss, it asks other devices for the *heads* of their chains: their last messages.
+//! loss, it asks the devices of its user and of all contacts for their [heads](super::heads).
 //!
-//! | what has happened | who is asked | what else is done |
-//! |---|---|---|
-//! | messages have expired, were purged or found no room | own devices, contacts | |
-//! | the database is an old copy, or runs twice | own devices, contacts | new sessions and keys |
-//! | the store was restored | own devices | new keys; undelivered messages are repeated |
+//! | what has happened | what else is done |
+//! |---|---|
+//! | messages have expired, were purged or found no room | |
+//! | the database is an old copy, or runs twice | new sessions and keys |
+//! | the store was restored | new keys; undelivered messages are repeated |
 
 use prost::Message as _;
 use switchboard_api::v1::MailboxHistory;
 
 use super::{
-    Change, LocalMessage, MessageKey, MessengerEvent, MessengerOutput, MessengerState,
-    ReceivedMessage, StampedMessage,
-    row_work::{DeviceAddress, RowTask},
+    Change, MessengerEvent, MessengerOutput, MessengerState, ReceivedMessage, heads::HeadsRequest,
 };
 use crate::{
-    encryption::{Head, Heads, Notice, StoredRecord},
-    limits::IDS_PER_NOTICE_MAX,
+    encryption::{Notice, StoredRecord},
     protocol::Login,
 };
 
@@ -49,27 +46,10 @@ pub(super) struct MailboxMemory {
     early_seq: u64,
     /// The devices that have asked for heads. They ask once, so the answer must survive a restart.
     #[prost(message, repeated, tag = "8")]
-    to_answer: Vec<HeadsRequest>,
+    pub(super) to_answer: Vec<HeadsRequest>,
     /// Whether this device has ever lost messages. They may be from users whom it meets only later.
     #[prost(bool, tag = "9")]
-    has_lost_messages: bool,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct HeadsRequest {
-    #[prost(bytes = "vec", tag = "1")]
-    user: Vec<u8>,
-    #[prost(uint32, tag = "2")]
-    device: u32,
-    /// Whether the other device wants to be asked too.
-    #[prost(bool, tag = "3")]
-    asks_in_return: bool,
-}
-
-impl HeadsRequest {
-    fn asker(&self) -> DeviceAddress {
-        (self.user.clone(), self.device as u16)
-    }
+    pub(super) has_lost_messages: bool,
 }
 
 /// How far this process has come with asking a user for heads, or with an answer.
@@ -132,15 +112,14 @@ impl MessengerState {
 
     fn compare_mailbox_history(&mut self, history: MailboxHistory, epoch: u64) {
         let last_epoch = std::mem::replace(&mut self.mailbox.epoch, epoch);
-        if let Some(last) = self.mailbox.history.replace(history).filter(|_| self.is_linked()) {
+        // A device that a reset has left out belongs to the account again if a restore undoes it.
+        let was_linked = self.own_devices().contains(&self.keyring.identity());
+        if let Some(last) = self.mailbox.history.replace(history).filter(|_| was_linked) {
             let is_restored = history.generation != last.generation || epoch < last_epoch;
             let known_seq = self.mailbox.seq.max(self.mailbox.early_seq).max(last.acknowledged_seq);
             let is_old_copy =
                 history.acknowledged_epoch > last_epoch || history.acknowledged_seq > known_seq;
-            let has_losses = match is_restored {
-                true => history.losses > last.losses,
-                false => history.losses != last.losses || !history.has_keys,
-            };
+            let has_losses = history.losses != last.losses || !history.has_keys;
             if is_restored {
                 self.doubt_deliveries(None);
             }
@@ -150,11 +129,14 @@ impl MessengerState {
             self.mailbox.is_old_copy |= is_old_copy;
             let reasons = [
                 (is_old_copy, "the database of this device is an old copy, or is in use twice"),
-                (has_losses, "messages for this device have expired or were deleted"),
                 (is_restored, "the server was restored from a backup"),
+                (has_losses, "messages for this device have expired or were deleted"),
             ];
             if let Some((_, reason)) = reasons.iter().find(|(has_happened, _)| *has_happened) {
-                self.begin_catch_up(is_old_copy || has_losses);
+                self.mailbox.has_lost_messages = true;
+                // The rest of the history may be lost too. Its messages are then requested.
+                self.account.set_history_source(None);
+                self.begin_catch_up();
                 self.output
                     .events
                     .push(MessengerEvent::CatchingUp { reason: (*reason).to_owned() });
@@ -163,13 +145,12 @@ impl MessengerState {
         self.store_mailbox_memory();
     }
 
-    fn begin_catch_up(&mut self, asks_contacts: bool) {
+    pub(super) fn begin_catch_up(&mut self) {
         let users = self.contacts.iter().filter(|(_, contact)| contact.key().is_some());
-        let users = users.map(|(user, _)| user).filter(|user| asks_contacts || **user == self.user);
-        self.mailbox.to_ask.extend(users.cloned());
+        self.mailbox.to_ask.extend(users.map(|(user, _)| user.clone()));
         self.mailbox.to_ask.sort_unstable();
         self.mailbox.to_ask.dedup();
-        self.mailbox.has_lost_messages |= asks_contacts;
+        self.store_mailbox_memory();
         self.asked_for_heads.clear();
     }
 
@@ -178,42 +159,6 @@ impl MessengerState {
         if self.mailbox.has_lost_messages && !self.mailbox.to_ask.iter().any(|it| it == user) {
             self.mailbox.to_ask.push(user.to_vec());
             self.store_mailbox_memory();
-        }
-    }
-
-    pub(super) fn accept_heads_request(&mut self, asker: DeviceAddress, asks_in_return: bool) {
-        let earlier = self.mailbox.to_answer.extract_if(.., |it| it.asker() == asker).last();
-        let asks_in_return = asks_in_return || earlier.is_some_and(|it| it.asks_in_return);
-        let request = HeadsRequest { user: asker.0, device: asker.1.into(), asks_in_return };
-        self.answer_heads_request(&request);
-        self.mailbox.to_answer.push(request);
-        self.store_mailbox_memory();
-    }
-
-    fn answer_heads_request(&mut self, request: &HeadsRequest) {
-        let asker = request.asker();
-        if request.asks_in_return {
-            self.queue_request(&asker.0, asker.1, Vec::new(), Some(Notice::AskHeads(false)), None);
-        }
-        // Only the runtime can search the database.
-        let progress =
-            if self.row_work.is_some() { AskProgress::LookingUp } else { AskProgress::Queued };
-        self.heads_answers.insert(asker.clone(), progress);
-        self.add_row_task(RowTask::FindHeads { asker });
-    }
-
-    /// Forgets the requests whose answers have left, and answers those of another process.
-    pub(super) fn continue_heads_answers(&mut self) {
-        for request in self.mailbox.to_answer.clone() {
-            match self.heads_answers.get(&request.asker()) {
-                None => self.answer_heads_request(&request),
-                Some(AskProgress::Queued) if !self.has_unsent_notice(&request.user) => {
-                    self.heads_answers.remove(&request.asker());
-                    self.mailbox.to_answer.retain(|other| *other != request);
-                    self.store_mailbox_memory();
-                }
-                Some(_) => {}
-            }
         }
     }
 
@@ -238,8 +183,7 @@ impl MessengerState {
                             .with_lost_session
                             .extend(devices);
                     }
-                    // The first request to another own device may have expired.
-                    self.notify_devices(&user, &Notice::AskHeads(user == self.user));
+                    self.notify_devices(&user, &Notice::AskHeads(true));
                     self.asked_for_heads.insert(user.clone(), AskProgress::Queued);
                     self.send_waiting(&user);
                 }
@@ -252,49 +196,5 @@ impl MessengerState {
                 Some(_) => {}
             }
         }
-    }
-
-    /// Answers [`RowTask::FindHeads`]. A contact learns only of messages that its present devices
-    /// have written or may read.
-    pub(crate) fn send_heads(
-        &mut self,
-        (user, device): DeviceAddress,
-        heads: Vec<StampedMessage>,
-        now_ms: u64,
-    ) -> MessengerOutput {
-        self.call(now_ms, |messenger| {
-            messenger.heads_answers.insert((user.clone(), device), AskProgress::Queued);
-            let Some(contact) = messenger.contacts.get(&user) else { return };
-            let is_for_asker = |(message, stamp): &StampedMessage| match message.key.from_user
-                == user
-            {
-                _ if user == messenger.user => true,
-                true => messenger.devices(&user).any(|it| it == message.from_device),
-                false => stamp.as_ref().is_some_and(|stamp| stamp.user_key == contact.key_prefix()),
-            };
-            let heads = heads.into_iter().filter(is_for_asker).map(|(message, _)| Head {
-                message_id: message.key.message_id.to_vec(),
-                from_user: message.key.from_user,
-                conversation: message.conversation,
-            });
-            for heads in heads.collect::<Vec<_>>().chunks(IDS_PER_NOTICE_MAX) {
-                let notice = Notice::Heads(Heads { heads: heads.to_vec() });
-                messenger.queue_request(&user, device, Vec::new(), Some(notice), None);
-            }
-            messenger.send_waiting(&user);
-            messenger.continue_heads_answers();
-        })
-    }
-
-    pub(super) fn accept_heads(&mut self, sender: &[u8], heads: Vec<Head>) {
-        let to_missing = |Head { from_user, message_id, conversation }| {
-            let conversation = if sender == self.user { conversation } else { sender.to_vec() };
-            let is_participant = from_user == conversation || from_user == self.user;
-            let key = MessageKey { from_user, message_id: message_id.try_into().ok()? };
-            is_participant
-                .then(|| LocalMessage::missing(key, conversation, self.server_clock.now_ms()))
-        };
-        let missing = heads.into_iter().take(IDS_PER_NOTICE_MAX).filter_map(to_missing).collect();
-        self.add_row_task(RowTask::AddHeads(missing));
     }
 }

@@ -110,6 +110,12 @@ impl Contact {
         }
     }
 
+    /// Whether a device has belonged to the account under the previous key too.
+    pub(super) fn has_outlived_key(&self, device: u16) -> bool {
+        let identity = self.devices().iter().find(|it| it.device == device);
+        identity.is_some_and(|it| self.keys.remaining_device == it.agreement_key.as_bytes())
+    }
+
     /// Returns whether there was a change to confirm.
     pub(super) fn confirm_key(&mut self) -> bool {
         let has_changed = self.has_changed_key();
@@ -158,6 +164,10 @@ impl Contact {
         signed: SignedDeviceList,
         now_ms: u64,
     ) -> Result<ListChange, DeviceListError> {
+        if self.verified.as_ref().is_some_and(|known| known.signed == signed) {
+            self.without_keys.clear();
+            return Ok(ListChange::default());
+        }
         let known = self.verified.as_ref().map(|known| (known.key, known.list.version));
         let (verified, is_key_changed) = match signed.verify(user, known) {
             Ok(verified) => (verified, false),
@@ -171,6 +181,9 @@ impl Contact {
                 return Ok(ListChange::default());
             }
             self.keys.change_key(&self.key_prefix());
+            let remaining = self.devices().iter().find(|device| list.devices.contains(device));
+            self.keys.remaining_device =
+                remaining.map_or_else(Vec::new, |it| it.agreement_key.to_vec());
         }
         signed.replaced_keys().iter().for_each(|replaced| self.keys.add_replaced(replaced));
         self.keys.set_first_key(&key_prefix(key));

@@ -31,6 +31,9 @@ pub(super) struct ContactKeys {
     last_message: Vec<u8>,
     #[prost(bytes = "vec", tag = "6")]
     last_key: KeyPrefix,
+    /// The agreement key of the device that has stayed in the list when the user's key changed.
+    #[prost(bytes = "vec", tag = "7")]
+    pub(super) remaining_device: Vec<u8>,
 }
 
 /// Returns whether the key is new.

@@ -130,7 +130,9 @@ impl MessengerState {
                 && !may_be_in_history
                 && missing.requests.is_due(now_ms)
             {
-                missing.is_queued = true;
+                // The request waits for the list of the sender's devices.
+                missing.is_queued =
+                    self.contacts.get(&key.from_user).is_some_and(|it| it.key().is_some());
                 let request = (missing.order, key.message_id, missing.from_device);
                 due.entry(key.from_user.clone()).or_default().push(request);
             }
@@ -146,12 +148,14 @@ impl MessengerState {
     fn request_again(&mut self, user: &[u8], requests: &[(u64, [u8; 16], u16)]) {
         let senders = requests.iter().map(|(.., device)| *device).filter(|device| *device != 0);
         let contact = self.contacts.entry(user.to_vec()).or_default();
-        contact.with_lost_session.extend(senders.clone());
-        let mut devices = self.other_devices(user);
-        if self.devices(user).next().is_none() {
-            // The list is looked up before the request is sent.
-            devices.push(senders.max().unwrap_or(1));
+        contact.with_lost_session.extend(senders);
+        if contact.key().is_none() {
+            if !contact.has_no_usable_list {
+                self.look_up_devices(user);
+            }
+            return;
         }
+        let devices = self.other_devices(user);
         // More messages may be missing before the oldest one.
         let mut notice = Some(Notice::AskEarlier(requests[0].1.to_vec()));
         for part in requests.chunks(RESEND_IDS_MAX) {

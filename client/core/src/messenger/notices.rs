@@ -64,9 +64,15 @@ impl MessengerState {
                 self.add_row_task(RowTask::Withdraw { key, stamp: extension.stamp, reason });
             }
             Some(Notice::AskHeads(asks_in_return)) if allow_repair() => {
-                self.accept_heads_request(asker, asks_in_return && is_own);
+                if asks_in_return && !is_own {
+                    // The user may have reset the account on a device that this one knows.
+                    self.look_ups.insert(user.to_vec());
+                    self.request_changed_devices(user);
+                }
+                let may_have_asked = is_own || self.mailbox.has_lost_messages;
+                self.accept_heads_request(asker, asks_in_return && may_have_asked);
             }
-            Some(Notice::Heads(heads)) => self.accept_heads(user, heads.heads),
+            Some(Notice::Heads(heads)) => self.accept_heads(asker, heads.heads),
             Some(Notice::SessionLost(_)) if allow_repair() => {
                 // What the device could not decrypt may have been a request for heads, or an answer.
                 self.accept_heads_request(asker, true);

@@ -314,6 +314,10 @@ impl MessengerState {
         };
         match (status, list) {
             (ItemStatus::Ok, Some(list)) => self.accept_own_list(&list),
+            // New keys are due once a week, so a removal by the back end is found in that time.
+            (ItemStatus::Ok, None) if self.own_devices().len() > 1 && !self.is_changing_list => {
+                self.request_devices(&user);
+            }
             (ItemStatus::Ok, None) => {}
             // Another device has changed the list at the same time.
             (ItemStatus::Fenced, _) => self.request_changed_devices(&user),
@@ -418,6 +422,17 @@ impl MessengerState {
             messenger.account.add_removal(device);
             messenger.change_device_list();
         }))
+    }
+
+    /// Takes the devices that a back end or an operator has removed out of the list. A server gains
+    /// nothing by naming others: it could also withhold their messages.
+    pub(super) fn adopt_removals(&mut self, removed: &[u32]) {
+        for device in self.other_devices(&self.user) {
+            let is_removed = removed.contains(&device.into()) && !self.setups.contains_key(&device);
+            if is_removed && self.is_linked() && self.is_own_list_current() {
+                self.account.add_removal(device);
+            }
+        }
     }
 
     /// The devices of this user that have logged in, but do not belong to the account, as of the last

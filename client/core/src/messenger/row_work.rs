@@ -31,7 +31,7 @@ pub(crate) enum RowTask {
     /// For [`MessengerState::send_heads`].
     FindHeads { asker: DeviceAddress },
     /// Leaves a gap for each of these messages that is not stored.
-    AddHeads(Vec<LocalMessage>),
+    AddHeads { sender: DeviceAddress, missing: Vec<LocalMessage> },
 }
 
 impl MessengerState {

@@ -274,10 +274,18 @@ impl MessengerState {
         for device in self.other_devices(&user) {
             self.accept_resend_requests(&user, device, vec![message_id]);
         }
+        self.mark_as_failed(to_user.to_vec(), message_id, reason);
+    }
+
+    pub(super) fn mark_as_failed(
+        &mut self,
+        conversation: Vec<u8>,
+        message_id: [u8; 16],
+        reason: String,
+    ) {
         let message = self.own_key(message_id);
         self.output.changes.push(Change::Refuse { message, reason: reason.clone() });
-        let event = MessengerEvent::NotSent { conversation: to_user.to_vec(), message_id, reason };
-        self.output.events.push(event);
+        self.output.events.push(MessengerEvent::NotSent { conversation, message_id, reason });
     }
 
     /// Sends a failed message again. If its recipient has a new key, it waits for the confirmation.

@@ -37,6 +37,8 @@ impl Runtime {
             return Ok(None);
         }
         let is_missing = message.state == MessageState::Missing;
+        let from_device = message.from_device;
+        let is_copy = message.is_encrypted && message.state == MessageState::Sent;
         let is_written_here = message.state == MessageState::Waiting;
         let previous = self.previous_key(&key, stamp.as_ref()).filter(|_| !is_written_here);
         let follows_gap = match &previous {
@@ -45,10 +47,18 @@ impl Runtime {
         };
         let placement = if follows_gap { Placement::AfterGap } else { Placement::End };
         let Some(row) = store.add_stamped(message, stamp, placement).await? else {
-            if is_missing
-                && store.find(&key).await?.is_none_or(|it| it.state != MessageState::Missing)
-            {
+            let stored = store.find(&key).await?;
+            if is_missing && stored.as_ref().is_none_or(|it| it.state != MessageState::Missing) {
                 gaps.closed.push(key);
+            } else if is_copy
+                && stored.is_some_and(|it| {
+                    it.state == MessageState::Refused && it.from_device == from_device
+                })
+            {
+                // The device that has written the message has retried it.
+                let (message_id, state) = (key.message_id, MessageState::Sent);
+                store.set_state(&key, state, None).await?;
+                self.report(MessengerEvent::State { conversation, message_id, state });
             }
             return Ok(None);
         };
@@ -178,9 +188,13 @@ impl Runtime {
                     store.heads(Some(&asker.0[..]).filter(|user| **user != own_user)).await?;
                 return Ok(Some(self.messenger.send_heads(asker, heads, now_ms)));
             }
-            RowTask::AddHeads(heads) => {
-                for LocalMessage { key, conversation, .. } in heads {
+            RowTask::AddHeads { sender, missing } => {
+                let known = gaps.opened.len();
+                for LocalMessage { key, conversation, .. } in missing {
                     self.open_gap(store, key, conversation, Placement::AfterGap, gaps).await?;
+                }
+                if let new @ [_, ..] = &gaps.opened[known..] {
+                    return Ok(Some(self.messenger.pass_on_heads(&sender, new, now_ms)));
                 }
             }
         }

@@ -1,7 +1,7 @@
 //! Follows the chains of messages. Each stamped message names the previous one of its device, so a
 //! message is missing exactly if a row names it and no row has its key.
 
-use std::collections::HashSet;
+use std::collections::BTreeSet;
 
 use super::{
     ID_END, Placement, Rows, Store,
@@ -114,10 +114,10 @@ impl<R: Rows> Store<'_, R> {
     }
 
     /// The stamped or missing messages that no later one follows, oldest first, of one conversation
-    /// or of all. Messages that were not sent do not count.
+    /// or of all. Messages that were not sent do not count, but all failed ones are included.
     pub(crate) async fn heads(&self, user: Option<&[u8]>) -> Result<Vec<StampedMessage>, R::Error> {
         let conversation = user.map(|user| self.row_name(user));
-        let (mut heads, mut followed, mut before) = (Vec::new(), HashSet::new(), ID_END);
+        let (mut heads, mut followed, mut before) = (Vec::new(), BTreeSet::new(), ID_END);
         for _ in 0..HEAD_SEARCH_ROWS_MAX / SCANNED_MESSAGES_MAX {
             let rows =
                 self.rows.messages_before(conversation.as_deref(), before, SCANNED_MESSAGES_MAX);
@@ -127,12 +127,15 @@ impl<R: Rows> Store<'_, R> {
             for StoredMessage { message, stamp, note, .. } in
                 rows.iter().filter_map(|row| self.decode(row))
             {
-                let is_sent =
-                    !matches!(message.state, MessageState::Waiting | MessageState::Refused);
                 let is_chained = stamp.is_some() || message.state == MessageState::Missing;
-                if note.is_none() && is_sent && is_chained {
-                    let is_head = !followed.remove(&message.key.message_id);
-                    followed.extend(stamp.as_ref().and_then(|stamp| stamp.previous_for(false)));
+                if message.state == MessageState::Refused {
+                    heads.push((message, stamp));
+                } else if note.is_none() && message.state != MessageState::Waiting && is_chained {
+                    let is_head = !followed.remove(&message.key);
+                    let previous = stamp.as_ref().and_then(|stamp| stamp.previous_for(false));
+                    followed.extend(
+                        previous.map(|message_id| MessageKey { message_id, ..message.key.clone() }),
+                    );
                     heads.extend(is_head.then_some((message, stamp)));
                 }
             }

@@ -20,7 +20,6 @@ use switchboard_core::{
 use switchboard_engine::{
     Ack, Claim, ClaimKey, Command, CommandStatus, DeviceId, Enqueue, EnqueueForDevices,
     MessageKind, PublishKeys, Release, Reply, SetDeviceList, SetListedDevices, StoredMessage,
-    Unregister,
 };
 
 use super::{PlantedBug, Server};
@@ -263,9 +262,7 @@ impl Server {
                     (device.unwrap_or_default().device, device_list.unwrap_or_default());
                 let status = self.replace_list(&from.user, list, ListRequest::Remove(number))?;
                 if status == ItemStatus::Ok {
-                    self.state.revoked.insert((from.user.to_vec(), number as u16));
-                    let device = DeviceId::new(from.user.clone(), number as u16);
-                    self.apply(&Command::Unregister(Unregister { device }));
+                    self.remove_device(DeviceId::new(from.user.clone(), number as u16));
                 }
                 Response::Remove(v1::RemoveDeviceResponse { status: status.into() })
             }
@@ -279,7 +276,13 @@ impl Server {
                     signed,
                     previous_version: 0,
                 });
-                Response::Devices(v1::DevicesResponse { device_list, ..<_>::default() })
+                let removed = self.shard.removed_devices(&user).into_iter().map(u32::from);
+                let removed_devices = removed.filter(|_| user == from.user).collect();
+                Response::Devices(v1::DevicesResponse {
+                    device_list,
+                    removed_devices,
+                    ..<_>::default()
+                })
             }
             Request::Claim(v1::ClaimKeysRequest { request_id, user, devices, .. }) => {
                 let request_id = request_id[..].try_into().expect("an id");

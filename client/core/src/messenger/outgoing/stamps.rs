@@ -56,8 +56,11 @@ impl MessengerState {
         let mut extension = message.extension.clone();
         let Some(stamp) = &mut extension.stamp else { return extension };
         if !recipients.is_empty() && user != self.user {
-            let key = self.contacts.entry(user.to_vec()).or_default().key_prefix();
-            stamp.is_first_for_key |= !stamp.user_key.is_empty() && stamp.user_key != key;
+            let contact = self.contacts.entry(user.to_vec()).or_default();
+            let key = contact.key_prefix();
+            let had_old_key = message.to_device.is_some_and(|it| contact.has_outlived_key(it));
+            stamp.is_first_for_key |=
+                !had_old_key && !stamp.user_key.is_empty() && stamp.user_key != key;
             stamp.user_key = key;
         }
         if message.to_device.is_none() {

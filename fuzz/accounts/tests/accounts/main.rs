@@ -1,5 +1,8 @@
 //! Situations in which people have lost messages with other messengers, and random histories.
 
+mod catching_up;
+mod public_reports;
+
 use switchboard_accounts::{DeviceIndex, PlantedBug, Tally, World, run_history};
 use switchboard_core::{
     MessageDetails,
@@ -13,7 +16,17 @@ const DAY_MS: u64 = 86_400_000;
 
 /// Alice and Bob, who have written `hello` and `hi` to each other.
 fn friends() -> (World, DeviceIndex, DeviceIndex) {
-    let mut world = World::new(1, 10_000, None);
+    make_friends(World::new(1, 10_000, None))
+}
+
+/// With few one-time keys, for tests in which months pass.
+fn quick_friends(seed: u64, mailbox_messages_max: u32) -> (World, DeviceIndex, DeviceIndex) {
+    let mut world = World::new(seed, mailbox_messages_max, None);
+    world.use_few_keys();
+    make_friends(world)
+}
+
+fn make_friends(mut world: World) -> (World, DeviceIndex, DeviceIndex) {
     let (alice, bob) = (world.install("alice", None), world.install("bob", None));
     world.send(alice, "bob", "hello");
     world.send(bob, "alice", "hi");
@@ -35,16 +48,6 @@ fn random_histories_keep_the_promises() {
             run_history(seed, None).unwrap_or_else(|report| panic!("seed {seed}: {report}"));
         assert_eq!(tally.false_alarms, 0, "seed {seed}");
     }
-}
-
-#[test]
-fn a_device_that_is_killed_before_it_has_named_its_last_messages_names_them_later() {
-    run_history(510, None).unwrap();
-}
-
-#[test]
-fn a_request_for_last_messages_that_cannot_be_decrypted_is_repeated() {
-    run_history(771, None).unwrap();
 }
 
 #[test]
@@ -433,4 +436,34 @@ fn the_keys_of_a_device_do_not_grow_with_the_weeks() {
     let bytes = world.record_bytes(bob);
     world.wait(8 * 7 * DAY_MS);
     assert!(world.record_bytes(bob) < bytes + 2_000 && bytes < 50_000, "{bytes}");
+}
+
+#[test]
+fn a_contact_learns_of_a_reset_without_writing() {
+    let (mut world, alice, bob) = friends();
+    world.call(bob, Call::ResetAccount);
+    assert_eq!(marks(&world, alice, "bob"), [(2, MarkKind::KeyChange)]);
+}
+
+#[test]
+fn a_device_that_the_back_end_has_removed_leaves_the_signed_list() {
+    let (mut world, _, phone) = quick_friends(1, 10_000);
+    let [laptop, tablet] = [(); 2].map(|()| world.link(phone));
+    world.remove_by_back_end(laptop);
+    world.call(phone, Call::LookUp("bob".into()));
+    assert_eq!(world.state(tablet).devices(b"bob").count(), 2);
+    world.remove_by_back_end(tablet);
+    world.wait(8 * DAY_MS);
+    assert!(world.state(phone).is_only_device());
+}
+
+#[test]
+fn a_device_that_a_restored_server_has_forgotten_stays_in_the_signed_list() {
+    let (mut world, _, phone) = quick_friends(1, 10_000);
+    world.back_up_server();
+    let laptop = world.link(phone);
+    world.disconnect(laptop);
+    world.restore_server();
+    world.call(phone, Call::LookUp("bob".into()));
+    assert_eq!(world.state(phone).devices(b"bob").count(), 2);
 }
