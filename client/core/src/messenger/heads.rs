@@ -82,7 +82,7 @@ impl MessengerState {
     pub(crate) fn send_heads(
         &mut self,
         asker: DeviceAddress,
-        heads: Vec<StampedMessage>,
+        heads: &[StampedMessage],
         now_ms: u64,
     ) -> MessengerOutput {
         self.call(now_ms, |messenger| {

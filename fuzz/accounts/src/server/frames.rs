@@ -18,8 +18,9 @@ use switchboard_core::{
     protocol::{KeyStatus, Login},
 };
 use switchboard_engine::{
-    Ack, Claim, ClaimKey, Command, CommandStatus, DeviceId, Enqueue, EnqueueForDevices,
-    MessageKind, PublishKeys, Release, Reply, SetDeviceList, SetListedDevices, StoredMessage,
+    AccessCommand, AccessPolicy, Ack, BudgetCharge, Claim, ClaimKey, Command, CommandStatus,
+    DeviceId, Enqueue, EnqueueFromUser, MessageKind, PublishKeys, Release, Reply, SetDeviceList,
+    SetListedDevices, StoredMessage,
 };
 
 use super::{PlantedBug, Server};
@@ -150,12 +151,8 @@ impl Server {
     }
 
     pub(crate) fn enqueue(&mut self, enqueue: Enqueue, list_version: Option<u64>) -> CommandStatus {
-        let command = match list_version {
-            Some(device_list_version) => {
-                Command::EnqueueForDevices(EnqueueForDevices { device_list_version, enqueue })
-            }
-            None => Command::Enqueue(enqueue),
-        };
+        let checked = EnqueueFromUser::new(AccessPolicy::Everybody, list_version, enqueue);
+        let command = Command::EnqueueFromUser(checked);
         let Reply::Enqueued(reply) = self.apply(&command) else { unreachable!() };
         reply.status
     }
@@ -164,6 +161,12 @@ impl Server {
         let frames::Send { message_id: id, to_user, to_device, body, .. } = send;
         let (message_id, kind) = (id[..].try_into().expect("an id"), MessageKind::Content);
         let to_device = to_device as u16;
+        if to_device == 0 {
+            // The recipient is no stranger any more, and gets a larger share of the sender's mailbox.
+            let mut charge = BudgetCharge::default();
+            charge.recipients.push((to_user.clone(), true));
+            self.apply(&Command::Access(from.user.clone(), AccessCommand::Charge(charge)));
+        }
         let message = Enqueue { to_user, to_device, message_id, from, ttl_ms: 0, kind, body };
         let code = match self.enqueue(message.clone(), send.device_list_version) {
             CommandStatus::Ok | CommandStatus::Duplicate => {
