@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use switchboard_core::{api::calls::ReadError, text_ids::parse_valid_user};
 use switchboard_messenger::{self as native, DatabaseError, WriteError};
 use thiserror::Error;
 
@@ -44,6 +45,19 @@ pub enum MessengerError {
 impl MessengerError {
     pub(crate) fn invalid_argument(reason: impl Display) -> Self {
         Self::InvalidArgument(reason.to_string())
+    }
+}
+
+pub(crate) fn parse_user(text: &str) -> Result<Vec<u8>, MessengerError> {
+    parse_valid_user(text).map_err(MessengerError::InvalidArgument)
+}
+
+impl From<ReadError<DatabaseError>> for MessengerError {
+    fn from(error: ReadError<DatabaseError>) -> Self {
+        match error {
+            ReadError::Invalid(reason) => Self::InvalidArgument(reason),
+            ReadError::Rows(error) => native::MessengerError::from(error).into(),
+        }
     }
 }
 

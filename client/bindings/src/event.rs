@@ -4,14 +4,11 @@
 
 use std::time::SystemTime;
 
-use switchboard_messenger::Update;
+use switchboard_core::api;
+use switchboard_messenger::{self as native, LocalMessage, Update};
 
-mod api {
-    pub(super) use switchboard_core::{MessageDetails, api::*};
-}
-
-/// Like `Into`, also for a generated type in an `Option`.
-trait Convert<T> {
+/// Like `Into`, also for a generated type in an `Option` or a `Vec`.
+pub(crate) trait Convert<T> {
     fn convert(self) -> T;
 }
 
@@ -21,51 +18,17 @@ impl<T> Convert<T> for T {
     }
 }
 
-impl Convert<MessageState> for api::MessageState {
-    fn convert(self) -> MessageState {
-        self.into()
-    }
-}
-
-impl Convert<Option<MessageDetails>> for Option<api::MessageDetails> {
-    fn convert(self) -> Option<MessageDetails> {
-        self.map(Into::into)
-    }
-}
-
 macro_rules! define_types {
-    ($($(#[doc = $doc:tt])* $kind:ident $name:ident $body:tt)*) => {
-        $(define_types! { @item [$(#[doc = $doc])*] $kind $name $body })*
-    };
-    (@argument MessageDetails $($variant:ident $fields:tt)*) => {
-        impl From<MessageDetails> for api::MessageDetails {
-            fn from(value: MessageDetails) -> Self {
-                match value { $(MessageDetails::$variant $fields => Self::$variant $fields,)* }
-            }
-        }
-    };
-    (@argument $($other:tt)*) => {};
-    (@item [$($doc:tt)*] enum $name:ident {
-        $($(#[doc = $about:tt])* $variant:ident $({ $($field:ident: $type:ty),* })?,)*
-    }) => {
+    ($($(#[doc = $doc:tt])* $kind:ident $name:ident $body:tt)*) => {$(
+        define_types! { @item [$(#[doc = $doc])*] $kind $name $body }
+        define_types! { @convert api::$name, $name, $kind $body }
+        define_types! { @convert $name, api::$name, $kind $body }
+    )*};
+    (@item [$($doc:tt)*] enum $name:ident $body:tt) => {
         $($doc)*
         #[derive(Debug, uniffi::Enum)]
         #[allow(missing_docs, reason = "the comment of a variant describes its fields")]
-        pub enum $name { $($(#[doc = $about])* $variant $({ $($field: $type),* })?,)* }
-
-        impl From<api::$name> for $name {
-            fn from(value: api::$name) -> Self {
-                match value {
-                    $(api::$name::$variant $({ $($field),* })? => {
-                        Self::$variant $({ $($field: $field.into()),* })?
-                    })*
-                    #[allow(unreachable_patterns, reason = "only `MessageDetails` is not exhaustive")]
-                    _ => unreachable!("both types have the same definition"),
-                }
-            }
-        }
-
-        define_types! { @argument $name $($variant $({ $($field),* })?)* }
+        pub enum $name $body
     };
     (@item [$($doc:tt)*] struct $name:ident {
         $($(#[doc = $about:tt])* $field:ident: $type:ty $(= $default:tt)?,)*
@@ -73,12 +36,30 @@ macro_rules! define_types {
         $($doc)*
         #[derive(Debug, uniffi::Record)]
         pub struct $name { $($(#[doc = $about])* $(#[uniffi(default = $default)])? pub $field: $type,)* }
-
-        impl From<api::$name> for $name {
-            fn from(value: api::$name) -> Self {
-                Self { $($field: value.$field.convert()),* }
+    };
+    (@convert $from:ty, $to:ty, $kind:ident $body:tt) => {
+        impl Convert<$to> for $from {
+            fn convert(self) -> $to {
+                type Target = $to;
+                define_types! { @body self Target $kind $body }
             }
         }
+        impl Convert<Option<$to>> for Option<$from> {
+            fn convert(self) -> Option<$to> { self.map(Convert::convert) }
+        }
+        impl Convert<Vec<$to>> for Vec<$from> {
+            fn convert(self) -> Vec<$to> { self.into_iter().map(Convert::convert).collect() }
+        }
+    };
+    (@body $value:ident $to:ident enum { $($(#[$_doc:meta])* $variant:ident $({ $($field:ident: $_type:ty),* })?,)* }) => {
+        match $value {
+            $(Self::$variant $({ $($field),* })? => $to::$variant $({ $($field: $field.convert()),* })?,)*
+            #[allow(unreachable_patterns, reason = "only the types of the Rust API are not exhaustive")]
+            _ => unreachable!("both types have the same variants"),
+        }
+    };
+    (@body $value:ident $to:ident struct { $($(#[$_doc:meta])* $field:ident: $_type:ty $(= $_default:tt)?,)* }) => {
+        $to { $($field: $value.$field.convert()),* }
     };
 }
 
@@ -88,10 +69,10 @@ impl Event {
     /// `None` for an update that has no event.
     pub(crate) fn from_update(update: Update) -> Option<Self> {
         Some(match update {
-            Update::Messenger(event) => api::Event::from(event).into(),
+            Update::Messenger(event) => api::Event::from(event).convert(),
             Update::Online => Self::Online,
             Update::Offline { reason, code, replaced, fatal } => {
-                api::Event::offline(reason, code, replaced, fatal).into()
+                api::Event::offline(reason, code, replaced, fatal).convert()
             }
             Update::PushTokenRefused { reason } => Self::PushTokenRefused { reason },
             Update::Drained => Self::Drained,
@@ -99,5 +80,23 @@ impl Event {
             Update::StorageFailed { reason } => Self::StorageFailed { reason },
             _ => return None,
         })
+    }
+}
+
+impl From<native::MessageState> for MessageState {
+    fn from(state: native::MessageState) -> Self {
+        api::MessageState::from(state).convert()
+    }
+}
+
+impl From<LocalMessage> for Message {
+    fn from(message: LocalMessage) -> Self {
+        api::Message::from(message).convert()
+    }
+}
+
+impl From<native::ConversationSummary> for Conversation {
+    fn from(native::ConversationSummary { newest, unread }: native::ConversationSummary) -> Self {
+        api::Conversation::from((newest, unread)).convert()
     }
 }

@@ -1,13 +1,13 @@
 //! Decrypts `client/core/tests/known_answers.json`, to check the library on each platform.
 
 use serde_json::{Value, json};
-use switchboard_core::{ContentKind, DeviceIdentity, Keyring, MessageHeader, StoredRecord};
+use switchboard_core::{
+    ContentKind, DeviceIdentity, Keyring, MessageHeader, StoredRecord,
+    text_ids::{format_hex, parse_hex},
+};
 use vodozemac::Ed25519PublicKey;
 
-use crate::{
-    error::MessengerError,
-    ids::{format_hex, parse_hex},
-};
+use crate::error::MessengerError;
 
 /// For tests of a build: decrypts the envelopes in the text of `known_answers.json`. Returns their
 /// contents as a JSON array, with `null` for each envelope that cannot be read.

@@ -13,18 +13,18 @@
 
 mod error;
 mod event;
-mod ids;
 mod known_answers;
 mod limits;
-mod message;
 mod messenger;
 mod options;
 mod runtime;
 
 pub use error::{MessengerError, TokenCallbackError};
-pub use event::{Event, Message, MessageState};
+pub use event::{
+    AccessList, AccessPolicy, Conversation, Event, HistoryPage, Message, MessageState,
+    ReportSummary,
+};
 pub use known_answers::decrypt_known_answers;
-pub use message::{Conversation, HistoryPage};
 pub use messenger::Messenger;
 pub use options::{MessengerOptions, TokenProvider, create_database_key};
 pub use runtime::stop_threads;

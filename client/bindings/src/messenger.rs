@@ -5,15 +5,16 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use switchboard_api::validate;
 use switchboard_core::{MessengerState, api::calls};
-use switchboard_device::Offline;
-use switchboard_messenger::{self as native, MessageBody, Update};
+use switchboard_device::{Offline, new_message_id};
+use switchboard_messenger::{self as native, Update};
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
 
 use crate::{
-    error::MessengerError,
-    event::{Event, Message, MessageDetails},
-    ids::{format_message_id, parse_user},
-    message::{Conversation, HistoryPage, convert_all},
+    error::{MessengerError, parse_user},
+    event::{
+        AccessList, AccessPolicy, Conversation, Convert as _, Event, HistoryPage, Message,
+        MessageDetails, ReportSummary,
+    },
     options::{MessengerOptions, TokenProvider},
     runtime::with_runtime,
 };
@@ -82,58 +83,9 @@ impl Messenger {
         self.next_event.lock().take()
     }
 
-    /// Writes a text. Returns its id when it is stored on this device. It is sent as soon as
-    /// possible, also after a restart.
-    pub async fn send(&self, to: String, text: String) -> Result<String, MessengerError> {
-        Ok(format_message_id(self.native()?.send(parse_user(&to)?, text).await?))
-    }
-
-    /// Like `send`, with details, for example those of a reply.
-    pub async fn send_with_details(
-        &self,
-        to: String,
-        text: String,
-        details: MessageDetails,
-    ) -> Result<String, MessengerError> {
-        let body = MessageBody::with_details(&text, &details.into())
-            .map_err(MessengerError::invalid_argument)?;
-        Ok(format_message_id(self.native()?.send_body(parse_user(&to)?, body).await?))
-    }
-
-    /// Like `send`, with data of the application.
-    pub async fn send_data(&self, to: String, data: Vec<u8>) -> Result<String, MessengerError> {
-        let id = self.native()?.send_body(parse_user(&to)?, MessageBody::Data(data)).await?;
-        Ok(format_message_id(id))
-    }
-
-    /// The newest messages of a conversation, or those before an earlier page.
-    #[uniffi::method(default(before = None, count = 50))]
-    pub async fn history(
-        &self,
-        user: String,
-        before: Option<i64>,
-        count: u32,
-    ) -> Result<HistoryPage, MessengerError> {
-        let user = parse_user(&user)?;
-        with_runtime(self.native()?.timeline(user, before, count as usize))
-            .await
-            .map(HistoryPage::from)
-    }
-
-    /// All conversations, the one with the newest message first.
-    pub async fn conversations(&self) -> Result<Vec<Conversation>, MessengerError> {
-        with_runtime(self.native()?.conversations()).await.map(convert_all)
-    }
-
     /// Received messages that were not shown, in the order of arrival.
     pub async fn unread(&self) -> Result<Vec<Message>, MessengerError> {
-        with_runtime(self.native()?.unread()).await.map(convert_all)
-    }
-
-    /// The newest messages that contain a text in any letter case, newest first.
-    #[uniffi::method(default(count = 50))]
-    pub async fn search(&self, text: String, count: u32) -> Result<Vec<Message>, MessengerError> {
-        with_runtime(self.native()?.search(text, count as usize)).await.map(convert_all)
+        Ok(with_runtime(self.native()?.unread()).await?.into_iter().map(Message::from).collect())
     }
 
     /// The number that two users compare, to make sure that the server has not replaced their keys.
@@ -146,12 +98,6 @@ impl Messenger {
     /// The devices of this user that have logged in, but do not belong to the account.
     pub async fn unlinked_devices(&self) -> Result<Vec<u16>, MessengerError> {
         with_runtime(self.native()?.unlinked_devices()).await
-    }
-
-    /// Adds a new device of this user, and returns its number. The new device reports the code in
-    /// its event `NotLinked`.
-    pub async fn link(&self, code: String) -> Result<u16, MessengerError> {
-        Ok(self.native()?.link(code).await?)
     }
 
     /// Changes the token that wakes this device up. Without a token, it is not woken up any more. A
@@ -197,34 +143,35 @@ impl Messenger {
 }
 
 macro_rules! export_calls {
-    (
-        changes { $(
-            $(#[doc = $doc:tt])* fn $change:ident($($argument:ident: $type:ty),*)
-                $(default $defaults:tt)? $_call:block
-        )* }
-        queries $_state:tt { $(
-            $(#[doc = $about:tt])* fn $query:ident($($input:ident: $input_type:ty),*)
-                -> $output:ty $_read:block
-        )* }
+    ($($section:ident $_context:tt $doc:tt $name:ident $arguments:tt $defaults:tt [$($output:ty)?] $_body:tt)*) => {
+        $(export_calls! { @method $section $doc $name $arguments $defaults [$($output,)? ()] })*
+    };
+    (@method $section:ident [$($doc:tt)*] $name:ident($($argument:ident: $type:ty),*)
+        [$($defaults:tt)?] [$output:ty $(, ())?]
     ) => {
         #[uniffi::export]
         impl Messenger {
-            $(
-                $(#[doc = $doc])*
-                $(#[uniffi::method(default $defaults)])?
-                pub async fn $change(&self, $($argument: $type),*) -> Result<(), MessengerError> {
-                    let call = calls::$change($($argument),*).map_err(MessengerError::InvalidArgument);
-                    Ok(self.native()?.call(call?).await?)
-                }
-            )*
-            $(
-                $(#[doc = $about])*
-                pub async fn $query(&self, $($input: $input_type),*) -> Result<$output, MessengerError> {
-                    let read = move |state: &MessengerState| calls::$query(state, $($input),*);
-                    self.native()?.read_state(read).await?.map_err(MessengerError::InvalidArgument)
-                }
-            )*
+            $(#[doc = $doc])*
+            $(#[uniffi::method(default $defaults)])?
+            pub async fn $name(&self, $($argument: $type),*) -> Result<$output, MessengerError> {
+                let native = self.native()?;
+                Ok(export_calls!(@$section native $name $($argument.convert()),*).convert())
+            }
         }
+    };
+    (@changes $native:ident $name:ident $($argument:expr),*) => {{
+        let change = calls::$name(new_message_id(), $($argument),*);
+        let (call, to_result) = change.map_err(MessengerError::InvalidArgument)?;
+        to_result($native.call_with_output(call).await?)
+    }};
+    (@queries $native:ident $name:ident $($argument:expr),*) => {{
+        let read = move |state: &MessengerState| calls::$name(state, $($argument),*);
+        $native.read_state(read).await?.map_err(MessengerError::InvalidArgument)?
+    }};
+    (@reads $native:ident $name:ident $($argument:expr),*) => {
+        with_runtime($native.read_store(async move |store| {
+            calls::$name(store, str::to_lowercase, $($argument),*).await
+        })).await??
     };
 }
 

@@ -4,10 +4,7 @@ use switchboard_api::validate;
 use switchboard_device::{DeviceOptions, GatewayAddress, Trust};
 use switchboard_messenger::DatabaseKey;
 
-use crate::{
-    error::{MessengerError, TokenCallbackError},
-    ids::parse_user,
-};
+use crate::error::{MessengerError, TokenCallbackError, parse_user};
 
 /// The options of a messenger.
 #[derive(uniffi::Record)]

@@ -20,6 +20,9 @@ suspend fun main(args: Array<String>) {
     val reply = MessageDetails.Reply("carol", carol.history("bob").messages.single().id)
     carol.sendWithDetails("bob", "That was a test", reply)
     check(carol.history("bob").messages.last().details == reply)
+    carol.block("pest")
+    check(carol.accessList().blocked == listOf("pest") && carol.report("pest").included.isEmpty())
+    carol.events().first { it is Event.Reported }
     carol.shutdown()
     carol.events().collect()
 

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from dev_server import DevServer, wake_ups
-from switchboard_client import Event, MessageDetails, MessageState, Messenger, MessengerError, create_database_key
+from switchboard_client import AccessPolicy, Event, MessageDetails, MessageState, Messenger, MessengerError, create_database_key
 from switchboard_client._generated import decrypt_known_answers
 
 TIMEOUT_S = 60
@@ -75,6 +75,29 @@ class MessengerTest(unittest.IsolatedAsyncioTestCase):
         self.assertGreaterEqual(len(contents), 6)
         answers.append(answers[0] | {"from_user": "mallory"})
         self.assertEqual(json.loads(decrypt_known_answers(json.dumps(answers))), [*contents, None])
+
+    async def test_a_user_is_refused_allowed_reported_and_blocked(self) -> None:
+        victim, pest = await self.register("victim"), await self.register("pest")
+
+        async def wait_until_sent() -> None:
+            while (await victim.access_list()).has_unsent_changes:
+                await expect(victim, Event.ACCESS_CHANGED)
+
+        await victim.set_access_policy(AccessPolicy.ALLOWED_ONLY)
+        await wait_until_sent()
+        sent = await pest.send("victim", "buy now")
+        await expect(pest, Event.NOT_ALLOWED, id=sent)
+        await victim.allow("pest")
+        await wait_until_sent()
+        await pest.retry(sent)
+        await expect(victim, Event.MESSAGE)
+        summary = await victim.report("pest")
+        self.assertEqual((summary.included, summary.unproven), ([sent], []))
+        await expect(victim, Event.REPORTED, user="pest")
+        await victim.block("pest")
+        self.assertEqual(((await victim.access_list()).blocked, await victim.unread()), (["pest"], []))
+        with self.assertRaises(MessengerError.InvalidArgument):
+            await victim.block("victim")
 
     async def test_a_reply_names_the_message_that_it_answers(self) -> None:
         rita, sam = await self.introduce("rita", "sam")

@@ -8,10 +8,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use switchboard_api::device::v1::error::Code;
 
 pub use self::definition::script_name;
+pub use crate::{MessageDetails, messenger::AccessPolicy};
 use crate::{
-    MessageDetails,
     limits::WRITTEN_AT_MS_MAX,
-    messenger::{LocalMessage, MessageState as StoredState, MessengerEvent},
+    messenger::{self, LocalMessage, MessageState as StoredState, MessengerEvent},
+    store::{MarkKind, Page},
     text_ids::{format_message_id, format_user},
 };
 
@@ -19,8 +20,9 @@ macro_rules! define_types {
     ($($(#[$doc:meta])* $kind:ident $name:ident $body:tt)*) => {
         $(define_types! { @item [$(#[$doc])*] $kind $name $body })*
     };
-    // `content` defines it, because it is part of the Rust API too.
+    // Other modules define these, because they are part of the Rust API too.
     (@item $doc:tt enum MessageDetails $body:tt) => {};
+    (@item $doc:tt enum AccessPolicy $body:tt) => {};
     (@item [$($doc:tt)*] enum $name:ident $body:tt) => {
         $($doc)*
         #[derive(Debug)]
@@ -108,6 +110,16 @@ impl From<MessengerEvent> for Event {
                 Self::GapFilled { conversation: format_user(&conversation) }
             }
             MessengerEvent::CatchingUp { reason } => Self::CatchingUp { reason },
+            MessengerEvent::NotAllowed { conversation, message_id } => Self::NotAllowed {
+                conversation: format_user(&conversation),
+                id: format_message_id(message_id),
+            },
+            MessengerEvent::AccessChanged => Self::AccessChanged,
+            MessengerEvent::AccessRefused { reason } => Self::AccessRefused { reason },
+            MessengerEvent::Reported { user } => Self::Reported { user: format_user(&user) },
+            MessengerEvent::ReportDelayed { user, reason } => {
+                Self::ReportDelayed { user: format_user(&user), reason }
+            }
         }
     }
 }
@@ -145,5 +157,53 @@ impl From<LocalMessage> for Message {
             data,
             details,
         }
+    }
+}
+
+fn convert_all<T>(items: Vec<impl Into<T>>) -> Vec<T> {
+    items.into_iter().map(Into::into).collect()
+}
+
+impl From<Page> for HistoryPage {
+    fn from(Page { messages, before, marks, .. }: Page) -> Self {
+        let positions = |kind| MarkKind::positions(kind, &marks).map(|at| at as u32).collect();
+        let (gaps, key_changes) = (positions(MarkKind::Gap), positions(MarkKind::KeyChange));
+        Self {
+            messages: convert_all(messages),
+            before: before.map(u64::cast_signed),
+            gaps,
+            key_changes,
+        }
+    }
+}
+
+impl From<(LocalMessage, u64)> for Conversation {
+    fn from((newest, unread): (LocalMessage, u64)) -> Self {
+        Self { user: format_user(&newest.conversation), newest: newest.into(), unread }
+    }
+}
+
+impl From<&messenger::AccessList> for AccessList {
+    fn from(list: &messenger::AccessList) -> Self {
+        let format = |users: &[Vec<u8>]| users.iter().map(|user| format_user(user)).collect();
+        Self {
+            blocked: format(&list.blocked),
+            allowed: format(&list.allowed),
+            forbidden: format(&list.forbidden),
+            policy: list.policy,
+            has_unsent_changes: list.has_unsent_changes,
+        }
+    }
+}
+
+impl Default for HistoryPage {
+    fn default() -> Self {
+        Page::default().into()
+    }
+}
+
+impl Default for AccessList {
+    fn default() -> Self {
+        (&messenger::AccessList::default()).into()
     }
 }

@@ -187,7 +187,8 @@ impl Connector {
 
     fn run_timers(&mut self, protocol: &mut DeviceProtocol, now: Now) {
         let timeout = self.options.connect_timeout;
-        let no_token = || Err(format!("the application does not answer within {timeout:?}"));
+        let no_token =
+            || Err(format!("the application does not answer within {}", format_timeout(timeout)));
         match &mut self.phase {
             Phase::Stopped => {}
             Phase::Online { keepalive, renewal, .. } => {
@@ -206,10 +207,20 @@ impl Connector {
             Phase::Paused => self.begin_attempt(protocol, now),
             Phase::AwaitingToken => self.receive_token(protocol, no_token(), now),
             Phase::Opening { .. } => {
-                self.fail(protocol, &format!("connecting timed out after {timeout:?}"), false, now);
+                self.fail(
+                    protocol,
+                    &format!("connecting timed out after {}", format_timeout(timeout)),
+                    false,
+                    now,
+                );
             }
             Phase::AwaitingWelcome { .. } => {
-                self.fail(protocol, &format!("no `Welcome` after {timeout:?}"), false, now);
+                self.fail(
+                    protocol,
+                    &format!("no `Welcome` after {}", format_timeout(timeout)),
+                    false,
+                    now,
+                );
             }
         }
     }
@@ -318,12 +329,18 @@ impl Connector {
         let renewal = TokenRenewal::new(&self.options, &welcome, now.elapsed);
         self.phase = Phase::Online { since: now.elapsed, keepalive, renewal };
         self.refused_tokens = 0;
-        let Welcome { one_time_keys, device_list_version, mailbox_history, .. } = welcome;
+        let Welcome { one_time_keys, device_list_version, mailbox_history, access_version, .. } =
+            welcome;
         if self.options.device == 0 {
             self.options.device = u16::try_from(welcome.device).unwrap_or(0);
         }
         let key_status = KeyStatus { one_time_keys, device_list_version };
-        protocol.set_login(Login { device: self.options.device, key_status, mailbox_history });
+        protocol.set_login(Login {
+            device: self.options.device,
+            key_status,
+            mailbox_history,
+            access_version,
+        });
         protocol.start_connection(welcome.epoch, welcome.backlog, welcome.server_time_ms);
         if welcome.accepts_signals {
             protocol.enable_signals();
@@ -373,4 +390,12 @@ impl Connector {
 
 fn send(frame: Frame) -> Command {
     Command::Send(ClientFrame { frame: Some(frame) })
+}
+
+/// The web package is built without the code of `Debug`.
+fn format_timeout(timeout: Duration) -> String {
+    match timeout.subsec_millis() {
+        0 => format!("{}s", timeout.as_secs()),
+        _ => format!("{}ms", timeout.as_millis() as u64),
+    }
 }

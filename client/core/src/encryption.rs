@@ -13,6 +13,7 @@
 //! | `ratchets` | the encryption sessions with one other device |
 //! | `envelope`, `content` | the format of an encrypted message, and of what it contains |
 //! | `extension` | further fields of the content, with which devices find lost messages |
+//! | `franking` | what a sender commits to, and what a report discloses |
 //! | `signal` | the format and the keys of an encrypted signal |
 //! | `compression` | makes texts shorter |
 //! | `padding` | hides the length of a message |
@@ -26,6 +27,7 @@ mod device_list;
 mod envelope;
 mod error;
 mod extension;
+mod franking;
 mod header;
 mod identity;
 mod keyring;
@@ -34,6 +36,7 @@ mod ratchets;
 mod safety_number;
 mod signal;
 
+pub(crate) use crate::text_ids::format_hex as hex;
 pub use content::{Content, ContentKind, HistoryPart, KnownContact, UserKeyTransfer};
 pub(crate) use detailed_text::DetailedText;
 pub use device_list::{DeviceList, SignedDeviceList, UserKey};
@@ -41,11 +44,12 @@ pub use envelope::is_envelope;
 pub(crate) use envelope::is_for_one_device;
 pub use error::{DeviceListError, OpenError, SealError, SessionError, StoredStateError};
 pub(crate) use extension::{
-    EarlierMessages, Extension, Head, Heads, KeyPrefix, Notice, Stamp, Withdrawal, key_prefix,
+    EarlierMessages, Extension, Head, Heads, KeyPrefix, Notice, Stamp, Unblock, Unblocks,
+    Withdrawal, key_prefix,
 };
+pub(crate) use franking::{FrankingKey, FrankingTag, encode_proof};
 pub use header::MessageHeader;
 pub use identity::{DeviceIdentity, OneTimeKey};
-pub(crate) use keyring::hex;
 pub use keyring::{Keyring, StoredRecord};
 pub use safety_number::SafetyNumber;
 pub(crate) use signal::{SignalContent, SignalKind};

@@ -47,6 +47,46 @@ pub const REPEATS_PER_MESSAGE_MAX: u32 = 4 * DEVICES_PER_USER_MAX as u32;
 /// How often in an hour a device repairs a session with a contact, or searches its database for it.
 pub(crate) const REPAIRS_PER_HOUR_MAX: u32 = 2 * DEVICES_PER_USER_MAX as u32;
 
+/// The cost of the repairs in one hour for a user to whom this user has written. A message costs 1,
+/// and 1 more for each full KiB. Further repairs wait.
+pub const CONTACT_REPAIR_COST_MAX: u32 = 8_192;
+
+/// The same for all other users together.
+pub const STRANGERS_REPAIR_COST_MAX: u32 = 1_024;
+
+/// Heads of chains that a device accepts from another user in an hour. Each can cause messages to the
+/// user's own devices, which no allowance covers.
+pub(crate) const HEADS_PER_HOUR_MAX: u32 = 256;
+
+/// The cost of a key that is claimed for a repair.
+pub(crate) const CLAIM_REPAIR_COST: u32 = 4;
+
+/// Repairs for one other user that wait. Further ones fail.
+pub(crate) const WAITING_REPAIRS_MAX: usize = 2 * MISSING_PER_USER_MAX;
+
+/// How often in an hour a device publishes keys because others have claimed them. Meanwhile its
+/// fallback key serves.
+pub const REFILLS_PER_HOUR_MAX: u32 = 8;
+
+/// Signals of one user that a device decrypts in a minute. Each causes at most one answer, so they
+/// take at most half of this device's own rate.
+pub const SIGNALS_PER_MINUTE_MAX: u32 = 150;
+
+/// Changes of the access list that wait for the server. A further one is refused.
+pub(crate) const UNSENT_ACCESS_CHANGES_MAX: usize = 1_024;
+
+/// The newest ends of blocks that a device remembers.
+pub(crate) const UNBLOCKS_MAX: usize = 256;
+
+/// The newest messages of a user that are reported if the application names none.
+pub const LATEST_REPORTED_MAX: usize = 20;
+
+/// A rate limit with such a pause holds back only the messages to one recipient.
+pub(crate) const RECIPIENT_PAUSE_MIN: Duration = Duration::from_secs(2);
+
+/// Beyond this number of such recipients, all messages wait.
+pub(crate) const PAUSED_RECIPIENTS_MAX: usize = 16;
+
 /// Ids of earlier messages in one answer, and heads of chains in one message.
 pub(crate) const IDS_PER_NOTICE_MAX: usize = 256;
 

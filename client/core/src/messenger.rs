@@ -21,11 +21,15 @@
 //! | `signals` | sends and receives the signals for typing and presence |
 //! | `activities` | who is typing or present, and until when |
 //! | `presence_consent` | who may see that this device is present |
+//! | `access` | who may write to this user: blocks and the policy |
+//! | `reports` | reports about other users |
+//! | `allowances` | bounds the work that other users can cause |
 //! | `account` | what this device stores about its user's account |
 //! | `own_devices` | publishes the keys of this device, and the list of the user's devices |
 //! | `link_code` | the text with which another device links this one |
 //! | `new_device` | links a new device: passes the user's key and the earlier messages to it |
 //! | `account_reset` | resets the account after all other devices were lost |
+//! | `key_requests` | requests to the store, and the lists of devices that they return |
 //! | `contact` | the devices of a user |
 //! | `contact_keys` | the earlier keys of a user, and what the present one may read |
 //! | `server_clock` | the time of the servers, for a device whose own clock is wrong |
@@ -37,15 +41,18 @@
 //! - A message is acknowledged only after its content and the new keys are stored in one
 //!   transaction.
 
+mod access;
 mod account;
 mod account_reset;
 mod activities;
+mod allowances;
 mod catch_up;
 mod contact;
 mod contact_keys;
 mod heads;
 mod held_messages;
 mod incoming;
+mod key_requests;
 mod link_code;
 mod local_message;
 mod missing_messages;
@@ -56,6 +63,7 @@ mod output;
 mod own_devices;
 mod presence_consent;
 mod read_notices;
+mod reports;
 mod resends;
 mod restore;
 mod row_work;
@@ -65,32 +73,33 @@ mod undelivered;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
-use switchboard_api::{
-    device::v1::{key_request::Request, key_response::Response},
-    v1,
-};
-
 use self::{
+    access::AccessState,
     account::AccountState,
+    allowances::HourCounter,
     catch_up::{AskProgress, MailboxMemory},
     contact::Contact,
+    key_requests::KeyRequestPurpose,
     missing_messages::MissingMessage,
     new_device::NewDeviceSetup,
     outgoing::OutgoingQueue,
     presence_consent::PresenceConsent,
     read_notices::ReadNotice,
+    reports::UnsentReports,
     resends::ResendRequest,
     server_clock::ServerClock,
     signals::SignalState,
     undelivered::UndeliveredMessages,
 };
 pub use self::{
+    access::{AccessChange, AccessList, AccessPolicy},
     held_messages::{HeldMessages, ReceivedMessage, ReceivedReceipt},
     link_code::{LinkCodeError, device_in_link_code},
     local_message::{LocalMessage, MessageBody, MessageKey, MessageState},
     outgoing::WriteError,
     output::{Action, Change, EncryptedMessage, MessengerEvent, MessengerOutput},
     own_devices::RemoveDeviceError,
+    reports::ReportSummary,
     signals::WatchPresenceError,
 };
 pub(crate) use self::{
@@ -98,7 +107,7 @@ pub(crate) use self::{
     row_work::{RowTask, RowWork},
 };
 use crate::{
-    encryption::{DeviceList, KeyPrefix, Keyring, SafetyNumber, SignedDeviceList, UserKey},
+    encryption::{DeviceList, KeyPrefix, Keyring, SafetyNumber, UserKey},
     protocol::KeyStatus,
 };
 
@@ -132,6 +141,10 @@ pub struct MessengerState {
     read_notices: HashMap<[u8; 16], ReadNotice>,
     presence_consent: PresenceConsent,
     signals: SignalState,
+    access: AccessState,
+    reports: UnsentReports,
+    strangers_repair_cost: HourCounter,
+    refills: HourCounter,
     /// New devices of this user that have not yet received the user's key and the whole history.
     setups: HashMap<u16, NewDeviceSetup>,
     /// The state of this device's keys at the store.
@@ -154,19 +167,6 @@ pub struct MessengerState {
     /// What the current call has produced so far.
     output: MessengerOutput,
     row_work: Option<RowWork>,
-}
-
-/// The purpose of a request about keys.
-#[derive(Debug)]
-enum KeyRequestPurpose {
-    /// Gets the list of a user's devices.
-    Devices { user: Vec<u8> },
-    /// Gets keys for new encryption sessions with devices of a user.
-    Sessions { user: Vec<u8> },
-    /// Publishes the keys of this device, and possibly a list of the user's devices.
-    Publish { list: Option<SignedDeviceList> },
-    /// Replaces the list of this user's devices. `removed` is the device that this request removes.
-    ChangeList { list: SignedDeviceList, removed: Option<u16> },
 }
 
 impl MessengerState {
@@ -199,6 +199,10 @@ impl MessengerState {
             read_notices: HashMap::new(),
             presence_consent: PresenceConsent::default(),
             signals: SignalState::default(),
+            access: AccessState::default(),
+            reports: UnsentReports::default(),
+            strangers_repair_cost: HourCounter::default(),
+            refills: HourCounter::default(),
             setups: HashMap::new(),
             key_status: KeyStatus::default(),
             is_publishing: false,
@@ -287,27 +291,6 @@ impl MessengerState {
         })
     }
 
-    /// Asks the store for the present devices and key of a user. Does nothing while offline.
-    pub fn look_up(&mut self, user: &[u8], now_ms: u64) -> MessengerOutput {
-        self.call(now_ms, |messenger| {
-            // A look-up of a user without keys would tell the back end that a message waits.
-            if messenger.is_online && messenger.devices(user).next().is_some() {
-                messenger.look_up_devices(user);
-            }
-        })
-    }
-
-    /// Whether the answer to [`Self::look_up`] is still to come.
-    #[must_use]
-    pub fn is_looking_up(&self, user: &[u8]) -> bool {
-        self.is_online && self.look_ups.contains(user)
-    }
-
-    fn look_up_devices(&mut self, user: &[u8]) {
-        self.look_ups.insert(user.to_vec());
-        self.request_devices(user);
-    }
-
     fn store_contact(&mut self, user: &[u8]) {
         let Some(contact) = self.contacts.get(user) else { return };
         let records = contact.to_record(user).into_iter().chain([contact.keys.to_record(user)]);
@@ -363,6 +346,8 @@ impl MessengerState {
         if !self.is_online {
             return;
         }
+        self.continue_access();
+        self.send_next_report();
         self.check_own_keys();
         self.change_device_list();
         for contact in self.contacts.values_mut() {
@@ -377,128 +362,6 @@ impl MessengerState {
         self.queue_read_notices();
         self.send_all_waiting();
         self.continue_setups();
-    }
-
-    /// Handles the store's response to the `Action::RequestKeys` with this `id`. `response` is an
-    /// error if the request was refused.
-    pub fn receive_keys(
-        &mut self,
-        id: u64,
-        response: Result<Response, String>,
-        now_ms: u64,
-    ) -> MessengerOutput {
-        self.call(now_ms, |messenger| {
-            let Some(purpose) = messenger.requests.remove(&id) else { return };
-            match (purpose, response) {
-                (KeyRequestPurpose::Devices { user }, Ok(Response::Devices(response))) => {
-                    messenger.receive_devices(id, &user, response);
-                }
-                (KeyRequestPurpose::Sessions { user }, Ok(Response::Claim(response))) => {
-                    messenger.receive_session_keys(&user, response);
-                }
-                (purpose, response) => messenger.receive_own_response(purpose, response),
-            }
-        })
-    }
-
-    fn send_key_request(&mut self, purpose: KeyRequestPurpose, request: Request) {
-        self.last_request += 1;
-        self.requests.insert(self.last_request, purpose);
-        self.output.actions.push(Action::RequestKeys { id: self.last_request, request });
-    }
-
-    /// Asks the store for the devices of a user, unless such a request is in flight.
-    fn request_devices(&mut self, user: &[u8]) {
-        let contact = self.contacts.entry(user.to_vec()).or_default();
-        if !std::mem::replace(&mut contact.is_requested, true) {
-            contact.is_request_outdated = false;
-            let purpose = KeyRequestPurpose::Devices { user: user.to_vec() };
-            let request = v1::DevicesRequest { user: user.to_vec().into() };
-            self.send_key_request(purpose, Request::Devices(request));
-        }
-    }
-
-    /// Asks the store for a user's device list, which has just changed. A request in flight is
-    /// repeated, because its answer may be older than the change.
-    fn request_changed_devices(&mut self, user: &[u8]) {
-        let contact = self.contacts.entry(user.to_vec()).or_default();
-        contact.is_request_outdated = contact.is_requested;
-        self.request_devices(user);
-    }
-
-    fn receive_devices(&mut self, request: u64, user: &[u8], response: v1::DevicesResponse) {
-        let contact = self.contacts.entry(user.to_vec()).or_default();
-        contact.is_requested = false;
-        if contact.is_request_outdated {
-            return self.request_devices(user);
-        }
-        contact.answered_request = request;
-        self.look_ups.remove(user);
-        if user == self.user {
-            let unlinked =
-                response.unlisted_devices.iter().filter_map(|it| u16::try_from(*it).ok());
-            self.unlinked_devices = unlinked.collect();
-            self.receive_own_list(response.device_list);
-            self.adopt_removals(&response.removed_devices);
-            self.continue_catch_up();
-            self.open_held();
-            self.change_device_list();
-            self.send_all_waiting();
-            return self.continue_setups();
-        }
-        let version = response.device_list.as_ref().map_or(0, |list| list.version);
-        if let Some(list) = response.device_list {
-            let was_unknown = self.devices(user).next().is_none();
-            self.adopt_list(user, list.signed.into());
-            if was_unknown && self.devices(user).next().is_some() {
-                self.catch_up_with_new_contact(user);
-            }
-        }
-        // If there is no usable list, or if the store has another version, messages wait for the
-        // next attempt.
-        let contact = self.contacts.entry(user.to_vec()).or_default();
-        contact.has_no_usable_list = contact.devices().is_empty() || contact.version() != version;
-        self.open_held();
-        self.check_undelivered(user);
-        self.continue_catch_up();
-        self.request_missing_messages();
-        self.send_waiting(user);
-        self.continue_setups();
-    }
-
-    /// Adopts the list of a user's devices if it is authentic, and reports what has changed.
-    fn adopt_list(&mut self, user: &[u8], signed: Vec<u8>) {
-        let now_ms = self.key_change_time_ms();
-        let contact = self.contacts.entry(user.to_vec()).or_default();
-        let is_first = contact.key().is_none();
-        match contact.adopt(user, SignedDeviceList::from_bytes(signed), now_ms) {
-            Ok(change) => {
-                self.store_contact(user);
-                if change.is_key_changed || !change.added.is_empty() {
-                    self.request_again_soon(user);
-                }
-                let user = user.to_vec();
-                // Other devices of this user may have written for another key than the first one.
-                if change.is_key_changed || (is_first && self.has_changed_key(&user)) {
-                    if user != self.user {
-                        self.output.events.push(MessengerEvent::KeyChanged { user });
-                    }
-                    return;
-                }
-                if !change.added.is_empty() {
-                    let (user, devices) = (user.clone(), change.added);
-                    self.output.events.push(MessengerEvent::DevicesAdded { user, devices });
-                }
-                if !change.removed.is_empty() {
-                    let devices = change.removed;
-                    self.output.events.push(MessengerEvent::DevicesRemoved { user, devices });
-                }
-            }
-            Err(error) => {
-                let (user, reason) = (user.to_vec(), error.to_string());
-                self.output.events.push(MessengerEvent::InvalidKeys { user, reason });
-            }
-        }
     }
 
     /// The time of the servers as of the last call, Unix milliseconds.

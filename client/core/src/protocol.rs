@@ -22,7 +22,10 @@ mod read_receipts;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::VecDeque, time::Duration};
+use std::{
+    collections::{HashMap, VecDeque},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use switchboard_api::{
@@ -46,7 +49,10 @@ pub use self::{
     event::{Accepted, DeviceStats, Event, Incoming, KeyStatus, Login, SendError},
     outbox::{Outgoing, SendOptions},
 };
-use crate::limits::{EVENTS_BEFORE_SIGNAL_MAX, UNSENT_SIGNALS_MAX};
+use crate::{
+    encryption::FrankingTag,
+    limits::{EVENTS_BEFORE_SIGNAL_MAX, RECIPIENT_PAUSE_MIN, UNSENT_SIGNALS_MAX},
+};
 
 /// The protocol state of a device, across connections.
 #[derive(Debug)]
@@ -62,6 +68,8 @@ pub struct DeviceProtocol {
     acks: AckTracker,
     direct_receipts: UnsettledDirectReceipts,
     duplicates: DuplicateFilter,
+    /// By seq, for the messages that are not acknowledged.
+    franking_tags: HashMap<u64, FrankingTag>,
     /// Events for the application. If an event is paired with a seq, that seq may be acknowledged
     /// as soon as the application takes the event.
     events: VecDeque<(Event, Option<u64>)>,
@@ -87,6 +95,7 @@ impl DeviceProtocol {
             acks: AckTracker::default(),
             direct_receipts: UnsettledDirectReceipts::default(),
             duplicates: DuplicateFilter::new(seen_max),
+            franking_tags: HashMap::new(),
             events: VecDeque::new(),
             login: Login::default(),
             stored_device: 0,
@@ -106,9 +115,20 @@ impl DeviceProtocol {
         options: SendOptions,
         on_result: Callback<Result<Accepted, SendError>>,
     ) {
-        if let Err(on_result) = self.outbox.push(outgoing, options, on_result) {
+        if let Err(on_result) = self.outbox.push(outgoing, options, false, on_result) {
             on_result.call(Err(SendError::OutboxFull));
         }
+    }
+
+    /// Like [`Self::send`], for the runtime: only events report the result. A messenger writes to a
+    /// single device only by itself.
+    pub(crate) fn send_encrypted(&mut self, outgoing: Outgoing, options: SendOptions) {
+        let is_automatic = outgoing.to_device != 0;
+        drop(self.outbox.push(outgoing, options, is_automatic, Callback::new(|_| ())));
+    }
+
+    pub(crate) fn franking_tag(&self, seq: u64) -> Option<FrankingTag> {
+        self.franking_tags.get(&seq).copied()
     }
 
     /// Sends a request about public keys. It is repeated until a gateway has answered it.
@@ -157,6 +177,7 @@ impl DeviceProtocol {
     /// Acknowledges a message or a receipt that the application has stored.
     pub fn acknowledge(&mut self, seq: u64) {
         self.acks.settle(seq);
+        self.franking_tags.remove(&seq);
         for repeat in self.direct_receipts.settle(seq) {
             self.acks.settle(repeat);
         }
@@ -167,6 +188,7 @@ impl DeviceProtocol {
     pub fn acknowledge_unreadable(&mut self, seq: u64, from: (&[u8], u16), message_id: [u8; 16]) {
         self.duplicates.remove(&self.duplicate_key(from.0, from.1.into(), seq), message_id);
         self.acks.settle_unreadable(seq);
+        self.franking_tags.remove(&seq);
     }
 
     /// Counters since the start of the device.
@@ -260,7 +282,7 @@ impl DeviceProtocol {
         } else if let Some(signal) = self.signals.as_mut().and_then(VecDeque::pop_front) {
             client_frame::Frame::Signal(signal)
         } else {
-            let (outgoing, options) = self.outbox.next_to_send(now)?;
+            let (outgoing, options, is_automatic) = self.outbox.next_to_send(now)?;
             client_frame::Frame::Send(Send {
                 message_id: Bytes::copy_from_slice(&outgoing.message_id),
                 to_user: outgoing.to_user.clone(),
@@ -269,7 +291,7 @@ impl DeviceProtocol {
                 body: outgoing.body.clone(),
                 to_own_devices: options.to_own_devices,
                 device_list_version: options.device_list_version,
-                ..Default::default()
+                is_automatic,
             })
         };
         Some(ClientFrame { frame: Some(frame) })
@@ -344,6 +366,10 @@ impl DeviceProtocol {
                 let one_time_keys = notice.one_time_keys;
                 self.events.push_back((Event::KeysLow { one_time_keys }, None));
             }
+            Some(Frame::AccessChanged(notice)) => {
+                self.events
+                    .push_back((Event::AccessChanged { version: notice.access_version }, None));
+            }
             Some(Frame::Signal(signal)) => self.receive_signal(signal),
             Some(Frame::Drained(_)) => self.events.push_back((Event::Drained, None)),
             Some(Frame::Error(error)) => return self.receive_error(error, now),
@@ -351,10 +377,7 @@ impl DeviceProtocol {
                 return Err(Disconnect::from_redirect(redirect));
             }
             // `None` is a frame of a newer gateway that this version does not know.
-            Some(
-                Frame::Welcome(_) | Frame::Pong(_) | Frame::Renewed(_) | Frame::AccessChanged(_),
-            )
-            | None => {}
+            Some(Frame::Welcome(_) | Frame::Pong(_) | Frame::Renewed(_)) | None => {}
         }
         Ok(())
     }
@@ -397,6 +420,9 @@ impl DeviceProtocol {
             return;
         }
         self.acks.receive(message.seq);
+        if let Ok(tag) = message.franking_tag[..].try_into() {
+            self.franking_tags.insert(message.seq, tag);
+        }
         let incoming = Incoming {
             message_id,
             from_user: from.user,
@@ -455,7 +481,12 @@ impl DeviceProtocol {
         match code {
             Code::RateLimited | Code::Overloaded | Code::Unavailable => {
                 let retry_after = retry_after(error.retry_after_ms);
-                self.outbox.postpone(&error.message_id, now, retry_after);
+                self.read_receipts.postpone(&error.message_id, now + retry_after);
+                let is_budget = code == Code::RateLimited && retry_after >= RECIPIENT_PAUSE_MIN;
+                if !(is_budget && self.outbox.pause_recipient(&error.message_id, now + retry_after))
+                {
+                    self.outbox.postpone(&error.message_id, now, retry_after);
+                }
             }
             _ => self.refuse_message(error, code, now),
         }

@@ -13,6 +13,7 @@ mod call;
 mod effects;
 mod gaps;
 mod input;
+mod read_receipts;
 mod ticks;
 
 use std::{
@@ -20,10 +21,8 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
-
 pub use self::{
-    call::{Call, CallError},
+    call::{Call, CallError, CallOutput},
     effects::{Effects, RuntimeEvent, UnreadableMessage},
     input::Input,
 };
@@ -32,10 +31,9 @@ use crate::{
     encryption::{Stamp, StoredRecord},
     limits::{HISTORY_MESSAGES_MAX, STORAGE_RETRY_PAUSE},
     messenger::{
-        Action, Change, HeldMessages, LocalMessage, MessageKey, MessageState, MessengerEvent,
-        MessengerOutput, MessengerState, RowWork,
+        Action, Change, HeldMessages, LocalMessage, MessageBody, MessageKey, MessageState,
+        MessengerEvent, MessengerOutput, MessengerState, RowWork,
     },
-    protocol::Event,
     store::{Placement, Rows, Store},
 };
 
@@ -50,7 +48,9 @@ pub struct Runtime {
     /// The inputs that no committed transaction has handled.
     inputs: Vec<Input>,
     /// The senders of the messages that are being reported as read, by message id.
-    reported: HashMap<[u8; 16], Bytes>,
+    reported: HashMap<[u8; 16], Vec<u8>>,
+    /// Whether the database may have shown messages that `reported` lacks.
+    has_unreported_reads: bool,
     ticks: Ticks,
     /// Whether the mailbox has arrived, and [`RuntimeEvent::Drained`] is still to come.
     is_draining: bool,
@@ -92,6 +92,7 @@ impl Runtime {
             messenger,
             inputs: Vec::new(),
             reported: HashMap::new(),
+            has_unreported_reads: true,
             ticks: Ticks::default(),
             is_draining: false,
             undo: None,
@@ -149,7 +150,7 @@ impl Runtime {
         calls: Vec<Call>,
         is_changed: bool,
         now_ms: u64,
-    ) -> Result<Vec<Result<(), CallError>>, R::Error> {
+    ) -> Result<Vec<Result<CallOutput, CallError>>, R::Error> {
         self.inputs.extend(inputs);
         (self.now_ms, self.records, self.effects) = (now_ms, Vec::new(), Effects::default());
         let failed = self.undo.clone();
@@ -167,9 +168,8 @@ impl Runtime {
         }
         if is_changed {
             self.effects.events.push(RuntimeEvent::Changed);
-            // The other process may have shown messages while it was offline.
-            self.report_shown_messages(store).await?;
         }
+        self.has_unreported_reads |= is_reloaded;
         if self.ticks.take_due(now_ms) || is_reloaded {
             let output = self.messenger.tick(now_ms);
             self.store_output(store, output).await?;
@@ -185,6 +185,7 @@ impl Runtime {
             let output = self.messenger.poll_signals(now_ms);
             self.store_output(store, output).await?;
         }
+        self.report_shown_messages(store).await?;
         if self.is_draining
             && self.messenger.held_messages().is_empty()
             && !self.messenger.is_sending()
@@ -204,17 +205,8 @@ impl Runtime {
     /// Call it when the transaction is durable.
     pub fn commit(&mut self) -> Effects {
         self.undo = None;
-        for input in self.inputs.drain(..) {
-            if let Input::Event(Event::ReadAccepted { ids }, _) = input {
-                ids.iter().for_each(|id| drop(self.reported.remove(id)));
-            }
-        }
-        for action in &self.effects.actions {
-            if let Action::ReportRead { from_user, message_ids } = action {
-                let from_user = Bytes::from(from_user.clone());
-                self.reported.extend(message_ids.iter().map(|id| (*id, from_user.clone())));
-            }
-        }
+        self.commit_read_receipts();
+        self.inputs.clear();
         Effects { device: self.messenger.device(), ..std::mem::take(&mut self.effects) }
     }
 
@@ -229,19 +221,6 @@ impl Runtime {
         self.undo.get_or_insert_with(|| (self.messenger.held_messages().clone(), self.is_draining));
     }
 
-    /// Sends the read receipts that no gateway has accepted. The protocol drops those in flight.
-    async fn report_shown_messages<R: Rows>(
-        &mut self,
-        store: &Store<'_, R>,
-    ) -> Result<(), R::Error> {
-        for message in store.unfinished(&[MessageState::Shown]).await? {
-            let MessageKey { from_user, message_id } = message.key;
-            let message_ids = vec![message_id];
-            self.effects.actions.push(Action::ReportRead { from_user, message_ids });
-        }
-        Ok(())
-    }
-
     /// Stores the changes of an output, and of the outputs that follow from it.
     async fn store_output<R: Rows>(
         &mut self,
@@ -249,10 +228,13 @@ impl Runtime {
         output: MessengerOutput,
     ) -> Result<(), R::Error> {
         let mut outputs = VecDeque::from([(output, self.messenger.take_row_work())]);
-        while let Some((output, RowWork { stamps, tasks })) = outputs.pop_front() {
+        while let Some((output, RowWork { stamps, tasks, blocked })) = outputs.pop_front() {
             let (MessengerOutput { changes, mut actions, events }, now_ms) = (output, self.now_ms);
             let mut gaps = GapChanges::default();
             self.store_changes(store, changes, stamps, events, &mut gaps).await?;
+            for user in &blocked {
+                read_receipts::dismiss_unread(store, user).await?;
+            }
             for task in tasks {
                 if let Some(output) =
                     self.run_row_task(store, task, &mut actions, &mut gaps).await?
@@ -313,7 +295,8 @@ impl Runtime {
                 Change::PutRecord(it) => self.change_record(it.name, Some(it.value)),
                 Change::DeleteRecord { name } => self.change_record(name, None),
                 Change::AddMessage(message) => {
-                    let stamp = take_stamp(&mut stamps, &message.key);
+                    let has_text = !matches!(message.body, MessageBody::Unreadable(_));
+                    let stamp = has_text.then(|| take_stamp(&mut stamps, &message.key)).flatten();
                     added.extend(self.add_message(store, message, stamp, gaps).await?);
                 }
                 Change::AddHistory { position, message } => {

@@ -23,6 +23,7 @@ use switchboard_core::protocol::{
     Accepted, Callback, DeviceProtocol, DeviceStats, Event, KeyStatus, Outgoing, SendError,
     SendOptions,
 };
+use switchboard_core::runtime::Input;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 pub use self::control::Offline;
@@ -165,7 +166,8 @@ impl Device {
         self.request(move |protocol, on_result| protocol.send(outgoing, options, on_result))
     }
 
-    /// Asks the store about public keys. The request is repeated until a gateway has answered it.
+    /// Asks the store about public keys or the access list, or submits a report. The request is
+    /// repeated until a gateway has answered it.
     pub fn send_key_request(
         &self,
         request: key_request::Request,
@@ -285,13 +287,13 @@ impl Device {
     /// with the number 0 has got it from the gateway, and must be started with it from now on.
     #[must_use]
     pub fn number(&self) -> u16 {
-        self.login().device
+        self.shared.protocol.lock().login().device
     }
 
     #[doc(hidden)]
     #[must_use]
-    pub fn login(&self) -> switchboard_core::protocol::Login {
-        self.shared.protocol.lock().login()
+    pub fn to_input(&self, event: Event) -> Input {
+        Input::from_event(event, &self.shared.protocol.lock())
     }
 
     /// Returns counters of this device.

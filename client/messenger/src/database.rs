@@ -22,8 +22,8 @@ use switchboard_core::{
 pub use error::DatabaseError;
 pub use key::DatabaseKey;
 pub use queries::{ConversationSummary, HistoryPage, Timeline};
-pub(crate) use rows::complete;
-use rows::{SqliteRows, create_tables};
+use rows::create_tables;
+pub(crate) use rows::{SqliteRows, complete};
 
 use crate::limits::DATABASE_BUSY_TIMEOUT;
 

@@ -26,7 +26,8 @@ pub enum MessengerError {
         /// The number of the device.
         device: u16,
     },
-    /// A user id is empty or too long.
+    /// A user id is empty, too long or not that of another user, or a report or a change of the
+    /// access list exceeds a limit.
     #[error(transparent)]
     InvalidUser(ValidationError),
     /// A device was not linked.
@@ -57,6 +58,7 @@ impl MessengerError {
         match error {
             CallError::Write(error) => Self::Write(error),
             CallError::WatchPresence(error) => Self::WatchPresence(error),
+            CallError::Invalid(error) => Self::InvalidUser(error),
             CallError::Link(error) => Self::Link(error),
             CallError::Remove(error) => Self::Remove(error),
         }

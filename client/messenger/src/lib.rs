@@ -28,8 +28,8 @@ pub use database::{
 pub use error::MessengerError;
 pub use messenger::Messenger;
 pub use switchboard_core::messenger::{
-    LinkCodeError, LocalMessage, MessageBody, MessageKey, MessageState, MessengerEvent,
-    RemoveDeviceError, WatchPresenceError, WriteError,
+    AccessChange, AccessList, AccessPolicy, LinkCodeError, LocalMessage, MessageBody, MessageKey,
+    MessageState, MessengerEvent, RemoveDeviceError, ReportSummary, WatchPresenceError, WriteError,
 };
 pub use switchboard_core::{
     InvalidDetails, MessageDetails, SafetyNumber,

@@ -1,24 +1,28 @@
 //! The handle for the application.
 
+mod access;
+mod account;
+
 use std::{fmt, path::Path, sync::Arc};
 
 use parking_lot::Mutex;
 use switchboard_api::validate;
 use switchboard_core::{
-    MessengerState, SafetyNumber,
-    messenger::{LocalMessage, MessageBody, MessageKey, device_in_link_code},
-    runtime::Call,
+    MessengerState,
+    messenger::{LocalMessage, MessageBody, MessageKey},
+    runtime::{Call, CallOutput},
+    store::Store,
 };
 use switchboard_device::{Device, DeviceOptions, Event, new_message_id};
-use tokio::{
-    sync::{mpsc, oneshot, watch},
-    time::{Instant, sleep},
-};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::{
-    database::{ConversationSummary, Database, DatabaseError, DatabaseKey, HistoryPage, Timeline},
+    database::{
+        ConversationSummary, Database, DatabaseError, DatabaseKey, HistoryPage, SqliteRows,
+        Timeline, complete,
+    },
     error::MessengerError,
-    limits::{CALLS_QUEUED_MAX, EVENTS_MAX, LOOK_UP_CHECK_INTERVAL, LOOK_UP_TIMEOUT},
+    limits::{CALLS_QUEUED_MAX, EVENTS_MAX},
     update::Update,
     worker::{QueuedCall, Worker, WorkerState},
 };
@@ -155,10 +159,14 @@ impl Messenger {
         self.read_state(MessengerState::device).await
     }
 
+    async fn call(&self, call: Call) -> Result<(), MessengerError> {
+        self.call_with_output(call).await.map(drop)
+    }
+
     /// Returns once the changes of the call are stored.
     #[doc(hidden)]
-    pub async fn call(&self, call: Call) -> Result<(), MessengerError> {
-        self.call_and_read(Some(call), |_| ()).await
+    pub async fn call_with_output(&self, call: Call) -> Result<CallOutput, MessengerError> {
+        self.call_and_read(Some(call), |_, output| output).await
     }
 
     #[doc(hidden)]
@@ -166,19 +174,29 @@ impl Messenger {
         &self,
         read: impl FnOnce(&MessengerState) -> T + Send + 'static,
     ) -> Result<T, MessengerError> {
-        self.call_and_read(None, read).await
+        self.call_and_read(None, |state, _| read(state)).await
     }
 
     async fn call_and_read<T: Send + 'static>(
         &self,
         call: Option<Call>,
-        read: impl FnOnce(&MessengerState) -> T + Send + 'static,
+        read: impl FnOnce(&MessengerState, CallOutput) -> T + Send + 'static,
     ) -> Result<T, MessengerError> {
         let (sender, result) = oneshot::channel();
-        let queued =
-            QueuedCall { call, done: Box::new(|state| drop(sender.send(state.map(read)))) };
+        let queued = QueuedCall {
+            call,
+            done: Box::new(|it| drop(sender.send(it.map(|(state, output)| read(state, output))))),
+        };
         self.calls.send(queued).await.map_err(|_| MessengerError::Closed)?;
         result.await.map_err(|_| MessengerError::Closed)?
+    }
+
+    #[doc(hidden)]
+    pub async fn read_store<T: Send + 'static>(
+        &self,
+        read: impl AsyncFnOnce(&Store<'_, SqliteRows<'_>>) -> T + Send + 'static,
+    ) -> Result<T, MessengerError> {
+        self.read_database(|database| Ok(complete(read(&database.store())))).await
     }
 
     async fn read_database<T: Send + 'static>(
@@ -331,107 +349,6 @@ impl Messenger {
     ) -> Result<Vec<LocalMessage>, MessengerError> {
         let text = text.into();
         self.read_database(move |database| database.search(&text, count)).await
-    }
-
-    /// Returns the safety number of this device's user and `user`. They compare it to make sure
-    /// that the server has not replaced their keys. `None` until the devices of both users are
-    /// known. A connected device first asks the store for the present key of `user`.
-    pub async fn safety_number(
-        &self,
-        user: impl Into<Vec<u8>>,
-    ) -> Result<Option<SafetyNumber>, MessengerError> {
-        let user = user.into();
-        self.look_up(&user).await?;
-        self.read_state(move |state| state.safety_number(&user)).await
-    }
-
-    async fn look_up(&self, user: &[u8]) -> Result<(), MessengerError> {
-        let deadline = Instant::now() + LOOK_UP_TIMEOUT;
-        let mut call = Some(Call::LookUp(user.to_vec()));
-        loop {
-            let user = user.to_vec();
-            let is_waiting =
-                self.call_and_read(call.take(), move |state| state.is_looking_up(&user));
-            if !is_waiting.await? || Instant::now() >= deadline {
-                return Ok(());
-            }
-            sleep(LOOK_UP_CHECK_INTERVAL).await;
-        }
-    }
-
-    /// The devices of this user that have logged in, but do not belong to the account. They can be
-    /// removed too. A connected device asks the store.
-    pub async fn unlinked_devices(&self) -> Result<Vec<u16>, MessengerError> {
-        self.look_up(&self.user).await?;
-        self.read_state(|state| state.unlinked_devices().to_vec()).await
-    }
-
-    /// Whether the key of a user has changed, and [`Self::confirm_key`] was not called since. The
-    /// user may have lost all devices, or an attacker may be reading the messages.
-    pub async fn has_changed_key(&self, user: impl Into<Vec<u8>>) -> Result<bool, MessengerError> {
-        let user = user.into();
-        self.read_state(move |state| state.has_changed_key(&user)).await
-    }
-
-    /// Accepts the new key of `user`. Call it when the person who uses this device has seen that
-    /// the key has changed.
-    pub async fn confirm_key(&self, user: impl Into<Vec<u8>>) -> Result<(), MessengerError> {
-        self.call(Call::ConfirmKey(user.into())).await
-    }
-
-    /// The devices of a user, as far as they are known.
-    pub async fn devices(&self, user: impl Into<Vec<u8>>) -> Result<Vec<u16>, MessengerError> {
-        let user = user.into();
-        self.read_state(move |state| state.devices(&user).collect()).await
-    }
-
-    /// Whether this device belongs to the account of its user.
-    pub async fn is_linked(&self) -> Result<bool, MessengerError> {
-        self.read_state(MessengerState::is_linked).await
-    }
-
-    /// Whether this is the only device of its user. False until it is linked.
-    pub async fn is_only_device(&self) -> Result<bool, MessengerError> {
-        self.read_state(MessengerState::is_only_device).await
-    }
-
-    /// Adds a new device of this user to the account, and passes the history to it. `code` is the
-    /// text that the new device shows. Returns the number of the device.
-    /// [`MessengerEvent::History`](crate::MessengerEvent) reports the progress.
-    pub async fn link(&self, code: impl Into<String>) -> Result<u16, MessengerError> {
-        let code = code.into();
-        let device = device_in_link_code(&code)?;
-        self.call(Call::Link(code)).await?;
-        Ok(device)
-    }
-
-    /// Removes another device of this user.
-    pub async fn remove_device(&self, device: u16) -> Result<(), MessengerError> {
-        self.call(Call::RemoveDevice(device)).await
-    }
-
-    /// Whether devices of this user have yet to be removed.
-    pub async fn is_removing_devices(&self) -> Result<bool, MessengerError> {
-        self.read_state(MessengerState::is_removing_devices).await
-    }
-
-    /// Whether this device still waits for the store. That is the case while it sends messages, or
-    /// tells the user's other devices about a change. Messages to users without keys do not count.
-    pub async fn is_sending(&self) -> Result<bool, MessengerError> {
-        self.read_state(MessengerState::is_sending).await
-    }
-
-    /// Gives the user a new key and a device list that contains only this device, and logs out the
-    /// devices with other numbers. For users who have lost all other devices. The user's contacts
-    /// are told that the key has changed. [`MessengerEvent::Linked`](crate::MessengerEvent) reports
-    /// that the store has accepted the new key.
-    pub async fn reset_account(&self) -> Result<(), MessengerError> {
-        self.call(Call::ResetAccount).await
-    }
-
-    /// Whether the store has yet to accept or refuse [`Self::reset_account`].
-    pub async fn is_resetting(&self) -> Result<bool, MessengerError> {
-        self.read_state(MessengerState::is_resetting).await
     }
 
     /// The connection, for example to change the push token.

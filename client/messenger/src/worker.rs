@@ -136,6 +136,6 @@ impl Worker {
 
     fn take_event(&mut self, event: Event) -> Input {
         self.queued.extend(Update::from_connection(&event));
-        Input::Event(event, self.device.login())
+        self.device.to_input(event)
     }
 }

@@ -1,5 +1,6 @@
 /** The page of the web chat. `client/` is the package of the web client. */
 import { startActivity, watchActivity } from "./activity.js";
+import { startBlocking, watchBlock } from "./blocking.js";
 import { Messenger } from "./client/index.js";
 import { selectConversation, startConversationList } from "./conversation_list.js";
 import { startDevices, watchKey } from "./devices.js";
@@ -24,23 +25,14 @@ const log = new Log(find("log"), {
 });
 
 /**
- * Splits `bob/2` into the user and the number of the device. Without a number, the browser chooses
+ * Splits `bob/2` into the user and the number of the device. Without a number, the gateway chooses
  * one.
  */
-async function chooseDevice(name) {
+function chooseDevice(name) {
   const [, user, device] = /^(.*)\/(\d+)$/s.exec(name) ?? [];
   if (user) return { user, device: Number(device) };
-  const key = `device of ${name}`;
-  const known = Number(localStorage.getItem(key));
-  if (known) return { user: name, device: known };
-  const { devices } = await load(`devices/${encodeURIComponent(name)}`);
-  // A random number, because other new browsers may choose one at the same time. Number 1 is for
-  // the command line.
-  let free;
-  do [free] = crypto.getRandomValues(new Uint16Array(1));
-  while (free < 2 || devices.includes(free));
-  localStorage.setItem(key, String(free));
-  return { user: name, device: free };
+  // Release 0.2 has chosen the number in the browser.
+  return { user: name, device: Number(localStorage.getItem(`device of ${name}`)) };
 }
 
 async function load(url) {
@@ -81,10 +73,12 @@ async function start(name) {
   startDevices(messenger).catch(showError);
   startNotifications(messenger, pushKey).catch(showError);
   startConversationList(messenger, switchTo);
+  startBlocking(messenger);
   subscribe();
   ownName = name;
   find("own-name").textContent = name;
   find("open-safety").before(document.querySelector("label[for=recipient]"), find("recipient"));
+  find("recipient").placeholder = "Name";
   find("login").hidden = true;
   find("app").hidden = false;
   const { connection } = await messenger.status();
@@ -198,17 +192,17 @@ function showConnection(state) {
 const drafts = new Map();
 
 /** Leaves the open conversation for another one. A draft stays with its conversation. */
-function switchTo(user, messageId) {
+function switchTo(user, found) {
   drafts.set(recipient, find("message").value);
   find("message").value = drafts.get(user) ?? "";
   find("recipient").value = user;
-  open(user, messageId).catch(showError);
+  open(user, found).catch(showError);
 }
 
 find("new-conversation").addEventListener("click", () => switchTo(""));
 
 /** Opens the conversation with a user, at its end or at a message. */
-async function open(user, messageId) {
+async function open(user, found) {
   recipient = user;
   drafts.delete(user);
   // An empty field may just be being filled.
@@ -218,8 +212,9 @@ async function open(user, messageId) {
   updateAddress();
   watchActivity(user);
   watchKey(user);
-  find(messageId ? "log" : user ? "message" : "recipient").focus();
-  await log.open(user, messageId);
+  watchBlock(user);
+  find(found ? "log" : user ? "message" : "recipient").focus();
+  await log.open(user, found);
 }
 
 async function openTypedRecipient() {

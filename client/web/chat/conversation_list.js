@@ -3,7 +3,7 @@ import { find, showError } from "./page.js";
 
 /** @type {import("./page.js").Messenger} */
 let messenger;
-/** Opens a conversation, possibly at a message. @type {(user: string, id?: string) => void} */
+/** Opens a conversation, possibly at a message. @type {(user: string, found?: object) => void} */
 let onChoose;
 /** The user of the open conversation; empty if there is none. */
 let recipient = "";
@@ -13,7 +13,7 @@ let isStale = false;
 /** @param {import("./page.js").Messenger} opened @param {typeof onChoose} choose */
 export function startConversationList(opened, choose) {
   [messenger, onChoose] = [opened, choose];
-  for (const type of ["message", "shown", "history"]) messenger.on(type, updateList);
+  for (const type of ["message", "shown", "history", "accessChanged"]) messenger.on(type, updateList);
 }
 
 /** Marks the open conversation. On a narrow screen, it replaces the list. @param {string} user */
@@ -38,9 +38,10 @@ async function updateList() {
 async function loadList() {
   const text = find("search").value.trim();
   const conversations = await messenger.conversations();
+  const { blocked } = await messenger.accessList();
   const items = text
     ? (await messenger.search(text)).map(createFoundItem)
-    : conversations.map(createConversationItem);
+    : conversations.map((it) => createConversationItem(it, blocked.includes(it.user)));
   replaceItems(items);
   find("list-hint").textContent =
     items.length > 0 ? "" : text ? "No message has this text." : "No conversations yet.";
@@ -57,14 +58,14 @@ function replaceItems(items) {
   items[focused]?.firstChild.focus();
 }
 
-function createConversationItem({ user, newest, unread }) {
-  const item = createItem(newest, unread, () => onChoose(user));
+function createConversationItem({ user, newest, unread }, isBlocked) {
+  const item = createItem(isBlocked ? { ...newest, text: "Blocked" } : newest, unread, () => onChoose(user));
   item.firstChild.setAttribute("aria-current", String(user === recipient));
   return item;
 }
 
 const createFoundItem = (message) =>
-  createItem(message, 0, () => onChoose(message.conversation, message.id));
+  createItem(message, 0, () => onChoose(message.conversation, message));
 
 function createItem(message, unread, onClick) {
   const button = document.createElement("button");

@@ -90,11 +90,12 @@ find("confirm-safety").addEventListener("click", () =>
 
 async function showDevices() {
   const unlinked = await messenger.unlinkedDevices();
+  const own = await messenger.deviceNumber();
   const items = [...(await messenger.devices(messenger.user)), ...unlinked].map((device) => {
     const item = document.createElement("li");
     const remark = unlinked.includes(device) ? "(not linked)" : "";
-    item.textContent = `Device ${device} ${device === messenger.device ? "(this device)" : remark}`;
-    if (device !== messenger.device) {
+    item.textContent = `Device ${device} ${device === own ? "(this device)" : remark}`;
+    if (device !== own) {
       const remove = document.createElement("button");
       remove.type = "button";
       remove.className = "quiet";

@@ -16,12 +16,16 @@ const STATES = ["waiting", "sent", "delivered", "read", "failed"];
 const TIME = new Intl.DateTimeFormat([], { timeStyle: "short" });
 const DATE_AND_TIME = new Intl.DateTimeFormat([], { dateStyle: "medium", timeStyle: "short" });
 
+const isReceived = ({ state }) => ["unread", "shown"].includes(state);
+/** The other user can give a message the id of one of this user. */
+const keyOf = (message) => (isReceived(message) ? `received ${message.id}` : message.id);
+
 export class Log {
   #user = "";
   /** Where the next page ends; undefined at the start of the conversation. */
   #before;
   #isLoading = false;
-  /** All loaded messages by id, with their item if they have one. */
+  /** All loaded messages by `keyOf`, with their item if they have one. */
   #entries = new Map();
   /** The entries of each page. @type {WeakMap<Element, Entry[]>} */
   #pages = new WeakMap();
@@ -49,8 +53,9 @@ export class Log {
     new ResizeObserver(() => this.#handleResize()).observe(scroller);
   }
 
-  /** Shows the end of a conversation, or the message with `foundId`. */
-  async open(user, foundId) {
+  /** Shows the end of a conversation, or the message `found`. */
+  async open(user, found) {
+    const foundKey = found && keyOf(found);
     this.#user = user;
     this.#before = undefined;
     this.#entries.clear();
@@ -68,11 +73,11 @@ export class Log {
     this.#pages.get(newest).unshift(...this.#registerPage(loaded));
     this.#fill(newest);
     this.scroller.scrollTop = this.scroller.scrollHeight;
-    while (foundId && !this.#entries.has(foundId) && this.#before !== undefined) {
+    while (foundKey && !this.#entries.has(foundKey) && this.#before !== undefined) {
       await this.#prependPage();
       if (!newest.isConnected) return;
     }
-    if (foundId) this.#reveal(foundId);
+    if (foundKey) this.#reveal(foundKey);
     this.#reportShown();
     requestAnimationFrame(() => this.#loadEarlier());
   }
@@ -156,12 +161,12 @@ export class Log {
   #register(messages) {
     const added = [];
     for (const message of messages) {
-      if (this.#entries.has(message.id)) {
-        this.setState(message.id, message.state, message.refusal);
+      if (this.#entries.has(keyOf(message))) {
+        this.setState(keyOf(message), message.state, message.refusal);
         continue;
       }
       const entry = { message, item: undefined };
-      this.#entries.set(message.id, entry);
+      this.#entries.set(keyOf(message), entry);
       if (message.state === "unread") this.#unseen.add(message.id);
       added.push(entry);
     }
@@ -220,7 +225,6 @@ export class Log {
 }
 
 function createItem(message) {
-  const isReceived = ["unread", "shown"].includes(message.state);
   const item = document.createElement("li");
   item.append(message.text ?? `${message.data?.length ?? 0} bytes of data`);
   const details = document.createElement("span");
@@ -233,14 +237,14 @@ function createItem(message) {
   time.textContent = (isToday ? TIME : DATE_AND_TIME).format(written);
   details.append(time);
   if (!message.encrypted) details.prepend("not encrypted · ");
-  if (!isReceived) {
+  if (!isReceived(message)) {
     item.className = "own";
     const state = document.createElement("span");
     state.className = "state";
     details.append(" ", state);
   }
   item.append(details);
-  if (!isReceived) showState(item, message);
+  if (!isReceived(message)) showState(item, message);
   return item;
 }
 

@@ -44,6 +44,54 @@ export interface Message {
     /** Unset for a plain text, and for a kind that this release does not know. */
     details?: MessageDetails;
 }
+/** A part of a conversation. */
+export interface HistoryPage {
+    /** The messages, oldest first. */
+    messages: Message[];
+    /** The cursor to pass to `history` for older messages. Unset if there are none. */
+    before?: number;
+    /** Where this device lacks messages. Each is the number of messages before the gap. */
+    gaps?: number[];
+    /** Where the other user got a new key, counted like `gaps`. */
+    keyChanges?: number[];
+}
+/** A conversation with its newest message. */
+export interface Conversation {
+    /** The other user. */
+    user: string;
+    /** The newest message. */
+    newest: Message;
+    /** Number of messages that were not shown. */
+    unread: number;
+}
+/** Who may write to a user. */
+export type AccessPolicy =
+    /** As the operator has chosen for all users. */
+    | "clusterDefault"
+    /** Every user who is neither blocked nor forbidden. */
+    | "everybody"
+    /** Only allowed users. */
+    | "allowedOnly";
+/** The access list as this device knows it, with its own changes. */
+export interface AccessList {
+    /** Nothing of these users arrives. */
+    blocked: string[];
+    /** These users may write even if the policy admits only allowed users. */
+    allowed: string[];
+    /** The back end has forbidden these users to write. */
+    forbidden: string[];
+    /** Who may write. */
+    policy: AccessPolicy;
+    /** Whether the server has yet to answer a change of this device. */
+    hasUnsentChanges: boolean;
+}
+/** The ids of the messages that were named for a report. */
+export interface ReportSummary {
+    /** The report discloses these messages. */
+    included: string[];
+    /** These are left out, because this device cannot prove that the user has sent them. */
+    unproven: string[];
+}
 /** The events that the clients of all platforms share. */
 export interface CoreEvents {
     /** A message was stored: a received one, or one that this user has written elsewhere. */
@@ -104,9 +152,25 @@ export interface CoreEvents {
     gapFilled: { conversation: string };
     /** This device may have missed messages, and asks other devices about them. */
     catchingUp: { reason: string };
+    /** The recipient does not accept messages from this user. `NotSent` follows. */
+    notAllowed: { conversation: string; id: string };
+    /** The access list has changed, on any device or at the back end. */
+    accessChanged: Record<never, never>;
+    /** The server has refused a change of the access list, which is undone. */
+    accessRefused: { reason: string };
+    /** The server has all reports of this device about `user`. */
+    reported: { user: string };
+    /** The server has refused a report. It is sent again after an hour, or after a restart. */
+    reportDelayed: { user: string; reason: string };
 }
-/** The calls that the clients of all platforms share, and that change a device. */
+/** The shared calls that change a device. */
 export interface CoreChanges {
+    /** Writes a text. Returns its id when it is stored on this device. It is sent as soon as possible, also after a restart. */
+    send(to: string, text: string): string;
+    /** Like `send`, with details, for example those of a reply. */
+    sendWithDetails(to: string, text: string, details: MessageDetails): string;
+    /** Like `send`, with data of the application. */
+    sendData(to: string, data: Uint8Array): string;
     /** Sends a failed message again. Does nothing for any other message. */
     retry(id: string): void;
     /** Makes a waiting message fail, unless it has left this device. An event reports it. */
@@ -121,12 +185,26 @@ export interface CoreChanges {
     watchPresence(users: string[]): void;
     /** Accepts the new key of `user`. Call it when the person who uses this device has seen that the key has changed. */
     confirmKey(user: string): void;
+    /** Adds a new device of this user, and returns its number. The new device reports the code in its event `NotLinked`. */
+    link(code: string): number;
     /** Removes another device of this user. */
     removeDevice(device: number): void;
     /** Gives the user a new key and removes all other devices. For users who have lost them. */
     resetAccount(): void;
+    /** Nothing of `user` arrives any more, on any device. The user is not told. */
+    block(user: string): void;
+    /** Ends a block. What the user has written before does not arrive. */
+    unblock(user: string): void;
+    /** Lets a user write even if the policy admits only allowed users. */
+    allow(user: string): void;
+    /** Takes back `allow`. */
+    disallow(user: string): void;
+    /** Sets who may write to this user. */
+    setAccessPolicy(policy: AccessPolicy): void;
+    /** Discloses messages of `user` to the back end; without `ids`, the latest 20. The report stays on this device until the server has it. `reason` has up to 2,048 bytes. */
+    report(user: string, ids: string[] | undefined, reason: string): ReportSummary;
 }
-/** The shared calls that only read. */
+/** Those that look at its state. */
 export interface CoreQueries {
     /** Whether this device allows presence. It is off by default. */
     isPresenceAllowed(): boolean;
@@ -138,4 +216,17 @@ export interface CoreQueries {
     deviceNumber(): number;
     /** Whether this device belongs to the account of its user. */
     isLinked(): boolean;
+    /** Who may write to this user. It works without a connection. */
+    accessList(): AccessList;
+    /** The number of reports that the server does not have yet. */
+    unsentReports(): number;
+}
+/** Those that read its database. */
+export interface CoreReads {
+    /** The newest messages of a conversation, or those before an earlier page. */
+    history(user: string, before: number | undefined, count: number): HistoryPage;
+    /** All conversations, the one with the newest message first. */
+    conversations(): Conversation[];
+    /** The newest messages that contain a text in any letter case, newest first. */
+    search(text: string, count: number): Message[];
 }

@@ -96,38 +96,31 @@ export class Device {
     async call(name, args) {
         if (this.#isClosed)
             throw new OwnerChangedError();
-        return this.#handlers[name](...args);
+        try {
+            return await this.#handlers[name](...args);
+        }
+        catch (error) {
+            if (error instanceof OwnerChangedError)
+                this.#end(error);
+            throw error;
+        }
     }
     #handlers = {
         status: async () => this.#status,
-        send: (id, to, body, details) => {
-            const [text, data] = typeof body === "string" ? [body, undefined] : [undefined, body];
-            return this.#store(() => this.#core.send(id, to, text, data, details));
+        change: async (name, args, id) => {
+            const result = await this.#store(() => this.#core.call(name, args, id));
+            if (name === "allowPresence")
+                this.#onEvent({ type: "presenceAllowed", detail: { allowed: !!args[0] } });
+            return result;
         },
-        markShown: this.#change("markShown"),
-        history: (user, before, count) => this.#query(() => this.#core.history(user, before, count)),
-        conversations: () => this.#query(() => this.#core.conversations()),
-        search: (text, count) => this.#query(() => this.#core.search(text, count)),
-        retry: this.#change("retry"),
-        cancel: this.#change("cancel"),
-        deviceNumber: this.#ask("deviceNumber"),
+        ask: (name, args) => this.#read(() => this.#core.call(name, args, "")),
+        read: (name, args) => this.#database.read((rows) => runTask(this.#core.call(name, args, ""), rows)),
         unlinkedDevices: () => this.#lookUp(this.#user, () => Array.from(this.#core.unlinkedDevices())),
         safetyNumber: (user) => this.#lookUp(user, () => this.#core.safetyNumber(user)),
-        devices: this.#ask("devices"),
-        isLinked: this.#ask("isLinked"),
-        link: (code) => this.#store(() => this.#core.link(code)),
-        removeDevice: this.#change("removeDevice"),
-        hasChangedKey: this.#ask("hasChangedKey"),
-        confirmKey: this.#change("confirmKey"),
-        resetAccount: this.#change("resetAccount"),
         reconnect: async () => this.#connection.reconnect(),
-        setTyping: this.#change("setTyping"),
-        allowPresence: async (allowed) => {
-            await this.#change("allowPresence")(allowed);
-            this.#onEvent({ type: "presenceAllowed", detail: { allowed } });
+        watchPresence: async (tab, users) => {
+            await this.#handlers.change("watchPresence", [this.#watched.replace(tab, users)], tab);
         },
-        isPresenceAllowed: this.#ask("isPresenceAllowed"),
-        watchPresence: (tab, users) => this.#store(() => this.#core.change("watchPresence", [this.#watched.replace(tab, users)])),
         activity: (user) => this.#read(() => ({
             typing: this.#core.isTyping(user),
             present: this.#core.isPresent(user),
@@ -137,15 +130,6 @@ export class Device {
             this.#usePushToken(token);
         },
     };
-    #change(name) {
-        return (...args) => this.#store(() => this.#core.change(name, args));
-    }
-    #ask(name) {
-        return (...args) => this.#read(() => this.#core.ask(name, args));
-    }
-    #query(start) {
-        return this.#database.read((transaction) => runTask(start(), transaction));
-    }
     async #read(read) {
         while (this.#task)
             await this.#task.catch(() => undefined);
@@ -194,9 +178,9 @@ export class Device {
         this.#timer = undefined;
         this.#isTimerDue = false;
         let calls = this.#calls.splice(0, CALLS_PER_TRANSACTION_MAX);
-        let refusals;
+        let results;
         try {
-            refusals = await this.#database.write(async (transaction) => {
+            results = await this.#database.write(async (transaction) => {
                 if (this.#hasStorageFailed)
                     await transaction.putSetting("probe", "");
                 calls = calls.filter(addCall);
@@ -224,11 +208,11 @@ export class Device {
         this.#hasStorageFailed = false;
         this.#connection.flush();
         calls.forEach((call, position) => {
-            const refusal = refusals[position];
-            if (refusal === undefined)
-                call.resolve();
+            const result = results[position];
+            if (result instanceof Error)
+                call.reject(new MessengerError("invalid", result.message));
             else
-                call.reject(new MessengerError("invalid", refusal));
+                call.resolve(result);
         });
         for (const event of events)
             this.#emit(event);

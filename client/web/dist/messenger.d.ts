@@ -1,8 +1,8 @@
 /** The methods that an application calls, on all platforms. */
-import type { CoreChanges, CoreQueries } from "./api.js";
+import type { CoreChanges, CoreQueries, CoreReads } from "./api.js";
 import type { DeviceCalls, Promised } from "./device_calls.js";
 import type { Listeners } from "./listeners.js";
-import type { Activity, Conversation, Listener, Message, MessageDetails, MessengerEvents, MessengerOptions, Page, Status } from "./types.js";
+import type { AccessList, AccessPolicy, Activity, Conversation, Listener, Message, MessageDetails, MessengerEvents, MessengerOptions, Page, ReportSummary, Status } from "./types.js";
 /** Passes calls to a device, which may run in another tab. */
 export interface DeviceHost {
     call(name: keyof DeviceCalls, args: unknown[]): Promise<unknown>;
@@ -14,7 +14,10 @@ export declare function loadModule(source: () => MessengerOptions["module"] | Pr
 export declare function checkOptions({ user, device, gateways }: MessengerOptions): void;
 /** Creates an id whose order is the order of time (UUIDv7). */
 export declare function newMessageId(): string;
-export declare class BaseMessenger implements Promised<CoreChanges>, Promised<CoreQueries> {
+/** The compiler names each call of the core that has no method. These have other signatures. */
+type OwnSignatures = "sendData" | "sendWithDetails" | "link" | "history";
+type CoreMethods = Promised<Omit<CoreChanges & CoreQueries & CoreReads, OwnSignatures>>;
+export declare class BaseMessenger implements CoreMethods {
     #private;
     readonly user: string;
     /** As in the options. If it is 0, ask `deviceNumber`. */
@@ -90,6 +93,25 @@ export declare class BaseMessenger implements Promised<CoreChanges>, Promised<Co
     confirmKey(user: string): Promise<void>;
     /** Gives the user a new key and removes all other devices. For users who have lost them. */
     resetAccount(): Promise<void>;
+    /** Nothing of `user` arrives any more, on any device. The user is not told. */
+    block(user: string): Promise<void>;
+    /** Ends a block. What the user has written before does not arrive. */
+    unblock(user: string): Promise<void>;
+    /** Lets a user write under the policy `allowedOnly`. */
+    allow(user: string): Promise<void>;
+    /** Takes back `allow`. */
+    disallow(user: string): Promise<void>;
+    /** Sets who may write to this user. */
+    setAccessPolicy(policy: AccessPolicy): Promise<void>;
+    /** Who may write to this user. The event `accessChanged` says when to ask again. */
+    accessList(): Promise<AccessList>;
+    /**
+     * Discloses messages of `user` to the back end; without `ids`, the latest 20. The report stays on
+     * this device until the event `reported`. `reason` has up to 2,048 bytes.
+     */
+    report(user: string, ids?: string[], reason?: string): Promise<ReportSummary>;
+    /** The number of reports that the server does not have yet. */
+    unsentReports(): Promise<number>;
     /** Connects now, also after the connection was stopped. */
     reconnect(): Promise<void>;
     /**
@@ -107,3 +129,4 @@ export declare class BaseMessenger implements Promised<CoreChanges>, Promised<Co
      */
     wipe(): Promise<void>;
 }
+export {};

@@ -30,6 +30,12 @@ function checkUser(user) {
     if (bytes < 1 || bytes > 64)
         throw new RangeError(`the user id has ${bytes} bytes: use 1 to 64`);
 }
+function withoutProxies(value) {
+    if (Array.isArray(value))
+        return Array.from(value, withoutProxies);
+    const isObject = typeof value === "object" && !(value instanceof Uint8Array);
+    return isObject ? JSON.parse(JSON.stringify(value)) : value;
+}
 export function newMessageId() {
     const bytes = crypto.getRandomValues(new Uint8Array(16));
     new DataView(bytes.buffer).setBigUint64(0, (BigInt(Date.now()) << 16n) | 0x7000n | BigInt(bytes[7] ?? 0));
@@ -60,38 +66,47 @@ export class BaseMessenger {
         if (typeof body !== "string" && !(body instanceof Uint8Array)) {
             throw new MessengerError("invalid", "invalid body: use a string or a Uint8Array");
         }
-        const id = newMessageId();
-        await this.#call("send", id, to, body, JSON.stringify(details ?? undefined));
-        return id;
+        if (typeof body !== "string") {
+            if (details)
+                throw new MessengerError("invalid", "invalid details: only a text can have them");
+            return this.#change("sendData", to, body);
+        }
+        if (details === undefined || details === null)
+            return this.#change("send", to, body);
+        return this.#change("sendWithDetails", to, body, details);
     }
     retry(id) {
-        return this.#call("retry", id);
+        return this.#change("retry", id);
     }
     cancel(id) {
-        return this.#call("cancel", id);
+        return this.#change("cancel", id);
     }
     async markShown(from, ids) {
         checkUser(from);
-        return this.#call("markShown", from, ids);
+        return this.#change("markShown", from, ids);
     }
-    history(user, { before, count = 50 } = {}) {
-        return this.#call("history", user, before, count);
+    async history(user, { before, count = 50 } = {}) {
+        const page = await this.#read("history", user, before, count);
+        for (const marks of ["gaps", "keyChanges"])
+            if (!page[marks]?.length)
+                delete page[marks];
+        return Object.assign({ before: undefined }, page);
     }
     conversations() {
-        return this.#call("conversations");
+        return this.#read("conversations");
     }
     search(text, count = 50) {
-        return this.#call("search", text, count);
+        return this.#read("search", text, count);
     }
     async setTyping(to, typing = true) {
         checkUser(to);
-        return this.#call("setTyping", to, typing);
+        return this.#change("setTyping", to, typing);
     }
     allowPresence(allowed) {
-        return this.#call("allowPresence", allowed);
+        return this.#change("allowPresence", allowed);
     }
     isPresenceAllowed() {
-        return this.#call("isPresenceAllowed");
+        return this.#ask("isPresenceAllowed");
     }
     async watchPresence(users) {
         users.forEach(checkUser);
@@ -108,32 +123,61 @@ export class BaseMessenger {
         return this.#call("safetyNumber", user);
     }
     devices(user) {
-        return this.#call("devices", user);
+        return this.#ask("devices", user);
     }
     unlinkedDevices() {
         return this.#call("unlinkedDevices");
     }
     deviceNumber() {
-        return this.#call("deviceNumber");
+        return this.#ask("deviceNumber");
     }
     isLinked() {
-        return this.#call("isLinked");
+        return this.#ask("isLinked");
     }
-    link(code) {
-        return this.#call("link", code);
+    async link(code) {
+        await this.#change("link", code);
     }
     async removeDevice(device) {
         checkDevice(device);
-        return this.#call("removeDevice", device);
+        return this.#change("removeDevice", device);
     }
     hasChangedKey(user) {
-        return this.#call("hasChangedKey", user);
+        return this.#ask("hasChangedKey", user);
     }
     confirmKey(user) {
-        return this.#call("confirmKey", user);
+        return this.#change("confirmKey", user);
     }
     resetAccount() {
-        return this.#call("resetAccount");
+        return this.#change("resetAccount");
+    }
+    async block(user) {
+        checkUser(user);
+        return this.#change("block", user);
+    }
+    async unblock(user) {
+        checkUser(user);
+        return this.#change("unblock", user);
+    }
+    async allow(user) {
+        checkUser(user);
+        return this.#change("allow", user);
+    }
+    async disallow(user) {
+        checkUser(user);
+        return this.#change("disallow", user);
+    }
+    setAccessPolicy(policy) {
+        return this.#change("setAccessPolicy", policy);
+    }
+    accessList() {
+        return this.#ask("accessList");
+    }
+    async report(user, ids, reason = "") {
+        checkUser(user);
+        return this.#change("report", user, ids, reason);
+    }
+    unsentReports() {
+        return this.#ask("unsentReports");
     }
     reconnect() {
         return this.#call("reconnect");
@@ -152,7 +196,16 @@ export class BaseMessenger {
     wipe() {
         return this.#host.wipe().catch((error) => Promise.reject(toMessengerError(error)));
     }
+    #change(name, ...args) {
+        return this.#call("change", name, args, newMessageId());
+    }
+    #ask(name, ...args) {
+        return this.#call("ask", name, args);
+    }
+    #read(name, ...args) {
+        return this.#call("read", name, args);
+    }
     #call(name, ...args) {
-        return this.#host.call(name, args);
+        return this.#host.call(name, args.map(withoutProxies));
     }
 }

@@ -20,18 +20,14 @@ export class DeviceCore {
     free(): void;
     [Symbol.dispose](): void;
     /**
-     * Answers a query of the definition.
+     * Makes a call of the definition. A change needs a new `id`, and joins the next transaction. A
+     * query returns its answer, and a read a `Task`.
      */
-    ask(name: string, args: Array<any>): unknown;
-    /**
-     * Makes a change of the definition.
-     */
-    change(name: string, args: Array<any>): void;
+    call(name: string, args: Array<any>, id: string): unknown;
     /**
      * Carries out the actions of a durable transaction, and returns its events.
      */
     commit(): unknown[];
-    conversations(): Task;
     /**
      * The milliseconds until the next transaction is due without a call.
      */
@@ -40,11 +36,9 @@ export class DeviceCore {
      * Handles a failure of the socket or the network.
      */
     fail(reason: string, is_fatal: boolean, elapsed_ms: number): void;
-    history(user: string, before: number | null | undefined, count: number): Task;
     isLookingUp(user: string): boolean;
     isPresent(user: string): boolean;
     isTyping(user: string): boolean;
-    link(code: string): void;
     lookUp(user: string): void;
     /**
      * Call it until it returns nothing: after each other call, and at `wakeAt`.
@@ -75,11 +69,6 @@ export class DeviceCore {
      */
     rollBack(): void;
     safetyNumber(user: string): string | undefined;
-    search(text: string, count: number): Task;
-    /**
-     * `details` is JSON.
-     */
-    send(id: string, to: string, text?: string | null, data?: Uint8Array | number[] | null, details?: string | null): void;
     /**
      * An empty token removes the stored one.
      */
@@ -98,8 +87,8 @@ export class DeviceCore {
      */
     takeConnectionEvents(): unknown[];
     /**
-     * Handles inputs and calls. The result has an entry for each call: `undefined`, or why it was
-     * refused.
+     * Handles inputs and calls. The result has an entry for each call: its result, or an `Error`
+     * if it was refused.
      */
     transact(): Task;
     unlinkedDevices(): Uint16Array;
@@ -146,17 +135,13 @@ export interface InitOutput {
     readonly memory: WebAssembly.Memory;
     readonly __wbg_devicecore_free: (a: number, b: number) => void;
     readonly __wbg_task_free: (a: number, b: number) => void;
-    readonly devicecore_ask: (a: number, b: number, c: number, d: any) => [number, number, number];
-    readonly devicecore_change: (a: number, b: number, c: number, d: any) => [number, number];
+    readonly devicecore_call: (a: number, b: number, c: number, d: any, e: number, f: number) => [number, number, number];
     readonly devicecore_commit: (a: number) => any;
-    readonly devicecore_conversations: (a: number) => number;
     readonly devicecore_dueAfter: (a: number) => number;
     readonly devicecore_fail: (a: number, b: number, c: number, d: number, e: number) => void;
-    readonly devicecore_history: (a: number, b: number, c: number, d: number, e: number, f: number) => number;
     readonly devicecore_isLookingUp: (a: number, b: number, c: number) => number;
     readonly devicecore_isPresent: (a: number, b: number, c: number) => number;
     readonly devicecore_isTyping: (a: number, b: number, c: number) => number;
-    readonly devicecore_link: (a: number, b: number, c: number) => void;
     readonly devicecore_lookUp: (a: number, b: number, c: number) => void;
     readonly devicecore_nextCommand: (a: number, b: number) => any;
     readonly devicecore_open: (a: number, b: number, c: number, d: number, e: number, f: number, g: number, h: number) => number;
@@ -166,8 +151,6 @@ export interface InitOutput {
     readonly devicecore_retryNow: (a: number) => void;
     readonly devicecore_rollBack: (a: number) => void;
     readonly devicecore_safetyNumber: (a: number, b: number, c: number) => [number, number];
-    readonly devicecore_search: (a: number, b: number, c: number, d: number) => number;
-    readonly devicecore_send: (a: number, b: number, c: number, d: number, e: number, f: number, g: number, h: number, i: number, j: number, k: number) => [number, number];
     readonly devicecore_setPushToken: (a: number, b: number, c: number) => void;
     readonly devicecore_start: (a: number) => void;
     readonly devicecore_stop: (a: number) => void;

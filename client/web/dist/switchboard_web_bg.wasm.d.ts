@@ -3,17 +3,13 @@
 export const memory: WebAssembly.Memory;
 export const __wbg_devicecore_free: (a: number, b: number) => void;
 export const __wbg_task_free: (a: number, b: number) => void;
-export const devicecore_ask: (a: number, b: number, c: number, d: any) => [number, number, number];
-export const devicecore_change: (a: number, b: number, c: number, d: any) => [number, number];
+export const devicecore_call: (a: number, b: number, c: number, d: any, e: number, f: number) => [number, number, number];
 export const devicecore_commit: (a: number) => any;
-export const devicecore_conversations: (a: number) => number;
 export const devicecore_dueAfter: (a: number) => number;
 export const devicecore_fail: (a: number, b: number, c: number, d: number, e: number) => void;
-export const devicecore_history: (a: number, b: number, c: number, d: number, e: number, f: number) => number;
 export const devicecore_isLookingUp: (a: number, b: number, c: number) => number;
 export const devicecore_isPresent: (a: number, b: number, c: number) => number;
 export const devicecore_isTyping: (a: number, b: number, c: number) => number;
-export const devicecore_link: (a: number, b: number, c: number) => void;
 export const devicecore_lookUp: (a: number, b: number, c: number) => void;
 export const devicecore_nextCommand: (a: number, b: number) => any;
 export const devicecore_open: (a: number, b: number, c: number, d: number, e: number, f: number, g: number, h: number) => number;
@@ -23,8 +19,6 @@ export const devicecore_receiveToken: (a: number, b: number, c: number, d: numbe
 export const devicecore_retryNow: (a: number) => void;
 export const devicecore_rollBack: (a: number) => void;
 export const devicecore_safetyNumber: (a: number, b: number, c: number) => [number, number];
-export const devicecore_search: (a: number, b: number, c: number, d: number) => number;
-export const devicecore_send: (a: number, b: number, c: number, d: number, e: number, f: number, g: number, h: number, i: number, j: number, k: number) => [number, number];
 export const devicecore_setPushToken: (a: number, b: number, c: number) => void;
 export const devicecore_start: (a: number) => void;
 export const devicecore_stop: (a: number) => void;

@@ -1,23 +1,6 @@
 /** Types of the public API. */
 import type { CoreEvents, Message } from "./api.js";
-export type { Message, MessageDetails, MessageState } from "./api.js";
-/** Messages of a conversation, oldest first. */
-export interface Page {
-    messages: Message[];
-    /** Pass it to `history` for the messages before these. Unset if there are none. */
-    before?: number;
-    /** Where this device lacks messages. Each is the number of messages before the gap. */
-    gaps?: number[];
-    /** Where the other user got a new key, counted like `gaps`. */
-    keyChanges?: number[];
-}
-/** A conversation with its newest message. */
-export interface Conversation {
-    user: string;
-    newest: Message;
-    /** Number of messages that were not shown. */
-    unread: number;
-}
+export type { AccessList, AccessPolicy, Conversation, HistoryPage as Page, Message, MessageDetails, MessageState, ReportSummary, } from "./api.js";
 export type ConnectionState = {
     online: true;
 } | {

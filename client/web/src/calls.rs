@@ -2,140 +2,120 @@
 
 #![allow(missing_docs)]
 
-use js_sys::{Array, JsString};
+use js_sys::{Array, JsString, Uint8Array};
 use switchboard_core::{
     MessageDetails, MessengerState,
-    api::{calls, script_name},
-    messenger::{LocalMessage, MessageBody},
+    api::{
+        calls::{self, PreparedChange, ReadError},
+        script_name,
+    },
     runtime::Call,
-    store::{MarkKind, Store},
+    store::Store,
     text_ids::{parse_message_id, parse_user},
 };
 use wasm_bindgen::prelude::{JsCast as _, JsError, JsValue, wasm_bindgen};
 
-use crate::{
-    DeviceCore,
-    convert::{ToScript as _, message_to_js, new_object, number_to_js, user_to_js},
-    rows::ScriptRows,
-    task::Task,
-};
+use crate::{DeviceCore, convert::ToScript, rows::ScriptRows, task::Task};
 
 fn to_lowercase(text: &str) -> String {
     JsString::from(text).to_lower_case().into()
 }
 
-fn messages_to_js(messages: &[LocalMessage]) -> JsValue {
-    messages.iter().map(message_to_js).collect::<Array>().into()
-}
-
 /// Converts an argument of a call in the definition.
-trait FromScript: Sized {
+pub(crate) trait FromScript: Sized {
     fn from_js(value: JsValue) -> Result<Self, String>;
 }
 
-impl FromScript for bool {
-    fn from_js(value: JsValue) -> Result<Self, String> {
-        Ok(value.is_truthy())
-    }
-}
-
-impl FromScript for u16 {
-    fn from_js(value: JsValue) -> Result<Self, String> {
-        Ok(value.as_f64().ok_or("invalid argument: use a number")? as u16)
-    }
-}
-
-impl FromScript for String {
-    fn from_js(value: JsValue) -> Result<Self, String> {
-        Ok(value.as_string().ok_or("invalid argument: use a string")?)
-    }
-}
-
-impl FromScript for Vec<String> {
-    fn from_js(value: JsValue) -> Result<Self, String> {
-        let array: Array = value.dyn_into().or(Err("invalid argument: use an array"))?;
-        array.iter().map(String::from_js).collect()
-    }
-}
-
-macro_rules! dispatch_calls {
-    (
-        changes { $(
-            $(#[$_doc:meta])* fn $change:ident($($_argument:ident: $type:ty),*)
-                $(default $_defaults:tt)? $_call:block
-        )* }
-        queries $_state:tt { $(
-            $(#[$_about:meta])* fn $query:ident($($_input:ident: $input_type:ty),*)
-                -> $_output:ty $_read:block
-        )* }
-    ) => {
-        fn parse_change(name: &str, mut next: impl FnMut() -> JsValue) -> Result<Call, String> {
-            $(if name == script_name(stringify!($change)) {
-                return calls::$change($(<$type>::from_js(next())?),*);
-            })*
-            Err(format!("unknown call `{name}`: reload all tabs"))
+macro_rules! parse_with {
+    ($value:ident, $($type:ty: $parse:expr,)*) => {$(
+        impl FromScript for $type {
+            fn from_js($value: JsValue) -> Result<Self, String> { Ok($parse) }
         }
+    )*};
+}
 
-        fn run_query(
-            state: &MessengerState,
-            name: &str,
-            mut next: impl FnMut() -> JsValue,
-        ) -> Result<JsValue, String> {
-            $(if name == script_name(stringify!($query)) {
-                // As in release 0.2, a user whose id is invalid counts as unknown.
-                let answer = calls::$query(state, $(<$input_type>::from_js(next())?),*);
-                return Ok(answer.unwrap_or_default().to_js());
+parse_with! {
+    value,
+    bool: value.is_truthy(),
+    u16: value.unchecked_into_f64() as u16,
+    u32: value.unchecked_into_f64() as u32,
+    i64: value.unchecked_into_f64() as i64,
+    String: value.as_string().ok_or("invalid argument: use a string")?,
+    Vec<u8>: value.dyn_ref::<Uint8Array>().ok_or("invalid body: use a string or a Uint8Array")?.to_vec(),
+    Vec<String>: {
+        let array: Array = value.dyn_into().or(Err("invalid argument: use an array"))?;
+        array.iter().map(String::from_js).collect::<Result<_, _>>()?
+    },
+    MessageDetails: {
+        let json = js_sys::JSON::stringify(&value).ok().and_then(|it| it.as_string());
+        Self::from_json(json.unwrap_or_default().as_bytes()).map_err(|error| error.to_string())?
+    },
+}
+
+impl<T: FromScript> FromScript for Option<T> {
+    fn from_js(value: JsValue) -> Result<Self, String> {
+        (!value.is_null_or_undefined()).then(|| T::from_js(value)).transpose()
+    }
+}
+
+// As in release 0.2, queries and reads take a user whose id is invalid for an unknown one.
+macro_rules! dispatch_calls {
+    ($($section:ident $_context:tt $_doc:tt $name:ident($($argument:ident: $_type:ty),*)
+        $_defaults:tt $_output:tt $_body:tt
+    )*) => {
+        fn dispatch(core: &mut DeviceCore, name: &str, args: &Array, id: &str) -> Result<JsValue, String> {
+            let (is_called, mut args) = (|known| name == script_name(known), args.iter());
+            $(if is_called(stringify!($name)) {
+                $(let $argument = FromScript::from_js(args.next().into())?;)*
+                return Ok(dispatch_calls!(@$section core id $name $($argument)*));
             })*
             Err(format!("unknown call `{name}`: reload all tabs"))
         }
     };
+    (@changes $core:ident $id:ident $name:ident $($argument:ident)*) => {
+        $core.add_change(calls::$name(parse_message_id($id)?, $($argument),*))?
+    };
+    (@queries $core:ident $_id:ident $name:ident $($argument:ident)*) => {
+        calls::$name($core.runtime.borrow().state(), $($argument),*).unwrap_or_default().to_js()
+    };
+    (@reads $core:ident $_id:ident $name:ident $($argument:ident)*) => {{
+        let cipher = $core.cipher.clone();
+        JsValue::from(Task::new(async move {
+            let store = Store::new(ScriptRows, cipher.as_ref().as_ref());
+            match calls::$name(&store, to_lowercase, $($argument),*).await {
+                Err(ReadError::Rows(error)) => Err(error),
+                found => Ok(found.unwrap_or_default().to_js()),
+            }
+        }))
+    }};
 }
 
 switchboard_core::with_call_definition!(dispatch_calls);
 
-fn to_error(reason: impl ToString) -> JsError {
-    JsError::new(&reason.to_string())
+impl DeviceCore {
+    fn add_change<T: ToScript + 'static>(
+        &mut self,
+        change: Result<PreparedChange<T>, String>,
+    ) -> Result<JsValue, String> {
+        let (call, to_result) = change?;
+        self.calls.push(call);
+        self.to_results.push(Box::new(move |output| to_result(output).to_js()));
+        Ok(JsValue::UNDEFINED)
+    }
 }
 
-/// Each of these adds one call to the next transaction.
 #[wasm_bindgen]
 impl DeviceCore {
-    /// Makes a change of the definition.
-    pub fn change(&mut self, name: &str, args: &Array) -> Result<(), JsError> {
-        let mut args = args.iter();
-        self.calls.push(parse_change(name, || args.next().into()).map_err(to_error)?);
-        Ok(())
-    }
-
-    /// `details` is JSON.
-    pub fn send(
-        &mut self,
-        id: &str,
-        to: &str,
-        text: Option<String>,
-        data: Option<Vec<u8>>,
-        details: Option<String>,
-    ) -> Result<(), JsError> {
-        let body = match (text, details) {
-            (Some(text), Some(json)) => MessageDetails::from_json(json.as_bytes())
-                .and_then(|details| MessageBody::with_details(&text, &details))
-                .map_err(to_error)?,
-            (Some(text), None) => MessageBody::Text(text),
-            (None, None) => MessageBody::Data(data.unwrap_or_default()),
-            (None, Some(_)) => return Err(to_error("invalid details: only a text can have them")),
-        };
-        let message_id = parse_message_id(id).map_err(to_error)?;
-        self.calls.push(Call::Send { message_id, to_user: parse_user(to), body });
-        Ok(())
+    /// Makes a call of the definition. A change needs a new `id`, and joins the next transaction. A
+    /// query returns its answer, and a read a `Task`.
+    #[wasm_bindgen(unchecked_return_type = "unknown")]
+    pub fn call(&mut self, name: &str, args: &Array, id: &str) -> Result<JsValue, JsError> {
+        dispatch(self, name, args, id).map_err(|reason| JsError::new(&reason))
     }
 
     #[wasm_bindgen(js_name = lookUp)]
     pub fn look_up(&mut self, user: &str) {
-        self.calls.push(Call::LookUp(parse_user(user)));
-    }
-
-    pub fn link(&mut self, code: String) {
-        self.calls.push(Call::Link(code));
+        drop(self.add_change(Ok((Call::LookUp(parse_user(user)), drop))));
     }
 }
 
@@ -144,13 +124,6 @@ impl DeviceCore {
 impl DeviceCore {
     fn read<T>(&self, user: &str, read: fn(&MessengerState, &[u8]) -> T) -> T {
         read(self.runtime.borrow().state(), &parse_user(user))
-    }
-
-    /// Answers a query of the definition.
-    #[wasm_bindgen(unchecked_return_type = "unknown")]
-    pub fn ask(&self, name: &str, args: &Array) -> Result<JsValue, JsError> {
-        let mut args = args.iter();
-        run_query(self.runtime.borrow().state(), name, || args.next().into()).map_err(to_error)
     }
 
     #[wasm_bindgen(js_name = unlinkedDevices)]
@@ -176,51 +149,5 @@ impl DeviceCore {
     #[wasm_bindgen(js_name = isPresent)]
     pub fn is_present(&self, user: &str) -> bool {
         self.read(user, MessengerState::is_present)
-    }
-}
-
-/// These read the database.
-#[wasm_bindgen]
-impl DeviceCore {
-    fn query(
-        &self,
-        query: impl AsyncFnOnce(Store<'_, ScriptRows>) -> Result<JsValue, JsError> + 'static,
-    ) -> Task {
-        let cipher = self.cipher.clone();
-        Task::new(async move { query(Store::new(ScriptRows, cipher.as_ref().as_ref())).await })
-    }
-
-    pub fn history(&self, user: &str, before: Option<f64>, count: f64) -> Task {
-        let user = parse_user(user);
-        self.query(async move |store| {
-            let page = store.page(&user, before.map(|id| id as u64), count as usize).await?;
-            let before = page.before.map_or(JsValue::UNDEFINED, number_to_js);
-            let mut fields = vec![("messages", messages_to_js(&page.messages)), ("before", before)];
-            for (name, kind) in [("gaps", MarkKind::Gap), ("keyChanges", MarkKind::KeyChange)] {
-                let positions: Array =
-                    kind.positions(&page.marks).map(|at| number_to_js(at as u64)).collect();
-                fields.extend((positions.length() > 0).then(|| (name, positions.into())));
-            }
-            Ok(new_object(&fields))
-        })
-    }
-
-    pub fn conversations(&self) -> Task {
-        self.query(async move |store| {
-            let to_js = |(newest, unread): &(LocalMessage, u64)| {
-                new_object(&[
-                    ("user", user_to_js(&newest.conversation)),
-                    ("newest", message_to_js(newest)),
-                    ("unread", number_to_js(*unread)),
-                ])
-            };
-            Ok(store.conversations().await?.iter().map(to_js).collect::<Array>().into())
-        })
-    }
-
-    pub fn search(&self, text: String, count: f64) -> Task {
-        self.query(async move |store| {
-            Ok(messages_to_js(&store.search(&text, count as usize, to_lowercase).await?))
-        })
     }
 }

@@ -143,7 +143,7 @@ impl DeviceCore {
                 events.push(&event);
             }
             if inbox.len() < EVENTS_BEFORE_SIGNAL_MAX || !matches!(event, Event::Signal { .. }) {
-                inbox.push_back(Input::Event(event, self.protocol.login()));
+                inbox.push_back(Input::from_event(event, &self.protocol));
             }
         }
         events

@@ -5,13 +5,14 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use js_sys::{Array, JSON, Object, Reflect, Uint8Array};
 use switchboard_core::{
     MessageDetails,
-    api::{Event, Message, MessageState, script_name},
-    messenger::LocalMessage,
+    api::{self, Event, script_name},
     protocol,
     runtime::RuntimeEvent,
     text_ids::{format_message_id, format_user},
 };
 use wasm_bindgen::prelude::JsValue;
+
+use crate::calls::FromScript;
 
 pub(crate) fn unix_ms() -> u64 {
     js_sys::Date::now() as u64
@@ -54,20 +55,26 @@ macro_rules! convert_with {
 }
 
 convert_with! {
+    (): |()| JsValue::UNDEFINED,
     bool: |value| (*value).into(),
     u16: |number| (*number).into(),
+    u32: |number| (*number).into(),
     u64: |number| number_to_js(*number),
     i64: |number| (*number as f64).into(),
     String: |text| text.into(),
     SystemTime: |at| {
         number_to_js(at.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64)
     },
-    Option<String>: |text| text.as_deref().into(),
-    Option<Vec<u8>>: |bytes| bytes.as_deref().map(bytes_to_js).into(),
-    Option<MessageDetails>: |details| {
-        let json = details.as_ref().and_then(|it| String::from_utf8(it.to_json()).ok());
-        json.and_then(|json| JSON::parse(&json).ok()).into()
+    Vec<u8>: |bytes| bytes_to_js(bytes),
+    MessageDetails: |details| {
+        String::from_utf8(details.to_json()).ok().and_then(|json| JSON::parse(&json).ok()).into()
     },
+}
+
+impl<T: ToScript> ToScript for Option<T> {
+    fn to_js(&self) -> JsValue {
+        self.as_ref().map(T::to_js).into()
+    }
 }
 
 impl<T: ToScript> ToScript for Vec<T> {
@@ -92,33 +99,40 @@ fn new_event(name: &str, fields: &[(&str, &dyn ToScript)]) -> JsValue {
 }
 
 macro_rules! define_conversions {
-    (
-        $(#[$_1:meta])* enum MessageState { $($(#[$_2:meta])* $state:ident,)* }
-        $(#[$_9:meta])* enum MessageDetails $_10:tt
-        $(#[$_3:meta])* struct Message { $($(#[$_4:meta])* $field:ident: $_5:ty $(= $_11:tt)?,)* }
-        $(#[$_6:meta])* enum Event {
-            $($(#[$_7:meta])* $event:ident $({ $($part:ident: $_8:ty),* })?,)*
-        }
-    ) => {
+    ($($(#[$_doc:meta])* $kind:ident $name:ident $body:tt)*) => {
+        $(define_conversions! { @$kind $name $body })*
+    };
+    (@enum MessageDetails $_body:tt) => {};
+    (@enum Event { $($(#[$_doc:meta])* $event:ident $({ $($field:ident: $_type:ty),* })?,)* }) => {
         convert_with! {
-            MessageState: |state| {
-                script_name(match state { $(MessageState::$state => stringify!($state),)* }).into()
-            },
-            Message: |message| fields_to_js(&[$((stringify!($field), &message.$field)),*]),
             Event: |event| match event {
-                $(Event::$event $({ $($part),* })? => {
-                    new_event(stringify!($event), &[$($((stringify!($part), $part)),*)?])
+                $(Event::$event $({ $($field),* })? => {
+                    new_event(stringify!($event), &[$($((stringify!($field), $field)),*)?])
                 })*
             },
         }
     };
+    (@enum $name:ident { $($(#[$_doc:meta])* $variant:ident,)* }) => {
+        convert_with! {
+            api::$name: |value| {
+                let names = [$((matches!(value, api::$name::$variant), stringify!($variant))),*];
+                names.iter().find(|(is_value, _)| *is_value).map(|(_, name)| script_name(name)).into()
+            },
+        }
+
+        impl FromScript for api::$name {
+            fn from_js(value: JsValue) -> Result<Self, String> {
+                let found = [$(Self::$variant),*].into_iter().find(|it| it.to_js() == value);
+                Ok(found.ok_or(concat!("invalid argument: use a value of ", stringify!($name)))?)
+            }
+        }
+    };
+    (@struct $name:ident { $($(#[$_doc:meta])* $field:ident: $_type:ty $(= $_default:tt)?,)* }) => {
+        convert_with! { api::$name: |it| fields_to_js(&[$((stringify!($field), &it.$field)),*]), }
+    };
 }
 
 switchboard_core::with_api_definition!(define_conversions);
-
-pub(crate) fn message_to_js(message: &LocalMessage) -> JsValue {
-    Message::from(message.clone()).to_js()
-}
 
 /// `None` for an event that the runtime has to handle first.
 pub(crate) fn connection_event_to_js(event: &protocol::Event) -> Option<JsValue> {

@@ -12,11 +12,11 @@ use switchboard_core::{
     connection::Connector,
     limits::INPUTS_PER_TRANSACTION_MAX,
     protocol::DeviceProtocol,
-    runtime::{Call, Input, Runtime},
+    runtime::{Call, CallOutput, Input, Runtime},
     store::{Cipher, Store},
     text_ids::parse_user,
 };
-use wasm_bindgen::prelude::{JsValue, wasm_bindgen};
+use wasm_bindgen::prelude::{JsError, JsValue, wasm_bindgen};
 
 use crate::{
     connection::new_connector,
@@ -51,6 +51,8 @@ pub struct DeviceCore {
     pub(crate) connector: Connector,
     pub(crate) inbox: Inbox,
     pub(crate) calls: Vec<Call>,
+    /// Converts the output of each call.
+    pub(crate) to_results: Vec<Box<dyn Fn(CallOutput) -> JsValue>>,
 }
 
 #[wasm_bindgen]
@@ -78,6 +80,7 @@ impl DeviceCore {
                 connector: new_connector(user, device, gateways, has_tokens),
                 inbox: Inbox::default(),
                 calls: Vec::new(),
+                to_results: Vec::new(),
             }))
         })
     }
@@ -96,17 +99,20 @@ impl DeviceCore {
         std::iter::from_fn(|| inbox.pop_front()).take(room).collect()
     }
 
-    /// Handles inputs and calls. The result has an entry for each call: `undefined`, or why it was
-    /// refused.
+    /// Handles inputs and calls. The result has an entry for each call: its result, or an `Error`
+    /// if it was refused.
     pub fn transact(&mut self) -> Task {
         let (inputs, calls) = (self.take_inputs(), std::mem::take(&mut self.calls));
+        let to_results = std::mem::take(&mut self.to_results);
         let (runtime, cipher) = (self.runtime.clone(), self.cipher.clone());
         Task::new(async move {
             let store = Store::new(ScriptRows, cipher.as_ref().as_ref());
             let mut runtime = runtime.borrow_mut();
             let results = runtime.transact(&store, inputs, calls, false, unix_ms()).await?;
-            let refusals = results.into_iter().map(|it| it.err().map(|error| error.to_string()));
-            Ok(refusals.map(JsValue::from).collect::<Array>().into())
+            let results = results.into_iter().zip(&to_results);
+            let results =
+                results.map(|(it, to_js)| it.map_or_else(|it| JsError::from(it).into(), to_js));
+            Ok(results.collect::<Array>().into())
         })
     }
 

@@ -99,3 +99,28 @@ test("a wipe in Node.js deletes only the files of the database", async (t) => {
   await assert.rejects(grace.conversations(), { code: "closed" });
   assert.deepEqual(await readdir(directory), ["notes.txt"]);
 });
+
+test("a read opens a database again that was closed without an event", async (t) => {
+  const page = await openPage(t, await browser.newContext(), origin);
+  const ivan = await openMessenger(page, { user: "ivan", gateways });
+  await ivan.send("ivan", "a note");
+  await expectHistory(ivan, "ivan", ["a note"], "sent");
+  await page.evaluate(() => {
+    const { transaction } = IDBDatabase.prototype;
+    IDBDatabase.prototype.transaction = function (...args) {
+      if (args[1] !== "readonly") return transaction.apply(this, args);
+      IDBDatabase.prototype.transaction = transaction;
+      throw new DOMException("The database connection is closing.", "InvalidStateError");
+    };
+  });
+  assert.equal((await ivan.conversations())[0].newest.text, "a note");
+});
+
+test("a second tab can pass the proxies of a reactive framework", async (t) => {
+  const context = await browser.newContext();
+  const pages = [await openPage(t, context, origin), await openPage(t, context, origin)];
+  for (const page of pages) await openMessenger(page, { user: "judy", gateways });
+  const ids = [crypto.randomUUID()];
+  const report = (ids) => messenger.report("frank", new Proxy(ids, {}));
+  assert.deepEqual(await pages[1].evaluate(report, ids), { included: [], unproven: ids });
+});

@@ -1,5 +1,4 @@
 /** A running device. It gives the runtime of the core its transactions and its timer. */
-import type { CoreChanges, CoreQueries } from "./api.js";
 import { Connection } from "./connection.js";
 import { type Database, runTask } from "./database.js";
 import type { DeviceCalls, Promised } from "./device_calls.js";
@@ -24,7 +23,7 @@ export interface Platform {
 interface QueuedCall {
   /** Passes the call to the core. */
   add: () => void;
-  resolve: () => void;
+  resolve: (result: unknown) => void;
   reject: (error: unknown) => void;
 }
 
@@ -130,40 +129,32 @@ export class Device {
   /** Fails with `OwnerChangedError` if the device is closed. */
   async call(name: keyof DeviceCalls, args: unknown[]): Promise<unknown> {
     if (this.#isClosed) throw new OwnerChangedError();
-    return (this.#handlers[name] as (...args: unknown[]) => Promise<unknown>)(...args);
+    try {
+      return await (this.#handlers[name] as (...args: unknown[]) => Promise<unknown>)(...args);
+    } catch (error) {
+      // After a sleep, a browser may have closed the database without an event.
+      if (error instanceof OwnerChangedError) this.#end(error);
+      throw error;
+    }
   }
 
   readonly #handlers: Promised<DeviceCalls> = {
     status: async () => this.#status,
-    send: (id, to, body, details) => {
-      const [text, data] = typeof body === "string" ? [body, undefined] : [undefined, body];
-      return this.#store(() => this.#core.send(id, to, text, data, details));
+    change: async (name, args, id) => {
+      const result = await this.#store(() => this.#core.call(name, args, id));
+      if (name === "allowPresence")
+        this.#onEvent({ type: "presenceAllowed", detail: { allowed: !!args[0] } });
+      return result;
     },
-    markShown: this.#change("markShown"),
-    history: (user, before, count) => this.#query(() => this.#core.history(user, before, count)),
-    conversations: () => this.#query(() => this.#core.conversations()),
-    search: (text, count) => this.#query(() => this.#core.search(text, count)),
-    retry: this.#change("retry"),
-    cancel: this.#change("cancel"),
-    deviceNumber: this.#ask("deviceNumber"),
+    ask: (name, args) => this.#read(() => this.#core.call(name, args, "")),
+    read: (name, args) =>
+      this.#database.read((rows) => runTask(this.#core.call(name, args, "") as Task, rows)),
     unlinkedDevices: () => this.#lookUp(this.#user, () => Array.from(this.#core.unlinkedDevices())),
     safetyNumber: (user) => this.#lookUp(user, () => this.#core.safetyNumber(user)),
-    devices: this.#ask("devices"),
-    isLinked: this.#ask("isLinked"),
-    link: (code) => this.#store(() => this.#core.link(code)),
-    removeDevice: this.#change("removeDevice"),
-    hasChangedKey: this.#ask("hasChangedKey"),
-    confirmKey: this.#change("confirmKey"),
-    resetAccount: this.#change("resetAccount"),
     reconnect: async () => this.#connection.reconnect(),
-    setTyping: this.#change("setTyping"),
-    allowPresence: async (allowed) => {
-      await this.#change("allowPresence")(allowed);
-      this.#onEvent({ type: "presenceAllowed", detail: { allowed } });
+    watchPresence: async (tab, users) => {
+      await this.#handlers.change("watchPresence", [this.#watched.replace(tab, users)], tab);
     },
-    isPresenceAllowed: this.#ask("isPresenceAllowed"),
-    watchPresence: (tab, users) =>
-      this.#store(() => this.#core.change("watchPresence", [this.#watched.replace(tab, users)])),
     activity: (user) =>
       this.#read(() => ({
         typing: this.#core.isTyping(user),
@@ -174,20 +165,6 @@ export class Device {
       this.#usePushToken(token);
     },
   };
-
-  #change(name: keyof CoreChanges): (...args: unknown[]) => Promise<void> {
-    return (...args) => this.#store(() => this.#core.change(name, args));
-  }
-
-  #ask<Name extends keyof CoreQueries>(
-    name: Name,
-  ): (...args: unknown[]) => Promise<ReturnType<CoreQueries[Name]>> {
-    return (...args) => this.#read(() => this.#core.ask(name, args) as ReturnType<CoreQueries[Name]>);
-  }
-
-  #query<T>(start: () => Task): Promise<T> {
-    return this.#database.read((transaction) => runTask<T>(start(), transaction));
-  }
 
   async #read<T>(read: () => T): Promise<T> {
     while (this.#task) await this.#task.catch(() => undefined);
@@ -204,7 +181,7 @@ export class Device {
   }
 
   /** Runs a call in a transaction. Resolves when its changes are stored. */
-  #store(add: () => void): Promise<void> {
+  #store(add: () => void): Promise<unknown> {
     return new Promise((resolve, reject) => {
       this.#calls.push({ add, resolve, reject });
       void this.#run();
@@ -243,13 +220,13 @@ export class Device {
     this.#timer = undefined;
     this.#isTimerDue = false;
     let calls = this.#calls.splice(0, CALLS_PER_TRANSACTION_MAX);
-    let refusals: (string | undefined)[];
+    let results: unknown[];
     try {
-      refusals = await this.#database.write(async (transaction) => {
+      results = await this.#database.write(async (transaction) => {
         // A transaction without changes would succeed on a full disk too.
         if (this.#hasStorageFailed) await transaction.putSetting("probe", "");
         calls = calls.filter(addCall);
-        const task = runTask<typeof refusals>(this.#core.transact(), transaction);
+        const task = runTask<typeof results>(this.#core.transact(), transaction);
         this.#task = task;
         return task.finally(() => {
           this.#task = undefined;
@@ -270,9 +247,9 @@ export class Device {
     this.#hasStorageFailed = false;
     this.#connection.flush();
     calls.forEach((call, position) => {
-      const refusal = refusals[position];
-      if (refusal === undefined) call.resolve();
-      else call.reject(new MessengerError("invalid", refusal));
+      const result = results[position];
+      if (result instanceof Error) call.reject(new MessengerError("invalid", result.message));
+      else call.resolve(result);
     });
     for (const event of events) this.#emit(event);
   }

@@ -1,10 +1,12 @@
 /** The methods that an application calls, on all platforms. */
-import type { CoreChanges, CoreQueries } from "./api.js";
+import type { CoreChanges, CoreQueries, CoreReads } from "./api.js";
 import type { DeviceCalls, Promised } from "./device_calls.js";
 import { MessengerError, toMessengerError } from "./errors.js";
 import type { Listeners } from "./listeners.js";
 import init from "./switchboard_web.js";
 import type {
+  AccessList,
+  AccessPolicy,
   Activity,
   Conversation,
   Listener,
@@ -13,6 +15,7 @@ import type {
   MessengerEvents,
   MessengerOptions,
   Page,
+  ReportSummary,
   Status,
 } from "./types.js";
 import { WATCHED_USERS_MAX } from "./watched_users.js";
@@ -62,6 +65,13 @@ function checkUser(user: string): void {
   if (bytes < 1 || bytes > 64) throw new RangeError(`the user id has ${bytes} bytes: use 1 to 64`);
 }
 
+/** The reactive arrays and objects of frameworks cannot be passed to another tab. */
+function withoutProxies(value: unknown): unknown {
+  if (Array.isArray(value)) return Array.from(value, withoutProxies);
+  const isObject = typeof value === "object" && !(value instanceof Uint8Array);
+  return isObject ? JSON.parse(JSON.stringify(value)) : value;
+}
+
 /** Creates an id whose order is the order of time (UUIDv7). */
 export function newMessageId(): string {
   const bytes = crypto.getRandomValues(new Uint8Array(16));
@@ -74,7 +84,11 @@ export function newMessageId(): string {
   return digits.replace(/^(.{8})(.{4})(.{4})(.{4})/, "$1-$2-$3-$4-");
 }
 
-export class BaseMessenger implements Promised<CoreChanges>, Promised<CoreQueries> {
+/** The compiler names each call of the core that has no method. These have other signatures. */
+type OwnSignatures = "sendData" | "sendWithDetails" | "link" | "history";
+type CoreMethods = Promised<Omit<CoreChanges & CoreQueries & CoreReads, OwnSignatures>>;
+
+export class BaseMessenger implements CoreMethods {
   readonly user: string;
   /** As in the options. If it is 0, ask `deviceNumber`. */
   readonly device: number;
@@ -108,43 +122,48 @@ export class BaseMessenger implements Promised<CoreChanges>, Promised<CoreQuerie
     if (typeof body !== "string" && !(body instanceof Uint8Array)) {
       throw new MessengerError("invalid", "invalid body: use a string or a Uint8Array");
     }
-    const id = newMessageId();
-    await this.#call("send", id, to, body, JSON.stringify(details ?? undefined));
-    return id;
+    if (typeof body !== "string") {
+      if (details) throw new MessengerError("invalid", "invalid details: only a text can have them");
+      return this.#change("sendData", to, body);
+    }
+    if (details === undefined || details === null) return this.#change("send", to, body);
+    return this.#change("sendWithDetails", to, body, details);
   }
 
   /** Sends a failed message again. Does nothing for any other message. */
   retry(id: string): Promise<void> {
-    return this.#call("retry", id);
+    return this.#change("retry", id);
   }
 
   /** Makes a waiting message fail, unless it has left this device. The event `notSent` reports it. */
   cancel(id: string): Promise<void> {
-    return this.#call("cancel", id);
+    return this.#change("cancel", id);
   }
 
   /** The application has shown these messages of a user. The user sees them as read. */
   async markShown(from: string, ids: string[]): Promise<void> {
     checkUser(from);
-    return this.#call("markShown", from, ids);
+    return this.#change("markShown", from, ids);
   }
 
   /** The newest messages of a conversation, or those before an earlier page. */
-  history(
+  async history(
     user: string,
     { before, count = 50 }: { before?: number | undefined; count?: number } = {},
   ): Promise<Page> {
-    return this.#call("history", user, before, count);
+    const page = await this.#read("history", user, before, count);
+    for (const marks of ["gaps", "keyChanges"] as const) if (!page[marks]?.length) delete page[marks];
+    return Object.assign({ before: undefined } as object, page);
   }
 
   /** All conversations, the one with the newest message first. */
   conversations(): Promise<Conversation[]> {
-    return this.#call("conversations");
+    return this.#read("conversations");
   }
 
   /** The newest messages that contain a text in any letter case, newest first. */
   search(text: string, count = 50): Promise<Message[]> {
-    return this.#call("search", text, count);
+    return this.#read("search", text, count);
   }
 
   /**
@@ -153,7 +172,7 @@ export class BaseMessenger implements Promised<CoreChanges>, Promised<CoreQuerie
    */
   async setTyping(to: string, typing = true): Promise<void> {
     checkUser(to);
-    return this.#call("setTyping", to, typing);
+    return this.#change("setTyping", to, typing);
   }
 
   /**
@@ -161,11 +180,11 @@ export class BaseMessenger implements Promised<CoreChanges>, Promised<CoreQuerie
    * device stores the choice. Default: not allowed.
    */
   allowPresence(allowed: boolean): Promise<void> {
-    return this.#call("allowPresence", allowed);
+    return this.#change("allowPresence", allowed);
   }
 
   isPresenceAllowed(): Promise<boolean> {
-    return this.#call("isPresenceAllowed");
+    return this.#ask("isPresenceAllowed");
   }
 
   /** Asks for `presence` events of up to 16 users. They replace those of the previous call. */
@@ -193,7 +212,7 @@ export class BaseMessenger implements Promised<CoreChanges>, Promised<CoreQuerie
 
   /** The known devices of a user. */
   devices(user: string): Promise<number[]> {
-    return this.#call("devices", user);
+    return this.#ask("devices", user);
   }
 
   /** The devices of this user that have logged in, but do not belong to the account. */
@@ -203,23 +222,23 @@ export class BaseMessenger implements Promised<CoreChanges>, Promised<CoreQuerie
 
   /** The number of this device; 0 until the gateway has given it one. */
   deviceNumber(): Promise<number> {
-    return this.#call("deviceNumber");
+    return this.#ask("deviceNumber");
   }
 
   /** Whether this device belongs to the account of its user. */
   isLinked(): Promise<boolean> {
-    return this.#call("isLinked");
+    return this.#ask("isLinked");
   }
 
   /** Adds a new device of this user. `code` is the text of its event `notLinked`. */
-  link(code: string): Promise<void> {
-    return this.#call("link", code);
+  async link(code: string): Promise<void> {
+    await this.#change("link", code);
   }
 
   /** Removes another device of this user. */
   async removeDevice(device: number): Promise<void> {
     checkDevice(device);
-    return this.#call("removeDevice", device);
+    return this.#change("removeDevice", device);
   }
 
   /**
@@ -227,7 +246,7 @@ export class BaseMessenger implements Promised<CoreChanges>, Promised<CoreQuerie
    * `keyChanged` comes only once, so ask when you open a conversation.
    */
   hasChangedKey(user: string): Promise<boolean> {
-    return this.#call("hasChangedKey", user);
+    return this.#ask("hasChangedKey", user);
   }
 
   /**
@@ -235,12 +254,60 @@ export class BaseMessenger implements Promised<CoreChanges>, Promised<CoreQuerie
    * devices of the user get earlier messages that are not delivered, or that they have requested.
    */
   confirmKey(user: string): Promise<void> {
-    return this.#call("confirmKey", user);
+    return this.#change("confirmKey", user);
   }
 
   /** Gives the user a new key and removes all other devices. For users who have lost them. */
   resetAccount(): Promise<void> {
-    return this.#call("resetAccount");
+    return this.#change("resetAccount");
+  }
+
+  /** Nothing of `user` arrives any more, on any device. The user is not told. */
+  async block(user: string): Promise<void> {
+    checkUser(user);
+    return this.#change("block", user);
+  }
+
+  /** Ends a block. What the user has written before does not arrive. */
+  async unblock(user: string): Promise<void> {
+    checkUser(user);
+    return this.#change("unblock", user);
+  }
+
+  /** Lets a user write under the policy `allowedOnly`. */
+  async allow(user: string): Promise<void> {
+    checkUser(user);
+    return this.#change("allow", user);
+  }
+
+  /** Takes back `allow`. */
+  async disallow(user: string): Promise<void> {
+    checkUser(user);
+    return this.#change("disallow", user);
+  }
+
+  /** Sets who may write to this user. */
+  setAccessPolicy(policy: AccessPolicy): Promise<void> {
+    return this.#change("setAccessPolicy", policy);
+  }
+
+  /** Who may write to this user. The event `accessChanged` says when to ask again. */
+  accessList(): Promise<AccessList> {
+    return this.#ask("accessList");
+  }
+
+  /**
+   * Discloses messages of `user` to the back end; without `ids`, the latest 20. The report stays on
+   * this device until the event `reported`. `reason` has up to 2,048 bytes.
+   */
+  async report(user: string, ids?: string[], reason = ""): Promise<ReportSummary> {
+    checkUser(user);
+    return this.#change("report", user, ids, reason);
+  }
+
+  /** The number of reports that the server does not have yet. */
+  unsentReports(): Promise<number> {
+    return this.#ask("unsentReports");
   }
 
   /** Connects now, also after the connection was stopped. */
@@ -278,10 +345,22 @@ export class BaseMessenger implements Promised<CoreChanges>, Promised<CoreQuerie
     return this.#host.wipe().catch((error) => Promise.reject(toMessengerError(error)));
   }
 
+  #change<Name extends keyof CoreChanges>(name: Name, ...args: Parameters<CoreChanges[Name]>) {
+    return this.#call("change", name, args, newMessageId()) as Promise<ReturnType<CoreChanges[Name]>>;
+  }
+
+  #ask<Name extends keyof CoreQueries>(name: Name, ...args: Parameters<CoreQueries[Name]>) {
+    return this.#call("ask", name, args) as Promise<ReturnType<CoreQueries[Name]>>;
+  }
+
+  #read<Name extends keyof CoreReads>(name: Name, ...args: Parameters<CoreReads[Name]>) {
+    return this.#call("read", name, args) as Promise<ReturnType<CoreReads[Name]>>;
+  }
+
   #call<Name extends keyof DeviceCalls>(
     name: Name,
     ...args: Parameters<DeviceCalls[Name]>
   ): Promise<ReturnType<DeviceCalls[Name]>> {
-    return this.#host.call(name, args) as Promise<ReturnType<DeviceCalls[Name]>>;
+    return this.#host.call(name, args.map(withoutProxies)) as Promise<ReturnType<DeviceCalls[Name]>>;
   }
 }

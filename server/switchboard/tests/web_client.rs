@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use sha2::{Digest, Sha256};
 
 /// The inputs of `client/web/build`. That script contains the same list.
-const SOURCES: [&str; 7] = [
+const SOURCES: [&str; 8] = [
     "client/api/proto/switchboard/device",
+    "client/api/src/franking.rs",
     "client/core/Cargo.toml",
     "client/core/src",
     "client/web/Cargo.lock",

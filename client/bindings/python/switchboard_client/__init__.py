@@ -1,6 +1,8 @@
 """A Switchboard client that encrypts messages end to end and keeps them in a local database."""
 
 from ._generated import (
+    AccessList,
+    AccessPolicy,
     Conversation,
     Event,
     HistoryPage,
@@ -8,11 +10,14 @@ from ._generated import (
     MessageDetails,
     MessageState,
     MessengerError,
+    ReportSummary,
     create_database_key,
 )
 from ._messenger import Messenger
 
 __all__ = [
+    "AccessList",
+    "AccessPolicy",
     "Conversation",
     "Event",
     "HistoryPage",
@@ -21,5 +26,6 @@ __all__ = [
     "MessageState",
     "Messenger",
     "MessengerError",
+    "ReportSummary",
     "create_database_key",
 ]

@@ -60,6 +60,60 @@ macro_rules! with_api_definition {
                 details: Option<MessageDetails> = None,
             }
 
+            /// A part of a conversation.
+            struct HistoryPage {
+                /// The messages, oldest first.
+                messages: Vec<Message>,
+                /// The cursor to pass to `history` for older messages. Unset if there are none.
+                before: Option<i64>,
+                /// Where this device lacks messages. Each is the number of messages before the gap.
+                gaps: Vec<u32> = [],
+                /// Where the other user got a new key, counted like `gaps`.
+                key_changes: Vec<u32> = [],
+            }
+
+            /// A conversation with its newest message.
+            struct Conversation {
+                /// The other user.
+                user: String,
+                /// The newest message.
+                newest: Message,
+                /// Number of messages that were not shown.
+                unread: u64,
+            }
+
+            /// Who may write to a user.
+            enum AccessPolicy {
+                /// As the operator has chosen for all users.
+                ClusterDefault,
+                /// Every user who is neither blocked nor forbidden.
+                Everybody,
+                /// Only allowed users.
+                AllowedOnly,
+            }
+
+            /// The access list as this device knows it, with its own changes.
+            struct AccessList {
+                /// Nothing of these users arrives.
+                blocked: Vec<String>,
+                /// These users may write even if the policy admits only allowed users.
+                allowed: Vec<String>,
+                /// The back end has forbidden these users to write.
+                forbidden: Vec<String>,
+                /// Who may write.
+                policy: AccessPolicy,
+                /// Whether the server has yet to answer a change of this device.
+                has_unsent_changes: bool,
+            }
+
+            /// The ids of the messages that were named for a report.
+            struct ReportSummary {
+                /// The report discloses these messages.
+                included: Vec<String>,
+                /// These are left out, because this device cannot prove that the user has sent them.
+                unproven: Vec<String>,
+            }
+
             /// An event of a messenger. Later releases may add variants.
             enum Event {
                 /// A message was stored: a received one, or one that this user has written
@@ -130,19 +184,47 @@ macro_rules! with_api_definition {
                 GapFilled { conversation: String },
                 /// This device may have missed messages, and asks other devices about them.
                 CatchingUp { reason: String },
+                /// The recipient does not accept messages from this user. `NotSent` follows.
+                NotAllowed { conversation: String, id: String },
+                /// The access list has changed, on any device or at the back end.
+                AccessChanged,
+                /// The server has refused a change of the access list, which is undone.
+                AccessRefused { reason: String },
+                /// The server has all reports of this device about `user`.
+                Reported { user: String },
+                /// The server has refused a report. It is sent again after an hour, or after a restart.
+                ReportDelayed { user: String, reason: String },
             }
         }
     };
 }
 
 /// Like [`with_api_definition`], for the calls that need nothing of a platform. The body of a change
-/// makes a [`Call`](crate::runtime::Call), and that of a query reads the messenger's `state`.
+/// makes a [`Call`](crate::runtime::Call); `new_id` is a UUIDv7 that stays the same if the platform
+/// repeats the call. A query looks at the messenger's `state`, and a read at its `store`.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! with_call_definition {
+    // Gives each call the form `section context [docs] name(arguments) [defaults] [output] body`.
+    (@flatten $generate:ident $($section:ident $context:tt { $(
+        $(#[doc = $doc:tt])* fn $name:ident $arguments:tt $(default $defaults:tt)? $(-> $output:ty)? { $($body:tt)* }
+    )* })*) => {
+        $generate! { $($($section $context [$($doc)*] $name $arguments [$($defaults)?] [$($output)?] { $($body)* })*)* }
+    };
     ($generate:ident) => {
-        $generate! {
-            changes {
+        $crate::with_call_definition! {
+            @flatten $generate
+            changes(new_id) {
+                /// Writes a text. Returns its id when it is stored on this device. It is sent as soon
+                /// as possible, also after a restart.
+                fn send(to: String, text: String) -> String { write(new_id, &to, MessageBody::Text(text))? }
+                /// Like `send`, with details, for example those of a reply.
+                fn send_with_details(to: String, text: String, details: MessageDetails) -> String {
+                    let body = MessageBody::with_details(&text, &details);
+                    write(new_id, &to, body.map_err(|error| error.to_string())?)?
+                }
+                /// Like `send`, with data of the application.
+                fn send_data(to: String, data: Vec<u8>) -> String { write(new_id, &to, MessageBody::Data(data))? }
                 /// Sends a failed message again. Does nothing for any other message.
                 fn retry(id: String) { Call::Retry(parse_message_id(&id)?) }
                 /// Makes a waiting message fail, unless it has left this device. An event reports it.
@@ -168,10 +250,33 @@ macro_rules! with_call_definition {
                 /// Accepts the new key of `user`. Call it when the person who uses this device has seen
                 /// that the key has changed.
                 fn confirm_key(user: String) { Call::ConfirmKey(parse_valid_user(&user)?) }
+                /// Adds a new device of this user, and returns its number. The new device reports the
+                /// code in its event `NotLinked`.
+                fn link(code: String) -> u16 { Call::Link(code) }
                 /// Removes another device of this user.
                 fn remove_device(device: u16) { Call::RemoveDevice(device) }
                 /// Gives the user a new key and removes all other devices. For users who have lost them.
                 fn reset_account() { Call::ResetAccount }
+                /// Nothing of `user` arrives any more, on any device. The user is not told.
+                fn block(user: String) { change_access(AccessChange::Block, &user)? }
+                /// Ends a block. What the user has written before does not arrive.
+                fn unblock(user: String) { change_access(AccessChange::Unblock, &user)? }
+                /// Lets a user write even if the policy admits only allowed users.
+                fn allow(user: String) { change_access(AccessChange::Allow, &user)? }
+                /// Takes back `allow`.
+                fn disallow(user: String) { change_access(AccessChange::Disallow, &user)? }
+                /// Sets who may write to this user.
+                fn set_access_policy(policy: AccessPolicy) {
+                    Call::ChangeAccess(AccessChange::Policy(policy))
+                }
+                /// Discloses messages of `user` to the back end; without `ids`, the latest 20. The
+                /// report stays on this device until the server has it. `reason` has up to 2,048 bytes.
+                fn report(user: String, ids: Option<Vec<String>>, reason: String)
+                    default(ids = None, reason = "") -> ReportSummary
+                {
+                    let message_ids = ids.map(|ids| parse_all(&ids, parse_message_id)).transpose()?;
+                    Call::Report { id: new_id, user: parse_valid_user(&user)?, message_ids, reason }
+                }
             }
             queries(state) {
                 /// Whether this device allows presence. It is off by default.
@@ -184,6 +289,26 @@ macro_rules! with_call_definition {
                 fn device_number() -> u16 { state.device() }
                 /// Whether this device belongs to the account of its user.
                 fn is_linked() -> bool { state.is_linked() }
+                /// Who may write to this user. It works without a connection.
+                fn access_list() -> AccessList { state.access_list().into() }
+                /// The number of reports that the server does not have yet.
+                fn unsent_reports() -> u32 { state.unsent_reports() as u32 }
+            }
+            reads(store, to_lowercase) {
+                /// The newest messages of a conversation, or those before an earlier page.
+                fn history(user: String, before: Option<i64>, count: u32)
+                    default(before = None, count = 50) -> HistoryPage
+                {
+                    let user = parse_valid_user(&user).map_err(ReadError::Invalid)?;
+                    let before = before.map(|id| id.max(0).cast_unsigned());
+                    store.page(&user, before, count as usize).await?.into()
+                }
+                /// All conversations, the one with the newest message first.
+                fn conversations() -> Vec<Conversation> { convert_all(store.conversations().await?) }
+                /// The newest messages that contain a text in any letter case, newest first.
+                fn search(text: String, count: u32) default(count = 50) -> Vec<Message> {
+                    convert_all(store.search(&text, count as usize, to_lowercase).await?)
+                }
             }
         }
     };

@@ -7,13 +7,16 @@ use chacha20poly1305::aead::{Aead, KeyInit, Payload};
 use chacha20poly1305::{ChaCha20Poly1305, Nonce};
 use prost::Message as _;
 use sha2::{Digest, Sha256};
+use switchboard_api::franking::{commit, commitment_of};
 use vodozemac::olm::OlmMessage;
 
 use super::content::Content;
 use super::error::OpenError;
 use super::extension::Extension;
+use super::franking::FrankingKey;
 use super::header::MessageHeader;
 use super::padding::{pad, unpad};
+use crate::limits::MESSAGE_BYTES_MAX;
 
 /// The first bytes of every envelope. No text in UTF-8 contains the byte 0xFF. No protobuf message
 /// begins with it, because it would be a field of wire type 7, which does not exist.
@@ -37,7 +40,13 @@ pub(crate) struct Envelope {
     /// Marks a request or a repeated message. If it cannot be read, it leaves no gap.
     #[prost(bool, tag = "3")]
     pub(crate) is_for_one_device: bool,
+    /// To a text or data. It must be the last field. Release 0.2 has none.
+    #[prost(bytes = "vec", tag = "15")]
+    commitment: Vec<u8>,
 }
+
+/// The key is there if the envelope has a commitment.
+pub(crate) type OpenedContent = (Content, Extension, Option<FrankingKey>);
 
 /// The content key, encrypted for one device with that device's encryption session.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -81,8 +90,11 @@ impl Envelope {
             .encrypt(&nonce(), payload)
             .expect("a content is far shorter than the 256 GiB that the cipher can encrypt");
         let ciphertext_digest = Sha256::digest(&ciphertext).into();
-        let envelope = Self { ciphertext, keys: Vec::new(), is_for_one_device: false };
-        (envelope, ContentKey { key, ciphertext_digest })
+        let key = ContentKey { key, ciphertext_digest };
+        let reportable = content.to_reportable(header.message_id);
+        let commitment =
+            reportable.map_or_else(Vec::new, |it| commit(&key.franking_key(), &it).to_vec());
+        (Self { ciphertext, keys: Vec::new(), is_for_one_device: false, commitment }, key)
     }
 
     /// Encodes the envelope as a message body.
@@ -92,8 +104,14 @@ impl Envelope {
 
     pub(crate) fn parse(body: &[u8]) -> Result<Self, OpenError> {
         let rest = body.strip_prefix(&MAGIC).ok_or(OpenError::NotAnEnvelope)?;
+        // The store must have tagged the same bytes. An envelope without the field may end like one.
+        let is_tagged = |it: &Self| {
+            it.commitment.is_empty() || commitment_of(body).is_some_and(|end| it.commitment == end)
+        };
         match rest.split_first() {
-            Some((&VERSION, message)) => Self::decode(message).map_err(|_| OpenError::Forged),
+            Some((&VERSION, message)) => {
+                Self::decode(message).ok().filter(is_tagged).ok_or(OpenError::Forged)
+            }
             Some((&version, _)) => Err(OpenError::Version { version }),
             None => Err(OpenError::Forged),
         }
@@ -110,16 +128,29 @@ impl Envelope {
         &self,
         header: &MessageHeader<'_>,
         key: &ContentKey,
-    ) -> Result<(Content, Extension), OpenError> {
+    ) -> Result<OpenedContent, OpenError> {
         if Sha256::digest(&self.ciphertext)[..] != key.ciphertext_digest {
             return Err(OpenError::Forged);
         }
         let payload = Payload { msg: &self.ciphertext, aad: &encode_associated_data(header) };
         let padded = ChaCha20Poly1305::new(&key.key.into()).decrypt(&nonce(), payload);
         let content = unpad(padded.map_err(|_| OpenError::Forged)?).ok_or(OpenError::Content)?;
-        Content::decode(&content)
+        let (content, extension) = Content::decode(&content)
             .zip(Extension::decode(&content[..]).ok())
-            .ok_or(OpenError::Content)
+            .ok_or(OpenError::Content)?;
+        if self.commitment.is_empty() {
+            return Ok((content, extension, None));
+        }
+        let franking_key = key.franking_key();
+        // A longer message might not fit into a report.
+        let is_provable = content.to_reportable(header.message_id).is_some_and(|it| {
+            it.body.len() <= MESSAGE_BYTES_MAX && self.commitment == commit(&franking_key, &it)
+        });
+        if is_provable {
+            Ok((content, extension, Some(franking_key)))
+        } else {
+            Err(OpenError::Forged)
+        }
     }
 }
 
@@ -151,6 +182,11 @@ const OLM_PRE_KEY: usize = 0;
 const OLM_NORMAL: usize = 1;
 
 impl ContentKey {
+    /// A hash, so that a report does not disclose the key of the ciphertext.
+    fn franking_key(&self) -> FrankingKey {
+        Sha256::new_with_prefix(b"switchboard franking 1").chain_update(self.key).finalize().into()
+    }
+
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         [self.key, self.ciphertext_digest].concat()
     }
@@ -176,4 +212,45 @@ fn encode_associated_data(header: &MessageHeader<'_>) -> Vec<u8> {
     bytes.extend_from_slice(&from_device.to_le_bytes());
     bytes.extend_from_slice(from_user);
     bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use switchboard_api::franking::append_commitment;
+
+    use super::*;
+    use crate::ContentKind;
+
+    const HEADER: MessageHeader<'_> =
+        MessageHeader { message_id: [1; 16], from_user: b"alice", from_device: 1 };
+
+    fn seal(length: usize) -> (Envelope, ContentKey) {
+        let content = Content::new("bob", 1, ContentKind::Data(vec![7; length]));
+        Envelope::seal(&HEADER, &content, &Extension::default())
+    }
+
+    fn has_proof(body: &[u8], key: &ContentKey) -> Result<bool, OpenError> {
+        Ok(Envelope::parse(body)?.open(&HEADER, key)?.2.is_some())
+    }
+
+    #[test]
+    fn a_commitment_that_no_report_could_open_is_forged() {
+        let (envelope, key) = seal(MESSAGE_BYTES_MAX);
+        assert_eq!(has_proof(&envelope.to_body(), &key), Ok(true));
+        let hidden_from_store = [&envelope.to_body()[..], b"\x18\x00"].concat();
+        assert_eq!(has_proof(&hidden_from_store, &key), Err(OpenError::Forged));
+        let wrong = Envelope { commitment: seal(5).0.commitment, ..envelope };
+        assert_eq!(has_proof(&wrong.to_body(), &key), Err(OpenError::Forged));
+        let (too_long, key) = seal(MESSAGE_BYTES_MAX + 1);
+        assert_eq!(has_proof(&too_long.to_body(), &key), Err(OpenError::Forged));
+    }
+
+    #[test]
+    fn an_envelope_of_release_0_2_may_end_like_a_commitment() {
+        let ((envelope, key), mut wrapped) = (seal(5), WrappedKey::default());
+        append_commitment(&mut wrapped.olm_message, &[9; 32]);
+        let body = Envelope { keys: vec![wrapped], commitment: Vec::new(), ..envelope }.to_body();
+        assert!(commitment_of(&body).is_some());
+        assert_eq!(has_proof(&body, &key), Ok(false));
+    }
 }

@@ -15,7 +15,7 @@ pub(crate) struct Extension {
     #[prost(message, optional, tag = "12")]
     pub(crate) stamp: Option<Stamp>,
     /// Comes with a `Resend`, which may have no ids.
-    #[prost(oneof = "Notice", tags = "13, 14, 15, 16, 17, 18")]
+    #[prost(oneof = "Notice", tags = "13, 14, 15, 16, 17, 18, 22")]
     pub(crate) notice: Option<Notice>,
 }
 
@@ -34,6 +34,13 @@ pub(crate) struct Stamp {
     /// How often this device has repeated the message for the recipient. It is never sent.
     #[prost(uint32, tag = "4")]
     pub(crate) repeats: u32,
+    /// When the previous message was written, Unix milliseconds; 0 if that is unknown.
+    #[prost(uint64, tag = "5")]
+    pub(crate) previous_at_ms: u64,
+    /// What a report of a received message needs. The recipient sets it, and only the history passes
+    /// it on.
+    #[prost(bytes = "vec", tag = "6")]
+    pub(crate) proof: Vec<u8>,
 }
 
 impl Stamp {
@@ -61,6 +68,28 @@ pub(crate) enum Notice {
     /// This device could not decrypt a request or a repeated message.
     #[prost(bool, tag = "18")]
     SessionLost(bool),
+    /// For the other devices of the same user.
+    #[prost(message, tag = "22")]
+    Unblocks(Unblocks),
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Unblocks {
+    #[prost(message, repeated, tag = "1")]
+    pub(crate) unblocks: Vec<Unblock>,
+}
+
+/// The end of a block.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Unblock {
+    #[prost(bytes = "vec", tag = "1")]
+    pub(crate) user: Vec<u8>,
+    /// By the servers' clock.
+    #[prost(uint64, tag = "2")]
+    pub(crate) at_ms: u64,
+    /// Whether the device was away, so that the block may have ended long before.
+    #[prost(bool, tag = "3")]
+    pub(crate) is_late: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

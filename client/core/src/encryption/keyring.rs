@@ -10,10 +10,11 @@ use vodozemac::olm::{
 use vodozemac::{Curve25519PublicKey, Curve25519SecretKey, KeyId};
 
 use super::content::Content;
-use super::envelope::{ContentKey, Envelope, WrappedKey};
+use super::envelope::{ContentKey, Envelope, OpenedContent, WrappedKey};
 use super::error::{OpenError, SealError, SessionError, StoredStateError};
 use super::extension::Extension;
 use super::header::MessageHeader;
+use super::hex;
 use super::identity::{DeviceIdentity, OneTimeKey, signed_bytes};
 use super::ratchets::{DecryptedPayload, Ratchets, StoredRatchets};
 use super::signal::SignalCipher;
@@ -270,7 +271,7 @@ impl Keyring {
         sender: &DeviceIdentity,
         own_user: &[u8],
     ) -> Result<Content, OpenError> {
-        self.open_extended(header, body, sender, own_user).map(|(content, _)| content)
+        self.open_extended(header, body, sender, own_user).map(|(content, ..)| content)
     }
 
     pub(crate) fn open_extended(
@@ -279,7 +280,7 @@ impl Keyring {
         body: &[u8],
         sender: &DeviceIdentity,
         own_user: &[u8],
-    ) -> Result<(Content, Extension), OpenError> {
+    ) -> Result<OpenedContent, OpenError> {
         let envelope = Envelope::parse(body)?;
         let is_own = header.from_user == own_user;
         let wrapped = envelope.key_for(is_own, self.device).ok_or(OpenError::NotForThisDevice)?;
@@ -324,6 +325,13 @@ impl Keyring {
     fn accept(&mut self, peer: PeerDevice, decrypted: DecryptedPayload) {
         self.ratchets.entry(peer.clone()).or_default().accept(decrypted);
         self.changed_ratchets.insert(peer);
+    }
+
+    /// Forgets the sessions with a device. Returns the name of their record.
+    pub(crate) fn forget_sessions(&mut self, user: &[u8], device: &DeviceIdentity) -> String {
+        let peer = to_peer_device(user, device);
+        self.ratchets.remove(&peer);
+        record_name(&peer)
     }
 
     /// Returns what has changed since the last call, for the device's database.
@@ -388,11 +396,6 @@ fn record_name((user, device, key): &PeerDevice) -> String {
     format!("peer-{}-{device}-{}", hex(user), hex(&key[..8]))
 }
 
-/// For the names of records.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 fn expect_json(json: serde_json::Result<Vec<u8>>) -> Vec<u8> {
     json.expect("keys and numbers can always be written as JSON")
 }
@@ -403,11 +406,11 @@ fn open_content(
     header: &MessageHeader<'_>,
     decrypted: &DecryptedPayload,
     own_user: &[u8],
-) -> Result<(Content, Extension), OpenError> {
+) -> Result<OpenedContent, OpenError> {
     let key = ContentKey::from_bytes(&decrypted.plaintext).ok_or(OpenError::Content)?;
-    let (content, extension) = envelope.open(header, &key)?;
-    let is_for_user = content.to_user == own_user || header.from_user == own_user;
-    if is_for_user { Ok((content, extension)) } else { Err(OpenError::Forged) }
+    let opened = envelope.open(header, &key)?;
+    let is_for_user = opened.0.to_user == own_user || header.from_user == own_user;
+    if is_for_user { Ok(opened) } else { Err(OpenError::Forged) }
 }
 
 fn to_open_error(error: &SessionCreationError) -> OpenError {

@@ -99,6 +99,7 @@ impl MessengerState {
     pub(crate) fn logged_in(&mut self, login: Login, epoch: u64, now_ms: u64) -> MessengerOutput {
         (self.is_online, self.key_status, self.is_mailbox_drained) =
             (true, login.key_status, false);
+        self.access.log_in(login.access_version);
         self.call(now_ms, |messenger| {
             if messenger.device() == 0 {
                 messenger.keyring.set_device(login.device);

@@ -5,13 +5,16 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use vodozemac::Ed25519PublicKey;
 
-use super::contact_keys::ContactKeys;
+use super::{
+    allowances::{HourCounter, PeriodCounter},
+    contact_keys::ContactKeys,
+};
 use crate::{
     encryption::{
         DeviceIdentity, DeviceList, DeviceListError, KeyPrefix, KnownContact, OneTimeKey,
         SignedDeviceList, StoredRecord, hex, key_prefix,
     },
-    limits::{HOUR_MS, REPAIRS_PER_HOUR_MAX},
+    limits::REPAIRS_PER_HOUR_MAX,
 };
 
 /// Prefix of the names of contact records.
@@ -45,8 +48,10 @@ pub(super) struct Contact {
     pub(super) with_lost_session: BTreeSet<u16>,
     /// When the list was last looked up for undelivered messages, Unix milliseconds.
     pub(super) checked_at_ms: u64,
-    /// An hour since 1970, and the number of repairs in it.
-    repairs: (u64, u32),
+    repairs: HourCounter,
+    pub(super) repair_cost: HourCounter,
+    pub(super) heads: HourCounter,
+    pub(super) signals: PeriodCounter<60_000>,
 }
 
 #[derive(Debug)]
@@ -71,6 +76,8 @@ pub(super) struct ListChange {
     /// Devices that are new or have new keys. Empty for the first list.
     pub(super) added: Vec<u16>,
     pub(super) removed: Vec<u16>,
+    /// Former devices whose messages are no longer accepted.
+    pub(super) forgotten: Vec<DeviceIdentity>,
 }
 
 /// The stored form: the user, the signed list, the former devices, and `key_changed_at_ms`.
@@ -128,9 +135,7 @@ impl Contact {
 
     /// Counts a repair that the user has caused. Returns false if there were too many.
     pub(super) fn allow_repair(&mut self, now_ms: u64) -> bool {
-        let (hour, count) = (now_ms / HOUR_MS, self.repairs.1.saturating_add(1));
-        self.repairs = (hour, if self.repairs.0 == hour { count } else { 1 });
-        self.repairs.1 <= REPAIRS_PER_HOUR_MAX
+        self.repairs.add(1, now_ms) <= REPAIRS_PER_HOUR_MAX
     }
 
     /// Whether a message is older than an unconfirmed change of the user's key. A time in the
@@ -202,13 +207,14 @@ impl Contact {
         };
         let removed = previous.iter().filter(is_removed).map(|device| device.device).collect();
         let excess = self.former_devices.len().saturating_sub(crate::limits::FORMER_DEVICES_MAX);
-        self.former_devices.drain(..excess);
+        let oldest = self.former_devices.drain(..excess).map(|former| former.identity);
+        let forgotten = oldest.filter(|device| !list.devices.contains(device)).collect();
         self.without_keys.clear();
         if is_key_changed {
             self.key_changed_at_ms = Some(now_ms);
         }
         self.verified = Some(VerifiedList { signed, list, key });
-        Ok(ListChange { is_key_changed, added, removed })
+        Ok(ListChange { is_key_changed, added, removed, forgotten })
     }
 
     /// Replaces the persistent fields with those of `stored`. Keeps the state of requests.

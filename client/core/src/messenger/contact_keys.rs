@@ -34,6 +34,8 @@ pub(super) struct ContactKeys {
     /// The agreement key of the device that has stayed in the list when the user's key changed.
     #[prost(bytes = "vec", tag = "7")]
     pub(super) remaining_device: Vec<u8>,
+    #[prost(uint64, tag = "8")]
+    last_written_at_ms: u64,
 }
 
 /// Returns whether the key is new.
@@ -82,11 +84,17 @@ impl ContactKeys {
     }
 
     /// Appends a new message to this device's chain. `user_key` is empty if no key is known yet.
-    pub(super) fn stamp(&mut self, message_id: [u8; 16], user_key: KeyPrefix) -> Stamp {
+    pub(super) fn stamp(
+        &mut self,
+        message_id: [u8; 16],
+        user_key: KeyPrefix,
+        now_ms: u64,
+    ) -> Stamp {
+        let previous_at_ms = std::mem::replace(&mut self.last_written_at_ms, now_ms);
         let previous = std::mem::replace(&mut self.last_message, message_id.to_vec());
         let last_key = std::mem::replace(&mut self.last_key, user_key.clone());
         let is_first_for_key = !last_key.is_empty() && last_key != user_key;
-        Stamp { previous, user_key, is_first_for_key, repeats: 0 }
+        Stamp { previous, user_key, is_first_for_key, previous_at_ms, ..Stamp::default() }
     }
 
     /// Gives the messages that were written before any key was known the first key.

@@ -121,6 +121,9 @@ impl MessengerState {
         let (is_own, mut missing) = (sender.0 == self.user, Vec::new());
         for head in heads.into_iter().take(IDS_PER_NOTICE_MAX) {
             let Ok(message_id) = head.message_id.try_into() else { continue };
+            if !self.allow_head(&sender.0) {
+                break;
+            }
             let conversation = if is_own { head.conversation } else { sender.0.clone() };
             if let Some(reason) = head.refusal {
                 // This device may have retried the message since.

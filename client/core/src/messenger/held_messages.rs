@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 
 use super::{Action, MessageState, MessengerOutput, MessengerState};
+use crate::encryption::FrankingTag;
 
 /// A message from the mailbox of this device.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,6 +50,7 @@ pub struct HeldMessages {
 #[derive(Clone, Debug)]
 struct HeldMessage {
     message: ReceivedMessage,
+    tag: Option<FrankingTag>,
     /// The id of the last request made before the message arrived. A device list from this request
     /// or an earlier one may not contain the sending device yet.
     last_request: u64,
@@ -73,8 +75,17 @@ impl MessengerState {
     /// Handles a received message. The output of this call or of a later one acknowledges it, after
     /// its content is stored.
     pub fn receive(&mut self, message: ReceivedMessage, now_ms: u64) -> MessengerOutput {
+        self.receive_tagged(message, None, now_ms)
+    }
+
+    pub(crate) fn receive_tagged(
+        &mut self,
+        message: ReceivedMessage,
+        tag: Option<FrankingTag>,
+        now_ms: u64,
+    ) -> MessengerOutput {
         self.call(now_ms, |messenger| {
-            messenger.hold(message);
+            messenger.hold(message, tag);
             messenger.open_held();
         })
     }
@@ -87,12 +98,17 @@ impl MessengerState {
         })
     }
 
-    pub(super) fn hold(&mut self, message: ReceivedMessage) {
+    pub(super) fn hold(&mut self, message: ReceivedMessage, tag: Option<FrankingTag>) {
         let user = message.from_user.clone();
-        let held = HeldMessage { message, last_request: self.last_request, awaits_list: false };
+        let held =
+            HeldMessage { message, tag, last_request: self.last_request, awaits_list: false };
         self.held.messages.push_back(held);
         let is_behind_others = self.held.messages.len() > 1;
-        if self.is_online && is_behind_others && self.devices(&user).next().is_none() {
+        if self.is_online
+            && self.may_answer(&user)
+            && is_behind_others
+            && self.devices(&user).next().is_none()
+        {
             // Prefetch the sender's device list while the earlier messages wait.
             self.request_devices(&user);
         }
@@ -107,7 +123,10 @@ impl MessengerState {
         while self.owns_mailbox()
             && let Some(held) = self.held.messages.pop_front()
         {
-            let HeldMessage { message, last_request, awaits_list } = held;
+            if self.awaits_access(&held.message.from_user, held.last_request) {
+                return self.held.messages.push_front(held);
+            }
+            let HeldMessage { message, tag, last_request, awaits_list } = held;
             let user = message.from_user.clone();
             let contact = self.contacts.get(&user);
             let is_requested = contact.is_some_and(|contact| contact.is_requested);
@@ -115,10 +134,10 @@ impl MessengerState {
             let (seq, stored_at_ms) = (message.seq, message.stored_at_ms);
             let waiting = match awaits_list && is_requested {
                 true => Some(message),
-                false => self.open(message, answered > last_request),
+                false => self.open(message, tag, answered > last_request),
             };
             if let Some(message) = waiting {
-                let held = HeldMessage { message, last_request, awaits_list: true };
+                let held = HeldMessage { message, tag, last_request, awaits_list: true };
                 self.held.messages.push_front(held);
                 return self.request_devices(&user);
             }
@@ -151,7 +170,7 @@ impl MessengerState {
                 Some(Ok(decrypted)) => {
                     self.mailbox.record_early(held.message.seq);
                     self.store_mailbox_memory();
-                    self.accept_decrypted(held.message, decrypted);
+                    self.accept_decrypted(held.message, decrypted, None);
                 }
                 _ => self.held.messages.push_back(held),
             }

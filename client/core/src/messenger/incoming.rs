@@ -8,8 +8,8 @@ use super::{
 };
 use crate::{
     encryption::{
-        Content, ContentKind, DeviceIdentity, Extension, MessageHeader, OpenError, is_envelope,
-        is_for_one_device,
+        Content, ContentKind, DeviceIdentity, Extension, FrankingKey, FrankingTag, MessageHeader,
+        OpenError, Stamp, encode_proof, is_envelope, is_for_one_device,
     },
     limits::{RESEND_IDS_MAX, UNSUPPORTED_PER_USER_MAX},
 };
@@ -18,6 +18,7 @@ use crate::{
 pub(super) struct DecryptedMessage {
     content: Content,
     extension: Extension,
+    franking_key: Option<FrankingKey>,
     sender: DeviceIdentity,
     /// Whether the sending device is in a verified device list. Otherwise, only the server claims
     /// that the device belongs to the user.
@@ -31,8 +32,13 @@ impl MessengerState {
     pub(super) fn open(
         &mut self,
         message: ReceivedMessage,
+        tag: Option<FrankingTag>,
         is_list_current: bool,
     ) -> Option<ReceivedMessage> {
+        if self.access.is_blocked(&message.from_user) {
+            self.acknowledge_unreadable(&message);
+            return None;
+        }
         if !is_envelope(&message.body) {
             self.accept_unencrypted(message);
             return None;
@@ -41,7 +47,7 @@ impl MessengerState {
             return None;
         }
         match self.decrypt(&message) {
-            Ok(decrypted) => self.accept_decrypted(message, decrypted),
+            Ok(decrypted) => self.accept_decrypted(message, decrypted, tag),
             Err(_) if self.mailbox.has_handled(&message) => self.acknowledge_unreadable(&message),
             Err(
                 OpenError::NoSession
@@ -102,8 +108,14 @@ impl MessengerState {
         let mut error = OpenError::NoSession;
         for (sender, is_sender_verified) in senders.chain(unconfirmed.map(|it| (it, false))) {
             match self.keyring.open_extended(&header, &message.body, &sender, &self.user) {
-                Ok((content, extension)) => {
-                    return Ok(DecryptedMessage { content, extension, sender, is_sender_verified });
+                Ok((content, extension, franking_key)) => {
+                    return Ok(DecryptedMessage {
+                        content,
+                        extension,
+                        franking_key,
+                        sender,
+                        is_sender_verified,
+                    });
                 }
                 Err(OpenError::NoSession) => {}
                 Err(OpenError::OtherDevice) => error = OpenError::OtherDevice,
@@ -135,13 +147,48 @@ impl MessengerState {
         &mut self,
         message: ReceivedMessage,
         decrypted: DecryptedMessage,
+        tag: Option<FrankingTag>,
     ) {
-        let DecryptedMessage { content, extension, sender, is_sender_verified } = decrypted;
+        let DecryptedMessage { content, mut extension, franking_key, sender, is_sender_verified } =
+            decrypted;
+        if message.from_user != self.user {
+            let proof = franking_key
+                .zip(tag)
+                .map(|(key, tag)| encode_proof(&key, message.stored_at_ms, &tag));
+            extension.stamp = self.to_received_stamp(&message.from_user, extension.stamp, proof);
+        }
+        if let Some(message_id) = content.repeats
+            && let key = (MessageKey { from_user: message.from_user.clone(), message_id })
+            && self.is_before_unblock(&key.from_user, content.written_at_ms)
+            && !self.has_arrived_unreadable(&key)
+        {
+            self.acknowledge_unreadable(&message);
+            return self.add_row_task(RowTask::Withdraw {
+                key,
+                stamp: None,
+                reason: String::new(),
+            });
+        }
         if is_sender_verified {
             self.accept_content(&message, sender, content, extension);
         } else {
             self.accept_unverified(message, sender, content);
         }
+    }
+
+    /// Keeps only what another user may say in a stamp. A chain does not lead back into a block.
+    fn to_received_stamp(
+        &self,
+        sender: &[u8],
+        stamp: Option<Stamp>,
+        proof: Option<Vec<u8>>,
+    ) -> Option<Stamp> {
+        let stamp = stamp.or_else(|| proof.is_some().then(Stamp::default))?;
+        let previous = stamp
+            .previous_for(false)
+            .filter(|_| !self.is_before_unblock(sender, stamp.previous_at_ms));
+        let previous = previous.map(Vec::from).unwrap_or_default();
+        Some(Stamp { previous, proof: proof.unwrap_or_default(), ..Stamp::default() })
     }
 
     /// Handles a message from an unverified device: only the server claims that the device belongs
@@ -221,7 +268,13 @@ impl MessengerState {
         self.end_typing_of(&message.from_user, message.from_device, written_at_ms);
         let is_own = message.from_user == self.user;
         let key = MessageKey { from_user: message.from_user.clone(), message_id };
-        if let Some(stamp) = extension.stamp {
+        // The first text with this key stays, and must not get the proof of another one.
+        let is_first = !self
+            .output
+            .events
+            .iter()
+            .any(|it| matches!(it, MessengerEvent::Message(it) if it.key == key));
+        if let Some(stamp) = extension.stamp.filter(|_| is_first) {
             if is_own && self.learn_written_for(&to_user, &stamp.user_key, false) {
                 // Another device of this user may have seen a newer key.
                 self.request_changed_devices(&to_user);
@@ -338,7 +391,7 @@ impl MessengerState {
             stored_at_ms: message.written_at_ms,
             body,
         };
-        self.hold(received);
+        self.hold(received, None);
     }
 
     /// Marks messages from `from_user` as shown. Reports them as read to the sender, and to this
@@ -367,6 +420,9 @@ impl MessengerState {
     }
 
     fn report_read(&mut self, from_user: &[u8], message_ids: Vec<[u8; 16]>) {
+        if self.access.is_blocked(from_user) {
+            return self.raise_received_state(from_user, &message_ids, MessageState::ReadReported);
+        }
         self.raise_received_state(from_user, &message_ids, MessageState::Shown);
         let from_user = from_user.to_vec();
         self.output.actions.push(Action::ReportRead { from_user, message_ids });

@@ -94,6 +94,11 @@ impl MessengerState {
         MISSING_PER_USER_MAX.saturating_sub(open.count())
     }
 
+    /// Whether the store has delivered a message that this device could not decrypt.
+    pub(super) fn has_arrived_unreadable(&self, key: &MessageKey) -> bool {
+        self.missing.get(key).is_some_and(|it| it.from_device != 0)
+    }
+
     pub(super) fn forget_missing(&mut self, key: &MessageKey) {
         if self.missing.remove(key).is_some_and(|missing| missing.requests.count > 0) {
             self.output.changes.push(Change::DeleteRecord { name: record_name(key) });
@@ -126,6 +131,7 @@ impl MessengerState {
         for (key, missing) in &mut self.missing {
             let may_be_in_history = awaits_history && missing.from_device == 0;
             if !missing.is_queued
+                && !self.access.is_blocked(&key.from_user)
                 && missing.is_recent(now_ms)
                 && !may_be_in_history
                 && missing.requests.is_due(now_ms)

@@ -270,6 +270,7 @@ impl MessengerState {
         match kind {
             ContentKind::UserKeyTransfer(transfer) if transfer.secret == setup.secret => {
                 setup.has_user_key = true;
+                self.share_unblocks();
             }
             ContentKind::History(part) if setup.has_user_key => {
                 (setup.messages_sent, setup.is_complete) = (part.messages_sent, part.is_last);

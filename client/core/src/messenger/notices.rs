@@ -81,7 +81,8 @@ impl MessengerState {
                 self.request_again_soon(user);
                 self.send_all_waiting();
             }
-            Some(Notice::AskHeads(_) | Notice::SessionLost(_)) | None => {}
+            Some(Notice::Unblocks(unblocks)) if is_own => self.accept_unblocks(unblocks),
+            Some(Notice::AskHeads(_) | Notice::SessionLost(_) | Notice::Unblocks(_)) | None => {}
         }
     }
 

@@ -1,12 +1,13 @@
 //! Encrypts and sends the messages to each user in order, for the current devices of the user.
 
+mod answers;
 mod own_copies;
 mod sessions;
 mod stamps;
 
 use std::collections::{HashSet, VecDeque};
 
-use switchboard_api::{device::v1::error::Code, limits::BODY_BYTES_MAX};
+use switchboard_api::limits::BODY_BYTES_MAX;
 use thiserror::Error;
 
 use super::{
@@ -15,7 +16,7 @@ use super::{
 };
 use crate::{
     encryption::{Content, ContentKind, DeviceIdentity, Extension, MessageHeader, Notice},
-    limits::MESSAGE_BYTES_MAX,
+    limits::{MESSAGE_BYTES_MAX, WAITING_REPAIRS_MAX},
 };
 
 /// Why a message was not written.
@@ -180,6 +181,11 @@ impl MessengerState {
         let queue = self.outgoing.entry(to_user.to_vec()).or_default();
         match to_device {
             None => queue.waiting.push_back(message),
+            Some(_)
+                if queue.to_single_devices.len() >= WAITING_REPAIRS_MAX && to_user != self.user =>
+            {
+                self.fail_message(&message, "too many repairs wait".to_owned());
+            }
             Some(_) => queue.to_single_devices.push(message),
         }
     }
@@ -193,8 +199,12 @@ impl MessengerState {
     /// Encrypts and sends the waiting messages to a user. If the list of devices or keys are
     /// missing, requests them instead.
     pub(super) fn send_waiting(&mut self, user: &[u8]) {
+        if self.access.is_blocked(user) {
+            self.drop_repairs(user);
+        }
         let Some(queue) = self.outgoing.get(user) else { return };
-        let is_empty = queue.waiting.is_empty() && queue.to_single_devices.is_empty();
+        let is_empty = queue.waiting.is_empty()
+            && (queue.to_single_devices.is_empty() || !self.may_repair(user));
         // If the list of the user's devices has changed, this device may have been removed.
         let may_write = self.is_linked() && self.owns_mailbox();
         if is_empty || !self.is_online || !may_write {
@@ -249,7 +259,10 @@ impl MessengerState {
             let device = message.to_device.unwrap_or(0);
             if self.awaits_confirmed_key(user, &message.content, message.extension.stamp.as_ref()) {
                 self.postpone_resend(message.message_id);
-            } else if self.may_encrypt() && readers.iter().any(|reader| reader.device == device) {
+            } else if self.may_encrypt()
+                && self.may_repair(user)
+                && readers.iter().any(|reader| reader.device == device)
+            {
                 self.encrypt_and_send(user, message, readers, &[]);
             } else if !self.has_other_device(user, device) {
                 self.fail_message(&message, "the device was removed".to_owned());
@@ -324,6 +337,9 @@ impl MessengerState {
             Err(error) => return self.fail_message(&message, error.to_string()),
         };
         let list_version = self.contacts.get(user).map_or(0, |contact| contact.version());
+        if is_for_one {
+            self.charge_repair(user, 1 + body.len() as u32 / 1024);
+        }
         self.output.actions.push(Action::Send(EncryptedMessage {
             message_id,
             to_user: user.to_vec(),
@@ -409,47 +425,6 @@ impl MessengerState {
         self.output.events.push(event);
     }
 
-    /// Marks a message as sent, and sends the messages that waited for it. Call it when a gateway
-    /// has accepted the message, which is then durable.
-    pub fn accepted(&mut self, message_id: [u8; 16], now_ms: u64) -> MessengerOutput {
-        self.call(now_ms, |messenger| {
-            let Some((user, message)) = messenger.take_in_flight(message_id) else { return };
-            messenger.confirm_sent(&message);
-            messenger.end_resend_request(message_id);
-            messenger.end_request(&message);
-            if messenger.end_read_notice(message_id) {
-                messenger.queue_read_notices();
-            }
-            if let Some(device) = message.to_device.filter(|_| user == messenger.user) {
-                messenger.confirm_setup(device, &message.content.kind);
-            }
-            messenger.continue_after_answer();
-        })
-    }
-
-    /// Handles a gateway's permanent refusal of a message. After `DevicesChanged`, the message is
-    /// encrypted again for the recipient's current devices. With any other code, it fails.
-    pub fn refused(
-        &mut self,
-        message_id: [u8; 16],
-        code: Code,
-        reason: String,
-        now_ms: u64,
-    ) -> MessengerOutput {
-        self.call(now_ms, |messenger| {
-            let Some((user, message)) = messenger.take_in_flight(message_id) else { return };
-            match code {
-                Code::DevicesChanged => {
-                    messenger.forget_readers(&user, message_id);
-                    messenger.outgoing.entry(user.clone()).or_default().return_message(message);
-                    messenger.request_devices(&user);
-                }
-                _ => messenger.fail_message(&message, reason),
-            }
-            messenger.continue_after_answer();
-        })
-    }
-
     /// Whether this device still waits for the store. That is the case while it sends messages,
     /// requests messages again, or links another device. Messages to users without keys do not
     /// count.
@@ -462,13 +437,7 @@ impl MessengerState {
         let mut queues = self.outgoing.iter();
         self.is_changing_list
             || !self.look_ups.is_empty()
+            || (self.is_online && !self.knows_blocks())
             || queues.any(|(user, queue)| queue.is_active(awaits_own_keys || awaits_keys(user)))
-    }
-
-    fn take_in_flight(&mut self, message_id: [u8; 16]) -> Option<(Vec<u8>, UnsentMessage)> {
-        self.outgoing.iter_mut().find_map(|(user, queue)| {
-            let position = queue.in_flight.iter().position(|it| it.message_id == message_id)?;
-            Some((user.clone(), queue.in_flight.remove(position)?))
-        })
     }
 }

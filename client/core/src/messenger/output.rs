@@ -276,4 +276,30 @@ pub enum MessengerEvent {
         /// The reason as text.
         reason: String,
     },
+    /// The recipient does not accept messages from this user. [`Self::NotSent`] follows.
+    NotAllowed {
+        /// The recipient.
+        conversation: Vec<u8>,
+        /// The id of the message.
+        message_id: [u8; 16],
+    },
+    /// The [`AccessList`](super::AccessList) has changed, on any device or at the back end.
+    AccessChanged,
+    /// The server has refused a change of the access list, which is undone.
+    AccessRefused {
+        /// The reason as text.
+        reason: String,
+    },
+    /// The server has all reports of this device about a user.
+    Reported {
+        /// The reported user.
+        user: Vec<u8>,
+    },
+    /// The server has refused a report. It is sent again after an hour, or after a restart.
+    ReportDelayed {
+        /// The reported user.
+        user: Vec<u8>,
+        /// The reason as text.
+        reason: String,
+    },
 }

@@ -19,7 +19,10 @@ use crate::{
         Content, ContentKind, DeviceIdentity, DeviceList, SignedDeviceList, UserKey,
         UserKeyTransfer, key_prefix,
     },
-    limits::{FALLBACK_KEY_LIFE_MS, ONE_TIME_KEYS_KEPT_MAX, ONE_TIME_KEYS_MAX, ONE_TIME_KEYS_MIN},
+    limits::{
+        FALLBACK_KEY_LIFE_MS, ONE_TIME_KEYS_KEPT_MAX, ONE_TIME_KEYS_MAX, ONE_TIME_KEYS_MIN,
+        REFILLS_PER_HOUR_MAX,
+    },
 };
 
 /// Why a device is not removed.
@@ -48,7 +51,10 @@ impl MessengerState {
         let status = self.key_status;
         // The time of publishing lies in the future if the clock was set back since.
         let age_ms = self.now_ms.abs_diff(self.account.published_at_ms());
-        if (status.one_time_keys as usize) < ONE_TIME_KEYS_MIN as usize / self.key_divisor
+        let is_low =
+            (status.one_time_keys as usize) < ONE_TIME_KEYS_MIN as usize / self.key_divisor;
+        let refills_max = REFILLS_PER_HOUR_MAX * self.key_divisor as u32;
+        if (is_low && !self.is_publishing && self.refills.add(1, self.now_ms) <= refills_max)
             || age_ms > FALLBACK_KEY_LIFE_MS
         {
             self.publish_keys(None);
@@ -57,11 +63,12 @@ impl MessengerState {
 
     /// Publishes new one-time keys and a new fallback key. Call it on `Event::KeysLow`. Does
     /// nothing if keys are already being published, or if the published keys may belong to another
-    /// device with the same number.
+    /// device with the same number. Beyond [`REFILLS_PER_HOUR_MAX`], a later tick publishes them.
     pub fn keys_low(&mut self, now_ms: u64) -> MessengerOutput {
         self.call(now_ms, |messenger| {
             if messenger.owns_mailbox() {
-                messenger.publish_keys(None);
+                messenger.key_status.one_time_keys = 0;
+                messenger.refill_keys();
             }
         })
     }
@@ -281,6 +288,9 @@ impl MessengerState {
         let user = self.user.clone();
         let is_ok = status == ItemStatus::Ok;
         let list = match purpose {
+            KeyRequestPurpose::ReadAccess(_)
+            | KeyRequestPurpose::ChangeAccess(_)
+            | KeyRequestPurpose::Report(_) => return,
             // A refused request is repeated at the next tick.
             KeyRequestPurpose::Devices { user } => {
                 self.look_ups.remove(&user);

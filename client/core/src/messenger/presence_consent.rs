@@ -20,7 +20,11 @@ pub(super) struct PresenceConsent {
 
 impl PresenceConsent {
     pub(super) fn includes(&self, user: &[u8]) -> bool {
-        self.is_allowed && self.recipients.contains(user)
+        self.is_allowed && self.has_written_to(user)
+    }
+
+    pub(super) fn has_written_to(&self, user: &[u8]) -> bool {
+        self.recipients.contains(user)
     }
 
     /// Changes the setting. Returns the record to store.

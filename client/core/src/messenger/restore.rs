@@ -7,9 +7,11 @@ use std::{
 };
 
 use prost::Message as _;
+use switchboard_api::v1::Report;
 
 use super::{
     HeldMessages, LocalMessage, MessageKey, MessageState, MessengerState,
+    access::{self, AccessState},
     account::AccountState,
     catch_up::MailboxMemory,
     contact::Contact,
@@ -18,6 +20,7 @@ use super::{
     new_device::NewDeviceSetup,
     presence_consent::PresenceConsent,
     read_notices::ReadNotice,
+    reports,
     resends::ResendRequest,
     undelivered::UndeliveredMessages,
 };
@@ -40,6 +43,7 @@ impl MessengerState {
         let (mut undelivered, mut mailbox) =
             (UndeliveredMessages::default(), MailboxMemory::default());
         let (mut contact_keys, mut requests) = (Vec::new(), Vec::new());
+        let (mut access, mut reports) = (AccessState::default(), Vec::new());
         for record in records {
             let damaged = || StoredStateError::Damaged { name: record.name.clone() };
             if Contact::matches_record(&record) {
@@ -62,6 +66,10 @@ impl MessengerState {
                 mailbox = MailboxMemory::decode(&record.value[..]).map_err(|_| damaged())?;
             } else if SentRequests::matches_record(&record) {
                 requests.push(record);
+            } else if record.name == access::RECORD_NAME {
+                access = AccessState::from_record(&record).ok_or_else(damaged)?;
+            } else if record.name.starts_with(reports::RECORD_PREFIX) {
+                reports.push(Report::decode(&record.value[..]).map_err(|_| damaged())?);
             } else {
                 keyring.push(record);
             }
@@ -71,6 +79,7 @@ impl MessengerState {
         (messenger.contacts, messenger.setups) = (contacts, setups);
         messenger.resend_requests = resend_requests;
         (messenger.undelivered, messenger.mailbox) = (undelivered, mailbox);
+        (messenger.access, messenger.reports.stored) = (access, reports);
         for keys in contact_keys {
             let contact = messenger.contacts.entry(keys.user.clone()).or_default();
             contact.keys = keys;
@@ -127,6 +136,7 @@ impl MessengerState {
             signals: std::mem::take(&mut self.signals),
             row_work: self.row_work.take().map(|_| <_>::default()),
             held,
+            access: restored.access.continuing(&self.access),
             ..restored
         };
         Ok(())
@@ -166,6 +176,8 @@ impl MessengerState {
         self.read_notices.retain(|id, _| stored.read_notices.contains_key(id));
         insert_missing(&mut self.read_notices, stored.read_notices);
         self.presence_consent = stored.presence_consent;
+        self.access = stored.access.continuing(&self.access);
+        self.reports.stored = stored.reports.stored;
         let in_state =
             |state: MessageState| unfinished.iter().filter(move |message| message.state == state);
         let missing: BTreeSet<MessageKey> =

@@ -12,6 +12,8 @@ pub(crate) struct RowWork {
     pub(crate) stamps: Vec<(MessageKey, Stamp)>,
     /// To do after the changes of the output.
     pub(crate) tasks: Vec<RowTask>,
+    /// The users who have just been blocked.
+    pub(crate) blocked: Vec<Vec<u8>>,
 }
 
 /// A user and the number of a device.

@@ -12,8 +12,8 @@ use super::{
 use crate::{
     encryption::{DeviceIdentity, SignalContent, SignalKind},
     limits::{
-        PRESENCE_INTERVAL_MS, PRESENCE_LIFE_MS, SIGNAL_CLOCK_SKEW_MAX_MS, TYPING_INTERVAL_MS,
-        TYPING_LIFE_MS, WATCHED_USERS_MAX,
+        PRESENCE_INTERVAL_MS, PRESENCE_LIFE_MS, SIGNAL_CLOCK_SKEW_MAX_MS, SIGNALS_PER_MINUTE_MAX,
+        TYPING_INTERVAL_MS, TYPING_LIFE_MS, WATCHED_USERS_MAX,
     },
 };
 
@@ -156,6 +156,10 @@ impl MessengerState {
         now_ms: u64,
     ) -> MessengerOutput {
         self.call(now_ms, |messenger| {
+            let Some(contact) = messenger.contacts.get_mut(from_user) else { return };
+            if contact.signals.add(1, now_ms) > SIGNALS_PER_MINUTE_MAX {
+                return;
+            }
             let mut devices = messenger.signal_devices(from_user).iter();
             let Some(sender) = devices.find(|it| it.device == from_device) else { return };
             let cipher = messenger.keyring.signal_cipher();
@@ -191,11 +195,13 @@ impl MessengerState {
                 *asked_at_ms = is_sent.then_some(now_ms);
             }
         }
-        for (user, is_typing) in self.signals.typing.take_changes(now_ms, |_| true) {
+        let is_welcome = |user: &[u8]| !self.access.is_blocked(user);
+        for (user, is_typing) in self.signals.typing.take_changes(now_ms, is_welcome) {
             self.output.events.push(MessengerEvent::Typing { user, is_typing });
         }
         let consent = &self.presence_consent;
-        let is_visible = |user: &[u8]| watched.contains_key(user) && consent.includes(user);
+        let is_visible =
+            |user: &[u8]| watched.contains_key(user) && consent.includes(user) && is_welcome(user);
         for (user, is_present) in self.signals.presence.take_changes(now_ms, is_visible) {
             self.output.events.push(MessengerEvent::Presence { user, is_present });
         }
@@ -233,9 +239,9 @@ impl MessengerState {
     }
 
     /// Returns the user's devices that may exchange signals with this device. The list is empty
-    /// while the user has an unconfirmed new key.
+    /// while the user is blocked or has an unconfirmed new key.
     fn signal_devices(&self, user: &[u8]) -> &[DeviceIdentity] {
-        match self.contacts.get(user) {
+        match self.contacts.get(user).filter(|_| self.may_answer(user)) {
             Some(contact) if user != self.user && !contact.has_changed_key() => contact.devices(),
             _ => &[],
         }

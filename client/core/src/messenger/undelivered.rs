@@ -103,6 +103,11 @@ impl MessengerState {
         MessageKey { from_user: self.user.clone(), message_id }
     }
 
+    /// The message that a receipt is about. The id may be that of a repeat.
+    pub(crate) fn receipt_key(&self, message_id: [u8; 16]) -> MessageKey {
+        self.own_key(self.undelivered.original(message_id))
+    }
+
     /// Begins to keep a message that was written, or that the application retries.
     pub(super) fn keep_until_delivered(&mut self, to_user: &[u8], id: [u8; 16], stamp: Stamp) {
         self.store_stamp(self.own_key(id), stamp.clone());
@@ -229,6 +234,10 @@ impl MessengerState {
 
     /// Repeats or gives up the undelivered messages to a user whose list of devices is current.
     pub(super) fn check_undelivered(&mut self, user: &[u8]) {
+        if self.access.is_blocked(user) {
+            // The user's receipts do not arrive, so the messages may be delivered.
+            return;
+        }
         let now_ms = self.server_clock.now_ms();
         let has_all_receipts = self.is_mailbox_drained && self.held.is_empty();
         let (mut room, mut repeats) = (self.room_for_resends(user), BTreeMap::<u16, Vec<_>>::new());

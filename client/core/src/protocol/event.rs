@@ -148,6 +148,11 @@ pub enum Event {
         /// The reason as text.
         reason: String,
     },
+    /// The access list or the policy of this user has changed.
+    AccessChanged {
+        /// Differs after each change.
+        version: u64,
+    },
 }
 
 /// The state of a device's public keys at the store.
@@ -169,6 +174,8 @@ pub struct Login {
     pub key_status: KeyStatus,
     /// `None` if the servers keep no such history.
     pub mailbox_history: Option<MailboxHistory>,
+    /// The version of the user's access list; 0 if there is none.
+    pub access_version: u64,
 }
 
 /// Counters since the start of the device.

@@ -21,7 +21,9 @@ use super::{
     Callback,
     event::{Accepted, SendError},
 };
-use crate::limits::{ANSWER_TIMEOUT, IN_FLIGHT_BYTES_MAX, IN_FLIGHT_MAX, OUTBOX_MAX};
+use crate::limits::{
+    ANSWER_TIMEOUT, IN_FLIGHT_BYTES_MAX, IN_FLIGHT_MAX, OUTBOX_MAX, PAUSED_RECIPIENTS_MAX,
+};
 
 /// A message to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,6 +58,7 @@ struct OutboxEntry {
     outgoing: Outgoing,
     on_result: ResultCallback,
     options: SendOptions,
+    is_automatic: bool,
     /// Whether the message was sent before, on any connection.
     was_sent: bool,
 }
@@ -64,6 +67,10 @@ struct OutboxEntry {
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     entries: VecDeque<OutboxEntry>,
+    /// The later messages to `paused_recipients`. They return to `entries` at `recipients_resume_at`.
+    set_aside: VecDeque<OutboxEntry>,
+    paused_recipients: Vec<Bytes>,
+    recipients_resume_at: Option<Duration>,
     /// The position of the next message to send.
     next: usize,
     in_flight_bytes: usize,
@@ -86,29 +93,42 @@ impl Outbox {
         &mut self,
         outgoing: Outgoing,
         options: SendOptions,
+        is_automatic: bool,
         on_result: ResultCallback,
     ) -> Result<(), ResultCallback> {
-        if self.entries.len() >= OUTBOX_MAX {
+        if self.len() >= OUTBOX_MAX {
             return Err(on_result);
         }
-        self.entries.push_back(OutboxEntry { outgoing, on_result, options, was_sent: false });
+        let is_paused = self.paused_recipients.contains(&outgoing.to_user);
+        let queue = if is_paused { &mut self.set_aside } else { &mut self.entries };
+        queue.push_back(OutboxEntry {
+            outgoing,
+            on_result,
+            options,
+            is_automatic,
+            was_sent: false,
+        });
         Ok(())
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.entries.len()
+        self.entries.len() + self.set_aside.len()
     }
 
     /// Marks all messages to be sent again on a new connection.
     pub(crate) fn restart(&mut self) {
+        self.resume_recipients();
         self.next = 0;
         self.in_flight_bytes = 0;
         self.paused_until = None;
         self.overdue_at = None;
     }
 
-    /// Returns the next message to send, if one may be sent now.
-    pub(crate) fn next_to_send(&mut self, now: Duration) -> Option<(&Outgoing, SendOptions)> {
+    /// Returns the next message to send, if one may be sent now, and whether it is automatic.
+    pub(crate) fn next_to_send(&mut self, now: Duration) -> Option<(&Outgoing, SendOptions, bool)> {
+        if self.recipients_resume_at.is_some_and(|at| at <= now) {
+            self.resume_recipients();
+        }
         if self.paused_until.is_some_and(|until| now < until) {
             return None;
         }
@@ -128,13 +148,17 @@ impl Outbox {
         if std::mem::replace(&mut entry.was_sent, true) {
             self.resends += 1;
         }
-        Some((&entry.outgoing, entry.options))
+        Some((&entry.outgoing, entry.options, entry.is_automatic))
     }
 
     /// Removes a message that a gateway has accepted or refused permanently. Returns `None` if the
     /// message is no longer in the outbox, because an earlier attempt was answered.
     pub(crate) fn complete(&mut self, message_id: &[u8], now: Duration) -> Option<ResultCallback> {
-        let position = self.find(message_id)?;
+        let Some(position) = self.find(message_id) else {
+            let position =
+                self.set_aside.iter().position(|it| it.outgoing.message_id == message_id)?;
+            return self.set_aside.remove(position).map(|entry| entry.on_result);
+        };
         let entry = self.entries.remove(position)?;
         if position < self.next {
             self.next -= 1;
@@ -159,6 +183,39 @@ impl Outbox {
         self.paused_until = Some(self.paused_until.map_or(until, |previous| previous.max(until)));
     }
 
+    /// Like [`Self::postpone`], but messages to other users pass: the limit may be that of new
+    /// recipients. Returns false if nothing has changed.
+    pub(crate) fn pause_recipient(&mut self, message_id: &[u8], until: Duration) -> bool {
+        let has_room = self.paused_recipients.len() < PAUSED_RECIPIENTS_MAX;
+        let Some(first) = self.find(message_id).filter(|_| has_room) else { return false };
+        let user = self.entries[first].outgoing.to_user.clone();
+        for (position, entry) in std::mem::take(&mut self.entries).into_iter().enumerate().rev() {
+            if position < first || entry.outgoing.to_user != user {
+                self.entries.push_front(entry);
+                continue;
+            }
+            if position < self.next {
+                self.next -= 1;
+                self.in_flight_bytes =
+                    self.in_flight_bytes.saturating_sub(entry.outgoing.body.len());
+            }
+            self.set_aside.push_front(entry);
+        }
+        self.overdue_at = self.overdue_at.filter(|_| self.next > 0);
+        self.paused_recipients.push(user);
+        self.recipients_resume_at =
+            Some(self.recipients_resume_at.map_or(until, |at| at.min(until)));
+        true
+    }
+
+    fn resume_recipients(&mut self) {
+        while let Some(entry) = self.set_aside.pop_front() {
+            self.entries.push_back(entry);
+        }
+        self.paused_recipients.clear();
+        self.recipients_resume_at = None;
+    }
+
     /// Marks all messages in flight to be sent again if an answer is overdue.
     pub(crate) fn restart_if_overdue(&mut self, now: Duration) {
         if self.overdue_at.is_some_and(|at| at <= now) {
@@ -169,15 +226,15 @@ impl Outbox {
     /// Returns when to call [`Outbox::next_to_send`] again if nothing else happens.
     pub(crate) fn wake_at(&self) -> Option<Duration> {
         let pause_end = self.paused_until.filter(|_| self.next < self.entries.len());
-        [pause_end, self.overdue_at].into_iter().flatten().min()
+        [pause_end, self.overdue_at, self.recipients_resume_at].into_iter().flatten().min()
     }
 
     /// Fails all messages, because the device shuts down.
     pub(crate) fn close(&mut self) {
+        self.restart();
         for entry in self.entries.drain(..) {
             entry.on_result.call(Err(SendError::Closed));
         }
-        self.restart();
     }
 
     /// Returns how many messages may be in flight.
@@ -217,13 +274,13 @@ mod tests {
                 ttl_ms: 0,
                 body: Bytes::from_static(b"hello"),
             };
-            outbox.push(outgoing, SendOptions::default(), Callback::new(|_| ())).unwrap();
+            outbox.push(outgoing, SendOptions::default(), false, Callback::new(|_| ())).unwrap();
         }
         outbox
     }
 
     fn send_all(outbox: &mut Outbox, now: Duration) -> Vec<u8> {
-        std::iter::from_fn(|| outbox.next_to_send(now).map(|(o, _)| o.message_id[0])).collect()
+        std::iter::from_fn(|| outbox.next_to_send(now).map(|(o, ..)| o.message_id[0])).collect()
     }
 
     #[test]

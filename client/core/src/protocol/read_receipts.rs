@@ -35,6 +35,8 @@ pub(super) struct ReadReceipts {
     pending: HashMap<[u8; 16], Bytes>,
     /// The time at which the batches in flight are sent again.
     overdue_at: Option<Duration>,
+    /// Whether a gateway has asked for a pause, which ends at `overdue_at`.
+    is_paused: bool,
 }
 
 impl ReadReceipts {
@@ -65,12 +67,19 @@ impl ReadReceipts {
         while let Some(batch) = self.in_flight.pop_back() {
             self.waiting.push_front(batch);
         }
-        self.overdue_at = None;
+        (self.overdue_at, self.is_paused) = (None, false);
+    }
+
+    /// Sends nothing before `until`, if `id` is that of a pending receipt.
+    pub(super) fn postpone(&mut self, id: &[u8], until: Duration) {
+        if <[u8; 16]>::try_from(id).is_ok_and(|id| self.pending.contains_key(&id)) {
+            (self.overdue_at, self.is_paused) = (Some(until), true);
+        }
     }
 
     /// Returns the next frame to send, if one may be sent now.
     pub(super) fn next_to_send(&mut self, now: Duration) -> Option<Read> {
-        if self.in_flight.len() >= READ_FRAMES_IN_FLIGHT_MAX {
+        if self.is_paused || self.in_flight.len() >= READ_FRAMES_IN_FLIGHT_MAX {
             return None;
         }
         let batch = self.waiting.pop_front()?;
@@ -103,7 +112,9 @@ impl ReadReceipts {
                 queue.pop_front();
             }
         }
-        self.overdue_at = (!self.in_flight.is_empty()).then(|| now + ANSWER_TIMEOUT);
+        if !self.is_paused {
+            self.overdue_at = (!self.in_flight.is_empty()).then(|| now + ANSWER_TIMEOUT);
+        }
         accepted
     }
 

@@ -317,3 +317,66 @@ fn signals_do_not_pile_up_for_an_application_that_takes_no_events() {
     assert_eq!(events_after_flood(false), EVENTS_BEFORE_SIGNAL_MAX);
     assert_eq!(events_after_flood(true), 0);
 }
+
+fn send_to(protocol: &mut DeviceProtocol, user: &'static str, id: u8) {
+    let outgoing = Outgoing { to_user: user.into(), ..outgoing_message(id) };
+    protocol.send(outgoing, SendOptions::default(), Callback::new(drop));
+}
+
+/// The first byte of the id of each message, and 0 for any other frame.
+fn take_sent_ids(protocol: &mut DeviceProtocol, seconds: u64) -> Vec<u8> {
+    let to_id = |frame| match frame {
+        client_frame::Frame::Send(send) => send.message_id[0],
+        _ => 0,
+    };
+    take_frames(protocol, Duration::from_secs(seconds)).into_iter().map(to_id).collect()
+}
+
+#[test]
+fn a_long_limit_holds_back_only_its_recipient_and_loses_nothing() {
+    let mut protocol = connected_protocol(false);
+    for (user, id) in [("new", 1), ("bob", 2), ("new", 3)] {
+        send_to(&mut protocol, user, id);
+    }
+    assert_eq!(take_sent_ids(&mut protocol, 0), [1, 2, 3]);
+    for id in [1, 3] {
+        let limited = error_frame(Code::RateLimited, &[id; 16], 60_000);
+        protocol.receive_frame(limited, Duration::ZERO).unwrap();
+    }
+    send_to(&mut protocol, "new", 4);
+    send_to(&mut protocol, "bob", 5);
+    assert_eq!(take_sent_ids(&mut protocol, 59), [5]);
+    assert_eq!((protocol.wake_at(), protocol.stats().outbox), (Some(Duration::from_secs(60)), 5));
+    assert_eq!(take_sent_ids(&mut protocol, 60), [1, 3, 4]);
+}
+
+#[test]
+fn a_limited_read_receipt_or_key_request_holds_up_no_message() {
+    let mut protocol = connected_protocol(false);
+    protocol.read(&"bob".into(), vec![[9; 16]]);
+    protocol.send_key_request(key_request::Request::Claim(<_>::default()), Callback::new(drop));
+    assert_eq!(take_sent_ids(&mut protocol, 0), [0, 0]);
+    let error =
+        proto::Error { code: Code::RateLimited.into(), retry_after_ms: 60_000, ..<_>::default() };
+    let response =
+        proto::KeyResponse { id: 1, response: Some(key_response::Response::Error(error)) };
+    let response = server_frame_of(server_frame::Frame::KeyResponse(response));
+    for limited in [response, error_frame(Code::RateLimited, &[9; 16], 60_000)] {
+        protocol.receive_frame(limited, Duration::ZERO).unwrap();
+    }
+    send_to(&mut protocol, "bob", 1);
+    assert_eq!(take_sent_ids(&mut protocol, 59), [1]);
+    assert_eq!(take_sent_ids(&mut protocol, 60), [0, 0]);
+}
+
+#[test]
+fn only_what_a_messenger_sends_to_one_device_is_automatic() {
+    let (mut protocol, options) = (connected_protocol(false), SendOptions::default());
+    let to_one = |id| Outgoing { to_device: 2, ..outgoing_message(id) };
+    protocol.send_encrypted(to_one(1), options);
+    protocol.send_encrypted(outgoing_message(2), options);
+    protocol.send(to_one(3), options, Callback::new(drop));
+    let frames = take_frames(&mut protocol, Duration::ZERO).into_iter();
+    let flags = frames.map(|it| matches!(it, client_frame::Frame::Send(it) if it.is_automatic));
+    assert_eq!(flags.collect::<Vec<_>>(), [true, false, false]);
+}

@@ -1,11 +1,14 @@
 //! The calls of the application that change a device.
 
+use switchboard_api::validate::ValidationError;
 use thiserror::Error;
 
 use crate::{
+    limits::{LATEST_REPORTED_MAX, SCANNED_MESSAGES_MAX},
     messenger::{
-        LinkCodeError, MessageBody, MessageKey, MessageState, MessengerEvent, RemoveDeviceError,
-        WatchPresenceError, WriteError,
+        AccessChange, LinkCodeError, MessageBody, MessageKey, MessageState, MessengerEvent,
+        RemoveDeviceError, ReportSummary, StampedMessage, WatchPresenceError, WriteError,
+        device_in_link_code,
     },
     runtime::{Runtime, RuntimeEvent},
     store::{Rows, Store},
@@ -41,6 +44,25 @@ pub enum Call {
     Retry([u8; 16]),
     /// Gives up on a message that has not left the device. Does nothing for any other one.
     Cancel([u8; 16]),
+    ChangeAccess(AccessChange),
+    /// Without `message_ids`, reports the latest messages. A caller may repeat it with the same `id`.
+    Report {
+        id: [u8; 16],
+        user: Vec<u8>,
+        message_ids: Option<Vec<[u8; 16]>>,
+        reason: String,
+    },
+}
+
+/// The result of a call.
+#[derive(Debug, Default)]
+pub struct CallOutput {
+    /// Of [`Call::Send`].
+    pub message_id: [u8; 16],
+    /// Of [`Call::Link`].
+    pub device: u16,
+    /// Of [`Call::Report`].
+    pub report: ReportSummary,
 }
 
 /// Why a call was refused. It has changed nothing, and the transaction continues.
@@ -55,6 +77,8 @@ pub enum CallError {
     Link(LinkCodeError),
     #[error(transparent)]
     Remove(RemoveDeviceError),
+    #[error(transparent)]
+    Invalid(ValidationError),
 }
 
 impl Runtime {
@@ -62,14 +86,16 @@ impl Runtime {
         &mut self,
         store: &Store<'_, R>,
         call: Call,
-    ) -> Result<Result<(), CallError>, R::Error> {
+    ) -> Result<Result<CallOutput, CallError>, R::Error> {
         let (messenger, now_ms) = (&mut self.messenger, self.now_ms);
         let user = messenger.user().to_vec();
         let own_key = |message_id| MessageKey { from_user: user.clone(), message_id };
+        let mut result = CallOutput::default();
         let output = match call {
             Call::Send { message_id, to_user, body } => {
+                result.message_id = message_id;
                 if store.find(&own_key(message_id)).await?.is_some() {
-                    return Ok(Ok(()));
+                    return Ok(Ok(result));
                 }
                 messenger.send(message_id, &to_user, body, now_ms).map_err(CallError::Write)
             }
@@ -85,7 +111,7 @@ impl Runtime {
                 }
                 self.effects.events.push(RuntimeEvent::Shown(from_user.clone(), ids.clone()));
                 Ok(match on_all_devices {
-                    _ if ids.is_empty() => return Ok(Ok(())),
+                    _ if ids.is_empty() => return Ok(Ok(result)),
                     true => messenger.show(&from_user, ids, now_ms),
                     false => messenger.show_on_this_device(&from_user, ids, now_ms),
                 })
@@ -98,7 +124,21 @@ impl Runtime {
                 messenger.watch_presence(users, now_ms).map_err(CallError::WatchPresence)
             }
             Call::ConfirmKey(user) => Ok(messenger.confirm_key(&user, now_ms)),
-            Call::Link(code) => messenger.link(&code, now_ms).map_err(CallError::Link),
+            Call::Link(code) => {
+                result.device = device_in_link_code(&code).unwrap_or(0);
+                messenger.link(&code, now_ms).map_err(CallError::Link)
+            }
+            Call::ChangeAccess(change) => {
+                messenger.change_access(change, now_ms).map_err(CallError::Invalid)
+            }
+            Call::Report { id, user, message_ids, reason } => {
+                let messages = load_reported(store, &user, message_ids).await?;
+                let reported = messenger.report(id, user, reason, &messages, now_ms);
+                reported.map_err(CallError::Invalid).map(|(output, summary)| {
+                    result.report = summary;
+                    output
+                })
+            }
             Call::RemoveDevice(device) => {
                 messenger.remove_device(device, now_ms).map_err(CallError::Remove)
             }
@@ -107,7 +147,7 @@ impl Runtime {
             Call::Retry(message_id) => {
                 let found = store.find_stamped(&own_key(message_id)).await?;
                 let failed = found.filter(|(message, _)| message.state == MessageState::Refused);
-                let Some((message, stamp)) = failed else { return Ok(Ok(())) };
+                let Some((message, stamp)) = failed else { return Ok(Ok(result)) };
                 let (conversation, state) = (message.conversation.clone(), MessageState::Waiting);
                 store.set_state(&message.key, state, None).await?;
                 self.report(MessengerEvent::State { conversation, message_id, state });
@@ -115,14 +155,39 @@ impl Runtime {
             }
             Call::Cancel(message_id) => {
                 let Some(message) = store.find(&own_key(message_id)).await? else {
-                    return Ok(Ok(()));
+                    return Ok(Ok(result));
                 };
                 Ok(messenger.cancel(&message.conversation, message_id, now_ms))
             }
         };
         match output {
-            Ok(output) => self.store_output(store, output).await.map(Ok),
+            Ok(output) => self.store_output(store, output).await.map(|()| Ok(result)),
             Err(error) => Ok(Err(error)),
         }
     }
+}
+
+/// Each id once, with the message of `user` that has it.
+async fn load_reported<R: Rows>(
+    store: &Store<'_, R>,
+    user: &[u8],
+    message_ids: Option<Vec<[u8; 16]>>,
+) -> Result<Vec<([u8; 16], Option<StampedMessage>)>, R::Error> {
+    let message_ids = match message_ids {
+        Some(ids) => ids,
+        None => {
+            let page = store.page(user, None, SCANNED_MESSAGES_MAX).await?;
+            let received = page.messages.iter().filter(|it| it.key.from_user == user);
+            let older = received.clone().count().saturating_sub(LATEST_REPORTED_MAX);
+            received.skip(older).map(|it| it.key.message_id).collect()
+        }
+    };
+    let mut messages = Vec::new();
+    for message_id in message_ids {
+        if messages.iter().all(|(id, _)| *id != message_id) {
+            let key = MessageKey { from_user: user.to_vec(), message_id };
+            messages.push((message_id, store.find_stamped(&key).await?));
+        }
+    }
+    Ok(messages)
 }

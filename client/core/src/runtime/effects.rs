@@ -1,5 +1,7 @@
 //! What follows from a committed transaction.
 
+use switchboard_api::device::v1::{Error, key_response::Response};
+
 use super::input::Input;
 use crate::{
     messenger::{Action, EncryptedMessage, LocalMessage, MessageKey, MessengerEvent},
@@ -66,8 +68,7 @@ impl Effects {
                     };
                     let (to_user, body) = (to_user.into(), body.into());
                     let outgoing = Outgoing { message_id, to_user, to_device, ttl_ms: 0, body };
-                    // Events report the result.
-                    protocol.send(outgoing, options, Callback::new(|_| ()));
+                    protocol.send_encrypted(outgoing, options);
                 }
                 Action::Signal { to_user, body } => {
                     if let Err(error) = protocol.signal(to_user.into(), body.into()) {
@@ -77,7 +78,15 @@ impl Effects {
                 Action::RequestKeys { id, request } => {
                     let on_input = on_input.clone();
                     let on_response = Callback::new(move |response: Result<_, SendError>| {
-                        on_input(Input::Keys(id, response.map_err(|error| error.to_string())));
+                        let response = response.or_else(|error| match error {
+                            SendError::Refused { code, message } => Ok(Response::Error(Error {
+                                code: code.into(),
+                                message,
+                                ..<_>::default()
+                            })),
+                            other => Err(other.to_string()),
+                        });
+                        on_input(Input::Keys(id, response));
                     });
                     protocol.send_key_request(request, on_response);
                 }

@@ -3,8 +3,9 @@
 use switchboard_api::device::v1::{key_response::Response, receipt};
 
 use crate::{
-    messenger::{Action, MessageKey, MessageState, ReceivedMessage, ReceivedReceipt},
-    protocol::{Event, Login},
+    encryption::FrankingTag,
+    messenger::{Action, MessageState, ReceivedMessage, ReceivedReceipt},
+    protocol::{DeviceProtocol, Event, Incoming, Login},
     runtime::Runtime,
     store::{Rows, Store},
 };
@@ -16,6 +17,21 @@ pub enum Input {
     Event(Event, Login),
     /// The response to the request about keys with this id.
     Keys(u64, Result<Response, String>),
+    /// A message with the store's proof for a report.
+    TaggedMessage(Incoming, FrankingTag),
+}
+
+impl Input {
+    /// Adds what the protocol knows about one of its events.
+    #[must_use]
+    pub fn from_event(event: Event, protocol: &DeviceProtocol) -> Self {
+        if let Event::Message(message) = &event
+            && let Some(tag) = protocol.franking_tag(message.seq)
+        {
+            return Self::TaggedMessage(message.clone(), tag);
+        }
+        Self::Event(event, protocol.login())
+    }
 }
 
 impl Runtime {
@@ -25,8 +41,11 @@ impl Runtime {
         input: Input,
     ) -> Result<(), R::Error> {
         let (messenger, now_ms) = (&mut self.messenger, self.now_ms);
-        let (event, login) = match input {
-            Input::Event(event, login) => (event, login),
+        let (event, login, tag) = match input {
+            Input::Event(event, login) => (event, login, None),
+            Input::TaggedMessage(message, tag) => {
+                (Event::Message(message), Login::default(), Some(tag))
+            }
             Input::Keys(id, response) => {
                 let output = messenger.receive_keys(id, response, now_ms);
                 return self.store_output(store, output).await;
@@ -42,7 +61,6 @@ impl Runtime {
                 let output = messenger.compare_clocks(server_time_ms, now_ms);
                 self.store_output(store, output).await?;
                 self.is_draining = false;
-                self.report_shown_messages(store).await?;
                 self.messenger.logged_in(login, epoch, now_ms)
             }
             Event::Offline { .. } => {
@@ -58,7 +76,7 @@ impl Runtime {
                     stored_at_ms: message.enqueued_at_ms,
                     body: message.body.to_vec(),
                 };
-                messenger.receive(message, now_ms)
+                messenger.receive_tagged(message, tag, now_ms)
             }
             Event::Accepted { message_id, .. } => messenger.accepted(message_id, now_ms),
             Event::Refused { message_id, code, message } => {
@@ -70,7 +88,7 @@ impl Runtime {
                     receipt::State::Read => MessageState::Read,
                 };
                 let by_user = by_user.to_vec();
-                let key = MessageKey { from_user: messenger.user().to_vec(), message_id };
+                let key = messenger.receipt_key(message_id);
                 // Any user can send a receipt for any id.
                 if store.is_in_other_conversation(&key, &by_user).await? {
                     self.effects.actions.push(Action::Acknowledge { seq });
@@ -89,6 +107,7 @@ impl Runtime {
             Event::Signal { from_user, from_device, body } => {
                 messenger.receive_signal(&from_user, from_device, &body, now_ms)
             }
+            Event::AccessChanged { version } => messenger.access_changed(version, now_ms),
             Event::KeysLow { .. } => messenger.keys_low(now_ms),
             Event::Drained => {
                 self.is_draining = true;

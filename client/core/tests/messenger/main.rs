@@ -1,6 +1,7 @@
 //! Conversations between devices, with a store in memory.
 
 mod bad_input;
+mod other_users;
 mod own_copies;
 mod read_notices;
 mod signals;

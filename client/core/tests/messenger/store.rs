@@ -203,6 +203,10 @@ impl TestCluster {
         self.now_ms.saturating_add_signed(self.clocks_ahead_ms.get(&name).copied().unwrap_or(0))
     }
 
+    pub(crate) fn count_in_mailboxes(&self) -> usize {
+        self.mailboxes.values().map(VecDeque::len).sum()
+    }
+
     pub(crate) fn fallback_key(&self, name: DeviceName) -> Vec<u8> {
         self.keys[&name].fallback_key.clone()
     }

@@ -41,7 +41,9 @@ pub(crate) fn complete<T>(future: impl Future<Output = T>) -> T {
     }
 }
 
-pub(crate) struct SqliteRows<'a> {
+/// Public only for the type of `Messenger::read_store`.
+#[derive(Debug)]
+pub struct SqliteRows<'a> {
     pub(super) connection: &'a Connection,
     /// The name of a record that belongs to the database, not to the device.
     pub(super) hidden_record: Vec<u8>,

@@ -7,7 +7,7 @@ use std::{
 
 use switchboard_core::{
     MessengerState,
-    runtime::{Call, Effects, Input, Runtime},
+    runtime::{Call, CallOutput, Effects, Input, Runtime},
 };
 
 use crate::{
@@ -15,7 +15,7 @@ use crate::{
     error::MessengerError,
 };
 
-type OnDone = Box<dyn FnOnce(Result<&MessengerState, MessengerError>) + Send>;
+type OnDone = Box<dyn FnOnce(Result<(&MessengerState, CallOutput), MessengerError>) + Send>;
 
 /// A call of the application.
 pub(crate) struct QueuedCall {
@@ -86,8 +86,13 @@ impl WorkerState {
             }
         };
         for (has_call, done) in callers {
-            let result = if has_call { results.next() } else { None }.unwrap_or(Ok(()));
-            done(result.map(|()| self.runtime.state()).map_err(MessengerError::from_call));
+            let result =
+                if has_call { results.next() } else { None }.unwrap_or_else(|| Ok(<_>::default()));
+            done(
+                result
+                    .map(|output| (self.runtime.state(), output))
+                    .map_err(MessengerError::from_call),
+            );
         }
         Ok(self.runtime.commit())
     }

@@ -2,122 +2,103 @@
 
 use crate::definition::script_name;
 
-fn script_type(rust: &str) -> &str {
-    match rust {
-        "bool" => "boolean",
-        "u16" | "u64" | "i64" | "SystemTime" => "number",
-        "String" | "Option<String>" => "string",
-        "Option<Vec<u8>>" => "Uint8Array",
-        "Vec<String>" => "string[]",
-        "Vec<u16>" => "number[]",
-        "Option<MessageDetails>" => "MessageDetails",
-        other => other,
-    }
-}
-
-fn field(name: &str, rust: &str) -> String {
+fn script_type(rust: &str) -> String {
     let rust = rust.replace(' ', "");
-    let optional = if rust.starts_with("Option<") { "?" } else { "" };
-    format!("{}{optional}: {}", script_name(name), script_type(&rust))
+    match rust.strip_suffix('>').and_then(|it| it.split_once('<')).unwrap_or(("", &rust)) {
+        ("Vec", "u8") => "Uint8Array".to_owned(),
+        ("Vec", item) => script_type(item) + "[]",
+        ("Option", value) => script_type(value),
+        (_, "") => "void".to_owned(),
+        (_, "bool") => "boolean".to_owned(),
+        (_, "u16" | "u32" | "u64" | "i64" | "SystemTime") => "number".to_owned(),
+        (_, "String") => "string".to_owned(),
+        (_, other) => other.to_owned(),
+    }
 }
 
-fn event(name: &str, fields: &[String]) -> String {
-    match fields {
-        [] => format!("{}: Record<never, never>", script_name(name)),
-        _ => format!("{}: {{ {} }}", script_name(name), fields.join("; ")),
-    }
+fn field(name: &str, rust: &str, default: &str) -> String {
+    let optional = if rust.starts_with("Option") || !default.is_empty() { "?" } else { "" };
+    format!("{}{optional}: {}", script_name(name), script_type(rust))
+}
+
+fn argument(name: &str, rust: &str) -> String {
+    let optional = if rust.starts_with("Option") { " | undefined" } else { "" };
+    format!("{}: {}{optional}", script_name(name), script_type(rust))
 }
 
 fn member(comment: &str, declaration: &str) -> String {
     format!("    /**{comment} */\n    {declaration}\n")
 }
 
-macro_rules! define_declarations {
-    (
-        $(#[doc = $states:tt])* enum MessageState { $($(#[doc = $state_doc:tt])* $state:ident,)* }
-        $(#[doc = $details:tt])* enum MessageDetails {
-            $($(#[doc = $kind_doc:tt])* $kind:ident { $($detail:ident: $detail_type:ty),* },)*
-        }
-        $(#[doc = $message:tt])* struct Message {
-            $($(#[doc = $field_doc:tt])* $field:ident: $type:ty $(= $_default:tt)?,)*
-        }
-        $(#[$_:meta])* enum Event {
-            $($(#[doc = $event_doc:tt])* $event:ident $({ $($part:ident: $part_type:ty),* })?,)*
-        }
-    ) => {
+fn interface(comment: &str, name: &str, members: &str) -> String {
+    format!("/**{comment} */\nexport interface {name} {{\n{members}}}\n")
+}
+
+/// Each variant has a comment, a name and fields.
+fn enumeration(comment: &str, name: &str, variants: &[(&str, &str, &[String])]) -> String {
+    let members = |declare: fn(String, String) -> String| -> String {
+        let to_member = |(comment, name, fields): &(&str, &str, &[String])| {
+            let fields = match fields {
+                [] => "Record<never, never>".to_owned(),
+                _ => format!("{{ {} }}", fields.join("; ")),
+            };
+            member(comment, &declare(script_name(name), fields))
+        };
+        variants.iter().map(to_member).collect()
+    };
+    if name == "Event" {
+        let comment = " The events that the clients of all platforms share.";
+        interface(comment, "CoreEvents", &members(|name, fields| format!("{name}: {fields};")))
+    } else if variants.iter().any(|(.., fields)| !fields.is_empty()) {
+        let comment = format!("{comment} Exactly one field is set.");
+        interface(&comment, name, &members(|name, fields| format!("{name}?: {fields};")))
+    } else {
+        let names = members(|name, _| format!("| {name:?}"));
+        format!("/**{comment} */\nexport type {name} =\n{};\n", names.trim_end())
+    }
+}
+
+macro_rules! declare_types {
+    ($($(#[doc = $doc:tt])* $kind:ident $name:ident $body:tt)*) => {
         pub(crate) fn declarations() -> String {
-            let states = [$({
-                let name = script_name(stringify!($state));
-                member(concat!($($state_doc),*), &format!("| {name:?}"))
-            }),*];
-            let fields = [$({
-                let declaration = field(stringify!($field), stringify!($type));
-                member(concat!($($field_doc),*), &(declaration + ";"))
-            }),*];
-            let kinds = [$({
-                let parts = [$(field(stringify!($detail), stringify!($detail_type))),*];
-                let declaration = event(stringify!($kind), &parts).replacen(':', "?:", 1);
-                member(concat!($($kind_doc),*), &(declaration + ";"))
-            }),*];
-            let events = [$({
-                let parts = [$($(field(stringify!($part), stringify!($part_type))),*)?];
-                member(concat!($($event_doc),*), &(event(stringify!($event), &parts) + ";"))
-            }),*];
-            format!(
-                "/**{} */\nexport type MessageState =\n{};\n\
-                 /**{} Exactly one field is set. */\nexport interface MessageDetails {{\n{}}}\n\
-                 /**{} */\nexport interface Message {{\n{}}}\n\
-                 /** The events that the clients of all platforms share. */\n\
-                 export interface CoreEvents {{\n{}}}\n",
-                concat!($($states),*),
-                states.concat().trim_end(),
-                concat!($($details),*),
-                kinds.concat(),
-                concat!($($message),*),
-                fields.concat(),
-                events.concat(),
-            )
+            [$(declare_types!(@$kind concat!($($doc),*), stringify!($name), $body)),*].concat()
+        }
+    };
+    (@enum $comment:expr, $name:expr, { $($(#[doc = $doc:tt])* $variant:ident $({ $($field:ident: $type:ty),* })?,)* }) => {
+        enumeration($comment, $name, &[$(
+            (concat!($($doc),*), stringify!($variant), &[$($(field(stringify!($field), stringify!($type), "")),*)?])
+        ),*])
+    };
+    (@struct $comment:expr, $name:expr, { $($(#[doc = $doc:tt])* $field:ident: $type:ty $(= $default:tt)?,)* }) => {
+        interface($comment, $name, &[$({
+            let field = field(stringify!($field), stringify!($type), stringify!($($default)?));
+            member(concat!($($doc),*), &(field + ";"))
+        }),*].concat())
+    };
+}
+
+crate::with_api_definition!(declare_types);
+
+macro_rules! declare_calls {
+    ($($section:ident $_context:tt [$($doc:tt)*] $name:ident($($argument:ident: $type:ty),*)
+        $_defaults:tt [$($output:ty)?] $_body:tt
+    )*) => {
+        fn methods(section: &str) -> String {
+            let mut methods = String::new();
+            $(if section == stringify!($section) {
+                let arguments: &[String] = &[$(argument(stringify!($argument), stringify!($type))),*];
+                let (name, output) = (script_name(stringify!($name)), script_type(stringify!($($output)?)));
+                methods += &member(concat!($($doc),*), &format!("{name}({}): {output};", arguments.join(", ")));
+            })*
+            methods
         }
     };
 }
 
-crate::with_api_definition!(define_declarations);
+crate::with_call_definition!(declare_calls);
 
-fn method(name: &str, arguments: &[String], result: &str) -> String {
-    format!("{}({}): {};", script_name(name), arguments.join(", "), script_type(result))
+pub(crate) fn call_declarations() -> String {
+    interface(" The shared calls that change a device.", "CoreChanges", &methods("changes"))
+        + &interface(" Those that look at its state.", "CoreQueries", &methods("queries"))
+        + &interface(" Those that read its database.", "CoreReads", &methods("reads"))
 }
-
-macro_rules! define_call_declarations {
-    (
-        changes { $(
-            $(#[doc = $doc:tt])* fn $change:ident($($argument:ident: $type:ty),*)
-                $(default $_defaults:tt)? $_call:block
-        )* }
-        queries $_state:tt { $(
-            $(#[doc = $about:tt])* fn $query:ident($($input:ident: $input_type:ty),*)
-                -> $output:ty $_read:block
-        )* }
-    ) => {
-        pub(crate) fn call_declarations() -> String {
-            let changes = [$({
-                let arguments = [$(field(stringify!($argument), stringify!($type))),*];
-                member(concat!($($doc),*), &method(stringify!($change), &arguments, "void"))
-            }),*];
-            let queries = [$({
-                let arguments = [$(field(stringify!($input), stringify!($input_type))),*];
-                let result = stringify!($output).replace(' ', "");
-                member(concat!($($about),*), &method(stringify!($query), &arguments, &result))
-            }),*];
-            format!(
-                "/** The calls that the clients of all platforms share, and that change a device. */\n\
-                 export interface CoreChanges {{\n{}}}\n\
-                 /** The shared calls that only read. */\n\
-                 export interface CoreQueries {{\n{}}}\n",
-                changes.concat(),
-                queries.concat(),
-            )
-        }
-    };
-}
-
-crate::with_call_definition!(define_call_declarations);

@@ -57,6 +57,7 @@ impl Server {
             has_keys: stored.is_some(),
         };
         let login = Login {
+            access_version: 0,
             device: device.device,
             key_status: KeyStatus {
                 one_time_keys: keys.one_time_keys.into(),

@@ -1,5 +1,6 @@
 //! `device --as USER[/DEV] send|recv|chat`: a device on the command line.
 
+mod access;
 mod account;
 mod chat;
 mod connection_notice;
@@ -17,6 +18,7 @@ use switchboard_device::{Device, DeviceOptions, Event, GatewayAddress, Trust};
 use switchboard_transport::read_text_file;
 use tokio::sync::mpsc;
 
+use self::access::AccessCommand;
 use self::encrypted::EncryptedDevice;
 use self::plain_conversation::PlainConversation;
 use super::format::{DeviceName, parse_user};
@@ -91,6 +93,9 @@ enum DeviceSubcommand {
     Reset(account::DeviceResetArgs),
     Search(account::DeviceSearchArgs),
     Confirm(account::DeviceConfirmArgs),
+    Block(access::DeviceBlockArgs),
+    Unblock(access::DeviceUnblockArgs),
+    Report(access::DeviceReportArgs),
 }
 
 impl DeviceCommand {
@@ -116,6 +121,9 @@ impl DeviceCommand {
                 DeviceSubcommand::Reset(_) => device.reset(output).await,
                 DeviceSubcommand::Search(search) => device.search(search).await,
                 DeviceSubcommand::Confirm(confirm) => device.confirm(confirm, output).await,
+                DeviceSubcommand::Block(it) => device.run_access(it.into(), output).await,
+                DeviceSubcommand::Unblock(it) => device.run_access(it.into(), output).await,
+                DeviceSubcommand::Report(it) => device.run_access(it.into(), output).await,
             };
         }
         match self.command {
@@ -131,6 +139,9 @@ impl DeviceCommand {
             )),
             DeviceSubcommand::Send(send) => send.run(login, output).await,
             DeviceSubcommand::Recv(recv) => recv.run(login).await,
+            DeviceSubcommand::Block(it) => AccessCommand::from(it).run(login, output).await,
+            DeviceSubcommand::Unblock(it) => AccessCommand::from(it).run(login, output).await,
+            DeviceSubcommand::Report(it) => AccessCommand::from(it).run(login, output).await,
             DeviceSubcommand::Chat(chat) => {
                 chat::run(PlainConversation::open(login, chat.to).await?).await
             }

@@ -6,32 +6,32 @@ use crate::dev::{DevServer, call_api, parse_json};
 use crate::support::{TestProcess, run, run_successfully, text};
 
 /// A server, and a directory for the databases of devices.
-struct LinkedDevices {
-    dev: DevServer,
+pub(crate) struct LinkedDevices {
+    pub(crate) dev: DevServer,
     server_data: tempfile::TempDir,
-    data: tempfile::TempDir,
+    pub(crate) data: tempfile::TempDir,
 }
 
 impl LinkedDevices {
-    fn start() -> Self {
+    pub(crate) fn start() -> Self {
         let (server_data, data) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         Self { dev: DevServer::start(server_data.path()), server_data, data }
     }
 
     /// The arguments of a `device` command with the database of this device.
-    fn args(&self, device: &str, args: &[&str]) -> Vec<String> {
+    pub(crate) fn args(&self, device: &str, args: &[&str]) -> Vec<String> {
         let data = self.data.path().join(device.replace('/', "-"));
         let mut all = vec!["--data", data.to_str().unwrap()];
         all.extend(args);
         self.dev.device_args(device, &all)
     }
 
-    fn run(&self, device: &str, args: &[&str]) -> String {
+    pub(crate) fn run(&self, device: &str, args: &[&str]) -> String {
         run_successfully(self.args(device, args))
     }
 
     /// The texts that a device receives.
-    fn receive(&self, device: &str) -> Vec<String> {
+    pub(crate) fn receive(&self, device: &str) -> Vec<String> {
         let received = self.run(device, &["recv"]);
         let text = |line: &str| {
             let message = parse_json(line);

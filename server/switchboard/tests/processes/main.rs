@@ -3,6 +3,7 @@
 //! These tests wait most of the time. They are in one test program, so that they run concurrently.
 
 mod abuse;
+mod blocking;
 mod dev;
 mod encrypted_devices;
 mod encrypted_kills;

@@ -37,6 +37,7 @@ impl MessengerState {
         self.apply_held_receipts();
         self.continue_catch_up();
         self.continue_heads_answers();
+        self.continue_sharing_unblocks();
         let queues = self.outgoing.iter().filter_map(|(user, queue)| {
             let next = queue.waiting.front().into_iter().chain(queue.to_single_devices.first());
             Some((next.map(|message| message.order).min()?, user.clone()))

@@ -7,6 +7,7 @@ use switchboard_api::{
 
 use crate::{
     encryption::{DeviceIdentity, OneTimeKey},
+    limits::CLAIM_REPAIR_COST,
     messenger::{KeyRequestPurpose, MessengerEvent, MessengerState},
 };
 
@@ -50,6 +51,9 @@ impl MessengerState {
         if let Some(contact) = self.contacts.get_mut(user) {
             contact.is_claiming = true;
         }
+        if self.outgoing.get(user).is_some_and(|queue| queue.waiting.is_empty()) {
+            self.charge_repair(user, CLAIM_REPAIR_COST * devices.len() as u32);
+        }
         let purpose = KeyRequestPurpose::Sessions { user: user.to_vec() };
         let request_id = uuid::Uuid::new_v4().as_bytes().to_vec().into();
         let user = user.to_vec().into();
@@ -63,6 +67,9 @@ impl MessengerState {
         user: &[u8],
         response: v1::ClaimKeysResponse,
     ) {
+        if response.results.iter().any(|it| it.status() == ItemStatus::NotAllowed) {
+            return self.refuse_waiting(user);
+        }
         let Some(contact) = self.contacts.get_mut(user) else { return };
         contact.is_claiming = false;
         for result in response.results {

@@ -27,7 +27,7 @@ impl MessengerState {
     /// Appends a message that was just written to its chain.
     pub(super) fn stamp_new_message(&mut self, to_user: &[u8], message_id: [u8; 16]) {
         let contact = self.contacts.entry(to_user.to_vec()).or_default();
-        let stamp = contact.keys.stamp(message_id, contact.key_prefix());
+        let stamp = contact.keys.stamp(message_id, contact.key_prefix(), self.now_ms);
         self.output.changes.push(Change::PutRecord(contact.keys.to_record(to_user)));
         self.keep_until_delivered(to_user, message_id, stamp);
     }

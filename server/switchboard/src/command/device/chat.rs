@@ -13,6 +13,7 @@ mod screen;
 mod shown_messages;
 mod terminal;
 
+use bytes::Bytes;
 use clap::Args;
 use switchboard_messenger::MessageKey;
 use tokio::time::{Instant, sleep_until};
@@ -20,6 +21,7 @@ use tokio::time::{Instant, sleep_until};
 use self::chat_line::{ChatLine, format_help};
 use self::console::UserInput;
 pub(super) use self::{chat_line::DatabaseCommand, chat_message::ChatMessage, console::Console};
+use super::access::AccessAction;
 use crate::command::format::DeviceName;
 use crate::output::CommandError;
 
@@ -65,6 +67,13 @@ pub(super) trait Conversation {
 
     /// Carries out a command, and returns the lines to show.
     async fn execute(&mut self, command: DatabaseCommand<'_>) -> Result<Vec<String>, CommandError>;
+
+    /// Blocks, unblocks or reports `user`, or else the other user. Returns the line to show.
+    async fn protect(
+        &mut self,
+        action: AccessAction,
+        user: Option<Bytes>,
+    ) -> Result<String, CommandError>;
 
     /// When to stop waiting for unsent messages, if the user has quit at `quit_at`.
     fn give_up_at(&self, quit_at: Instant) -> Option<Instant>;
@@ -148,6 +157,9 @@ async fn handle_line<C: Conversation>(
         },
         Ok(ChatLine::Help) => Ok(format_help(C::HAS_DATABASE, console.is_terminal())),
         Ok(ChatLine::Database(command)) => conversation.execute(command).await,
+        Ok(ChatLine::Access(action, user)) => {
+            conversation.protect(action, user).await.map(|line| vec![format!("  {line}")])
+        }
         Err(reason) => Err(CommandError::new(reason)),
     };
     let lines = answer.unwrap_or_else(|error| vec![format!("  {}", error.message())]);

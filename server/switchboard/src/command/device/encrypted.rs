@@ -3,6 +3,7 @@
 //! Several commands can use one directory at the same time. Only one of them connects to the
 //! gateway (see [`ConnectionLock`]); the others just read and write the database.
 
+mod access;
 mod account;
 mod connection_lock;
 mod conversation;

@@ -2,7 +2,10 @@
 //!
 //! Messages of users outside the chat are shown too, with the name of their sender.
 
-use std::collections::HashMap;
+use std::{
+    collections::{HashMap, VecDeque},
+    pin::pin,
+};
 
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -12,6 +15,7 @@ use switchboard_device::{Device, Event, Incoming, Outgoing, ReceiptState, new_me
 use switchboard_messenger::{MessageKey, MessageState};
 use tokio::{sync::mpsc, time::Instant};
 
+use super::access::{AccessAction, AccessCommand};
 use super::chat::{ChatMessage, Console, Conversation, DatabaseCommand};
 use super::connection_notice::ConnectionNotice;
 use super::encrypted_message::EncryptedMessageCounter;
@@ -22,6 +26,8 @@ use crate::output::CommandError;
 pub(super) struct PlainConversation {
     device: Device,
     events: mpsc::Receiver<Event>,
+    /// Events that have arrived during a command.
+    postponed: VecDeque<Event>,
     user: Bytes,
     to: DeviceName,
     /// The messages that the user has sent, by id.
@@ -35,8 +41,8 @@ impl PlainConversation {
         login.options.window = EncryptedMessageCounter::WINDOW;
         let user = login.options.user.clone();
         let (device, events) = connect(login).await?;
-        let (sent, encrypted, connection) = Default::default();
-        Ok(Self { device, events, user, to, sent, encrypted, connection })
+        let (postponed, sent, encrypted, connection) = Default::default();
+        Ok(Self { device, events, postponed, user, to, sent, encrypted, connection })
     }
 
     fn show_message(
@@ -68,6 +74,9 @@ impl Conversation for PlainConversation {
     }
 
     async fn next_event(&mut self) -> Result<Event, CommandError> {
+        if let Some(event) = self.postponed.pop_front() {
+            return Ok(event);
+        }
         self.events.recv().await.ok_or_else(device_stopped_error)
     }
 
@@ -79,10 +88,13 @@ impl Conversation for PlainConversation {
         let mut notify = |notice: Option<String>| notice.map_or(Ok(()), |it| console.notify(&it));
         let (message_id, state, refusal) = match event {
             Event::Accepted { message_id, .. } => (message_id, MessageState::Sent, None),
-            Event::Receipt { message_id, state, .. } => match state {
-                ReceiptState::Delivered => (message_id, MessageState::Delivered, None),
-                ReceiptState::Read => (message_id, MessageState::Read, None),
-            },
+            // Any user can send a receipt for any id.
+            Event::Receipt { message_id, state, by_user, .. } if by_user == self.to.user => {
+                match state {
+                    ReceiptState::Delivered => (message_id, MessageState::Delivered, None),
+                    ReceiptState::Read => (message_id, MessageState::Read, None),
+                }
+            }
             Event::Refused { message_id, message, .. } => {
                 (message_id, MessageState::Refused, Some(message))
             }
@@ -126,6 +138,22 @@ impl Conversation for PlainConversation {
 
     async fn execute(&mut self, _: DatabaseCommand<'_>) -> Result<Vec<String>, CommandError> {
         Err(CommandError::new("not sent: this command needs a chat with --data"))
+    }
+
+    async fn protect(
+        &mut self,
+        action: AccessAction,
+        user: Option<Bytes>,
+    ) -> Result<String, CommandError> {
+        let command = AccessCommand { user: user.unwrap_or_else(|| self.to.user.clone()), action };
+        let mut request = pin!(command.request(&self.device, self.user.clone()));
+        // During a flood, the answer is behind events.
+        loop {
+            tokio::select! {
+                summary = &mut request => return Ok(command.format(&summary?)),
+                Some(event) = self.events.recv() => self.postponed.push_back(event),
+            }
+        }
     }
 
     /// Unsent messages would be lost, so only the user can give up.

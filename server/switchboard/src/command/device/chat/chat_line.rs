@@ -1,5 +1,9 @@
 //! The lines that a user types in a chat.
 
+use bytes::Bytes;
+
+use crate::command::{device::access::AccessAction, format::parse_user};
+
 /// Prefix of the link code that a new device shows.
 const LINK_CODE_PREFIX: &str = "switchboard-link:";
 
@@ -14,6 +18,9 @@ const DATABASE_HELP: &str = "\
 /link CODE    adds a new device of yours, which shows the code
 /remove DEV   removes another device of yours, for example a lost one";
 const COMMON_HELP: &str = "\
+/block        blocks the other user; /block USER blocks any user
+/unblock      ends a block; what was written meanwhile does not arrive
+/report TEXT  reports the user's latest messages to the operator, with a reason
 /quit         leaves, like Ctrl-D
 //TEXT        sends /TEXT";
 const KEY_HELP: &str = "\
@@ -29,6 +36,8 @@ pub(super) enum ChatLine<'a> {
     Message(&'a str),
     Help,
     Quit,
+    /// Without a user, it is about the other user of the chat.
+    Access(AccessAction, Option<Bytes>),
     Database(DatabaseCommand<'a>),
 }
 
@@ -51,10 +60,22 @@ impl<'a> ChatLine<'a> {
     pub(super) fn parse(line: &'a str) -> Result<Self, String> {
         let trimmed = line.trim();
         let (command, argument) = trimmed.split_once(char::is_whitespace).unwrap_or((trimmed, ""));
+        let about = |action, user: &str| {
+            let user = (!user.is_empty()).then(|| parse_user(user)).transpose()?;
+            Ok(Self::Access(action, user))
+        };
         Ok(Self::Database(match (command, argument.trim()) {
             _ if line.is_empty() => return Ok(Self::Empty),
             ("/help", _) => return Ok(Self::Help),
             ("/quit", _) => return Ok(Self::Quit),
+            ("/block", user) => return about(AccessAction::Block, user),
+            ("/unblock", user) => return about(AccessAction::Unblock, user),
+            ("/report", reason) => {
+                return about(
+                    AccessAction::Report { message_ids: None, reason: reason.into() },
+                    "",
+                );
+            }
             ("/history", _) => DatabaseCommand::History,
             ("/safety", _) => DatabaseCommand::Safety,
             ("/confirm", _) => DatabaseCommand::Confirm,
@@ -102,7 +123,7 @@ pub(super) fn format_help(has_database: bool, is_terminal: bool) -> Vec<String> 
 
 #[cfg(test)]
 mod tests {
-    use super::ChatLine::{Database, Empty, Help, Message, Quit};
+    use super::ChatLine::{Access, Database, Empty, Help, Message, Quit};
     use super::DatabaseCommand::{
         Cancel, Confirm, Devices, History, Link, Remove, Retry, Safety, Search,
     };
@@ -139,6 +160,7 @@ mod tests {
             Empty | Help => false,
             Database(History | Search(_) | Safety | Confirm | Retry | Cancel)
             | Database(Devices | Link(_) | Remove(_))
+            | Access(..)
             | Quit
             | Message(_) => true,
         };
@@ -152,6 +174,9 @@ mod tests {
             Database(Devices),
             Database(Link("CODE")),
             Database(Remove(2)),
+            Access(AccessAction::Block, None),
+            Access(AccessAction::Unblock, None),
+            Access(AccessAction::Report { message_ids: None, reason: "TEXT".into() }, None),
             Quit,
             Message("/TEXT"),
         ];

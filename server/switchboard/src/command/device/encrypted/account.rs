@@ -6,14 +6,13 @@ use switchboard_messenger::{MessengerEvent, Update};
 use tokio::time::timeout;
 
 use super::{
+    super::access::{STORE_TIMEOUT, no_answer_error},
     super::account::{DeviceConfirmArgs, DeviceLinkArgs, DeviceRemoveArgs},
     EncryptedDevice,
 };
 use crate::command::format::{format_user, parse_user};
 use crate::output::{CommandError, OutputFormat, object};
 
-/// How long a command waits for the store.
-const STORE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a command polls whether everything has been sent. There is no `Update` for that event.
 const SENT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -98,14 +97,9 @@ impl EncryptedDevice {
         // A key that the device learns of only after connecting has not been seen by the user.
         let confirmed = self.messenger.has_changed_key(id.to_vec()).await?;
         self.messenger.confirm_key(id.to_vec()).await?;
-        // Otherwise the command that is connected sends the messages.
-        if confirmed && self.wait_for_turn().await {
-            let drained = async {
-                while self.next_update().await? != Update::Drained {}
-                Ok::<(), CommandError>(())
-            };
-            // The confirmation is stored, so the next connection sends them too.
-            let _ = timeout(STORE_TIMEOUT, drained).await;
+        if confirmed {
+            // The confirmation is stored, so the next connection sends the messages too.
+            self.try_to_catch_up().await;
         }
         self.messenger.shutdown().await;
         let user = format_user(&id);
@@ -116,9 +110,18 @@ impl EncryptedDevice {
         output.print(&object! { user, confirmed }, |_| text)
     }
 
+    /// Receives and sends what waits, unless another command is connected and does that.
+    pub(super) async fn try_to_catch_up(&mut self) {
+        if self.wait_for_turn().await {
+            let drained =
+                async { while self.next_update().await.is_ok_and(|it| it != Update::Drained) {} };
+            let _ = timeout(STORE_TIMEOUT, drained).await;
+        }
+    }
+
     /// Waits until the change has been sent to the user's other devices, then disconnects. If
     /// sending fails, they learn of the change when they connect.
-    async fn finish(&mut self) {
+    pub(super) async fn finish(&mut self) {
         let sent = async {
             while self.messenger.is_sending().await? {
                 if let Ok(update) = timeout(SENT_CHECK_INTERVAL, self.next_update()).await {
@@ -193,8 +196,4 @@ impl EncryptedDevice {
         }
         Ok(())
     }
-}
-
-fn no_answer_error() -> CommandError {
-    CommandError::new(format!("the store has not answered within {STORE_TIMEOUT:?}"))
 }

@@ -5,6 +5,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use bytes::Bytes;
 use switchboard_messenger::{
     HistoryPage, LocalMessage, Mark, MarkKind, MessageKey, MessageState, Messenger, MessengerEvent,
     Timeline, Update,
@@ -12,6 +13,7 @@ use switchboard_messenger::{
 use tokio::time::Instant;
 
 use super::{
+    super::access::{AccessAction, AccessCommand},
     super::chat::{ChatMessage, Console, Conversation, DatabaseCommand},
     EncryptedDevice,
     messages::WAITING_ADVICE,
@@ -38,9 +40,11 @@ pub(in super::super) struct EncryptedConversation {
     earlier: Option<i64>,
     /// Whether nothing can be sent now, because this device is not linked, or because the other
     /// user has no device that encrypts or an unconfirmed key.
-    is_blocked: bool,
+    is_stalled: bool,
     /// The time at which the store last accepted or refused a message.
     progress_at: Instant,
+    /// Whether the user has changed a block or made a report in this chat.
+    has_protected: bool,
 }
 
 impl EncryptedDevice {
@@ -57,7 +61,8 @@ impl EncryptedDevice {
             device: self,
             with: with.user.to_vec(),
             earlier: None,
-            is_blocked: false,
+            is_stalled: false,
+            has_protected: false,
             progress_at: Instant::now(),
         })
     }
@@ -94,6 +99,7 @@ impl Conversation for EncryptedConversation {
         if self.messenger().has_changed_key(&self.with[..]).await? {
             self.device.notify(key_changed_notice(&self.with));
         }
+        self.notify_of_block().await?;
         self.show_notices(console)?;
         console.greet(&format!("type a line to write to {}, or /help", format_user(&self.with)))
     }
@@ -151,7 +157,7 @@ impl Conversation for EncryptedConversation {
                 if self.messenger().has_changed_key(&self.with[..]).await? =>
             {
                 self.messenger().confirm_key(&self.with[..]).await?;
-                self.is_blocked = false;
+                self.is_stalled = false;
                 vec![format!("  confirmed the new key of {}", format_user(&self.with))]
             }
             DatabaseCommand::Confirm => vec!["  there is no new key to confirm".to_owned()],
@@ -198,11 +204,28 @@ impl Conversation for EncryptedConversation {
         })
     }
 
-    fn give_up_at(&self, quit_at: Instant) -> Option<Instant> {
-        Some(if self.is_blocked { quit_at } else { self.progress_at.max(quit_at) + END_TIMEOUT })
+    async fn protect(
+        &mut self,
+        action: AccessAction,
+        user: Option<Bytes>,
+    ) -> Result<String, CommandError> {
+        let command =
+            AccessCommand { user: user.unwrap_or_else(|| self.with.clone().into()), action };
+        self.has_protected = true;
+        Ok(command.format(&command.store(self.messenger()).await?))
     }
 
-    async fn close(self, unsent: usize) -> Result<(), CommandError> {
+    fn give_up_at(&self, quit_at: Instant) -> Option<Instant> {
+        Some(if self.is_stalled { quit_at } else { self.progress_at.max(quit_at) + END_TIMEOUT })
+    }
+
+    async fn close(mut self, unsent: usize) -> Result<(), CommandError> {
+        if self.has_protected {
+            self.device.reconnects = false;
+            for is_report in [false, true] {
+                self.device.wait_for_server(is_report).await?;
+            }
+        }
         self.messenger().shutdown().await;
         match unsent {
             0 => Ok(()),
@@ -282,7 +305,7 @@ impl EncryptedConversation {
             | MessengerEvent::NotSent { conversation, message_id, .. }
                 if conversation == self.with =>
             {
-                (self.is_blocked, self.progress_at) = (false, Instant::now());
+                (self.is_stalled, self.progress_at) = (false, Instant::now());
                 let from_user = self.messenger().user().to_vec();
                 console.add_known(&MessageKey { from_user, message_id });
                 return Ok(self.messenger().sent_message(message_id).await?);
@@ -291,13 +314,24 @@ impl EncryptedConversation {
             | MessengerEvent::WaitingForConfirmation { user }
                 if user == self.with =>
             {
-                self.is_blocked = true
+                self.is_stalled = true
             }
-            MessengerEvent::NotLinked { .. } => self.is_blocked = true,
-            MessengerEvent::Linked => self.is_blocked = false,
+            MessengerEvent::NotLinked { .. } => self.is_stalled = true,
+            MessengerEvent::AccessChanged => self.notify_of_block().await?,
+            MessengerEvent::Linked => self.is_stalled = false,
             _ => {}
         }
         Ok(None)
+    }
+
+    async fn notify_of_block(&mut self) -> Result<(), CommandError> {
+        if self.messenger().access_list().await?.is_blocked(&self.with) {
+            self.device.notify(format!(
+                "you get nothing from {} until you type /unblock",
+                format_user(&self.with)
+            ));
+        }
+        Ok(())
     }
 
     fn show_notices(&mut self, console: &mut Console) -> Result<(), CommandError> {

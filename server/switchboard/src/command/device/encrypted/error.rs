@@ -9,7 +9,9 @@ use crate::output::CommandError;
 impl From<MessengerError> for CommandError {
     fn from(error: MessengerError) -> CommandError {
         let result = match &error {
-            MessengerError::Write(_) | MessengerError::Remove(_) => CommandError::usage(&error),
+            MessengerError::Write(_)
+            | MessengerError::Remove(_)
+            | MessengerError::InvalidUser(_) => CommandError::usage(&error),
             _ => CommandError::new(&error),
         };
         with_advice(result, &error)

@@ -59,6 +59,12 @@ impl EncryptedDevice {
             MessengerEvent::CatchingUp { reason } => {
                 format!("looking for missed messages: {reason}")
             }
+            MessengerEvent::AccessRefused { reason } => {
+                format!("a block was not changed: {reason}")
+            }
+            MessengerEvent::ReportDelayed { user, reason } => {
+                format!("the report about {} waits: {reason}", format_user(user))
+            }
             _ => return None,
         })
     }

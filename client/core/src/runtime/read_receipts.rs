@@ -1,0 +1,74 @@
+//! Decides when a read receipt may leave. Until a gateway has accepted it, its message stays in the
+//! state [`MessageState::Shown`], so a receipt that is withheld is found again.
+
+use super::{Input, Runtime};
+use crate::{
+    limits::SCANNED_MESSAGES_MAX,
+    messenger::{Action, MessageKey, MessageState},
+    protocol::Event,
+    store::{Rows, Store},
+};
+
+impl Runtime {
+    /// Sends the read receipts that no gateway has accepted. The protocol drops those in flight.
+    pub(super) async fn report_shown_messages<R: Rows>(
+        &mut self,
+        store: &Store<'_, R>,
+    ) -> Result<(), R::Error> {
+        if !self.messenger.knows_blocks() || !std::mem::take(&mut self.has_unreported_reads) {
+            return Ok(());
+        }
+        for message in store.unfinished(&[MessageState::Shown]).await? {
+            if self.messenger.access_list().is_blocked(&message.key.from_user) {
+                store.raise(&message.key, MessageState::ReadReported).await?;
+                continue;
+            }
+            let MessageKey { from_user, message_id } = message.key;
+            self.effects
+                .actions
+                .push(Action::ReportRead { from_user, message_ids: vec![message_id] });
+        }
+        Ok(())
+    }
+
+    /// Keeps only those receipts of a committed transaction that may leave now.
+    pub(super) fn commit_read_receipts(&mut self) {
+        for input in &self.inputs {
+            if let Input::Event(Event::ReadAccepted { ids }, _) = input {
+                ids.iter().for_each(|id| drop(self.reported.remove(id)));
+            }
+        }
+        for action in &mut self.effects.actions {
+            let Action::ReportRead { from_user, message_ids } = action else { continue };
+            let may_leave = self.messenger.knows_blocks() && self.messenger.may_answer(from_user);
+            let count = message_ids.len();
+            // The gateway's answer names only the id, which two senders may have used.
+            message_ids.retain(|id| {
+                may_leave
+                    && self.reported.entry(*id).or_insert_with(|| from_user.clone()) == from_user
+            });
+            self.has_unreported_reads |= message_ids.len() < count;
+        }
+    }
+}
+
+/// Lets the newest messages of a blocked user count as read, without telling the user.
+pub(super) async fn dismiss_unread<R: Rows>(
+    store: &Store<'_, R>,
+    user: &[u8],
+) -> Result<(), R::Error> {
+    let mut before = None;
+    loop {
+        let page = store.page(user, before, SCANNED_MESSAGES_MAX).await?;
+        before = None;
+        for message in &page.messages {
+            if matches!(message.state, MessageState::Unread | MessageState::Shown) {
+                store.raise(&message.key, MessageState::ReadReported).await?;
+                before = page.before;
+            }
+        }
+        if before.is_none() {
+            return Ok(());
+        }
+    }
+}
