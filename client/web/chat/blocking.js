@@ -6,7 +6,7 @@ const OFFERED_MAX = 20;
 /** They are taken from this many of the newest messages. */
 const SEARCHED_MAX = 250;
 
-/** @type {import("../dist/index.js").Messenger} */
+/** @type {import("../dist/index").Messenger} */
 let messenger;
 let recipient = "";
 /** Says what the last report has left out. */
@@ -42,7 +42,7 @@ async function showBlock() {
   for (const name of document.querySelectorAll(".other-user")) name.textContent = recipient;
 }
 
-/** @param {import("../dist/index.js").Message} message */
+/** @param {import("../dist/index").Message} message */
 function createChoice({ id, text = "data" }) {
   const box = document.createElement("input");
   Object.assign(box, { type: "checkbox", checked: true, value: id });
