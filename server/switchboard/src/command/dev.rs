@@ -19,6 +19,7 @@ use switchboard_chat::{ChatConfig, PushConfig};
 use switchboard_gateway::GatewayConfig;
 use switchboard_process::addresses;
 use switchboard_process::ready;
+use switchboard_sdk::{Client, ClientOptions};
 use switchboard_store::{Environment, StoreConfig};
 use switchboard_transport::InProcessNetwork;
 
@@ -136,8 +137,11 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
         .map_err(|error| start_error("gateway", &error, error.is_configuration_error()))?;
 
     if let Some(websocket) = address_of(&gateway.addresses(), "gateway-ws") {
+        let credentials = config.credentials.load().context("cannot read the certificate")?;
+        let options = ClientOptions::default().with_credentials(credentials);
+        let store = Client::connect(&store_addresses, options).context("cannot call the store")?;
         let push_key = vapid_key::read_public_key(&vapid_key_file)?;
-        let _ = web_chat_servers.set(web_chat::Servers { websocket, push_key });
+        let _ = web_chat_servers.set(web_chat::Servers { websocket, store, push_key });
     }
     announce_addresses(&store);
     announce_addresses(&chat);

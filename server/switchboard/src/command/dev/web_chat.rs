@@ -1,4 +1,4 @@
-//! Serves the web chat's static files and its WebSocket.
+//! Serves the web chat's static files, its WebSocket, and the device list of a user.
 
 use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
@@ -9,6 +9,9 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::get;
 use axum::{Json, Router};
 use serde_json::{Value, json};
+use switchboard_api::v1;
+use switchboard_core::SignedDeviceList;
+use switchboard_sdk::Client;
 
 use super::websocket_relay::relay;
 
@@ -54,6 +57,7 @@ files! {
 pub(super) struct Servers {
     /// The address of the gateway's WebSocket listener.
     pub(super) websocket: SocketAddr,
+    pub(super) store: Client,
     /// The public VAPID key, with which browsers subscribe to Web Push.
     pub(super) push_key: String,
 }
@@ -68,6 +72,7 @@ pub(super) fn router(servers: &RunningServers) -> Router {
         .route("/chat/", get(serve_page))
         .route("/chat/config.json", get(serve_config))
         .route("/chat/gateway", get(serve_websocket))
+        .route("/chat/devices/{user}", get(serve_devices))
         .route("/chat/{*path}", get(async |Path(path): Path<String>| serve_file(&path)))
         .with_state(servers.clone())
 }
@@ -92,6 +97,27 @@ async fn serve_config(State(servers): State<RunningServers>, headers: HeaderMap)
     let gateways: Vec<String> = gateway_url(&servers, &headers).into_iter().collect();
     let push_key = servers.get().map(|servers| &servers.push_key);
     Json(json!({ "gateways": gateways, "push_key": push_key }))
+}
+
+async fn serve_devices(
+    State(servers): State<RunningServers>,
+    Path(user): Path<String>,
+) -> Response {
+    match fetch_device_numbers(&servers, user).await {
+        Some(devices) => Json(json!({ "devices": devices })).into_response(),
+        None => (StatusCode::SERVICE_UNAVAILABLE, "the store does not answer\n").into_response(),
+    }
+}
+
+/// Returns the device numbers in the user's signed device list, for pages of release 0.2, which pick
+/// their own number. Returns `None` if the store does not answer.
+async fn fetch_device_numbers(servers: &RunningServers, user: String) -> Option<Vec<u16>> {
+    let request = v1::DevicesRequest { user: user.clone().into() };
+    let list = servers.get()?.store.devices(request).await.ok()?.device_list;
+    let signed = list.map(|list| SignedDeviceList::from_bytes(list.signed.to_vec()));
+    let verified = signed.and_then(|signed| signed.verify(user.as_bytes(), None).ok());
+    let devices = verified.map_or_else(Vec::new, |(list, _)| list.devices);
+    Some(devices.iter().map(|device| device.device).collect())
 }
 
 /// The URL of the gateway's own port, for the program that has sent `headers`. `None` until all
