@@ -131,7 +131,9 @@ impl World {
             }
             12 => {
                 own.iter().for_each(|index| self.lose(*index));
-                format!("is reinstalled as {}", self.reset(user, Some(number)))
+                // The simulated back end signs no new token for the number of a removed device.
+                let is_revoked = self.server.state.revoked.contains(&(user.into(), number));
+                format!("is reinstalled as {}", self.reset(user, (!is_revoked).then_some(number)))
             }
             13 => format!("is impersonated by {}", self.impersonate(user)),
             14 | 15 => {
