@@ -163,6 +163,15 @@ impl MessengerState {
         }
     }
 
+    /// Makes the next process ask a user, if this one ends before its queued notices have left.
+    pub(super) fn catch_up_after_restart(&mut self, user: &[u8]) {
+        if !self.mailbox.to_ask.iter().any(|it| it == user) {
+            self.mailbox.to_ask.push(user.to_vec());
+            self.asked_for_heads.insert(user.to_vec(), AskProgress::Queued);
+            self.store_mailbox_memory();
+        }
+    }
+
     /// Takes the next step for each user who has yet to be asked.
     pub(super) fn continue_catch_up(&mut self) {
         if !self.is_online || !self.is_linked() {

@@ -204,6 +204,7 @@ impl MessengerState {
         if is_known && contact.allow_repair(now_ms) {
             contact.with_lost_session.insert(device);
             self.queue_request(user, device, Vec::new(), Some(Notice::SessionLost(true)), None);
+            self.catch_up_after_restart(user);
             self.request_again_soon(user);
             self.send_all_waiting();
         }

@@ -235,6 +235,8 @@ impl MessengerState {
         }
         if recipients.is_empty() {
             if user != own_user {
+                // The known devices may have no keys because others have replaced them.
+                self.look_up_hourly(user);
                 return self.report_waiting_for_keys(user);
             }
             // The user has no other device, so every device already has the message.

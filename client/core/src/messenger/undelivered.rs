@@ -225,10 +225,15 @@ impl MessengerState {
         let mut users: Vec<&Vec<u8>> = due.map(|message| &message.to_user).collect();
         users.dedup();
         let users: Vec<_> = users.into_iter().take(DELIVERY_CHECKS_PER_TICK_MAX).cloned().collect();
-        for user in users {
-            let contact = self.contacts.entry(user.clone()).or_default();
+        users.iter().for_each(|user| self.look_up_hourly(user));
+    }
+
+    pub(super) fn look_up_hourly(&mut self, user: &[u8]) {
+        let now_ms = self.server_clock.now_ms();
+        let contact = self.contacts.entry(user.to_vec()).or_default();
+        if now_ms.abs_diff(contact.checked_at_ms) >= HOUR_MS {
             contact.checked_at_ms = now_ms;
-            self.look_up_devices(&user);
+            self.look_up_devices(user);
         }
     }
 

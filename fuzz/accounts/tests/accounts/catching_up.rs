@@ -92,3 +92,28 @@ fn a_device_that_resets_the_account_still_finds_what_it_has_lost() {
     world.confirm(alice, "bob");
     assert_eq!(world.texts(phone, "alice"), ["hello", "hi", "earlier", "last"]);
 }
+
+#[test]
+fn a_device_that_is_killed_before_it_has_reported_a_broken_session_asks_later() {
+    for seed in 0..8 {
+        let (mut world, phone, bob) = quick_friends(seed, 10_000);
+        let laptop = world.link(phone);
+        world.lose(bob);
+        let id = world.send(phone, "bob", "fails");
+        world.wait(40 * DAY_MS);
+        world.back_up_device(phone);
+        world.send(phone, "bob", "uses the key of the withdrawal");
+        world.lose(phone);
+        world.wait(26 * DAY_MS);
+        world.disconnect(laptop);
+        world.start_backup(phone);
+        world.kill_probability = 0.25;
+        world.connect(laptop);
+        let failed = &world.page(laptop, "bob").messages[2];
+        assert_eq!(
+            (failed.key.message_id, failed.state),
+            (id, MessageState::Refused),
+            "seed {seed}"
+        );
+    }
+}

@@ -467,3 +467,13 @@ fn a_device_that_a_restored_server_has_forgotten_stays_in_the_signed_list() {
     world.call(phone, Call::LookUp("bob".into()));
     assert_eq!(world.state(phone).devices(b"bob").count(), 2);
 }
+
+#[test]
+fn a_device_that_knows_only_removed_devices_of_a_contact_finds_the_new_one() {
+    let (mut world, phone, bob) = quick_friends(1, 10_000);
+    let laptop = world.link(phone);
+    world.lose(bob);
+    world.reset("bob", None);
+    world.send(laptop, "bob", "first from the laptop");
+    assert!(world.state(laptop).has_changed_key(b"bob"));
+}
