@@ -93,8 +93,9 @@ impl Client {
     /// Permanently removes a node that holds no replicas. Returns the new placement version.
     pub async fn remove_node(&self, node_id: u64) -> Result<u64, Error> {
         let request = v1::RemoveNodeRequest { node_id };
+        // If the removed node forwards the call, it can lose its connection before the answer comes.
         self.core
-            .call_any_node(RetryPolicy::IfNotExecuted, move |node| async move {
+            .call_any_node(RetryPolicy::AfterFailure, move |node| async move {
                 Ok(node.cluster().remove_node(request).await?.into_inner().placement_version)
             })
             .await
