@@ -74,21 +74,11 @@ mod undelivered;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use self::{
-    access::AccessState,
-    account::AccountState,
-    allowances::HourCounter,
-    catch_up::{AskProgress, MailboxMemory},
-    contact::Contact,
-    key_requests::KeyRequestPurpose,
-    missing_messages::MissingMessage,
-    new_device::NewDeviceSetup,
-    outgoing::OutgoingQueue,
-    presence_consent::PresenceConsent,
-    read_notices::ReadNotice,
-    reports::UnsentReports,
-    resends::ResendRequest,
-    server_clock::ServerClock,
-    signals::SignalState,
+    access::AccessState, account::AccountState, allowances::HourCounter, catch_up::MailboxMemory,
+    contact::Contact, heads::AskProgress, key_requests::KeyRequestPurpose,
+    missing_messages::MissingMessage, new_device::NewDeviceSetup, outgoing::OutgoingQueue,
+    presence_consent::PresenceConsent, read_notices::ReadNotice, reports::UnsentReports,
+    resends::ResendRequest, server_clock::ServerClock, signals::SignalState,
     undelivered::UndeliveredMessages,
 };
 pub use self::{

@@ -13,7 +13,8 @@ use prost::Message as _;
 use switchboard_api::v1::MailboxHistory;
 
 use super::{
-    Change, MessengerEvent, MessengerOutput, MessengerState, ReceivedMessage, heads::HeadsRequest,
+    Change, MessengerEvent, MessengerOutput, MessengerState, ReceivedMessage,
+    heads::{AskProgress, HeadsRequest},
 };
 use crate::{
     encryption::{Notice, StoredRecord},
@@ -50,14 +51,6 @@ pub(super) struct MailboxMemory {
     /// Whether this device has ever lost messages. They may be from users whom it meets only later.
     #[prost(bool, tag = "9")]
     pub(super) has_lost_messages: bool,
-}
-
-/// How far this process has come with asking a user for heads, or with an answer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum AskProgress {
-    /// It waits for the list of devices, or for the search of the database.
-    LookingUp,
-    Queued,
 }
 
 impl MailboxMemory {

@@ -7,13 +7,20 @@
 
 use super::{
     LocalMessage, MessageKey, MessageState, MessengerOutput, MessengerState, StampedMessage,
-    catch_up::AskProgress,
     row_work::{DeviceAddress, RowTask},
 };
 use crate::{
     encryption::{Head, Heads, Notice},
     limits::{HEADS_PER_NOTICE_MAX, IDS_PER_NOTICE_MAX},
 };
+
+/// How far this process has come with asking a user for heads, or with an answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum AskProgress {
+    /// It waits for the list of devices, or for the search of the database.
+    LookingUp,
+    Queued,
+}
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct HeadsRequest {
