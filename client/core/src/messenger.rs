@@ -11,6 +11,7 @@
 //! | `held_messages` | keeps received messages until they can be handled, in order |
 //! | `incoming` | decrypts messages, and stores them |
 //! | `undelivered` | keeps messages until they are delivered, and repeats them |
+//! | `send_attempt` | orders the failures and retries of a message |
 //! | `catch_up` | notices at a login that messages were lost, and finds them |
 //! | `heads` | tells other devices the last messages of the chains |
 //! | `notices` | what devices tell each other about lost messages |
@@ -67,6 +68,7 @@ mod reports;
 mod resends;
 mod restore;
 mod row_work;
+mod send_attempt;
 mod server_clock;
 mod signals;
 mod undelivered;
@@ -95,6 +97,7 @@ pub use self::{
 pub(crate) use self::{
     local_message::StampedMessage,
     row_work::{RowTask, RowWork},
+    send_attempt::SendAttempt,
 };
 use crate::{
     encryption::{DeviceList, KeyPrefix, Keyring, SafetyNumber, UserKey},

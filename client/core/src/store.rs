@@ -7,6 +7,7 @@
 //! With a [`Cipher`], names, keys and conversations are keyed hashes, and values and contents are
 //! encrypted. The rows then reveal only the number of messages, their order, sizes and states.
 
+mod attempts;
 mod chains;
 mod cipher;
 mod queries;
@@ -145,6 +146,7 @@ impl<'a, R: Rows> Store<'a, R> {
                 row.id
             }
         };
+        self.apply_noted_failure(&mut new).await?;
         self.put(id, &new).await?;
         let has_filled_gap = row.is_some() && new.has_text();
         Ok(Some(AddedRow { id, visible: new.into_visible(), has_filled_gap }))

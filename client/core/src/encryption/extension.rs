@@ -41,6 +41,9 @@ pub(crate) struct Stamp {
     /// it on.
     #[prost(bytes = "vec", tag = "6")]
     pub(crate) proof: Vec<u8>,
+    /// How often the device that wrote the message has retried it after a failure.
+    #[prost(uint32, tag = "7")]
+    pub(crate) retries: u32,
 }
 
 impl Stamp {
@@ -115,7 +118,8 @@ pub(crate) struct Heads {
     pub(crate) heads: Vec<Head>,
 }
 
-/// The last message of a chain.
+/// The last message of a chain. With `refusal` or `retries`, it is the last attempt to send any
+/// message instead.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Head {
     #[prost(bytes = "vec", tag = "1")]
@@ -125,7 +129,9 @@ pub(crate) struct Head {
     /// The other user of the conversation, as the device that has the message sees it.
     #[prost(bytes = "vec", tag = "3")]
     pub(crate) conversation: Vec<u8>,
-    /// For the sender's devices: the message has failed for this reason, and need not be the last.
+    /// For the sender's devices: the message has failed for this reason.
     #[prost(string, optional, tag = "4")]
     pub(crate) refusal: Option<String>,
+    #[prost(uint32, tag = "5")]
+    pub(crate) retries: u32,
 }

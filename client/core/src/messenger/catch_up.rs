@@ -156,6 +156,19 @@ impl MessengerState {
         }
     }
 
+    /// Asks the user's devices apart from `source`. They may have told of a failure before they knew
+    /// this device, and `source` may have sent the history before it heard that.
+    pub(super) fn catch_up_after_history(&mut self, source: u16) {
+        let user = self.user.clone();
+        for device in self.other_devices(&user) {
+            // Only the runtime can use the answer.
+            if device != source && self.row_work.is_some() {
+                self.queue_request(&user, device, Vec::new(), Some(Notice::AskHeads(false)), None);
+                self.catch_up_after_restart(&user);
+            }
+        }
+    }
+
     /// Makes the next process ask a user, if this one ends before its queued notices have left.
     pub(super) fn catch_up_after_restart(&mut self, user: &[u8]) {
         if !self.mailbox.to_ask.iter().any(|it| it == user) {

@@ -6,7 +6,7 @@
 //! - A device may answer before it has caught up itself, so it passes new heads on.
 
 use super::{
-    LocalMessage, MessageKey, MessageState, MessengerOutput, MessengerState, StampedMessage,
+    LocalMessage, MessageKey, MessengerOutput, MessengerState, SendAttempt, StampedMessage,
     row_work::{DeviceAddress, RowTask},
 };
 use crate::{
@@ -44,7 +44,7 @@ fn to_head(message: &LocalMessage) -> Head {
         from_user: message.key.from_user.clone(),
         message_id: message.key.message_id.to_vec(),
         conversation: message.conversation.clone(),
-        refusal: message.refusal.clone(),
+        ..Head::default()
     }
 }
 
@@ -90,11 +90,21 @@ impl MessengerState {
         &mut self,
         asker: DeviceAddress,
         heads: &[StampedMessage],
+        failed_or_retried: &[StampedMessage],
         now_ms: u64,
     ) -> MessengerOutput {
         self.call(now_ms, |messenger| {
             let heads = heads.iter().filter(|head| messenger.is_head_for(&asker, head));
-            let heads: Vec<Head> = heads.map(|(message, _)| to_head(message)).collect();
+            let mut heads: Vec<Head> = heads.map(|(message, _)| to_head(message)).collect();
+            for (message, stamp) in
+                failed_or_retried.iter().filter(|it| messenger.is_head_for(&asker, it))
+            {
+                let SendAttempt { retries, refusal } =
+                    SendAttempt::last_of(message, stamp.as_ref());
+                if refusal.is_none() || asker.0 == messenger.user {
+                    heads.push(Head { retries, refusal, ..to_head(message) });
+                }
+            }
             messenger.queue_heads(&asker, &heads);
             messenger.send_waiting(&asker.0);
             messenger.heads_answers.insert(asker, AskProgress::Queued);
@@ -104,9 +114,7 @@ impl MessengerState {
 
     /// A contact learns only of messages that its present devices have written or could read.
     fn is_head_for(&self, (user, device): &DeviceAddress, (head, stamp): &StampedMessage) -> bool {
-        if head.state == MessageState::Refused {
-            *user == self.user && head.from_device == self.device()
-        } else if *user == self.user {
+        if *user == self.user {
             true
         } else if head.key.from_user == *user {
             self.devices(user).any(|it| it == head.from_device)
@@ -128,17 +136,16 @@ impl MessengerState {
         let (is_own, mut missing) = (sender.0 == self.user, Vec::new());
         for head in heads.into_iter().take(IDS_PER_NOTICE_MAX) {
             let Ok(message_id) = head.message_id.try_into() else { continue };
-            if !self.allow_head(&sender.0) {
-                break;
-            }
+            let key = MessageKey { from_user: head.from_user, message_id };
+            let attempt = SendAttempt { retries: head.retries, refusal: head.refusal };
             let conversation = if is_own { head.conversation } else { sender.0.clone() };
-            if let Some(reason) = head.refusal {
-                // This device may have retried the message since.
-                if is_own && self.undelivered.stamp(&conversation, message_id).is_none() {
-                    self.mark_as_failed(conversation, message_id, reason);
+            if attempt.is_failure_or_retry() {
+                if key.from_user == sender.0 {
+                    self.learn_attempt(&key, attempt);
                 }
-            } else if head.from_user == conversation || head.from_user == self.user {
-                let key = MessageKey { from_user: head.from_user, message_id };
+            } else if self.allow_head(&sender.0)
+                && (key.from_user == conversation || key.from_user == self.user)
+            {
                 missing.push(LocalMessage::missing(key, conversation, self.server_clock.now_ms()));
             }
         }

@@ -4,7 +4,8 @@ use switchboard_api::back_end_copy;
 
 use super::{
     Action, Change, LocalMessage, MessageBody, MessageKey, MessageState, MessengerEvent,
-    MessengerOutput, MessengerState, ReceivedMessage, missing_messages::keys_of, row_work::RowTask,
+    MessengerOutput, MessengerState, ReceivedMessage, SendAttempt, missing_messages::keys_of,
+    row_work::RowTask,
 };
 use crate::{
     encryption::{
@@ -163,11 +164,7 @@ impl MessengerState {
             && !self.has_arrived_unreadable(&key)
         {
             self.acknowledge_unreadable(&message);
-            return self.add_row_task(RowTask::Withdraw {
-                key,
-                stamp: None,
-                reason: String::new(),
-            });
+            return self.add_row_task(RowTask::Withdraw { key, stamp: None });
         }
         if is_sender_verified {
             self.accept_content(&message, sender, content, extension);
@@ -249,7 +246,7 @@ impl MessengerState {
                 return self.accept_user_key(&transfer, sender);
             }
             ContentKind::History(part) if message.from_user == self.user => {
-                return self.receive_history(&part);
+                return self.receive_history(&part, sender.device);
             }
             ContentKind::NewDeviceList { version } if message.from_user == self.user => {
                 return self.learn_list_version(version);
@@ -268,6 +265,7 @@ impl MessengerState {
         self.end_typing_of(&message.from_user, message.from_device, written_at_ms);
         let is_own = message.from_user == self.user;
         let key = MessageKey { from_user: message.from_user.clone(), message_id };
+        self.learn_attempt(&key, SendAttempt::new(extension.stamp.as_ref(), None));
         // The first text with this key stays, and must not get the proof of another one.
         let is_first = !self
             .output

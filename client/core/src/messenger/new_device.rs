@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Action, Change, LocalMessage, MessageState, MessengerEvent, MessengerOutput, MessengerState,
-    StampedMessage,
+    SendAttempt, StampedMessage,
     link_code::{LinkCode, LinkCodeError},
 };
 use crate::{
@@ -292,7 +292,7 @@ impl MessengerState {
     }
 
     /// Stores a part of the history that another device of this user has sent.
-    pub(super) fn receive_history(&mut self, part: &HistoryPart) {
+    pub(super) fn receive_history(&mut self, part: &HistoryPart, from_device: u16) {
         part.contacts.iter().for_each(|contact| self.learn_contact(contact.clone()));
         let first = (part.messages_sent + 1).saturating_sub(part.messages.len() as u64);
         for (position, bytes) in (first..).zip(&part.messages) {
@@ -300,6 +300,7 @@ impl MessengerState {
             let state = MessageState::from_number(*state).unwrap_or(MessageState::ReadReported);
             let stamp = Extension::decode(message).ok().and_then(|extension| extension.stamp);
             let Some(message) = LocalMessage::decode(message, state) else { continue };
+            self.learn_attempt(&message.key, SendAttempt::last_of(&message, stamp.as_ref()));
             if let Some(stamp) = stamp {
                 let user = &message.conversation;
                 let is_confirmed =
@@ -322,6 +323,7 @@ impl MessengerState {
         }
         if part.is_last {
             self.account.set_history_source(None);
+            self.catch_up_after_history(from_device);
         }
         self.report_history(self.device(), part);
         self.send_all_waiting();

@@ -2,7 +2,7 @@
 //! request to resend, which release 0.2 understands.
 
 use super::{
-    MessageKey, MessengerOutput, MessengerState,
+    MessageKey, MessengerOutput, MessengerState, SendAttempt,
     row_work::{DeviceAddress, RowTask},
 };
 use crate::{
@@ -61,7 +61,8 @@ impl MessengerState {
             Some(Notice::Withdrawal(Withdrawal { message_id, reason })) => {
                 let Ok(message_id) = message_id.try_into() else { return };
                 let key = MessageKey { from_user: asker.0, message_id };
-                self.add_row_task(RowTask::Withdraw { key, stamp: extension.stamp, reason });
+                self.learn_attempt(&key, SendAttempt::new(extension.stamp.as_ref(), Some(reason)));
+                self.add_row_task(RowTask::Withdraw { key, stamp: extension.stamp });
             }
             Some(Notice::AskHeads(asks_in_return)) if allow_repair() => {
                 if asks_in_return && !is_own {

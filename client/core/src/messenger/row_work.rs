@@ -2,7 +2,7 @@
 //! database, a device does not notice gaps, but its own messages are still repeated until they are
 //! delivered.
 
-use super::{LocalMessage, MessageKey, MessengerState};
+use super::{LocalMessage, MessageKey, MessengerState, SendAttempt};
 use crate::encryption::Stamp;
 
 /// Belongs to one [`MessengerOutput`](super::MessengerOutput).
@@ -25,7 +25,9 @@ pub(crate) enum RowTask {
     /// text was stored before.
     Unreadable { seq: u64, key: MessageKey, from_device: u16 },
     /// The sender has given up on a message.
-    Withdraw { key: MessageKey, stamp: Option<Stamp>, reason: String },
+    Withdraw { key: MessageKey, stamp: Option<Stamp> },
+    /// Another device has told of a failure or a retry.
+    MergeAttempt { key: MessageKey, attempt: SendAttempt },
     /// For [`MessengerState::send_earlier_ids`].
     FindEarlier { asker: DeviceAddress, message_id: [u8; 16] },
     /// Leaves a gap for each message of a chain that is not stored. `message_ids` is newest first.

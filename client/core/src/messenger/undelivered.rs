@@ -108,6 +108,11 @@ impl MessengerState {
         self.own_key(self.undelivered.original(message_id))
     }
 
+    /// Whether this device is trying to deliver a message.
+    pub(crate) fn is_delivering(&self, to_user: &[u8], id: [u8; 16]) -> bool {
+        self.undelivered.stamp(to_user, id).is_some()
+    }
+
     /// Begins to keep a message that was written, or that the application retries.
     pub(super) fn keep_until_delivered(&mut self, to_user: &[u8], id: [u8; 16], stamp: Stamp) {
         self.store_stamp(self.own_key(id), stamp.clone());
@@ -288,16 +293,7 @@ impl MessengerState {
         for device in self.other_devices(&user) {
             self.accept_resend_requests(&user, device, vec![message_id]);
         }
-        self.mark_as_failed(to_user.to_vec(), message_id, reason);
-    }
-
-    pub(super) fn mark_as_failed(
-        &mut self,
-        conversation: Vec<u8>,
-        message_id: [u8; 16],
-        reason: String,
-    ) {
-        let message = self.own_key(message_id);
+        let (message, conversation) = (self.own_key(message_id), to_user.to_vec());
         self.output.changes.push(Change::Refuse { message, reason: reason.clone() });
         self.output.events.push(MessengerEvent::NotSent { conversation, message_id, reason });
     }
@@ -311,7 +307,12 @@ impl MessengerState {
     ) -> MessengerOutput {
         self.call(now_ms, |messenger| {
             let to_user = &message.conversation;
-            let stamp = Stamp { repeats: 0, ..stamp.unwrap_or_default() };
+            let mut stamp = Stamp { repeats: 0, ..stamp.unwrap_or_default() };
+            // Only the writer counts, so that a number means one attempt. A device has the number 0
+            // before its first login.
+            if [0, messenger.device()].contains(&message.from_device) {
+                stamp.retries = stamp.retries.saturating_add(1);
+            }
             messenger.learn_written_for(to_user, &stamp.user_key, false);
             messenger.keep_until_delivered(to_user, message.key.message_id, stamp);
             messenger.queue_stored(message);

@@ -8,6 +8,7 @@ use crate::{
     encryption::Stamp,
     messenger::{
         Action, LocalMessage, MessageKey, MessageState, MessengerEvent, MessengerOutput, RowTask,
+        SendAttempt,
     },
     store::{Placement, Rows, Store},
 };
@@ -37,8 +38,6 @@ impl Runtime {
             return Ok(None);
         }
         let is_missing = message.state == MessageState::Missing;
-        let from_device = message.from_device;
-        let is_copy = message.is_encrypted && message.state == MessageState::Sent;
         let is_written_here = message.state == MessageState::Waiting;
         let previous = self.previous_key(&key, stamp.as_ref()).filter(|_| !is_written_here);
         let follows_gap = match &previous {
@@ -48,17 +47,8 @@ impl Runtime {
         let placement = if follows_gap { Placement::AfterGap } else { Placement::End };
         let Some(row) = store.add_stamped(message, stamp, placement).await? else {
             let stored = store.find(&key).await?;
-            if is_missing && stored.as_ref().is_none_or(|it| it.state != MessageState::Missing) {
+            if is_missing && stored.is_none_or(|it| it.state != MessageState::Missing) {
                 gaps.closed.push(key);
-            } else if is_copy
-                && stored.is_some_and(|it| {
-                    it.state == MessageState::Refused && it.from_device == from_device
-                })
-            {
-                // The device that has written the message has retried it.
-                let (message_id, state) = (key.message_id, MessageState::Sent);
-                store.set_state(&key, state, None).await?;
-                self.report(MessengerEvent::State { conversation, message_id, state });
             }
             return Ok(None);
         };
@@ -153,8 +143,9 @@ impl Runtime {
                     self.effects.unreadable.push(UnreadableMessage { seq, key, from_device });
                 }
             }
-            RowTask::Withdraw { key, stamp, reason } => {
-                self.withdraw(store, key, stamp, reason, gaps).await?
+            RowTask::Withdraw { key, stamp } => self.withdraw(store, key, stamp, gaps).await?,
+            RowTask::MergeAttempt { key, attempt } => {
+                self.merge_attempt(store, &key, attempt, gaps).await?
             }
             RowTask::FindEarlier { asker, message_id } => {
                 let is_own = asker.0 == own_user;
@@ -184,9 +175,9 @@ impl Runtime {
                 }
             }
             RowTask::FindHeads { asker } => {
-                let heads =
+                let [heads, attempts] =
                     store.heads(Some(&asker.0[..]).filter(|user| **user != own_user)).await?;
-                return Ok(Some(self.messenger.send_heads(asker, &heads, now_ms)));
+                return Ok(Some(self.messenger.send_heads(asker, &heads, &attempts, now_ms)));
             }
             RowTask::AddHeads { sender, missing } => {
                 let known = gaps.opened.len();
@@ -206,7 +197,6 @@ impl Runtime {
         store: &Store<'_, R>,
         key: MessageKey,
         stamp: Option<Stamp>,
-        reason: String,
         gaps: &mut GapChanges,
     ) -> Result<(), R::Error> {
         let previous = self.previous_key(&key, stamp.as_ref());
@@ -217,14 +207,37 @@ impl Runtime {
             if let Some(previous) = previous {
                 self.open_gap(store, previous, conversation, Placement::Before(id), gaps).await?;
             }
-        } else if key.from_user == self.messenger.user()
-            && store.refuse(&key, reason.clone()).await?
-        {
-            self.report(MessengerEvent::NotSent {
-                conversation,
-                message_id: key.message_id,
-                reason,
-            });
+        }
+        Ok(())
+    }
+
+    async fn merge_attempt<R: Rows>(
+        &mut self,
+        store: &Store<'_, R>,
+        key: &MessageKey,
+        attempt: SendAttempt,
+        gaps: &mut GapChanges,
+    ) -> Result<(), R::Error> {
+        let (message_id, now_ms) = (key.message_id, self.messenger.server_time_ms());
+        if let Some((_, conversation)) = store.locate(key).await? {
+            if self.messenger.is_delivering(&conversation, message_id) {
+                // The attempt of this device will end by itself.
+                return Ok(());
+            }
+            if self.messenger.room_for_missing(&key.from_user, &conversation) > gaps.opened.len()
+                && let Some(missing) = store.reopen_gap(key, &attempt, now_ms).await?
+            {
+                gaps.opened.push(missing);
+                self.report(MessengerEvent::GapOpened { conversation });
+            }
+        }
+        if let Some(message) = store.merge_attempt(key, attempt).await? {
+            let LocalMessage { conversation, state, refusal, .. } = message;
+            // `report` would drop the second of two equal failures around a retry.
+            self.effects.events.push(RuntimeEvent::Messenger(match refusal {
+                Some(reason) => MessengerEvent::NotSent { conversation, message_id, reason },
+                None => MessengerEvent::State { conversation, message_id, state },
+            }));
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ use super::{
 use crate::{
     encryption::Stamp,
     limits::{HEAD_SEARCH_ROWS_MAX, IDS_PER_NOTICE_MAX, SCANNED_MESSAGES_MAX},
-    messenger::{LocalMessage, MessageKey, MessageState, StampedMessage},
+    messenger::{LocalMessage, MessageKey, MessageState, SendAttempt, StampedMessage},
 };
 
 impl<R: Rows> Store<'_, R> {
@@ -114,23 +114,30 @@ impl<R: Rows> Store<'_, R> {
     }
 
     /// The stamped or missing messages that no later one follows, oldest first, of one conversation
-    /// or of all. Messages that were not sent do not count, but all failed ones are included.
-    pub(crate) async fn heads(&self, user: Option<&[u8]>) -> Result<Vec<StampedMessage>, R::Error> {
+    /// or of all. Messages that were not sent do not count. The second list has all messages that
+    /// have failed or were retried.
+    pub(crate) async fn heads(
+        &self,
+        user: Option<&[u8]>,
+    ) -> Result<[Vec<StampedMessage>; 2], R::Error> {
         let conversation = user.map(|user| self.row_name(user));
         let (mut heads, mut followed, mut before) = (Vec::new(), BTreeSet::new(), ID_END);
+        let mut failed_or_retried = Vec::new();
         for _ in 0..HEAD_SEARCH_ROWS_MAX / SCANNED_MESSAGES_MAX {
             let rows =
                 self.rows.messages_before(conversation.as_deref(), before, SCANNED_MESSAGES_MAX);
             let rows = rows.await?;
             let Some(oldest) = rows.last() else { break };
             before = oldest.id;
-            for StoredMessage { message, stamp, note, .. } in
-                rows.iter().filter_map(|row| self.decode(row))
-            {
+            let stored = rows.iter().filter_map(|row| self.decode(row));
+            for StoredMessage { message, stamp, .. } in stored.filter(|it| it.note.is_none()) {
+                if SendAttempt::last_of(&message, stamp.as_ref()).is_failure_or_retry() {
+                    failed_or_retried.push((message.clone(), stamp.clone()));
+                }
                 let is_chained = stamp.is_some() || message.state == MessageState::Missing;
-                if message.state == MessageState::Refused {
-                    heads.push((message, stamp));
-                } else if note.is_none() && message.state != MessageState::Waiting && is_chained {
+                let is_unsent =
+                    matches!(message.state, MessageState::Waiting | MessageState::Refused);
+                if is_chained && !is_unsent {
                     let is_head = !followed.remove(&message.key);
                     let previous = stamp.as_ref().and_then(|stamp| stamp.previous_for(false));
                     followed.extend(
@@ -141,6 +148,6 @@ impl<R: Rows> Store<'_, R> {
             }
         }
         heads.reverse();
-        Ok(heads)
+        Ok([heads, failed_or_retried])
     }
 }

@@ -73,7 +73,10 @@ impl StoredMessage {
     }
 
     pub(super) fn raise(&mut self, state: MessageState) {
-        if self.has_text() {
+        let has_arrived = matches!(state, MessageState::Delivered | MessageState::Read);
+        if self.message.state == MessageState::Refused && has_arrived {
+            (self.message.state, self.message.refusal) = (state, None);
+        } else if self.has_text() {
             self.message.state = self.message.state.max(state);
         } else {
             self.progress_without_text = self.progress_without_text.max(Some(state));

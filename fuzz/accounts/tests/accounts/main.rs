@@ -1,6 +1,7 @@
 //! Situations in which people have lost messages with other messengers, and random histories.
 
 mod catching_up;
+mod failed_messages;
 mod public_reports;
 
 use switchboard_accounts::{DeviceIndex, PlantedBug, Tally, World, run_history};
