@@ -1,6 +1,7 @@
 //! One shard of the real engine on a simulated disk. `server/frames.rs` plays the gateway, the chat
 //! process and the store's services.
 
+mod blocks;
 mod frames;
 
 use std::{collections::BTreeSet, path::Path, sync::Arc};

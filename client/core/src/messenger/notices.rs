@@ -70,6 +70,11 @@ impl MessengerState {
                     self.look_ups.insert(user.to_vec());
                     self.request_changed_devices(user);
                 }
+                if is_own {
+                    // The lost messages may have told of the end of a block.
+                    self.share_unblocks();
+                    self.continue_sharing_unblocks();
+                }
                 let may_have_asked = is_own || self.mailbox.has_lost_messages;
                 self.accept_heads_request(asker, asks_in_return && may_have_asked);
             }

@@ -57,7 +57,7 @@ impl Server {
             has_keys: stored.is_some(),
         };
         let login = Login {
-            access_version: 0,
+            access_version: self.access_version(&device.user),
             device: device.device,
             key_status: KeyStatus {
                 one_time_keys: keys.one_time_keys.into(),
@@ -270,9 +270,9 @@ impl Server {
                 }
                 Response::Remove(v1::RemoveDeviceResponse { status: status.into() })
             }
-            Request::ChangeAccess(_) | Request::GetAccess(_) | Request::Report(_) => {
-                panic!("no simulated user blocks or reports")
-            }
+            Request::ChangeAccess(item) => Response::ChangeAccess(self.change_blocks(&item)),
+            Request::GetAccess(_) => Response::GetAccess(self.read_blocks(&from.user)),
+            Request::Report(_) => panic!("no simulated user reports"),
             Request::Devices(v1::DevicesRequest { user }) => {
                 let list = self.shard.device_list(&user);
                 let device_list = list.map(|(version, signed)| v1::DeviceList {

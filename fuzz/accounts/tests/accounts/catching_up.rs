@@ -1,5 +1,7 @@
 //! A device has lost the last message of a chain, and something else goes wrong while it asks.
 
+use switchboard_core::messenger::AccessChange;
+
 use super::*;
 
 /// Alice sees two ticks for `last`, but the only device that had it is lost. The message waits for
@@ -115,5 +117,27 @@ fn a_device_that_is_killed_before_it_has_reported_a_broken_session_asks_later() 
             (id, MessageState::Refused),
             "seed {seed}"
         );
+    }
+}
+
+#[test]
+fn a_device_that_has_lost_the_end_of_a_block_requests_only_the_later_messages() {
+    for has_seen_block in [true, false] {
+        let (mut world, alice, phone) = quick_friends(1, 10_000);
+        let laptop = world.link(phone);
+        world.call(phone, Call::ChangeAccess(AccessChange::Block("alice".into())));
+        if has_seen_block {
+            world.connect(laptop);
+        }
+        world.disconnect(laptop);
+        world.send(alice, "bob", "during");
+        world.wait(DAY_MS);
+        world.call(phone, Call::ChangeAccess(AccessChange::Unblock("alice".into())));
+        world.wait(DAY_MS);
+        world.send(alice, "bob", "after");
+        world.wait(DAY_MS);
+        world.purge(laptop);
+        world.connect(laptop);
+        assert_eq!(world.texts(laptop, "alice"), ["hello", "hi", "after"], "{has_seen_block}");
     }
 }

@@ -36,7 +36,7 @@ impl MessengerState {
         self.store_access();
     }
 
-    /// Call it when there is a new unblock, or a new device of this user.
+    /// Call it when there is a new unblock, or a device of this user that may lack some.
     pub(in crate::messenger) fn share_unblocks(&mut self) {
         if !self.access.stored.unblocks.is_empty() {
             (self.access.stored.has_unshared_unblocks, self.access.is_sharing) = (true, false);
