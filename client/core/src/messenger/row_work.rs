@@ -55,4 +55,12 @@ impl MessengerState {
             work.stamps.push((key, stamp));
         }
     }
+
+    /// Call it only with what a device of the message's sender has said.
+    pub(super) fn learn_attempt(&mut self, key: &MessageKey, attempt: SendAttempt) {
+        let is_foreign_failure = attempt.refusal.is_some() && key.from_user != self.user;
+        if attempt.is_failure_or_retry() && !is_foreign_failure {
+            self.add_row_task(RowTask::MergeAttempt { key: key.clone(), attempt });
+        }
+    }
 }

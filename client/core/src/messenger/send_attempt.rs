@@ -7,7 +7,7 @@
 //!  sent, 0 retries  <  failed, 0 retries  <  sent, 1 retry  <  failed, 1 retry  <  …  <  delivered
 //! ```
 
-use super::{LocalMessage, MessageKey, MessageState, MessengerState, RowTask};
+use super::{LocalMessage, MessageState};
 use crate::encryption::Stamp;
 
 /// See the module documentation. The default is a first attempt that has not failed.
@@ -38,15 +38,5 @@ impl SendAttempt {
 
     pub(crate) fn is_later_than(&self, other: &Self) -> bool {
         (self.retries, self.refusal.is_some()) > (other.retries, other.refusal.is_some())
-    }
-}
-
-impl MessengerState {
-    /// Call it only with what a device of the message's sender has said.
-    pub(super) fn learn_attempt(&mut self, key: &MessageKey, attempt: SendAttempt) {
-        let is_foreign_failure = attempt.refusal.is_some() && key.from_user != self.user;
-        if attempt.is_failure_or_retry() && !is_foreign_failure {
-            self.add_row_task(RowTask::MergeAttempt { key: key.clone(), attempt });
-        }
     }
 }
