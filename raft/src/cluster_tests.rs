@@ -15,6 +15,7 @@ use crate::group::Group;
 use crate::node::Node;
 
 mod disk_replacement;
+mod lease;
 mod membership;
 mod network;
 mod replication;

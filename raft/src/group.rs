@@ -13,8 +13,10 @@
 //! form the majority, so an entry may be committed and applied before this node has flushed it.
 
 use std::collections::BTreeSet;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use futures::{FutureExt, future::BoxFuture};
 use openraft::async_runtime::WatchReceiver;
@@ -23,6 +25,7 @@ use openraft::{Raft, RaftState};
 use parking_lot::Mutex;
 use switchboard_engine::log::Log;
 use switchboard_engine::{Command, GroupId, LogId, Shard};
+use tokio::runtime::Handle;
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -31,7 +34,7 @@ use self::new_replica::NewReplicaMark;
 use self::status::{GroupStatus, ReplicaRole};
 use crate::NodeId;
 use crate::error::{BarrierError, GroupOpenError, OverloadReason, Overloaded, WaitError};
-use crate::limits::OVERLOADED_RETRY_MAX;
+use crate::limits::{DEFERRED_WAIT_MAX, OVERLOADED_RETRY_MAX};
 use crate::openraft::GroupRaft;
 use crate::openraft::apply_notifier::{AppliedEntry, ApplyNotifier};
 use crate::openraft::config::{VOTE_PAUSE_AFTER_RESTART, raft_config};
@@ -48,12 +51,14 @@ use crate::propose::queue_usage::QueueBounds;
 use crate::propose::replies::PendingReplies;
 use crate::read::barrier::{Consistency, ReadBarrier};
 use crate::read::freshness::FollowerFreshness;
+use crate::read::lease::LeaderLease;
 use crate::read::staleness::Staleness;
 use crate::time::clocks::ClusterClocks;
 use crate::time::log_time::LogTime;
 
 pub(crate) mod new_replica;
 pub(crate) mod receive;
+mod role_watch;
 pub(crate) mod status;
 
 /// The parts from which a group is opened.
@@ -68,6 +73,7 @@ pub(crate) struct GroupParts {
     pub(crate) snapshots: SnapshotDir,
     pub(crate) queue_bounds: QueueBounds,
     pub(crate) admission: Arc<DiskAdmission>,
+    pub(crate) role_changes: watch::Sender<()>,
 }
 
 /// A replica of one group.
@@ -88,6 +94,7 @@ pub struct Group {
     unsent_snapshots: UnsentSnapshots,
     /// Held during a change of members, so that there is only one change at a time.
     pub(crate) membership_lock: tokio::sync::Mutex<()>,
+    pub(crate) lease: LeaderLease,
     lease_barrier: Arc<ReadBarrier>,
     read_index_barrier: Arc<ReadBarrier>,
     /// Set before this replica is dropped, so that the failure watch does not report the stopped
@@ -105,11 +112,18 @@ impl std::fmt::Debug for Group {
 }
 
 impl Group {
-    /// Starts the replica. From now on it takes part in elections.
+    /// Starts the replica with its tasks on `runtime`. From now on it takes part in elections.
     ///
     /// An `async fn` is compiled again in each crate that awaits it. The box keeps openraft here.
-    pub(crate) fn open(parts: GroupParts) -> BoxFuture<'static, Result<Arc<Self>, GroupOpenError>> {
-        Self::start_raft(parts).boxed()
+    pub(crate) fn open(
+        parts: GroupParts,
+        runtime: Handle,
+    ) -> BoxFuture<'static, Result<Arc<Self>, GroupOpenError>> {
+        let mut start = Self::start_raft(parts).boxed();
+        Box::pin(poll_fn(move |context| {
+            let _entered = runtime.enter();
+            start.poll_unpin(context)
+        }))
     }
 
     async fn start_raft(parts: GroupParts) -> Result<Arc<Self>, GroupOpenError> {
@@ -138,6 +152,7 @@ impl Group {
             .map(GroupRaft::new)
             .map_err(|error| GroupOpenError::Raft { group: id, reason: error.to_string() })?;
         raft.runtime_config().elect(!new_replica.is_set());
+        tokio::spawn(role_watch::run(raft.clone(), parts.role_changes));
         let proposer = Arc::new(Proposer::new(log_time, queue_bounds));
         let proposer_task = tokio::spawn(proposer.clone().run(RaftEntrySink(raft.clone())));
         Ok(Arc::new(Self {
@@ -154,6 +169,7 @@ impl Group {
             transport,
             unsent_snapshots,
             membership_lock: tokio::sync::Mutex::default(),
+            lease: LeaderLease::default(),
             lease_barrier: ReadBarrier::by_lease(raft.clone()),
             read_index_barrier: ReadBarrier::by_read_index(raft.clone()),
             is_leaving: AtomicBool::new(false),
@@ -180,11 +196,21 @@ impl Group {
     /// majority and applied on this node. The commands are queued by this call, whether or not the
     /// future is polled.
     pub fn propose(&self, commands: Vec<Command>) -> Result<PendingReplies, Overloaded> {
+        self.propose_within(commands, Duration::ZERO)
+    }
+
+    /// Like [`Self::propose`], but a few commands wait up to `wait_max`, and at most a second, to share
+    /// the entry and the sync of a later proposal.
+    pub fn propose_within(
+        &self,
+        commands: Vec<Command>,
+        wait_max: Duration,
+    ) -> Result<PendingReplies, Overloaded> {
         if !self.admission.accepts(&commands) {
             let reason = OverloadReason::DiskReserve;
             return Err(Overloaded { retry_after: OVERLOADED_RETRY_MAX, reason });
         }
-        self.proposer.propose(commands)
+        self.proposer.propose_within(commands, wait_max.min(DEFERRED_WAIT_MAX))
     }
 
     /// Proposes a tick if this replica leads and messages in its shard are due to expire.
@@ -205,6 +231,7 @@ impl Group {
     pub async fn barrier(&self, consistency: Consistency) -> Result<Staleness, BarrierError> {
         match consistency {
             Consistency::Local => return Ok(self.staleness()),
+            Consistency::Lease if self.lease.allows_read(&self.raft, self.shard.applied()) => {}
             Consistency::Lease => self.lease_barrier.wait().await?,
             Consistency::Linearizable => self.read_index_barrier.wait().await?,
         }

@@ -19,6 +19,13 @@ pub const WAITING_BYTES_MAX: usize = 32 << 20;
 /// Memory that the queue uses for a command in addition to its variable fields.
 pub const COMMAND_OVERHEAD_BYTES: usize = 64;
 
+/// Commands in a shard's queue that may wait for an entry of others. More are worth their own entry.
+pub(crate) const DEFERRED_COMMANDS_MAX: usize = 64;
+/// The longest time for which they wait.
+pub(crate) const DEFERRED_WAIT_MAX: Duration = Duration::from_secs(1);
+/// A group applies entries with about this many commands before it lets other tasks run.
+pub(crate) const APPLY_COMMANDS_PER_TURN: usize = 64;
+
 /// Minimum `retry_after` in an `Overloaded` error.
 pub const OVERLOADED_RETRY_MIN: Duration = Duration::from_millis(5);
 /// Maximum `retry_after` in an `Overloaded` error.
@@ -113,8 +120,7 @@ pub const STAMP_PACE_MIN_MS: u64 = 10 * CLOCK_JUMP_MAX_MS;
 
 /// How often a node reads the clocks of its peers.
 pub const CLOCK_EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a node reads its peers' clocks while it knows fewer than a majority of the clocks, or
-/// has no peers yet.
+/// How often a node reads its peers' clocks while it knows fewer than a majority of the clocks.
 pub const CLOCK_EXCHANGE_RETRY: Duration = Duration::from_millis(100);
 /// Timeout for reading a peer's clock. A reading is wrong by at most half of this time.
 pub const CLOCK_ANSWER_WAIT_MAX: Duration = Duration::from_millis(400);

@@ -194,6 +194,12 @@ impl Node {
         std::iter::once(&self.inner.meta).chain(groups.by_id.values()).cloned().collect()
     }
 
+    /// Returns a receiver that is notified when the role, the leader or the members of a replica change.
+    #[must_use]
+    pub fn watch_roles(&self) -> watch::Receiver<()> {
+        self.inner.opener.role_changes.subscribe()
+    }
+
     /// Waits until an error permanently stops the log or a group. The process should then be
     /// restarted.
     pub async fn wait_for_failure(&self) -> NodeFailure {

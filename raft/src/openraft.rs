@@ -20,6 +20,7 @@ pub(crate) mod convert;
 pub(crate) mod entry_sink;
 pub(crate) mod log_store;
 pub(crate) mod network;
+mod responder;
 pub(crate) mod snapshot;
 pub(crate) mod state_machine;
 #[cfg(test)]

@@ -108,7 +108,7 @@ pub async fn remove_member(group: &Group, id: NodeId) -> bool {
 
 /// Starts a transfer of leadership, and does not wait for its end.
 pub async fn transfer_leader(group: &Group, to: NodeId) -> bool {
-    group.raft().trigger().transfer_leader(to).await.is_ok()
+    group.lease.transfer(group.raft(), to).await.is_ok()
 }
 
 /// Takes a checkpoint and purges the log up to it, even if other nodes have replicas.

@@ -12,6 +12,7 @@
 pub(crate) mod admission;
 pub(crate) mod entry_sink;
 mod entry_size;
+mod proposal_queue;
 pub(crate) mod proposer;
 pub(crate) mod queue_usage;
 mod queued_proposal;

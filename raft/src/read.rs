@@ -5,4 +5,5 @@
 
 pub(crate) mod barrier;
 pub(crate) mod freshness;
+pub(crate) mod lease;
 pub(crate) mod staleness;

@@ -40,7 +40,8 @@ impl Node {
         let (log, snapshots) = open_files(&options).await?;
         let clocks = Arc::new(ClusterClocks::new(options.clock.clone()));
         let admission = Arc::new(DiskAdmission::default());
-        let opener = GroupOpener { options, log, snapshots, admission, clocks };
+        let role_changes = tokio::sync::watch::Sender::default();
+        let opener = GroupOpener { options, log, snapshots, admission, clocks, role_changes };
         let meta = opener.open_or_create(META_GROUP).await?;
         let formats = opener.options.formats;
         if let Some(active) = find_unreadable_format(&meta, formats) {
@@ -94,6 +95,7 @@ impl Node {
                 options.transport.clone(),
                 options.node_id,
                 groups.clone(),
+                self.watch_roles(),
                 stop.clone(),
             )),
             tokio::spawn(failure_watch::run(

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use switchboard_engine::META_GROUP;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::NodeId;
@@ -21,6 +22,7 @@ pub(crate) async fn run(
     transport: Arc<dyn Transport>,
     node_id: NodeId,
     groups: impl Fn() -> Vec<Arc<Group>> + Send,
+    mut role_changes: watch::Receiver<()>,
     stop: CancellationToken,
 ) {
     loop {
@@ -32,14 +34,14 @@ pub(crate) async fn run(
             () = stop.cancelled() => return,
             _ = readings => clocks.check_own_clock(),
         }
-        // A node without peers can get peers at any moment, because its cluster may be
-        // bootstrapped.
-        let is_settled = clocks.median_ms().is_some() && clocks.has_peers();
+        let is_settled = clocks.median_ms().is_some();
         let pause = if is_settled { CLOCK_EXCHANGE_INTERVAL } else { CLOCK_EXCHANGE_RETRY };
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
+            // A node without peers gets some when its cluster grows.
+            Ok(()) = role_changes.changed(), if is_settled && !clocks.has_peers() => {}
         }
     }
 }
@@ -56,9 +58,10 @@ pub(crate) async fn update_peers(
     groups: &[Arc<Group>],
 ) -> BTreeSet<NodeId> {
     let mut members = BTreeSet::new();
-    for group in groups {
+    let reported = futures::future::join_all(groups.iter().map(|group| group.members())).await;
+    for (group, group_members) in groups.iter().zip(reported) {
         // A stopped group reports no members.
-        let group_members = group.members().await.unwrap_or_default();
+        let group_members = group_members.unwrap_or_default();
         group.log_time().set_members(&group_members);
         members.extend(group_members);
     }

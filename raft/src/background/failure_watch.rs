@@ -49,10 +49,10 @@ async fn find_failure(log: &Log, groups: &[Arc<Group>], formats: Formats) -> Opt
     if let Some(active) = meta.and_then(|meta| find_unreadable_format(meta, formats)) {
         return Some(NodeFailure::Format { active, formats });
     }
-    for group in groups {
-        // If openraft's task has panicked, this call fails. The metrics would still show their last
-        // value.
-        if let Err(error) = group.voters().await
+    // If openraft's task has panicked, its call fails. The metrics would still show their last value.
+    let answers = futures::future::join_all(groups.iter().map(|group| group.voters())).await;
+    for (group, answer) in groups.iter().zip(answers) {
+        if let Err(error) = answer
             && !group.is_leaving()
         {
             return Some(NodeFailure::Group { group: group.id(), reason: error.to_string() });

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use switchboard_engine::log::Log;
 use switchboard_engine::{GroupId, META_GROUP, Shard};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
 
 use super::options::NodeOptions;
 use crate::blocking;
@@ -22,6 +24,7 @@ pub(crate) struct GroupOpener {
     pub(crate) snapshots: SnapshotDir,
     pub(crate) admission: Arc<DiskAdmission>,
     pub(crate) clocks: Arc<ClusterClocks>,
+    pub(crate) role_changes: watch::Sender<()>,
 }
 
 impl GroupOpener {
@@ -79,7 +82,9 @@ impl GroupOpener {
                 bytes_max: options.waiting_bytes_max,
             },
             admission: self.admission.clone(),
+            role_changes: self.role_changes.clone(),
         };
-        Ok(Group::open(parts).await?)
+        let runtime = options.runtimes.iter().cycle().nth(id as usize).cloned();
+        Ok(Group::open(parts, runtime.unwrap_or_else(Handle::current)).await?)
     }
 }

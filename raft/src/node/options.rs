@@ -7,6 +7,7 @@ use switchboard_engine::command::Rules;
 use switchboard_engine::fs::{Files, RealFiles};
 use switchboard_engine::log::LogOptions;
 use switchboard_engine::{Clock, Formats, ShardOptions, SystemClock};
+use tokio::runtime::Handle;
 
 use crate::NodeId;
 use crate::error::NodeOpenError;
@@ -46,6 +47,9 @@ pub struct NodeOptions {
     pub log_bytes_max: u64,
     /// The data formats that this node reads. Default: the formats of this build.
     pub formats: Formats,
+    /// The runtimes over which the groups are spread. All tasks of a group run on one of them.
+    /// Default: none, and groups use the runtime that opens them.
+    pub runtimes: Vec<Handle>,
 }
 
 impl NodeOptions {
@@ -66,6 +70,7 @@ impl NodeOptions {
             checkpoint_bytes: limits::CHECKPOINT_BYTES,
             log_bytes_max: limits::LOG_BYTES_MAX,
             formats: Formats::OF_THIS_BUILD,
+            runtimes: Vec::new(),
         }
     }
 

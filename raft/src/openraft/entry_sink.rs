@@ -2,33 +2,40 @@
 
 use bytes::Bytes;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
+use openraft::raft::ClientWriteResult;
+use tokio::sync::oneshot;
 
 use super::GroupRaft;
-use super::types::{EntryData, Responder, TypeConfig};
-use crate::propose::entry_sink::{EntryInFlight, EntryOutcome, EntrySink};
+use super::responder::EntryResponder;
+use super::types::{EntryData, TypeConfig};
+use crate::propose::entry_sink::{CommitFuture, EntryOutcome, EntrySink, OutcomeCallback};
 
 /// Writes entries to one group.
 pub(crate) struct RaftEntrySink(pub(crate) GroupRaft);
 
 impl EntrySink for RaftEntrySink {
-    async fn submit(&self, entry: Bytes) -> EntryInFlight {
-        let (responder, committed, completed) = Responder::new();
-        let submitted = self.0.client_write_ff(EntryData(entry), Some(responder)).await;
-        let is_stopped = submitted.is_err();
-        EntryInFlight {
-            committed: Box::pin(async move { committed.await.map(drop).map_err(drop) }),
-            outcome: Box::pin(async move {
-                match completed.await {
-                    _ if is_stopped => EntryOutcome::Stopped,
-                    Ok(Ok(response)) => EntryOutcome::Applied(response.data.into_vec()),
-                    Ok(Err(ClientWriteError::ForwardToLeader(forward))) => {
-                        to_refusal_outcome(&forward)
-                    }
-                    // The entry was discarded, or openraft stopped and dropped the responder.
-                    Ok(Err(_)) | Err(_) => EntryOutcome::Unknown,
-                }
-            }),
-        }
+    async fn submit(&self, entry: Bytes, on_outcome: OutcomeCallback) -> CommitFuture {
+        let (sender, committed) = oneshot::channel();
+        let on_result = Box::new(|result| on_outcome(to_outcome(result)));
+        let responder = EntryResponder { committed: Some(sender), on_result };
+        let is_stopped = self.0.client_write_ff(EntryData(entry), Some(responder)).await.is_err();
+        Box::pin(async move {
+            match committed.await {
+                Ok(committed) => committed.map_err(to_outcome),
+                Err(_) if is_stopped => Err(EntryOutcome::Stopped),
+                // openraft has stopped and dropped the responder.
+                Err(_) => Err(EntryOutcome::Unknown),
+            }
+        })
+    }
+}
+
+fn to_outcome(result: ClientWriteResult<TypeConfig>) -> EntryOutcome {
+    match result {
+        Ok(response) => EntryOutcome::Applied(response.data.into_vec()),
+        Err(ClientWriteError::ForwardToLeader(forward)) => to_refusal_outcome(&forward),
+        // This node has discarded the entry, but another one may have it.
+        Err(_) => EntryOutcome::Unknown,
     }
 }
 

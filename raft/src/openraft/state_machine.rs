@@ -23,6 +23,7 @@ use super::convert::{decode_stored_membership, payload_to_engine, to_engine, to_
 use super::snapshot::{RaftSnapshot, SnapshotData, SnapshotDir};
 use super::types::{RaftLogId, Replies, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::blocking;
+use crate::limits::APPLY_COMMANDS_PER_TURN;
 use crate::planted_bugs;
 
 /// The state machine of one group.
@@ -64,6 +65,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = io::Result<EntryResponder<TypeConfig>>> + Unpin + OptionalSend,
     {
+        let mut commands = 0;
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
             let log_id = to_engine(&entry.log_id());
@@ -72,14 +74,16 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 payload = replace_stamp(self.notifier.log_time.clock_ms(), payload);
             }
             let replies = self.shard.apply(log_id, &payload).map_err(io::Error::other)?;
+            commands += replies.len().max(1);
             let replies = Replies::new(replies);
             self.notifier.notify_entry(log_id, payload, &replies);
             if let Some(responder) = responder {
                 responder.send(replies);
             }
-            // An entry may hold tens of thousands of commands, so let other tasks run after each
-            // entry.
-            tokio::task::yield_now().await;
+            if commands >= APPLY_COMMANDS_PER_TURN {
+                commands = 0;
+                tokio::task::yield_now().await;
+            }
         }
         Ok(())
     }

@@ -10,10 +10,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use openraft::impls::leader_id_std;
+use openraft::OptionalSend;
+use openraft::impls::{self, leader_id_std};
 use openraft::vote::RaftLeaderId;
 use switchboard_engine::Reply;
 
+use super::responder::EntryResponder;
 use crate::node_id::NodeId;
 
 #[cfg(not(feature = "simulation"))]
@@ -22,17 +24,26 @@ use openraft::TokioRuntime as Runtime;
 #[cfg(feature = "simulation")]
 use crate::simulation::SimRuntime as Runtime;
 
-openraft::declare_raft_types!(
-    /// The type parameters of openraft in this crate.
-    pub TypeConfig:
-        D = EntryData,
-        R = Replies,
-        NodeId = u64,
-        Node = (),
-        Term = u64,
-        LeaderId = leader_id_std::LeaderId<u64, u64>,
-        AsyncRuntime = Runtime,
-);
+/// The type parameters of openraft in this crate.
+#[derive(Debug, Clone, Copy, Default, Eq, PartialEq, Ord, PartialOrd)]
+pub struct TypeConfig {}
+
+// `declare_raft_types!` cannot set the responder.
+impl openraft::RaftTypeConfig for TypeConfig {
+    type D = EntryData;
+    type R = Replies;
+    type NodeId = u64;
+    type Node = ();
+    type Term = u64;
+    type LeaderId = leader_id_std::LeaderId<u64, u64>;
+    type Vote = impls::Vote<Self::LeaderId>;
+    type Payload = openraft::EntryPayload<EntryData, u64, ()>;
+    type Entry = openraft::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
+    type Responder<T: OptionalSend + 'static> = EntryResponder<T>;
+    type Batch<T: OptionalSend + 'static> = impls::InlineBatch<T>;
+    type AsyncRuntime = Runtime;
+    type ErrorSource = impls::BoxedErrorSource;
+}
 
 pub(crate) type CommittedLeaderId = openraft::alias::CommittedLeaderIdOf<TypeConfig>;
 pub(crate) type RaftLogId = openraft::LogId<CommittedLeaderId>;
@@ -43,7 +54,6 @@ pub type RaftVote = openraft::alias::VoteOf<TypeConfig>;
 pub(crate) type RaftMembership = openraft::Membership<NodeId, ()>;
 pub(crate) type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
-pub(crate) type Responder<T> = openraft::impls::ProgressResponder<TypeConfig, T>;
 
 /// The encoded commands of one entry, as the engine's `EntryBuilder` made them.
 #[derive(Clone, PartialEq, Eq)]

@@ -23,19 +23,18 @@ pub(crate) enum EntryOutcome {
     Unknown,
 }
 
-pub(crate) type CommitFuture = Pin<Box<dyn Future<Output = Result<(), ()>> + Send>>;
+/// Resolves when an entry is committed, or else with its outcome.
+pub(crate) type CommitFuture = Pin<Box<dyn Future<Output = Result<(), EntryOutcome>> + Send>>;
 
-/// A submitted entry.
-pub(crate) struct EntryInFlight {
-    /// Resolves when the entry is committed. An error means that the entry was refused, or that its
-    /// outcome is unknown; `outcome` says which.
-    pub(crate) committed: CommitFuture,
-    /// Resolves when the entry is applied or refused.
-    pub(crate) outcome: Pin<Box<dyn Future<Output = EntryOutcome> + Send>>,
-}
+/// Gets the outcome of a committed entry. It must not block. If the group stops first, it is dropped.
+pub(crate) type OutcomeCallback = Box<dyn FnOnce(EntryOutcome) + Send>;
 
 /// Appends entries to a log: to openraft, or in tests to a test double.
 pub(crate) trait EntrySink: Send + Sync + 'static {
     /// Submits an entry. Entries are appended in the order of the calls.
-    fn submit(&self, entry: Bytes) -> impl Future<Output = EntryInFlight> + Send;
+    fn submit(
+        &self,
+        entry: Bytes,
+        on_outcome: OutcomeCallback,
+    ) -> impl Future<Output = CommitFuture> + Send;
 }

@@ -2,11 +2,11 @@
 //! the next entry.
 //!
 //! An entry costs openraft and its followers about the same, whatever its size. A group is
-//! therefore fast if its entries grow with the load. The proposer never delays an entry to collect
-//! more commands.
+//! therefore fast if its entries grow with the load. The proposer delays an entry only while
+//! all its commands may wait; see [`Proposer::propose_within`].
 //!
 //! Invariants:
-//! - Commands are logged in the order of the [`Proposer::propose`] calls.
+//! - Commands are logged in the order of the proposals.
 //! - At most one entry is submitted but not committed yet. The next entry is submitted when the
 //!   entry in flight is committed, even if that entry is not applied yet. So an entry is applied
 //!   while the next entry is written. No caller waits for a commit longer than `COMMIT_WAIT_MAX`.
@@ -24,10 +24,11 @@ use parking_lot::Mutex;
 use switchboard_engine::command::ENTRY_HEAD_BYTES;
 use switchboard_engine::{Command, EntryBuilder};
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
-use super::entry_sink::{CommitFuture, EntryInFlight, EntryOutcome, EntrySink};
+use super::entry_sink::{CommitFuture, EntryOutcome, EntrySink};
 use super::entry_size::EntrySizeLimit;
+use super::proposal_queue::{EntryDue, ProposalQueue};
 use super::queue_usage::{QueueBounds, QueueUsage};
 use super::queued_proposal::{FilledEntry, QueuedProposal, fill_entry, report_outcome};
 use super::replies::PendingReplies;
@@ -66,15 +67,7 @@ pub(crate) struct Proposer {
     bounds: QueueBounds,
     log_time: Arc<LogTime>,
     entry_size: EntrySizeLimit,
-    counters: ProposerCounters,
-}
-
-#[derive(Default)]
-struct ProposalQueue {
-    proposals: VecDeque<QueuedProposal>,
-    /// Includes commands that the running task has taken but not yet put into an entry.
-    usage: QueueUsage,
-    is_closed: bool,
+    counters: Arc<ProposerCounters>,
 }
 
 #[derive(Default)]
@@ -88,6 +81,14 @@ struct ProposerCounters {
     commit_us: AtomicU64,
 }
 
+impl ProposerCounters {
+    fn count_entry(&self, commands: usize, bytes: usize) {
+        self.entries.fetch_add(1, Ordering::Relaxed);
+        self.commands.fetch_add(commands as u64, Ordering::Relaxed);
+        self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+    }
+}
+
 impl Proposer {
     pub(crate) fn new(log_time: Arc<LogTime>, bounds: QueueBounds) -> Self {
         Self {
@@ -96,12 +97,17 @@ impl Proposer {
             bounds,
             log_time,
             entry_size: EntrySizeLimit::new(),
-            counters: ProposerCounters::default(),
+            counters: Arc::default(),
         }
     }
 
-    /// Queues commands, all or none of them, and returns at once.
-    pub(crate) fn propose(&self, commands: Vec<Command>) -> Result<PendingReplies, Overloaded> {
+    /// Queues commands, all or none of them, and returns at once. They wait up to `wait_max` for a
+    /// proposal that cannot wait.
+    pub(crate) fn propose_within(
+        &self,
+        commands: Vec<Command>,
+        wait_max: Duration,
+    ) -> Result<PendingReplies, Overloaded> {
         if commands.is_empty() {
             // An entry without commands would cost a sync for nothing.
             return Ok(PendingReplies::ready(Ok(Vec::new())));
@@ -125,9 +131,11 @@ impl Proposer {
         }
         queue.usage = usage;
         let (slot, replies) = PendingReplies::new();
-        queue.proposals.push_back(QueuedProposal::new(commands, slot));
+        let is_due_earlier = queue.push(QueuedProposal::new(commands, slot), wait_max);
         drop(queue);
-        self.wake.notify_one();
+        if is_due_earlier {
+            self.wake.notify_one();
+        }
         Ok(replies)
     }
 
@@ -178,8 +186,8 @@ impl Proposer {
         }
     }
 
-    /// Moves all queued proposals to the end of `taken`. If the queue and `taken` are both empty,
-    /// first waits for a proposal. Returns false once the proposer is closed.
+    /// Moves all queued proposals to the end of `taken`. If `taken` is empty, first waits until an
+    /// entry is due. Returns false once the proposer is closed.
     async fn take_queued(&self, taken: &mut VecDeque<QueuedProposal>) -> bool {
         if taken.is_empty() {
             self.wait_for_proposals().await;
@@ -190,21 +198,21 @@ impl Proposer {
         // callers: 108 commands per entry with the yield, 1.5 without it.
         tokio::task::yield_now().await;
         let mut queue = self.queue.lock();
-        taken.append(&mut queue.proposals);
+        queue.move_all_to(taken);
         !queue.is_closed
     }
 
     async fn wait_for_proposals(&self) {
         loop {
-            {
-                let queue = self.queue.lock();
-                if queue.is_closed || !queue.proposals.is_empty() {
-                    return;
+            let due = self.queue.lock().due();
+            // A proposal that arrives from here on stores a permit in `wake`, so it is not missed.
+            match due {
+                EntryDue::Never => self.wake.notified().await,
+                EntryDue::At(at) if at > Instant::now() => {
+                    drop(timeout_at(at, self.wake.notified()).await)
                 }
+                EntryDue::At(_) | EntryDue::Now => return,
             }
-            // A proposal that arrives before this line stores a permit in `wake`, so it is not
-            // missed.
-            self.wake.notified().await;
         }
     }
 
@@ -227,28 +235,32 @@ impl Proposer {
     /// this method returns `Err` with the pending `CommitFuture`.
     async fn submit<S: EntrySink>(&self, sink: &S, entry: FilledEntry) -> Result<(), CommitFuture> {
         let started = Instant::now();
+        // The first outcome takes the parts: that of `apply`, or a failure seen here.
+        let parts = Arc::new(Mutex::new(entry.parts));
+        let (counters, commands, bytes) =
+            (self.counters.clone(), entry.commands, entry.bytes.len());
+        let report = move |outcome| {
+            if matches!(outcome, EntryOutcome::Applied(_)) {
+                counters.count_entry(commands, bytes);
+            }
+            report_outcome(std::mem::take(&mut *parts.lock()), outcome);
+        };
         loop {
-            let EntryInFlight { mut committed, outcome } = sink.submit(entry.bytes.clone()).await;
+            let mut committed = sink.submit(entry.bytes.clone(), Box::new(report.clone())).await;
             let Ok(commit) = timeout(limits::COMMIT_WAIT_MAX, &mut committed).await else {
-                report_outcome(entry.parts, EntryOutcome::Unknown);
+                report(EntryOutcome::Unknown);
                 return Err(committed);
             };
-            if commit.is_ok() {
-                self.count_entry(&entry, started.elapsed());
-                // Another task waits for the replies, so that the next entry can be filled.
-                tokio::spawn(async move { report_outcome(entry.parts, outcome.await) });
-                return Ok(());
-            }
-            match outcome.await {
-                EntryOutcome::LeaseExpired if started.elapsed() < limits::LEASE_WAIT_MAX => {
+            match commit {
+                Ok(()) => self.note_commit(started.elapsed()),
+                Err(EntryOutcome::LeaseExpired) if started.elapsed() < limits::LEASE_WAIT_MAX => {
                     self.counters.lease_retries.fetch_add(1, Ordering::Relaxed);
                     tokio::time::sleep(limits::LEASE_RETRY_PAUSE).await;
+                    continue;
                 }
-                refused => {
-                    report_outcome(entry.parts, refused);
-                    return Ok(());
-                }
+                Err(outcome) => report(outcome),
             }
+            return Ok(());
         }
     }
 
@@ -265,7 +277,7 @@ impl Proposer {
         loop {
             let is_closed = {
                 let mut queue = self.queue.lock();
-                taken.append(&mut queue.proposals);
+                queue.move_all_to(taken);
                 queue.usage = QueueUsage::default();
                 queue.is_closed
             };
@@ -278,14 +290,10 @@ impl Proposer {
         }
     }
 
-    fn count_entry(&self, entry: &FilledEntry, commit_duration: Duration) {
+    fn note_commit(&self, commit_duration: Duration) {
         self.entry_size.adapt(commit_duration);
-        let counters = &self.counters;
-        counters.entries.fetch_add(1, Ordering::Relaxed);
-        counters.commands.fetch_add(entry.commands as u64, Ordering::Relaxed);
-        counters.bytes.fetch_add(entry.bytes.len() as u64, Ordering::Relaxed);
         let commit_us = u64::try_from(commit_duration.as_micros()).unwrap_or(u64::MAX);
-        counters.commit_us.store(commit_us, Ordering::Relaxed);
+        self.counters.commit_us.store(commit_us, Ordering::Relaxed);
     }
 
     /// Returns the error for a full queue. The retry time is an estimate of the time until all

@@ -46,7 +46,7 @@ impl Group {
             return Err(TransferError::Refused { node: to });
         }
         let stopped = |_| TransferError::Stopped;
-        self.raft().trigger().transfer_leader(to).boxed().await.map_err(stopped)?;
+        self.lease.transfer(self.raft(), to).boxed().await.map_err(stopped)?;
         let deadline = Instant::now() + TRANSFER_WAIT_MAX;
         while Instant::now() < deadline {
             if self.leader() == Some(to) {

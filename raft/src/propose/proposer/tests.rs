@@ -12,6 +12,7 @@ use switchboard_engine::{
 use tokio::sync::Semaphore;
 
 use super::*;
+use crate::propose::entry_sink::OutcomeCallback;
 use crate::time::clocks::ClusterClocks;
 
 const BOUNDS: QueueBounds = QueueBounds { commands_max: 1_000, bytes_max: 8 << 20 };
@@ -47,11 +48,8 @@ impl TestSink {
 }
 
 impl EntrySink for TestSink {
-    async fn submit(&self, entry: Bytes) -> EntryInFlight {
-        let refusal = |outcome| EntryInFlight {
-            committed: Box::pin(async { Err(()) }),
-            outcome: Box::pin(async move { outcome }),
-        };
+    async fn submit(&self, entry: Bytes, on_outcome: OutcomeCallback) -> CommitFuture {
+        let refusal = |outcome| async { Err(outcome) }.boxed();
         let decrement = |refusals: usize| refusals.checked_sub(1);
         if self.lease_refusals.fetch_update(Ordering::SeqCst, Ordering::SeqCst, decrement).is_ok() {
             return refusal(EntryOutcome::LeaseExpired);
@@ -66,13 +64,17 @@ impl EntrySink for TestSink {
         let replies = numbers.iter().map(|number| numbered_reply(*number)).collect();
         self.entries.lock().push(numbers);
         let commits = self.commits.clone();
-        EntryInFlight {
-            committed: Box::pin(async move {
-                commits.acquire().await.expect("open").forget();
-                Ok(())
-            }),
-            outcome: Box::pin(async move { EntryOutcome::Applied(replies) }),
-        }
+        Box::pin(async move {
+            commits.acquire().await.expect("open").forget();
+            on_outcome(EntryOutcome::Applied(replies));
+            Ok(())
+        })
+    }
+}
+
+impl Proposer {
+    fn propose(&self, commands: Vec<Command>) -> Result<PendingReplies, Overloaded> {
+        self.propose_within(commands, Duration::ZERO)
     }
 }
 
@@ -369,4 +371,34 @@ async fn proposals_fail_in_bounded_time_while_there_is_no_quorum() {
     assert_eq!(ack_floors(&applied.await), [4]);
     assert_eq!(sink.entries.lock().concat(), [1, 4]);
     proposer.close();
+}
+
+const WAIT: Duration = Duration::from_millis(100);
+
+#[tokio::test(start_paused = true)]
+async fn a_command_that_may_wait_rides_on_the_next_entry_and_keeps_its_place() {
+    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(10));
+    tokio::spawn(proposer.clone().run(sink.clone()));
+    let start = Instant::now();
+    let waiting = proposer.propose_within(vec![numbered_command(1)], WAIT).expect("room");
+    tokio::time::sleep(WAIT / 2).await;
+    proposer.propose(vec![numbered_command(2)]).expect("room").await.expect("applied");
+    assert_eq!(ack_floors(&waiting.await.expect("applied")), [1]);
+    assert_eq!((start.elapsed(), sink.entries.lock().clone()), (WAIT / 2, vec![vec![1, 2]]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_commands_get_their_own_entry_when_the_first_is_due_or_they_are_many() {
+    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(10));
+    tokio::spawn(proposer.clone().run(sink.clone()));
+    let propose = |count| proposer.propose_within(vec![numbered_command(1); count], WAIT);
+    let start = Instant::now();
+    drop(propose(1).expect("room"));
+    tokio::time::sleep(WAIT / 2).await;
+    let many = limits::DEFERRED_COMMANDS_MAX + 1;
+    for count in [1, many] {
+        propose(count).expect("room").await.expect("applied");
+        assert_eq!(start.elapsed(), WAIT);
+    }
+    assert_eq!(sink.entry_sizes(), [2, many]);
 }
