@@ -37,9 +37,12 @@ pub(super) fn register_metrics() {
 }
 
 /// Counts spans that were lost. `reason` is `rate`, `queue` or `collector`.
-pub(super) fn count_dropped(reason: &'static str, spans: usize) {
+pub(super) fn dropped_spans(reason: &'static str) -> metrics::Counter {
     metrics::counter!("switchboard_spans_dropped_total", "reason" => reason)
-        .increment(spans as u64);
+}
+
+fn count_dropped(reason: &'static str, spans: usize) {
+    dropped_spans(reason).increment(spans as u64);
 }
 
 enum ExportCommand {

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::{
     ended_span::EndedSpan,
-    exporter::{SpanExporter, count_dropped},
+    exporter::{SpanExporter, dropped_spans},
 };
 
 static SINK: OnceLock<SpanSink> = OnceLock::new();
@@ -20,11 +20,18 @@ pub(super) struct SpanSink {
     /// When the current second began, and the spans recorded in it. Locked for one update.
     second: Mutex<(Instant, u32)>,
     exporter: Option<SpanExporter>,
+    /// Registered at its first use, because the sink is older than the recorder of metrics.
+    dropped: OnceLock<metrics::Counter>,
 }
 
 impl SpanSink {
     pub(super) fn new(spans_per_second_max: u32, exporter: Option<SpanExporter>) -> Self {
-        Self { spans_per_second_max, second: Mutex::new((Instant::now(), 0)), exporter }
+        Self {
+            spans_per_second_max,
+            second: Mutex::new((Instant::now(), 0)),
+            exporter,
+            dropped: OnceLock::new(),
+        }
     }
 
     /// Makes this the sink of the process. Returns false if it already has one.
@@ -36,11 +43,13 @@ impl SpanSink {
         SINK.get()
     }
 
-    /// Records a span, or drops and counts it. Never blocks.
-    pub(super) fn record(&self, span: EndedSpan) {
+    /// Records a span, or drops and counts it. Never blocks. Dropping is cheap, because a device can
+    /// ask for traces of all its messages.
+    pub(super) fn record(&self, build_span: impl FnOnce() -> EndedSpan) {
         if !self.admit(Instant::now()) {
-            return count_dropped("rate", 1);
+            return self.dropped.get_or_init(|| dropped_spans("rate")).increment(1);
         }
+        let span = build_span();
         tracing::info!(
             target: "traces",
             trace_id = %format_args!("{:032x}", span.trace_id),

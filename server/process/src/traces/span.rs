@@ -97,7 +97,7 @@ impl TraceSpan {
 impl Drop for TraceSpan {
     fn drop(&mut self) {
         if let Some(sink) = SpanSink::installed() {
-            sink.record(self.ended());
+            sink.record(|| self.ended());
         }
     }
 }
