@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use switchboard_transport::Credentials;
+use switchboard_transport::{Credentials, InProcessNetwork};
 
 /// Settings of a [`Client`](crate::Client).
 #[derive(Debug, Clone)]
@@ -26,6 +26,8 @@ pub struct ClientOptions {
     /// The longest wait before a retry or a new connection. Default 1 s.
     pub backoff_max: Duration,
     pub(crate) credentials: Credentials,
+    pub(crate) local: InProcessNetwork,
+    pub(crate) has_stream_per_runtime: bool,
 }
 
 // The trait objects inside rustls's settings hide these traits. A panic cannot leave the options half
@@ -44,6 +46,8 @@ impl Default for ClientOptions {
             backoff_base: Duration::from_millis(20),
             backoff_max: Duration::from_secs(1),
             credentials: Credentials::default(),
+            local: InProcessNetwork::default(),
+            has_stream_per_runtime: false,
         }
     }
 }
@@ -53,6 +57,22 @@ impl ClientOptions {
     #[must_use]
     pub fn with_deadline(mut self, deadline: Duration) -> Self {
         self.deadline = deadline;
+        self
+    }
+
+    /// Passes messages in memory to a store node that listens in `local`. Other calls use gRPC.
+    #[must_use]
+    pub fn with_in_process_network(mut self, local: InProcessNetwork) -> Self {
+        self.local = local;
+        self
+    }
+
+    /// Gives each Tokio runtime that enqueues messages its own stream to each node, so that results
+    /// arrive on the runtime of their call. Calls then keep their order only within one runtime. Meant
+    /// for a fixed set of runtimes, such as one for each core.
+    #[must_use]
+    pub fn with_stream_per_runtime(mut self) -> Self {
+        self.has_stream_per_runtime = true;
         self
     }
 

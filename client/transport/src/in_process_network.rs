@@ -21,11 +21,15 @@ pub struct LocalStream<Request, Response> {
     pub responses: mpsc::Sender<Result<Response, Status>>,
 }
 
+/// Takes a new stream, or refuses it.
+type StreamAcceptor<Request, Response> =
+    Arc<dyn Fn(LocalStream<Request, Response>) -> Result<(), Status> + Send + Sync>;
+
 /// Connects the servers that share a clone of this value. A server listens under the address that
 /// it advertises to other processes, so callers find it in the same way as any other server.
 #[derive(Clone, Debug, Default)]
 pub struct InProcessNetwork {
-    /// For each address, a sender of `LocalStream`s. The lock guards only this map.
+    /// For each address, a `StreamAcceptor`. The lock guards only this map.
     listeners: Arc<Mutex<HashMap<String, Box<dyn Any + Send>>>>,
 }
 
@@ -37,8 +41,23 @@ impl InProcessNetwork {
         address: &str,
     ) -> mpsc::Receiver<LocalStream<Request, Response>> {
         let (listener, streams) = mpsc::channel(UNACCEPTED_STREAMS_MAX);
-        self.listeners.lock().insert(address.to_owned(), Box::new(listener));
+        self.serve(address, move |stream| {
+            listener
+                .try_send(stream)
+                .map_err(|_| Status::unavailable("the server accepts no stream"))
+        });
         streams
+    }
+
+    /// Like [`Self::listen`], but calls `accept` on the task that opens a stream. A task that `accept`
+    /// spawns therefore runs on the caller's runtime. `accept` is kept as long as this network.
+    pub fn serve<Request: 'static, Response: 'static>(
+        &self,
+        address: &str,
+        accept: impl Fn(LocalStream<Request, Response>) -> Result<(), Status> + Send + Sync + 'static,
+    ) {
+        let accept: StreamAcceptor<Request, Response> = Arc::new(accept);
+        self.listeners.lock().insert(address.to_owned(), Box::new(accept));
     }
 
     /// Whether a server in this process listens at `address`.
@@ -59,12 +78,10 @@ impl InProcessNetwork {
     ) -> Result<IncomingMessages<Response>, Status> {
         let (sender, mut responses) = mpsc::channel(responses_max);
         let stream = LocalStream { requests: requests.map(Ok).boxed(), responses: sender };
-        let listeners = self.listeners.lock();
-        let listener: Option<&mpsc::Sender<LocalStream<Request, Response>>> =
-            listeners.get(address).and_then(|listener| listener.downcast_ref());
-        if listener.is_none_or(|listener| listener.try_send(stream).is_err()) {
-            return Err(Status::unavailable(format!("no server in this process has {address}")));
-        }
+        let accept: Option<StreamAcceptor<Request, Response>> =
+            self.listeners.lock().get(address).and_then(|accept| accept.downcast_ref().cloned());
+        let missing = || Status::unavailable(format!("no server in this process has {address}"));
+        accept.ok_or_else(missing)?(stream)?;
         Ok(futures::stream::poll_fn(move |context| responses.poll_recv(context)).boxed())
     }
 }

@@ -296,7 +296,7 @@ impl HistoryClient {
     ) -> AttemptResult {
         let item =
             v1::ack_request::Item { device: Some(device), epoch, up_to_seq, seqs: Vec::new() };
-        let request = v1::AckRequest { items: vec![item] };
+        let request = v1::AckRequest { items: vec![item], ..Default::default() };
         let mut mailboxes = self.nodes[node].mailboxes.clone();
         let answer = await_response(mailboxes.ack(request)).await;
         item_result(

@@ -20,6 +20,7 @@ use switchboard_api::v1::{
     ConnectionRef, GatewayInfo, RelayedItem, deliver_request::Push, enqueue_request,
     enqueue_response,
 };
+use switchboard_process::event_loops;
 use switchboard_transport::{Credentials, InProcessNetwork};
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
@@ -145,7 +146,7 @@ impl PushDispatcher {
         senders.insert(gateway, sender.clone());
         drop(senders);
         let (dispatcher, running) = (self.clone(), sender.clone());
-        tokio::spawn(async move {
+        event_loops::pick().spawn(async move {
             let stop = dispatcher.stop.clone();
             let _ = stop.run_until_cancelled(dispatcher.run_sender(gateway, &running)).await;
             running.close();

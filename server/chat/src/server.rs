@@ -91,7 +91,7 @@ pub async fn start(config: ChatConfig) -> Result<ChatServer, ChatStartError> {
     start_in(config, InProcessNetwork::default()).await
 }
 
-/// Like [`start`], but exchanges messages with a gateway in the same process through `local`.
+/// Like [`start`], but exchanges messages with the servers of this process through `local`.
 ///
 /// # Errors
 /// See [`ChatStartError`].
@@ -99,11 +99,11 @@ pub async fn start_in(
     config: ChatConfig,
     local: InProcessNetwork,
 ) -> Result<ChatServer, ChatStartError> {
-    launch(&config, local)
+    launch(&config, &local)
 }
 
 /// Not `async`, because each crate that awaits it would compile the server's tasks again.
-fn launch(config: &ChatConfig, local: InProcessNetwork) -> Result<ChatServer, ChatStartError> {
+fn launch(config: &ChatConfig, local: &InProcessNetwork) -> Result<ChatServer, ChatStartError> {
     for (key, needed) in config.ignored_keys() {
         warn!("ignored `{key}`, because `{needed}` is not set");
     }
@@ -113,7 +113,10 @@ fn launch(config: &ChatConfig, local: InProcessNetwork) -> Result<ChatServer, Ch
     let advertise = config.advertise.clone().unwrap_or_else(|| grpc_address.to_string());
     let name = config.name.clone().unwrap_or_else(|| format!("chat@{advertise}"));
     let credentials = config.credentials.load()?;
-    let options = ClientOptions::default().with_credentials(credentials.clone());
+    let options = ClientOptions::default()
+        .with_credentials(credentials.clone())
+        .with_in_process_network(local.clone())
+        .with_stream_per_runtime();
     let store = Client::connect(&config.store, options)?;
 
     let (shutdown, stop) = (Shutdown::new(), CancellationToken::new());
@@ -125,9 +128,13 @@ fn launch(config: &ChatConfig, local: InProcessNetwork) -> Result<ChatServer, Ch
     let notifier = Notifier::start(&config.push, store.clone(), &stop)?;
     let events = EventWebhook::start(config)?;
     let gateways = store.watch_gateways(Kind::Gateway);
-    let local_streams = local.listen(&advertise);
-    let dispatcher =
-        PushDispatcher::start(gateways, credentials.clone(), local, notifier.clone(), stop.clone());
+    let dispatcher = PushDispatcher::start(
+        gateways,
+        credentials.clone(),
+        local.clone(),
+        notifier.clone(),
+        stop.clone(),
+    );
     let inbound = Arc::default();
     tokio::spawn(stop.clone().run_until_cancelled_owned(report_unreachable(
         store.alarms(),
@@ -144,9 +151,7 @@ fn launch(config: &ChatConfig, local: InProcessNetwork) -> Result<ChatServer, Ch
         shutdown.token(),
     );
     let api = Arc::new(ChatApi::new(Arc::new(router), shutdown.clone(), inbound));
-    tokio::spawn(
-        shutdown.token().run_until_cancelled_owned(api.clone().serve_local(local_streams)),
-    );
+    api.serve_in(local, &advertise);
     let accepted = AcceptedCallers { credentials, insecure: config.insecure };
     let grpc = grpc_server(api, &readiness, accepted)?;
     let failed = grpc.spawn(grpc_listener, &shutdown);

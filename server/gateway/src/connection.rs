@@ -18,6 +18,7 @@ mod event;
 mod handle;
 mod mailbox;
 mod overdue;
+mod pending_events;
 mod receipt_queue;
 mod send_queue;
 mod state;

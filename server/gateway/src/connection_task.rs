@@ -16,6 +16,7 @@ use std::{
 };
 
 use switchboard_api::device::v1::{ServerFrame, client_frame, error::Code, server_frame::Frame};
+use switchboard_process::event_loops::spawn_connection;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     task::coop::consume_budget,
@@ -72,12 +73,12 @@ pub(crate) fn spawn<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
         is_renewing_token: false,
         traces: ConnectionTraces::default(),
     };
-    gateway.tasks.spawn(async move {
+    spawn_connection(gateway.tasks.track_future(async move {
         let Err(reason) = task.serve().await;
         // Boxed, so that this future needs no memory while the device is connected.
         Box::pin(task.finish(reason)).await;
         drop(guard);
-    });
+    }));
 }
 
 /// Sends the last frame to the device and closes the socket.
@@ -123,8 +124,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
 
     fn context(&self) -> ConversationContext {
         let queued_bytes = self.socket.queued_bytes();
-        let ack_delay = Duration::from_millis(self.gateway().config.ack_delay_ms);
-        ConversationContext { now: now(), unix_ms: unix_ms(), queued_bytes, ack_delay }
+        let now = now();
+        let ack_delay = self.gateway().ack_schedule.gateway_wait(now);
+        ConversationContext { now, unix_ms: unix_ms(), queued_bytes, ack_delay }
     }
 
     /// Updates a context after frames were queued. All inputs of a turn share one reading of the
@@ -169,11 +171,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
         loop {
             // Buffered frames and events need no I/O, so nothing else would make this task yield.
             consume_budget().await;
-            self.process_events()?;
+            let pushes_due_at = self.process_events()?;
             let stall_at = self.write_stall_at()?;
             let wake_at = self.state.active().and_then(|conversation| conversation.wake_at());
             let read_at = self.poll_throttle();
-            let wake_at = wake_at.into_iter().chain(stall_at).chain(read_at).min();
+            let wake_at = [wake_at, stall_at, read_at, pushes_due_at].into_iter().flatten().min();
             // The timer is boxed, so that an idle connection needs no memory for it.
             let timer = wake_at.map(|at| Box::pin(sleep_until(at.into())));
             let can_read = read_at.is_none() && self.socket.queued_bytes() < WRITE_QUEUE_BYTES_MAX;
@@ -214,10 +216,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
         }
     }
 
-    /// Handles the events that other tasks have sent, and then polls the conversation.
-    fn process_events(&mut self) -> Result<(), CloseReason> {
-        let pending = self.handle().take_events();
+    /// Handles the events that other tasks have sent, and then polls the conversation. Returns when the
+    /// early pushes are due, which stay queued.
+    fn process_events(&mut self) -> Result<Option<Instant>, CloseReason> {
         let (context, mut actions) = (self.context(), Vec::new());
+        let (pending, pushes_due_at) = self.handle().take_due_events(context.now);
         if pending.tail != 0 {
             self.handle_input(ConversationInput::TailAdvanced(pending.tail), context, &mut actions);
         }
@@ -240,7 +243,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
         }
         self.execute(&mut actions)?;
         self.state.compact();
-        Ok(())
+        Ok(pushes_due_at)
     }
 
     /// Handles `first`, and then the frames that are already in the socket's read buffer. Stops
@@ -316,8 +319,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
                     self.gateway().metrics.fetches.increment(1);
                     self.gateway().store.fetch(self.handle().clone(), request);
                 }
-                ConversationAction::Ack { id, item } => {
-                    self.gateway().store.ack(self.handle(), id, item);
+                ConversationAction::Ack { id, item, may_wait } => {
+                    self.gateway().store.ack(self.handle(), id, item, may_wait);
                 }
                 ConversationAction::RouteSends(sends) => self.route_sends(sends),
                 ConversationAction::RouteReceipts { id, batch } => self.route_receipts(id, batch),

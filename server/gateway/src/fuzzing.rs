@@ -259,7 +259,7 @@ impl ConversationFuzzer {
                     assert!(self.fetches.is_empty(), "two fetches in flight");
                     self.fetches.push(request);
                 }
-                ConversationAction::Ack { id, item } => {
+                ConversationAction::Ack { id, item, .. } => {
                     self.check_ack(id, item.up_to_seq, &item.seqs);
                 }
                 ConversationAction::RouteSends(sends) => {

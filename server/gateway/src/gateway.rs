@@ -1,6 +1,6 @@
 //! State shared by all connections of a gateway.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use switchboard_api::v1::{DeviceRef, ItemStatus, SessionInfo};
 use switchboard_sdk::{Client, Lease};
@@ -9,6 +9,8 @@ use tokio::sync::{Notify, watch};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
+    ack_schedule::AckSchedule,
+    clock::now,
     config::GatewayConfig,
     connection::{ConnectionEvent, ConnectionHandle, ConnectionTable},
     metrics::GatewayMetrics,
@@ -27,6 +29,7 @@ pub(crate) struct Gateway {
     pub(crate) connections: Arc<ConnectionTable>,
     pub(crate) chat_streams: Arc<ChatStreams>,
     pub(crate) store: Arc<StoreRequests>,
+    pub(crate) ack_schedule: AckSchedule,
     pub(crate) notices: ReplacementNotifier,
     pub(crate) signals: SignalRelay,
     pub(crate) reports: Arc<ChatReports>,
@@ -59,10 +62,12 @@ impl Gateway {
             metrics.clone(),
             stop.clone(),
         );
+        let ack_schedule = AckSchedule::new(Duration::from_millis(config.ack_delay_ms), now());
         Arc::new(Self {
+            ack_schedule,
             reports: ChatReports::start(chat_streams.clone(), stop),
             chat_streams,
-            store: Arc::new(StoreRequests::start(client.clone(), stop)),
+            store: Arc::new(StoreRequests::start(client.clone(), ack_schedule.store_wait(), stop)),
             notices: ReplacementNotifier::start(client, stop.clone()),
             signals: SignalRelay::start(
                 client,

@@ -6,7 +6,6 @@
 //! | `login` | a device logs in: limits, Hello, token, claim of the session |
 //! | `tokens` | checks login tokens, and mints them |
 //! | `connection_task` | the task of one connection: its I/O |
-//! | `connection_threads` | the threads on which these tasks run |
 //! | `connection` | the protocol with a device: delivery, acknowledgements, receipts, sends |
 //! | `user_limits` | the budgets and rates of each user |
 //! | `route` | sends and receipts travel to chats |
@@ -25,11 +24,11 @@
 
 #![forbid(unsafe_code)]
 
+mod ack_schedule;
 mod clock;
 mod config;
 mod connection;
 mod connection_task;
-mod connection_threads;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod gateway;

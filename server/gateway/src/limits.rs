@@ -116,6 +116,12 @@ pub(crate) const FENCED_WAIT: Duration = Duration::from_secs(1);
 
 // Delivery.
 
+/// How long a push that has overtaken its predecessor waits for it, before both are fetched.
+pub(crate) const EARLY_PUSH_WAIT_MAX: Duration = Duration::from_millis(100);
+/// Responses to pushes that share a write. A chat has four times as many requests in flight.
+pub(crate) const DELIVER_RESPONSES_HELD_MAX: usize = 8;
+/// How long a response to pushes waits for others.
+pub(crate) const DELIVER_RESPONSE_DELAY_MAX: Duration = Duration::from_millis(250);
 /// Maximum number of messages in a fetched page. The delivery window may lower this limit.
 pub(crate) const PAGE_MESSAGES_MAX: usize = 256;
 /// Maximum size of a fetched page.

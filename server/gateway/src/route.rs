@@ -1,4 +1,5 @@
-//! The streams to the chat processes: one `Route` stream to each, shared by all connections.
+//! The streams to the chat processes: one `Route` stream to each, shared by all connections. A chat in
+//! the same process has one stream from each event loop, so that a message stays on its loop.
 //!
 //! ```text
 //! connections ── submit ──▶ RouteQueue ── requests ══▶ chat process
@@ -20,9 +21,10 @@ use parking_lot::RwLock;
 use switchboard_api::v1::{
     ConnectionChange, DeviceRef, GatewayInfo, RelayedItem, register_request::Kind,
 };
+use switchboard_process::event_loops;
 use switchboard_sdk::Client;
 use switchboard_transport::{Credentials, InProcessNetwork, KeepAlive, endpoint};
-use tokio::sync::Notify;
+use tokio::{runtime::Handle, sync::Notify};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
@@ -82,19 +84,26 @@ impl ChatStreams {
         streams
     }
 
-    /// The number of streams that are open.
+    /// The number of chats to which a stream is open.
     pub(crate) fn count_live(&self) -> usize {
-        self.streams.read().iter().filter(|stream| stream.is_live()).count()
+        let streams = self.streams.read();
+        let live = || streams.iter().filter(|stream| stream.is_live());
+        live().filter(|stream| stream.local_loop().is_none()).count()
+            + usize::from(live().any(|stream| stream.local_loop().is_some()))
     }
 
-    /// Picks a live stream for a connection, and prefers the chat in this process. Returns `None`
-    /// if no stream is live.
+    /// Picks a live stream for a connection. Prefers the chat in this process, and there the stream of
+    /// the current event loop. Returns `None` if no stream is live.
     pub(crate) fn pick(&self, connection_id: u64) -> Option<Arc<ChatStream>> {
         let streams = self.streams.read();
-        let live: Vec<&Arc<ChatStream>> =
+        let mut live: Vec<&Arc<ChatStream>> =
             streams.iter().filter(|stream| stream.is_live()).collect();
-        if let Some(local) = live.iter().find(|stream| stream.is_local()) {
-            return Some(Arc::clone(local));
+        let current_loop = Some(Handle::current().id());
+        if let Some(own) = live.iter().find(|stream| stream.local_loop() == current_loop) {
+            return Some(Arc::clone(own));
+        }
+        if live.iter().any(|stream| stream.local_loop().is_some()) {
+            live.retain(|stream| stream.local_loop().is_some());
         }
         let count = u64::try_from(live.len()).ok().filter(|count| *count > 0)?;
         let index = usize::try_from(connection_id % count).ok()?;
@@ -157,19 +166,32 @@ impl ChatStreams {
             }
             let stream_stop = stop.child_token();
             running.insert(key, stream_stop.clone());
-            let local = self.local.has_listener(&chat.address).then(|| self.local.clone());
-            let stream = Arc::new(ChatStream::new(local));
-            self.streams.write().push(stream.clone());
-            let (streams, address) = (self.clone(), chat.address.clone());
-            tokio::spawn(async move {
-                let on_break = || {
-                    streams.metrics.routes_broken.increment(1);
-                    streams.broken.notify_one();
-                };
-                let (metrics, credentials) = (&streams.metrics, &streams.credentials);
-                stream.run(&address, credentials, metrics, &stream_stop, on_break).await;
-                streams.streams.write().retain(|other| !Arc::ptr_eq(other, &stream));
-            });
+            let is_local = self.local.has_listener(&chat.address);
+            for event_loop in if is_local { event_loops::all() } else { vec![event_loops::pick()] }
+            {
+                let local = is_local.then(|| (self.local.clone(), event_loop.id()));
+                let stream = Arc::new(ChatStream::new(local));
+                self.streams.write().push(stream.clone());
+                event_loop.spawn(self.clone().run(
+                    stream,
+                    chat.address.clone(),
+                    stream_stop.clone(),
+                ));
+            }
         }
+    }
+
+    async fn run(
+        self: Arc<Self>,
+        stream: Arc<ChatStream>,
+        address: String,
+        stop: CancellationToken,
+    ) {
+        let on_break = || {
+            self.metrics.routes_broken.increment(1);
+            self.broken.notify_one();
+        };
+        stream.run(&address, &self.credentials, &self.metrics, &stop, on_break).await;
+        self.streams.write().retain(|other| !Arc::ptr_eq(other, &stream));
     }
 }

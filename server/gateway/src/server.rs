@@ -27,7 +27,6 @@ use tracing::warn;
 use crate::{
     config::GatewayConfig,
     connection::{ConnectionTable, close_overdue_connections},
-    connection_threads::ConnectionThreads,
     gateway::Gateway,
     limits::{CALLER_KEEP_ALIVE, DELIVER_WINDOW_BYTES, LAST_CHARGES_TIMEOUT, SHUTDOWN_TIMEOUT},
     login::{LoginService, accept_quic, accept_tcp},
@@ -116,9 +115,8 @@ fn launch(
     let options = ClientOptions::default().with_credentials(accepted.credentials.clone());
     let client = Client::connect(&config.store, options)?;
     let (shutdown, stop) = (Shutdown::new(), CancellationToken::new());
-    // Ends the tasks and threads if a later step fails.
+    // Ends the tasks if a later step fails.
     let stop_on_error = stop.clone().drop_guard();
-    let threads = ConnectionThreads::start(&stop).map_err(GatewayStartError::Threads)?;
     let readiness = Readiness::new();
     let http_address = http::serve(http_listener, &readiness, Default::default(), &shutdown)?;
     addresses.push(("gateway-http", http_address));
@@ -150,7 +148,7 @@ fn launch(
         reachability::run(client.clone(), gateway.clone(), inbound, advertise, readiness.clone());
     spawn_until(&stop, reachability);
     spawn_background_tasks(&gateway, client, &stop);
-    accept_devices(&gateway, listeners, &Arc::new(threads), &stop);
+    accept_devices(&gateway, listeners, &stop);
     stop_on_error.disarm();
     let server =
         GatewayServer { addresses, gateway, registration, shutdown, stop, grpc_failed, readiness };
@@ -179,15 +177,10 @@ fn spawn_background_tasks(gateway: &Gateway, client: Client, stop: &Cancellation
     );
 }
 
-fn accept_devices(
-    gateway: &Arc<Gateway>,
-    listeners: Listeners,
-    threads: &Arc<ConnectionThreads>,
-    stop: &CancellationToken,
-) {
+fn accept_devices(gateway: &Arc<Gateway>, listeners: Listeners, stop: &CancellationToken) {
     let login = LoginService::new(gateway.clone());
     for listener in listeners.tcp {
-        gateway.tasks.spawn(accept_tcp(login.clone(), listener, threads.clone()));
+        gateway.tasks.spawn(accept_tcp(login.clone(), listener));
     }
     if let Some(endpoint) = listeners.quic {
         gateway.tasks.spawn(accept_quic(login, endpoint));

@@ -16,6 +16,7 @@
 pub(crate) mod delivery_service;
 pub(crate) mod drain_service;
 pub(crate) mod drain_state;
+mod held_responses;
 pub(crate) mod lease;
 mod peer_gateway;
 pub(crate) mod receipt_relay;

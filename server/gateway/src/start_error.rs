@@ -49,9 +49,6 @@ pub enum GatewayStartError {
     /// The local address of a listener cannot be read.
     #[error("cannot read the address of a listener: {0}")]
     Listener(#[from] io::Error),
-    /// The system has refused a thread or its epoll instance.
-    #[error("cannot start the threads for connections: {0}")]
-    Threads(#[source] io::Error),
     /// A store address or the gateway's name is invalid.
     #[error(transparent)]
     Store(#[from] switchboard_sdk::Error),

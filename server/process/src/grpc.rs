@@ -9,6 +9,7 @@ mod caller;
 mod cancellable_streams;
 mod certificate_expiry;
 mod incoming;
+mod loop_servers;
 mod permission_check;
 mod permissions;
 
@@ -23,8 +24,8 @@ use tonic::{
 };
 use tonic_health::{ServingStatus, server::HealthReporter};
 
+use self::cancellable_streams::CancellableStreams;
 pub use self::{caller::Caller, incoming::AcceptedCallers, permission_check::check_roles};
-use self::{cancellable_streams::CancellableStreams, permission_check::PermissionCheck};
 use crate::{
     Readiness, Shutdown,
     limits::{
@@ -123,9 +124,7 @@ impl GrpcServer {
     ) -> Result<(), Error> {
         let watch_certificate = certificate_expiry::watch(self.accepted.credentials.clone());
         let incoming = incoming::accept_connections(listener, self.accepted);
-        let services = PermissionCheck::new(self.routes);
-        let stop = shutdown.clone().cancelled_owned();
-        let serving = self.server.serve_with_incoming_shutdown(services, incoming, stop);
+        let serving = loop_servers::serve(self.server, self.routes, incoming, shutdown.clone());
         let report = |is_ready| report_health(&self.health, self.health_names, is_ready);
         // Every report is sent to the clients that watch the health status, so report only changes.
         let report_until_stopped = async {

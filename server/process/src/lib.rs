@@ -2,6 +2,7 @@
 //!
 //! - [`config`] reads the configuration: a TOML file, `SWITCHBOARD_*` variables and flags.
 //! - [`bind`], [`http`] and [`grpc`] listen and serve. [`tls`] issues and loads certificates.
+//! - [`event_loops`] keeps the work of a message on one thread.
 //! - [`http_client`] sends requests to other servers. [`url`] checks their URLs.
 //! - [`FileChanges`] tells when files have to be read again.
 //! - [`Readiness`] says whether a server can serve, for health checks over HTTP and gRPC.
@@ -11,8 +12,8 @@
 //! - [`traces`] follows single messages through all processes.
 //! - [`announce`], [`ready`] and [`addresses`] tell scripts where a server listens.
 //!
-//! Several servers can run in one process (`switchboard dev`). They share the log and the metrics,
-//! which are global. Everything else belongs to one server.
+//! Several servers can run in one process (`switchboard dev`). They share the event loops, the log
+//! and the metrics, which are global. Everything else belongs to one server.
 
 #![forbid(unsafe_code)]
 
@@ -21,6 +22,7 @@ mod announce;
 mod base64_text;
 mod bind;
 pub mod config;
+pub mod event_loops;
 mod file_changes;
 pub mod grpc;
 pub mod http;

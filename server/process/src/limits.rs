@@ -2,6 +2,18 @@
 
 use std::time::Duration;
 
+/// After this time for connections, an event loop begins no further batch of them in the same turn.
+/// A longer time makes larger log entries, and lets each wait longer.
+pub(crate) const LOOP_CONNECTION_TIME: Duration = Duration::from_millis(4);
+/// Batches of connections in one turn. Tokio ends a batch after 61 connections.
+pub(crate) const LOOP_CONNECTION_BATCHES_MAX: u32 = 8;
+/// Tasks of streams and Raft groups that run in one turn.
+pub(crate) const LOOP_TASKS_PER_TURN_MAX: u32 = 256;
+/// Of this many such tasks, one is a task that another thread has woken.
+pub(crate) const LOOP_INBOX_INTERVAL: u32 = 2;
+/// The longest sleep of an idle event loop.
+pub(crate) const LOOP_SLEEP_MAX: Duration = Duration::from_secs(1);
+
 /// Maximum number of connections per HTTP listener. Further connections wait in the kernel's
 /// backlog.
 pub const HTTP_CONNECTIONS_MAX: usize = 2_048;

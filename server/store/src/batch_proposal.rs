@@ -30,7 +30,8 @@ pub(crate) struct BatchProposal {
     /// One proposal per shard, with the positions of its commands in the batch.
     proposals: Vec<(Vec<usize>, PendingReplies)>,
     refusal: Option<Status>,
-    started: Instant,
+    /// `None` if the commands may wait, because their time then says nothing about the store.
+    started: Option<Instant>,
     activity: Arc<ActivityHistory>,
 }
 
@@ -44,6 +45,14 @@ impl BatchProposal {
     /// Proposes the command of each item to the shard of the item's user. If an item is an error,
     /// its status becomes the reply.
     pub(crate) fn propose<I>(store: &StoreNode, items: I) -> Self
+    where
+        I: IntoIterator<Item = Result<Command, ItemStatus>>,
+    {
+        Self::propose_within(store, items, Duration::ZERO)
+    }
+
+    /// Like [`Self::propose`], but the commands wait up to `wait_max` for their shard's next entry.
+    pub(crate) fn propose_within<I>(store: &StoreNode, items: I, wait_max: Duration) -> Self
     where
         I: IntoIterator<Item = Result<Command, ItemStatus>>,
     {
@@ -71,13 +80,13 @@ impl BatchProposal {
             replies,
             proposals: Vec::new(),
             refusal: None,
-            started: Instant::now(),
+            started: wait_max.is_zero().then(Instant::now),
             activity: store.activity.clone(),
         };
         let mut refused: Option<Overloaded> = None;
         for (shard, (positions, commands)) in by_shard {
             let Some(Some(group)) = shards.get(shard as usize) else { continue };
-            match group.propose(commands) {
+            match group.propose_within(commands, wait_max) {
                 Ok(proposed) => batch.proposals.push((positions, proposed)),
                 Err(overloaded) => {
                     fail_items(&mut batch.replies, &positions, |_| ItemStatus::Overloaded);
@@ -116,8 +125,8 @@ impl BatchProposal {
                 }
             }
         }
-        if proposed_count > 0 {
-            metrics::histogram!("switchboard_store_commit_seconds").record(self.started.elapsed());
+        if let Some(started) = self.started.filter(|_| proposed_count > 0) {
+            metrics::histogram!("switchboard_store_commit_seconds").record(started.elapsed());
         }
         self.activity.record(self.replies.iter().flatten(), self.started, Instant::now());
         // The call fails as a whole only if no proposal was accepted.

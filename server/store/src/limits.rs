@@ -116,8 +116,10 @@ pub const LEADER_POLL_INTERVAL_MOVING: Duration = Duration::from_millis(20);
 pub const LEADER_POLL_PAUSE: Duration = Duration::from_millis(10);
 /// Timeout for asking a node which shards it leads.
 pub const LEADER_POLL_TIMEOUT: Duration = Duration::from_millis(500);
-/// How often the shard map is compared with the last one published.
-pub const SHARD_MAP_INTERVAL: Duration = Duration::from_millis(20);
+/// How often the shard map is compared with the last one published, while no change is announced.
+pub const SHARD_MAP_INTERVAL: Duration = Duration::from_secs(1);
+/// Changes within this time share one new shard map.
+pub(crate) const SHARD_MAP_DELAY: Duration = Duration::from_millis(5);
 /// A node that takes longer to return its status counts as down.
 pub const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 

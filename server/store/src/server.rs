@@ -18,6 +18,7 @@ use switchboard_process::{
     BindError, Readiness, Shutdown, bind, grpc::AcceptedCallers, http, tls::CredentialsError,
 };
 use switchboard_raft::{BootstrapError, Node, NodeOpenError};
+use switchboard_transport::InProcessNetwork;
 use tokio::{
     sync::{Notify, Semaphore, watch},
     task::JoinHandle,
@@ -122,12 +123,14 @@ pub struct Environment {
     pub files: Arc<dyn Files>,
     /// Extra routes to serve on the HTTP address, in addition to the store's own.
     pub pages: Router,
+    /// Where a chat in the same process finds the store, and passes it messages in memory.
+    pub local: InProcessNetwork,
 }
 
 impl Default for Environment {
     fn default() -> Self {
         let (clock, files) = (Arc::new(SystemClock::new()), Arc::new(RealFiles));
-        Self { clock, files, pages: Router::new() }
+        Self { clock, files, pages: Router::new(), local: InProcessNetwork::default() }
     }
 }
 
@@ -175,6 +178,7 @@ async fn launch(
     let node = open_node::open_node(&config, &environment, &peers, grpc_address).await?;
     let store = Arc::new(build_store_node(config, environment.clock, node, peers, http_address));
     spawn_background_tasks(&store);
+    store.serve_enqueue_streams_in(&environment.local);
     let readiness = Readiness::new();
     store.shutdown.spawn(metrics::run(store.clone(), readiness.clone()));
     let api = http_api::router(store.clone(), local_access);

@@ -28,6 +28,8 @@ pub(crate) mod token;
 pub(crate) mod top;
 pub(crate) mod user;
 
+use switchboard_process::event_loops::EventLoops;
+
 use crate::limits::RUNTIME_SHUTDOWN_TIMEOUT;
 use crate::output::{CommandError, ErrorContext};
 
@@ -46,6 +48,19 @@ pub(crate) fn block_on_with_shutdown_timeout(
     let runtime = runtime()?;
     let result = runtime.block_on(command);
     runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
+    result
+}
+
+/// Runs servers to their end, with one event loop for each core.
+pub(crate) fn block_on_servers(
+    servers: impl Future<Output = Result<(), CommandError>>,
+) -> Result<(), CommandError> {
+    let runtime = runtime()?;
+    let loops = EventLoops::start(runtime.metrics().num_workers());
+    let loops = loops.context("cannot start the event loops")?;
+    let result = runtime.block_on(servers);
+    runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
+    loops.shutdown(RUNTIME_SHUTDOWN_TIMEOUT);
     result
 }
 

@@ -2952,6 +2952,10 @@ pub struct FetchResponse {
 pub struct AckRequest {
     #[prost(message, repeated, tag = "1")]
     pub items: ::prost::alloc::vec::Vec<ack_request::Item>,
+    /// How long the removal may wait to share a log entry with the next write to its shard. At most 1,000
+    /// is used. Nodes of release 0.2 and earlier never wait.
+    #[prost(uint32, tag = "2")]
+    pub wait_ms_max: u32,
 }
 /// Nested message and enum types in `AckRequest`.
 pub mod ack_request {
@@ -10187,6 +10191,10 @@ pub struct RouteResponse {
     /// Asks the gateway for `connections`, from now on and for the rest of the stream.
     #[prost(bool, tag = "3")]
     pub wants_connections: bool,
+    /// Asks the gateway to send no further sends or receipts while this many have no result. Waiting at
+    /// the gateway is cheaper than a refusal. 0: no limit.
+    #[prost(uint32, tag = "4")]
+    pub in_flight_max: u32,
 }
 /// Nested message and enum types in `RouteResponse`.
 pub mod route_response {

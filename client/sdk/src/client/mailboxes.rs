@@ -1,6 +1,6 @@
 //! Messages and mailboxes; see `MailboxService`.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use switchboard_api::{
@@ -76,7 +76,7 @@ impl Client {
             0 => done(Vec::new()),
             1 => {
                 let NodeBatch { node, items, .. } = batches.remove(0);
-                node.enqueue.submit((), items, Box::new(|batch| done(batch.results)));
+                node.enqueue_pipeline().submit((), items, Box::new(|batch| done(batch.results)));
             }
             _ => {
                 let count = batches.iter().map(|batch| batch.items.len()).sum();
@@ -96,7 +96,7 @@ impl Client {
                             done(merge.finish(missing));
                         }
                     };
-                    node.enqueue.submit((), items, Box::new(on_results));
+                    node.enqueue_pipeline().submit((), items, Box::new(on_results));
                 }
             }
         }
@@ -127,12 +127,23 @@ impl Client {
         &self,
         items: Vec<ack_request::Item>,
     ) -> Result<Vec<ack_response::Result>, Error> {
+        self.ack_within(items, Duration::ZERO).await
+    }
+
+    /// Like [`Client::ack`], but cheaper for the store: each removal waits up to `wait_max`, and at most
+    /// a second, to share a log entry with the next write to its shard.
+    pub async fn ack_within(
+        &self,
+        items: Vec<ack_request::Item>,
+        wait_max: Duration,
+    ) -> Result<Vec<ack_response::Result>, Error> {
+        let wait_ms_max = u32::try_from(wait_max.as_millis()).unwrap_or(u32::MAX);
         call_by_node(
             &self.core,
             items,
             |item| user_of(item.device.as_ref()),
             |node, items| async move {
-                let request = v1::AckRequest { items };
+                let request = v1::AckRequest { items, wait_ms_max };
                 Ok(node.mailboxes().ack(request).await?.into_inner().results)
             },
             |status| ack_response::Result { status: status.into(), ack_floor: 0 },

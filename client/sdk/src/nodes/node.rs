@@ -1,7 +1,8 @@
 //! The connections to one store node.
 
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc};
 
+use parking_lot::Mutex;
 use switchboard_api::{
     limits::GRPC_MESSAGE_BYTES_MAX,
     v1::{
@@ -12,8 +13,11 @@ use switchboard_api::{
         user_service_client::UserServiceClient,
     },
 };
-use switchboard_transport::{Backoff, Endpoint, KeepAlive};
-use tokio::sync::Notify;
+use switchboard_transport::{Backoff, Endpoint, InProcessNetwork, KeepAlive};
+use tokio::{
+    runtime::{self, Handle},
+    sync::Notify,
+};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::transport::Channel;
 
@@ -33,11 +37,21 @@ const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 /// use, and again after it breaks.
 pub(crate) struct NodeClient {
     pub(crate) health: Arc<NodeHealth>,
-    pub(crate) enqueue: Pipeline<EnqueueCall>,
+    enqueue: Arc<Pipeline<EnqueueCall>>,
+    /// `Some` with [`ClientOptions::with_stream_per_runtime`].
+    enqueue_by_runtime: Option<RuntimePipelines>,
     pub(crate) locate: Pipeline<LocateCall>,
     unary_calls: Channel,
     /// Ends the pipelines when the node is dropped.
     _stop: DropGuard,
+}
+
+/// Pipelines with a connection each, started by the first call on their runtime.
+struct RuntimePipelines {
+    endpoint: Endpoint,
+    driver: DriverOptions,
+    /// The lock is held to find or add one.
+    started: Mutex<HashMap<runtime::Id, Arc<Pipeline<EnqueueCall>>>>,
 }
 
 impl NodeClient {
@@ -56,15 +70,34 @@ impl NodeClient {
             stall_timeout: options.stall_timeout,
             backoff: Backoff::new(options.backoff_base, options.backoff_max),
             health: health.clone(),
+            local: options.local.clone(),
             stop: stop.clone(),
         };
         Ok(Self {
             health,
-            enqueue: Pipeline::start(pipelines.clone(), driver.clone()),
-            locate: Pipeline::start(pipelines, driver),
+            enqueue: Arc::new(Pipeline::start(pipelines.clone(), driver.clone())),
+            enqueue_by_runtime: options.has_stream_per_runtime.then(|| RuntimePipelines {
+                endpoint: endpoint.clone(),
+                driver: driver.clone(),
+                started: Mutex::default(),
+            }),
+            locate: Pipeline::start(
+                pipelines,
+                DriverOptions { local: InProcessNetwork::default(), ..driver },
+            ),
             unary_calls: endpoint.connect_lazy(),
             _stop: stop.drop_guard(),
         })
+    }
+
+    pub(crate) fn enqueue_pipeline(&self) -> Arc<Pipeline<EnqueueCall>> {
+        if let Some(RuntimePipelines { endpoint, driver, started }) = &self.enqueue_by_runtime
+            && let Ok(runtime) = Handle::try_current()
+        {
+            let start = || Arc::new(Pipeline::start(endpoint.connect_lazy(), driver.clone()));
+            return started.lock().entry(runtime.id()).or_insert_with(start).clone();
+        }
+        self.enqueue.clone()
     }
 
     pub(crate) fn sessions(&self) -> SessionServiceClient<Channel> {

@@ -3,15 +3,18 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::StreamExt as _;
 use switchboard_api::v1::ItemStatus;
-use switchboard_transport::{Backoff, RequestSource, for_each_response, open_stream};
+use switchboard_transport::{
+    Backoff, InProcessNetwork, IncomingMessages, RequestSource, for_each_response, open_stream,
+};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
-use tonic::{Status, Streaming, transport::Channel};
+use tonic::{Status, transport::Channel};
 use tracing::{debug, warn};
 
 use super::{PipelinedCall, queue::PipelineQueue};
-use crate::node_health::NodeHealth;
+use crate::{limits::REQUESTS_IN_FLIGHT_MAX, node_health::NodeHealth};
 
 /// What a driver needs besides the channel.
 #[derive(Clone)]
@@ -19,6 +22,7 @@ pub(crate) struct DriverOptions {
     pub(crate) stall_timeout: Duration,
     pub(crate) backoff: Backoff,
     pub(crate) health: Arc<NodeHealth>,
+    pub(crate) local: InProcessNetwork,
     pub(crate) stop: CancellationToken,
 }
 
@@ -42,8 +46,7 @@ async fn keep_stream_open<C: PipelinedCall>(
 ) {
     loop {
         source.wait_for_request().await;
-        let opening = C::open(channel.clone(), source.begin_stream());
-        match open_stream(options.stall_timeout, opening).await {
+        match open(source, channel.clone(), options).await {
             Ok(responses) => {
                 options.health.mark_reachable();
                 let (received, end) = receive(source, responses, options.stall_timeout).await;
@@ -64,11 +67,23 @@ async fn keep_stream_open<C: PipelinedCall>(
     }
 }
 
+async fn open<C: PipelinedCall>(
+    source: &PipelineSource<C>,
+    channel: Channel,
+    options: &DriverOptions,
+) -> Result<IncomingMessages<C::Response>, Status> {
+    let (address, requests) = (options.health.address(), source.begin_stream());
+    if options.local.has_listener(address) {
+        return options.local.open(address, requests, REQUESTS_IN_FLIGHT_MAX);
+    }
+    Ok(open_stream(options.stall_timeout, C::open(channel, requests)).await?.boxed())
+}
+
 /// Passes on results until the stream ends or a response is overdue. Returns the number of
 /// responses, and why the stream ended.
 async fn receive<C: PipelinedCall>(
     source: &PipelineSource<C>,
-    responses: Streaming<C::Response>,
+    responses: IncomingMessages<C::Response>,
     stall_timeout: Duration,
 ) -> (u64, Status) {
     let mut received = 0;

@@ -1,14 +1,14 @@
 //! The gRPC service `ChatService`. Each Route stream gets a task.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering},
-};
+use std::sync::{Arc, Weak, atomic::Ordering};
 
 use futures::StreamExt as _;
+use parking_lot::Mutex;
 use switchboard_api::v1::{RouteRequest, RouteResponse, chat_service_server::ChatService};
 use switchboard_process::Shutdown;
-use switchboard_transport::{InboundStreams, IncomingMessages, LocalStream};
+use switchboard_transport::{
+    InProcessNetwork, InboundStream, InboundStreams, IncomingMessages, LocalStream,
+};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -20,7 +20,6 @@ use crate::limits::{STREAM_RESPONSES_MAX, STREAMS_MAX};
 pub(crate) struct ChatApi {
     router: Arc<Router>,
     shutdown: Shutdown,
-    open_streams: Arc<AtomicUsize>,
     /// Shows whether gateways reach this process.
     inbound: Arc<InboundStreams>,
 }
@@ -31,33 +30,35 @@ impl ChatApi {
         shutdown: Shutdown,
         inbound: Arc<InboundStreams>,
     ) -> Self {
-        Self { router, shutdown, open_streams: Arc::default(), inbound }
+        Self { router, shutdown, inbound }
     }
 
-    /// Serves the streams that a gateway in this process opens.
-    pub(crate) async fn serve_local(
-        self: Arc<Self>,
-        mut streams: mpsc::Receiver<LocalStream<RouteRequest, RouteResponse>>,
-    ) {
-        while let Some(LocalStream { requests, responses }) = streams.recv().await {
-            if let Err(status) = self.spawn_stream(requests, responses.clone()) {
-                // Fails if the gateway has given up the stream.
-                let _ = responses.try_send(Err(status));
-            }
-        }
+    /// Serves the streams of a gateway in this process, each on the event loop that opens it.
+    pub(crate) fn serve_in(self: &Arc<Self>, local: &InProcessNetwork, address: &str) {
+        let api = Arc::downgrade(self);
+        // These streams count as one, because one stream leads back to that gateway.
+        let shared_inbound = Mutex::new(Weak::new());
+        local.serve(address, move |LocalStream { requests, responses }| {
+            let api = api.upgrade().ok_or_else(|| Status::unavailable("shutting down"))?;
+            let mut shared = shared_inbound.lock();
+            let inbound = shared.upgrade().unwrap_or_else(|| Arc::new(api.inbound.opened()));
+            *shared = Arc::downgrade(&inbound);
+            api.spawn_stream(requests, responses, inbound)
+        });
     }
 
     fn spawn_stream(
         &self,
         requests: IncomingMessages<RouteRequest>,
         responses: mpsc::Sender<Result<RouteResponse, Status>>,
+        inbound: Arc<InboundStream>,
     ) -> Result<(), Status> {
         if self.shutdown.is_triggered() {
             return Err(Status::unavailable("shutting down"));
         }
         let open_stream = OpenStream::new(self)
             .ok_or_else(|| Status::resource_exhausted("too many Route streams"))?;
-        let (router, inbound) = (self.router.clone(), self.inbound.opened());
+        let router = self.router.clone();
         self.shutdown.spawn(async move {
             route_stream::run(router, requests, responses).await;
             drop((open_stream, inbound));
@@ -68,24 +69,23 @@ impl ChatApi {
 
 /// A guard that counts one stream as open until it is dropped.
 struct OpenStream {
-    open_streams: Arc<AtomicUsize>,
     router: Arc<Router>,
 }
 
 impl OpenStream {
     /// Counts a new stream. Returns `None` if `STREAMS_MAX` streams are already open.
     fn new(api: &ChatApi) -> Option<Self> {
-        let (open_streams, router) = (api.open_streams.clone(), api.router.clone());
+        let router = api.router.clone();
         router.metrics.streams.increment(1);
-        let others = open_streams.fetch_add(1, Ordering::Relaxed);
-        let stream = Self { open_streams, router };
+        let others = router.open_streams.fetch_add(1, Ordering::Relaxed);
+        let stream = Self { router };
         (others < STREAMS_MAX).then_some(stream)
     }
 }
 
 impl Drop for OpenStream {
     fn drop(&mut self) {
-        self.open_streams.fetch_sub(1, Ordering::Relaxed);
+        self.router.open_streams.fetch_sub(1, Ordering::Relaxed);
         self.router.metrics.streams.decrement(1);
     }
 }
@@ -99,7 +99,7 @@ impl ChatService for ChatApi {
         request: Request<Streaming<RouteRequest>>,
     ) -> Result<Response<Self::RouteStream>, Status> {
         let (sender, responses) = mpsc::channel(STREAM_RESPONSES_MAX);
-        self.spawn_stream(request.into_inner().boxed(), sender)?;
+        self.spawn_stream(request.into_inner().boxed(), sender, Arc::new(self.inbound.opened()))?;
         Ok(Response::new(ReceiverStream::new(responses)))
     }
 }

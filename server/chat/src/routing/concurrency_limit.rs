@@ -27,7 +27,10 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::limits::{LIMIT_ADJUST_INTERVAL, STORE_ITEMS_INITIAL, STORE_ITEMS_MAX, STORE_ITEMS_MIN};
+use crate::limits::{
+    LIMIT_ADJUST_INTERVAL, SHARED_ITEMS_MIN, STORE_ITEMS_INITIAL, STORE_ITEMS_MAX, STORE_ITEMS_MIN,
+    STREAM_WINDOW_MAX,
+};
 
 /// Items added to the limit per adjustment, while latency is 50 to 100 % of the target.
 const ADDITIVE_GROWTH: f64 = 32.0;
@@ -37,6 +40,8 @@ const PROPORTIONAL_GROWTH: f64 = 1.0 / 8.0;
 const SHRINK_FACTORS: (f64, f64) = (0.5, 0.9);
 /// How many items may wait, as a multiple of the limit.
 const WAITING_TO_LIMIT_RATIO: usize = 4;
+/// How many items all streams share, as a multiple of the limit.
+const SHARED_TO_LIMIT_RATIO: usize = 3;
 
 /// The limit, and how much of it is used.
 #[derive(Debug)]
@@ -145,6 +150,15 @@ impl ConcurrencyLimit {
         if now.saturating_duration_since(window.started_at) >= LIMIT_ADJUST_INTERVAL {
             self.adjust(now);
         }
+    }
+
+    /// How many unanswered items one of `streams` Route streams should have, if it has `items` now: an
+    /// equal share, or more while the others leave room. Together they stay below the point of
+    /// refusal, unless the store is very slow.
+    pub(super) fn stream_window(&self, items: usize, streams: usize) -> usize {
+        let shared = (SHARED_TO_LIMIT_RATIO * self.limit()).max(SHARED_ITEMS_MIN);
+        let room = shared.saturating_sub(self.in_flight + self.waiting);
+        shared.div_ceil(streams.max(1)).max(items + room / 2).min(STREAM_WINDOW_MAX)
     }
 
     pub(super) fn limit(&self) -> usize {

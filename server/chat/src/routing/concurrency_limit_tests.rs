@@ -175,3 +175,17 @@ fn a_refusal_by_the_store_halves_the_limit() {
     limit.complete(10, start, true, start + LIMIT_ADJUST_INTERVAL);
     assert_eq!(limit.limit(), STORE_ITEMS_INITIAL / 2);
 }
+
+#[test]
+fn streams_that_keep_to_their_windows_get_equal_shares_and_are_not_refused() {
+    let mut limit = ConcurrencyLimit::new(Duration::from_millis(100), Instant::now());
+    assert!(limit.stream_window(0, 1_000) > limit.limit(), "idle streams leave room");
+    let mut unanswered = [0; 4];
+    for stream in (0..4).cycle().take(1_000) {
+        if unanswered[stream] < limit.stream_window(unanswered[stream], 4) {
+            assert_ne!(limit.admit(256), CallAdmission::Refuse);
+            unanswered[stream] += 256;
+        }
+    }
+    assert_eq!(unanswered, [768; 4]);
+}

@@ -285,8 +285,14 @@ impl RouteStream {
                 answer.retry_after_ms = wait.as_millis().max(1) as u64;
             }
         }
-        let response =
-            RouteResponse { results, failures: self.sends.failures(), ..Default::default() };
+        let in_flight_max =
+            self.router.stream_window(self.sends.items() + self.receipts.items()) as u32;
+        let response = RouteResponse {
+            results,
+            failures: self.sends.failures(),
+            in_flight_max,
+            ..Default::default()
+        };
         responses.send(Ok(response)).await.is_ok()
     }
 }

@@ -1,6 +1,12 @@
 //! Sends the items of all Route streams to the store.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use switchboard_api::v1::{ItemStatus, enqueue_request, enqueue_response};
@@ -27,6 +33,7 @@ pub(crate) struct Router {
     pub(super) store: Client,
     /// Shared by the tasks of all streams and of the store client. The lock is held only briefly.
     queue: Mutex<StoreQueue>,
+    pub(super) open_streams: AtomicUsize,
     pub(super) dispatcher: Arc<PushDispatcher>,
     /// `None` if wake-ups are not configured.
     pub(super) notifier: Option<Arc<Notifier>>,
@@ -52,6 +59,7 @@ impl Router {
         Self {
             store,
             queue: Mutex::new(StoreQueue::new(latency_target)),
+            open_streams: AtomicUsize::new(0),
             dispatcher,
             notifier,
             events,
@@ -59,6 +67,10 @@ impl Router {
             metrics: RoutingMetrics::new(),
             shutdown,
         }
+    }
+
+    pub(super) fn stream_window(&self, items: usize) -> usize {
+        self.queue.lock().limit.stream_window(items, self.open_streams.load(Ordering::Relaxed))
     }
 
     /// Stores new messages as soon as the concurrency limit allows it, or refuses them if too many

@@ -47,6 +47,8 @@ pub(crate) struct AckQueue {
     /// The id of the ack request in flight, and the seqs that it covers.
     in_flight: Option<(u64, Vec<u64>)>,
     last_ack_id: u64,
+    /// Whether the store may delay the last ack.
+    may_last_ack_wait: bool,
     /// The time at which the messages in `ready` stop waiting for others.
     due_at: Option<Instant>,
     /// Whether a large message was added since the queue was last empty.
@@ -64,6 +66,7 @@ impl AckQueue {
             ready: BTreeSet::new(),
             in_flight: None,
             last_ack_id: 0,
+            may_last_ack_wait: false,
             due_at: None,
             has_large_message: false,
             retry_at: None,
@@ -78,6 +81,10 @@ impl AckQueue {
 
     pub(crate) fn last_ack_id(&self) -> u64 {
         self.last_ack_id
+    }
+
+    pub(crate) fn may_last_ack_wait(&self) -> bool {
+        self.may_last_ack_wait
     }
 
     /// The device that owns the mailbox.
@@ -131,6 +138,12 @@ impl AckQueue {
         delay: Duration,
         now: Instant,
     ) -> Option<(u64, ack_request::Item)> {
+        let may_wait =
+            !delay.is_zero() && self.ready.len() < ACK_BATCH_MESSAGES && !self.has_large_message;
+        // An urgent ack repeats one that the store may delay, and does not wait for its answer.
+        if let Some((_, seqs)) = self.in_flight.take_if(|_| self.may_last_ack_wait && !may_wait) {
+            self.ready.extend(seqs);
+        }
         if self.in_flight.is_some()
             || self.ready.is_empty()
             || self.retry_at.is_some_and(|at| now < at)
@@ -139,7 +152,6 @@ impl AckQueue {
         }
         let due_at = self.due_at.map_or(now + delay, |at| at.min(now + delay));
         let is_retry = self.retry_at.take().is_some();
-        let may_wait = self.ready.len() < ACK_BATCH_MESSAGES && !self.has_large_message;
         if !is_retry && may_wait && now < due_at {
             self.due_at = Some(due_at);
             return None;
@@ -155,6 +167,7 @@ impl AckQueue {
         let remaining = self.ready.split_off(&last.saturating_add(1));
         let covered = std::mem::replace(&mut self.ready, remaining).into_iter().collect();
         self.last_ack_id += 1;
+        self.may_last_ack_wait = may_wait && !is_retry;
         self.in_flight = Some((self.last_ack_id, covered));
         let device = Some(self.device.clone());
         Some((self.last_ack_id, ack_request::Item { device, epoch: self.epoch, up_to_seq, seqs }))
@@ -309,6 +322,21 @@ mod tests {
         queue.push(&message(10, Kind::Receipt, "alice"));
         assert_eq!(queue.next_ack(None, DELAY, now), None);
         assert!(queue.next_ack(None, Duration::ZERO, now).is_some());
+    }
+
+    #[test]
+    fn a_closing_connection_does_not_wait_for_an_ack_that_the_store_delays() {
+        let now = Instant::now();
+        let mut queue = bobs_queue();
+        queue.push(&message(10, Kind::Receipt, "alice"));
+        assert_eq!(queue.next_ack(None, DELAY, now), None);
+        assert!(queue.next_ack(None, DELAY, now + DELAY).is_some() && queue.may_last_ack_wait());
+        queue.push(&message(20, Kind::Receipt, "alice"));
+        assert_eq!(next_ack(&mut queue, Some(5)), Some((2, 0, vec![10, 20])));
+        assert!(!queue.may_last_ack_wait());
+        assert_eq!(next_ack(&mut queue, Some(5)), None);
+        assert!(!queue.handle_status(1, ItemStatus::Ok, now) && !queue.is_empty());
+        assert!(!queue.handle_status(2, ItemStatus::Ok, now) && queue.is_empty());
     }
 
     #[test]

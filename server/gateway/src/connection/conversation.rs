@@ -68,8 +68,8 @@ pub(crate) enum ConversationAction {
     Write(Frame),
     /// Fetch a page of the mailbox from the store.
     Fetch(PageRequest),
-    /// Acknowledge messages at the store.
-    Ack { id: u64, item: ack_request::Item },
+    /// Acknowledge messages at the store. With `may_wait`, the store may delay their removal.
+    Ack { id: u64, item: ack_request::Item, may_wait: bool },
     /// Pass sends to a chat as one batch. All are for the same user, and their order must not
     /// change.
     RouteSends(Vec<(u64, device::Send)>),
@@ -274,7 +274,11 @@ impl DeviceConversation {
         // After the connection has closed, a new login may fence the session at any time.
         let delay = if self.is_closed { Duration::ZERO } else { context.ack_delay };
         if let Some((id, item)) = self.acks.next_ack(self.delivery.lowest_unacked(), delay, now) {
-            actions.push(ConversationAction::Ack { id, item });
+            actions.push(ConversationAction::Ack {
+                id,
+                item,
+                may_wait: self.acks.may_last_ack_wait(),
+            });
         }
     }
 

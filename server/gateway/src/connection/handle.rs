@@ -4,10 +4,9 @@
 //! a handle is limited to two cache lines.
 
 use std::{
-    collections::VecDeque,
     num::NonZeroU32,
     sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -20,7 +19,7 @@ use tokio::sync::{Notify, futures::Notified};
 
 use super::{
     close_reason::CloseReason, conversation::ConversationInput, direct_receipts::AnswerAddress,
-    event::ConnectionEvent,
+    event::ConnectionEvent, pending_events::PendingEvents,
 };
 use crate::{
     limits::{PUSHES_QUEUED_MAX, SIGNALS_PER_CONNECTION_MAX},
@@ -42,38 +41,6 @@ impl CoarseInstant {
     pub(crate) fn duration_since(self, earlier: Self) -> Duration {
         let difference = self.0.get().wrapping_sub(earlier.0.get()) as i32;
         Duration::from_millis(u64::try_from(difference).unwrap_or(0))
-    }
-}
-
-/// The events that the connection's task has not taken yet.
-#[derive(Debug, Default)]
-pub(crate) struct PendingEvents {
-    pub(crate) events: VecDeque<ConnectionEvent>,
-    pub(crate) signals: Vec<Signal>,
-    /// The highest seq that the mailbox is known to have, apart from the pushes in `events`; 0 if
-    /// none is known.
-    pub(crate) tail: u64,
-    /// The result of checking a token that the device has sent to renew its login.
-    pub(crate) checked_token: Option<Result<TokenGrant, TokenRefusal>>,
-    /// Number of pushes and direct receipts among the events, which share one limit.
-    pushes: usize,
-    /// The connection has ended, and takes no further pushes.
-    is_closed: bool,
-}
-
-impl PendingEvents {
-    /// Queues a push before all pushes with a higher seq. The store may answer concurrent requests
-    /// in any order, and a push that comes before its predecessor would cause a fetch.
-    fn insert_push(&mut self, epoch: u64, message: Message, receipt_to: Option<ConnectionRef>) {
-        let mut position = self.events.len();
-        for (index, event) in self.events.iter().enumerate().rev() {
-            match event {
-                ConnectionEvent::Push { message: queued, .. } if queued.seq <= message.seq => break,
-                ConnectionEvent::Push { .. } => position = index,
-                _ => {}
-            }
-        }
-        self.events.insert(position, ConnectionEvent::Push { epoch, message, receipt_to });
     }
 }
 
@@ -311,12 +278,21 @@ impl ConnectionHandle {
         self.changed.notify_one();
     }
 
-    /// Takes all events and frees the queue's memory, since most connections are idle.
+    /// Takes the events, except for early pushes, and returns when those are due. Without early
+    /// pushes, frees the queue's memory, since most connections are idle.
+    pub(crate) fn take_due_events(&self, now: Instant) -> (PendingEvents, Option<Instant>) {
+        let mut pending = self.pending.lock();
+        let Some(mut due) = pending.take() else { return Default::default() };
+        *pending = due.split_off_early_pushes(self.delivered_up_to(), now);
+        (*due, pending.as_ref().and_then(|early| early.early_pushes_due_at))
+    }
+
+    #[cfg(test)]
     pub(crate) fn take_events(&self) -> PendingEvents {
         self.pending.lock().take().map(|pending| *pending).unwrap_or_default()
     }
 
-    /// Resolves when there are new events for [`ConnectionHandle::take_events`].
+    /// Resolves when there are new events for [`ConnectionHandle::take_due_events`].
     pub(crate) fn changed(&self) -> Notified<'_> {
         self.changed.notified()
     }

@@ -70,7 +70,7 @@ impl ConnectionTraces {
     pub(super) fn observe_action(&mut self, action: &ConversationAction) {
         match action {
             ConversationAction::Write(frame) => self.observe_write(frame),
-            ConversationAction::Ack { id, item } => {
+            ConversationAction::Ack { id, item, .. } => {
                 for (event, _) in self.0.iter_mut().flat_map(|open| &mut open.0) {
                     if let AwaitedEvent::Removal { seq, ack_id } = event
                         && (*seq <= item.up_to_seq || item.seqs.contains(seq))

@@ -4,7 +4,6 @@
 mod tests;
 
 use std::{
-    future::poll_fn,
     io,
     net::{IpAddr, SocketAddr},
     sync::Arc,
@@ -14,6 +13,7 @@ use std::{
 use quinn::{Endpoint, Incoming, VarInt};
 use rustls::ServerConfig;
 use switchboard_api::device::v1::error::Code;
+use switchboard_process::event_loops;
 use tokio::{
     io::{AsyncRead, AsyncWrite, join},
     net::TcpStream,
@@ -30,7 +30,6 @@ use super::{
 use crate::{
     connection::CloseReason,
     connection_task,
-    connection_threads::ConnectionThreads,
     limits::{ACCEPT_RETRY_PAUSE, CLOSE_TIMEOUT, TCP_UNSENT_BYTES_MAX},
     metrics::GatewayMetrics,
     transport::{DeviceSocket, Listener, ListenerProtocol, TlsStream, read_proxy_header, upgrade},
@@ -41,22 +40,13 @@ use crate::{
 const WEBSOCKET_PREFIX: &[u8] = b"GE";
 
 /// Accepts connections until the gateway shuts down.
-pub(crate) async fn accept_tcp(
-    login: Arc<LoginService>,
-    listener: Listener,
-    threads: Arc<ConnectionThreads>,
-) {
+pub(crate) async fn accept_tcp(login: Arc<LoginService>, listener: Listener) {
     let Listener { name, socket, protocol } = listener;
     loop {
-        let runtime = threads.pick();
-        // Tokio registers an accepted socket with the runtime that is entered.
-        let accept = poll_fn(|context| {
-            let _entered = runtime.enter();
-            socket.poll_accept(context)
-        });
+        let event_loop = event_loops::pick();
         let accepted = tokio::select! {
             () = login.gateway.drain.wait_for_shutdown() => return,
-            accepted = accept => accepted,
+            accepted = event_loops::accept_for(&event_loop, socket.accept()) => accepted,
         };
         match accepted {
             Ok((stream, address)) => {
@@ -64,7 +54,8 @@ pub(crate) async fn accept_tcp(
                 let task = async move {
                     handle_tcp_connection(&task_login, stream, address, protocol).await;
                 };
-                login.gateway.tasks.spawn_on(task, runtime);
+                let task = Box::pin(login.gateway.tasks.track_future(task));
+                event_loop.spawn(async { event_loops::spawn_connection(task) });
             }
             Err(error) => {
                 warn!(%error, listener = name, "cannot accept a connection");

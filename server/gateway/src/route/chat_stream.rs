@@ -16,7 +16,7 @@ use switchboard_api::{
 use switchboard_transport::{
     Backoff, Credentials, InProcessNetwork, IncomingMessages, RequestSource, for_each_response,
 };
-use tokio::time::sleep;
+use tokio::{runtime, time::sleep};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 use tracing::{debug, info};
@@ -32,8 +32,8 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct ChatStream {
     source: Arc<RequestSource<RouteQueue>>,
-    /// `Some` if the chat runs in this process.
-    local: Option<InProcessNetwork>,
+    /// `Some` if the chat runs in this process, with the event loop of both ends of the stream.
+    local: Option<(InProcessNetwork, runtime::Id)>,
     is_live: AtomicBool,
     /// Whether the chat process has asked for reports of connects and disconnects on the open
     /// stream.
@@ -42,7 +42,7 @@ pub(crate) struct ChatStream {
 
 impl ChatStream {
     /// Creates a stream that is not connected yet. [`Self::run`] connects it.
-    pub(super) fn new(local: Option<InProcessNetwork>) -> Self {
+    pub(super) fn new(local: Option<(InProcessNetwork, runtime::Id)>) -> Self {
         let source = RequestSource::new(RouteQueue::new(ROUTE_QUEUE_MAX));
         Self {
             source,
@@ -56,8 +56,8 @@ impl ChatStream {
         self.is_live.load(Ordering::Acquire)
     }
 
-    pub(super) fn is_local(&self) -> bool {
-        self.local.is_some()
+    pub(super) fn local_loop(&self) -> Option<runtime::Id> {
+        self.local.as_ref().map(|(_, event_loop)| *event_loop)
     }
 
     pub(crate) fn wants_connection_reports(&self) -> bool {
@@ -152,7 +152,7 @@ impl ChatStream {
             metrics.routed.increment((request.sends.len() + request.receipts.len()) as u64);
         };
         let requests = self.source.begin_stream().inspect(count);
-        if let Some(local) = &self.local {
+        if let Some((local, _)) = &self.local {
             return local.open(address, requests, LOCAL_RESPONSES_QUEUED_MAX);
         }
         let channel = connect_channel(address, credentials).await;

@@ -26,6 +26,8 @@ pub(super) struct RouteQueue {
     /// The items in flight, by their id on the stream. Declared before `waiting`, so that on drop
     /// these older items get their replies first.
     in_flight: HashMap<u64, PendingReply>,
+    /// Batches wait while this many items are in flight. Each response sets it.
+    in_flight_max: usize,
     waiting: VecDeque<RouteBatch>,
     /// Devices that disconnected before they got their messages, for the next request.
     disconnected: Vec<DeviceRef>,
@@ -50,6 +52,7 @@ impl RouteQueue {
             batches_max,
             is_open: false,
             in_flight: HashMap::default(),
+            in_flight_max: usize::MAX,
             waiting: VecDeque::new(),
             disconnected: Vec::new(),
             connection_changes: Vec::new(),
@@ -120,6 +123,10 @@ impl RouteQueue {
     /// queue's lock.
     pub(super) fn complete(&mut self, response: &RouteResponse) -> Vec<(PendingReply, ChatReply)> {
         self.failures_seen = self.failures_seen.max(response.failures);
+        self.in_flight_max = match response.in_flight_max {
+            0 => usize::MAX,
+            window => window as usize,
+        };
         let mut replies = Vec::with_capacity(response.results.len());
         for result in &response.results {
             if let Some(pending) = self.in_flight.remove(&result.id) {
@@ -138,6 +145,10 @@ impl RouteQueue {
     /// Returns when the wait for the next response began. `None` while no item is in flight.
     pub(super) fn waiting_since(&self) -> Option<Instant> {
         self.waiting_since
+    }
+
+    fn room_in_window(&self) -> usize {
+        self.in_flight_max.saturating_sub(self.in_flight.len())
     }
 
     fn add(&mut self, request: &mut RouteRequest, batch: RouteBatch) {
@@ -185,7 +196,8 @@ impl RequestQueue for RouteQueue {
 
     fn has_request(&self) -> bool {
         let has_report = !self.disconnected.is_empty() || !self.connection_changes.is_empty();
-        has_report || !self.waiting.is_empty() || !self.relayed.is_empty()
+        let has_batch = !self.waiting.is_empty() && self.room_in_window() > 0;
+        has_report || has_batch || !self.relayed.is_empty()
     }
 
     /// Returns a request with as many waiting batches as fit. The first batch always fits.
@@ -200,13 +212,18 @@ impl RequestQueue for RouteQueue {
             relayed: self.relayed.drain(..self.relayed.len().min(ROUTE_ITEMS_MAX)).collect(),
             ..Default::default()
         };
-        let Some(first) = self.waiting.pop_front() else { return Some(request) };
+        let items_max = self.room_in_window().min(ROUTE_ITEMS_MAX);
+        // A send causes two relayed items, which must not fall behind until they time out.
+        let Some(first) = self.waiting.pop_front_if(|_| items_max > 0 && self.relayed.is_empty())
+        else {
+            return Some(request);
+        };
         let (mut items, mut bytes) = (first.item_count(), first.bytes());
         self.add(&mut request, first);
         while let Some(next) = self.waiting.pop_front_if(|next| {
             items += next.item_count();
             bytes += next.bytes();
-            items <= ROUTE_ITEMS_MAX && bytes <= ROUTE_BYTES_MAX
+            items <= items_max && bytes <= ROUTE_BYTES_MAX
         }) {
             self.add(&mut request, next);
         }
@@ -279,6 +296,21 @@ mod tests {
         assert_eq!(replied_ids(&connection, ItemStatus::Unavailable), [0, 1, 2, 3], "lost");
         let (status, _) = queue.push(batch(&connection, 7..8, 0)).unwrap_err();
         assert_eq!(status, ItemStatus::Unavailable, "closed");
+    }
+
+    #[test]
+    fn sends_wait_for_the_window_of_the_chat_and_direct_receipts_pass_them() {
+        let (connection, mut queue) = (connection(), open_queue(10));
+        queue.complete(&RouteResponse { in_flight_max: 2, ..RouteResponse::default() });
+        (0..5).for_each(|id| queue.push(batch(&connection, id..id + 1, 0)).unwrap());
+        let next = |queue: &mut RouteQueue| {
+            queue.next_request().map(|it| (it.sends.len(), it.relayed.len()))
+        };
+        assert_eq!([next(&mut queue), next(&mut queue)], [Some((2, 0)), None]);
+        queue.relay(RelayedItem::default());
+        assert_eq!(next(&mut queue), Some((0, 1)));
+        queue.complete(&RouteResponse::default());
+        assert_eq!(next(&mut queue), Some((3, 0)));
     }
 
     #[test]

@@ -15,6 +15,7 @@ use switchboard_api::v1::{
     delivery_service_server::DeliveryService,
     release_request,
 };
+use switchboard_process::event_loops;
 use switchboard_transport::{InboundStreams, IncomingMessages, LocalStream};
 use tokio::sync::{Notify, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -22,7 +23,10 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    receipt_relay::deliver_relayed, signal_relay::deliver_signal, store_requests::StoreRequests,
+    held_responses::{DeliverResponseSender, HeldResponses, is_from_chat},
+    receipt_relay::deliver_relayed,
+    signal_relay::deliver_signal,
+    store_requests::StoreRequests,
 };
 use crate::{
     clock::now,
@@ -54,6 +58,8 @@ impl DeliveryServer {
         mut streams: mpsc::Receiver<LocalStream<DeliverRequest, DeliverResponse>>,
     ) {
         while let Some(LocalStream { requests, responses }) = streams.recv().await {
+            let event_loop = event_loops::pick();
+            let _entered = event_loop.enter();
             self.spawn_stream(requests, responses);
         }
     }
@@ -61,7 +67,7 @@ impl DeliveryServer {
     fn spawn_stream(
         &self,
         mut requests: IncomingMessages<DeliverRequest>,
-        responses: mpsc::Sender<Result<DeliverResponse, Status>>,
+        responses: DeliverResponseSender,
     ) {
         let (connections, store) = (self.connections.clone(), self.store.clone());
         let (metrics, stop) = (self.metrics.clone(), self.stop.clone());
@@ -71,12 +77,22 @@ impl DeliveryServer {
         tokio::spawn(async move {
             // Returns whether the stream broke.
             let serve = async {
+                let mut held = HeldResponses::default();
                 loop {
-                    let request = match requests.next().await.transpose() {
-                        Ok(Some(request)) => request,
-                        Ok(None) => return false,
-                        Err(_) => return true,
+                    let next = tokio::select! {
+                        biased;
+                        next = requests.next() => next,
+                        () = held.wait_until_due() => match held.send(&responses).await {
+                            true => continue,
+                            false => return true,
+                        },
                     };
+                    let request = match next {
+                        Some(Ok(request)) => request,
+                        Some(Err(_)) => return true,
+                        None => return !held.send(&responses).await,
+                    };
+                    let is_from_chat = is_from_chat(&request);
                     for notice in &request.access_changed {
                         handle_access_change(&connections, &limits, notice);
                     }
@@ -86,7 +102,8 @@ impl DeliveryServer {
                         store.try_release(session, |_| {});
                     }
                     follow_ups.refusals.into_iter().for_each(|item| chat_streams.relay(item));
-                    if responses.send(Ok(response)).await.is_err() {
+                    let may_wait = held.push(response) && is_from_chat;
+                    if !may_wait && !held.send(&responses).await {
                         return true;
                     }
                 }

@@ -1,13 +1,13 @@
 //! Combines items of many connections into batched requests.
 //!
-//! A batch is sent when it is full or has waited for a short time. Several batches may be in
+//! A batch that is not full at once waits for a short time. Several batches may be in
 //! flight. Each item gets exactly one result.
 
 use std::{future::Future, sync::Arc};
 
 use tokio::{
     sync::{Semaphore, mpsc},
-    time::{Instant, timeout_at},
+    time::sleep,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -71,16 +71,13 @@ async fn send_batches<I, R, C, F>(
 {
     let in_flight = Arc::new(Semaphore::new(BATCHES_IN_FLIGHT_MAX));
     while let Some(first) = items.recv().await {
-        let mut batch = vec![first];
-        let deadline = Instant::now() + BATCH_WAIT;
-        while batch.len() < BATCH_ITEMS_MAX {
-            let room = BATCH_ITEMS_MAX - batch.len();
-            match timeout_at(deadline, items.recv_many(&mut batch, room)).await {
-                Ok(0) | Err(_) => break,
-                Ok(_) => {}
-            }
+        // Waiting for the items instead would cost a wake-up for each.
+        if 1 + items.len() < BATCH_ITEMS_MAX {
+            sleep(BATCH_WAIT).await;
         }
         let Ok(permit) = in_flight.clone().acquire_owned().await else { return };
+        let mut batch = vec![first];
+        batch.extend(std::iter::from_fn(|| items.try_recv().ok()).take(BATCH_ITEMS_MAX - 1));
         let send = send.clone();
         tokio::spawn(async move {
             let (items, callbacks): (Vec<I>, Vec<OnResult<R>>) = batch.into_iter().unzip();

@@ -1,7 +1,7 @@
 //! The gateway's requests to the store. Claims, releases and acknowledgements of all connections
 //! are sent in batches.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use switchboard_api::v1::{
     FetchRequest, ItemStatus, ack_request, ack_response, claim_request, claim_response,
@@ -45,13 +45,20 @@ pub(crate) struct StoreRequests {
     claims: RequestBatcher<SessionClaim, claim_response::Result>,
     releases: RequestBatcher<release_request::Item, ItemStatus>,
     acks: RequestBatcher<ack_request::Item, ItemStatus>,
+    /// Acks that may wait at the store have their own requests, so that they hold up no others.
+    waiting_acks: RequestBatcher<ack_request::Item, ItemStatus>,
     fetches: Arc<Semaphore>,
     key_requests: Arc<Semaphore>,
 }
 
 impl StoreRequests {
-    pub(crate) fn start(client: Client, stop: &CancellationToken) -> Self {
-        let (claiming, releasing, acking) = (client.clone(), client.clone(), client.clone());
+    pub(crate) fn start(client: Client, ack_wait_max: Duration, stop: &CancellationToken) -> Self {
+        let (claiming, releasing) = (client.clone(), client.clone());
+        let start_acks = |wait_max| {
+            let client = client.clone();
+            let send = move |items| send_acks(client.clone(), items, wait_max);
+            RequestBatcher::start(send, || ItemStatus::Unavailable, stop.clone())
+        };
         Self {
             claims: RequestBatcher::start(
                 move |claims| send_claims(claiming.clone(), claims),
@@ -63,11 +70,8 @@ impl StoreRequests {
                 || ItemStatus::Unavailable,
                 stop.clone(),
             ),
-            acks: RequestBatcher::start(
-                move |items| send_acks(acking.clone(), items),
-                || ItemStatus::Unavailable,
-                stop.clone(),
-            ),
+            acks: start_acks(Duration::ZERO),
+            waiting_acks: start_acks(ack_wait_max),
             fetches: Arc::new(Semaphore::new(FETCHES_IN_FLIGHT_MAX)),
             key_requests: Arc::new(Semaphore::new(KEY_REQUESTS_IN_FLIGHT_MAX)),
             client,
@@ -124,9 +128,16 @@ impl StoreRequests {
     }
 
     /// Acknowledges messages at the store. The connection gets the result as `AckCompleted`.
-    pub(crate) fn ack(&self, connection: &Arc<ConnectionHandle>, id: u64, item: ack_request::Item) {
+    pub(crate) fn ack(
+        &self,
+        connection: &Arc<ConnectionHandle>,
+        id: u64,
+        item: ack_request::Item,
+        may_wait: bool,
+    ) {
         let receiver = connection.clone();
-        let submitted = self.acks.try_submit(item, move |status| {
+        let batcher = if may_wait { &self.waiting_acks } else { &self.acks };
+        let submitted = batcher.try_submit(item, move |status| {
             receiver.send_input(ConversationInput::AckCompleted { id, status });
         });
         if let Err(BatchQueueFull) = submitted {
@@ -238,9 +249,13 @@ fn items_to_retry(
     items
 }
 
-async fn send_acks(client: Client, items: Vec<ack_request::Item>) -> Vec<ItemStatus> {
+async fn send_acks(
+    client: Client,
+    items: Vec<ack_request::Item>,
+    wait_max: Duration,
+) -> Vec<ItemStatus> {
     let count = items.len();
-    match client.ack(items).await {
+    match client.ack_within(items, wait_max).await {
         Ok(results) => results.iter().map(ack_response::Result::status).collect(),
         Err(error) => {
             debug!(%error, "batch of acks failed");

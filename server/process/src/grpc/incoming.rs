@@ -4,7 +4,6 @@
 //! malicious client can delay the new connections of other clients, but never their calls.
 
 use std::{
-    convert::Infallible,
     io,
     net::SocketAddr,
     pin::Pin,
@@ -19,6 +18,7 @@ use switchboard_transport::{Credentials, TLS_READ_BUFFER_BYTES};
 use tokio::{
     io::{AsyncRead, AsyncWrite, BufReader, ReadBuf},
     net::{TcpListener, TcpStream},
+    runtime,
     time::timeout,
 };
 use tokio_rustls::{TlsAcceptor, server::TlsStream};
@@ -28,6 +28,7 @@ use tracing::{debug, warn};
 
 use super::Caller;
 use crate::{
+    event_loops,
     limits::{HANDSHAKE_MAX, HANDSHAKES_MAX, LOG_THROTTLE_INTERVAL},
     telemetry::LogThrottle,
     tls::ProcessCertificate,
@@ -68,11 +69,11 @@ enum RefusedConnection {
     Certificate,
 }
 
-/// Returns a stream of the connections of `listener`. The stream never ends.
+/// Returns the connections of `listener`, each with the event loop of its socket. The stream never ends.
 pub(super) fn accept_connections(
     listener: TcpListener,
     accepted: AcceptedCallers,
-) -> impl Stream<Item = Result<AcceptedConnection, Infallible>> + Send {
+) -> impl Stream<Item = (runtime::Id, AcceptedConnection)> + Send {
     let limits = HandshakeLimits { at_once: HANDSHAKES_MAX, duration: HANDSHAKE_MAX };
     accept_with_limits(listener, accepted, limits)
 }
@@ -81,17 +82,19 @@ fn accept_with_limits(
     listener: TcpListener,
     accepted: AcceptedCallers,
     limits: HandshakeLimits,
-) -> impl Stream<Item = Result<AcceptedConnection, Infallible>> + Send {
+) -> impl Stream<Item = (runtime::Id, AcceptedConnection)> + Send {
     let throttle = Arc::new(LogThrottle::new(LOG_THROTTLE_INTERVAL));
     stream::unfold(listener, async |mut listener| {
         // axum's `accept` sleeps and retries after an error, such as too many open files.
-        Some((axum::serve::Listener::accept(&mut listener).await, listener))
+        let accept = axum::serve::Listener::accept(&mut listener);
+        let event_loop = event_loops::pick();
+        Some(((event_loops::accept_for(&event_loop, accept).await, event_loop.id()), listener))
     })
-    .map(move |(tcp, address)| {
+    .map(move |((tcp, address), event_loop)| {
         let (accepted, throttle) = (accepted.clone(), throttle.clone());
         async move {
             match accept(tcp, address, &accepted, limits.duration).await {
-                Ok(connection) => Some(Ok(connection)),
+                Ok(connection) => Some((event_loop, connection)),
                 Err(refused) => {
                     refused.report(address, &throttle);
                     None

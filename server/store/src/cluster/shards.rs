@@ -32,12 +32,20 @@ impl StoreNode {
         })
     }
 
-    /// Publishes every change of the shard map to its watchers, until the shutdown. The map is
-    /// polled, because leaders change without a write to the meta group.
+    /// Publishes every change of the shard map to its watchers, until the shutdown.
     pub(crate) async fn publish_shard_map(self: Arc<Self>) {
         let token = self.shutdown.token();
-        let pause = || tokio::time::sleep(limits::SHARD_MAP_INTERVAL);
-        while token.run_until_cancelled(pause()).await.is_some() {
+        let mut roles = self.raft_node.watch_roles();
+        let mut meta_entries = self.raft_node.meta().watch_applied();
+        loop {
+            tokio::select! {
+                () = token.cancelled() => return,
+                Ok(()) = roles.changed() => {}
+                Ok(()) = meta_entries.changed() => {}
+                () = self.leaders.changed() => {}
+                () = tokio::time::sleep(limits::SHARD_MAP_INTERVAL) => {}
+            }
+            tokio::time::sleep(limits::SHARD_MAP_DELAY).await;
             let map = self.current_shard_map();
             self.shard_map.send_if_modified(|published| {
                 let is_changed = *published != map;

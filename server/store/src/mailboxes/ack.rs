@@ -1,11 +1,13 @@
 //! Removes acknowledged messages, or all messages, from mailboxes whose shards this node leads.
 
+use std::time::Duration;
+
 use switchboard_api::{v1, validate};
 use switchboard_engine::{Ack, Command, Purge, Reply};
 use tonic::Status;
 
 use crate::{
-    batch_proposal::{propose_items, status_of},
+    batch_proposal::{BatchProposal, status_of},
     convert, errors,
     forwarding::batches::BatchRequest as _,
     store_node::{StoreNode, propose},
@@ -18,14 +20,17 @@ impl StoreNode {
             let v1::ack_request::Item { device, epoch, up_to_seq, seqs } = item;
             Ok(Command::Ack(Ack { device: convert::device_id(device), epoch, up_to_seq, seqs }))
         };
-        let results = propose_items(self, request.items, command, |reply| match reply {
+        let wait_max = Duration::from_millis(request.wait_ms_max.into());
+        let commands = request.items.into_iter().map(command);
+        let replies = BatchProposal::propose_within(self, commands, wait_max).replies().await;
+        let results = replies.into_call_replies()?.into_iter().map(|reply| match reply {
             Ok(Reply::Acked(acked)) => v1::ack_response::Result {
                 status: errors::item_status(acked.status).into(),
                 ack_floor: acked.ack_floor,
             },
             other => v1::AckRequest::status_only_result(status_of(&other)),
         });
-        Ok(v1::AckResponse { results: results.await? })
+        Ok(v1::AckResponse { results: results.collect() })
     }
 
     /// Empties a mailbox.

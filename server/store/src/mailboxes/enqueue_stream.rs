@@ -8,7 +8,8 @@ use switchboard_api::{
     v1::{self, ItemStatus},
     validate,
 };
-use tonic::{Status, Streaming};
+use switchboard_transport::{InProcessNetwork, IncomingMessages, LocalStream};
+use tonic::Status;
 
 use crate::{
     errors,
@@ -19,11 +20,24 @@ use crate::{
 };
 
 impl StoreNode {
+    /// Serves the streams of a chat in this process, each on the event loop that opens it.
+    pub(crate) fn serve_enqueue_streams_in(self: &Arc<Self>, local: &InProcessNetwork) {
+        let store = Arc::downgrade(self);
+        local.serve(
+            &self.raft_node.options().address,
+            move |LocalStream { requests, responses }| {
+                let store = store.upgrade().ok_or_else(errors::shutting_down)?;
+                store.shutdown.spawn(store.clone().serve_enqueue_stream(requests, responses));
+                Ok(())
+            },
+        );
+    }
+
     /// Serves a stream until the client or the node ends it. Before it returns, it answers every
     /// request that it has read.
     pub(crate) async fn serve_enqueue_stream(
         self: Arc<Self>,
-        mut requests: Streaming<v1::EnqueueStreamRequest>,
+        mut requests: IncomingMessages<v1::EnqueueStreamRequest>,
         responses: StreamSender<v1::EnqueueStreamResponse>,
     ) {
         let mut in_flight = FuturesUnordered::new();
@@ -37,7 +51,7 @@ impl StoreNode {
                 && items_in_flight < limits::STREAM_ITEMS_MAX;
             tokio::select! {
                 () = token.cancelled(), if end.is_none() => end = Some(Err(errors::shutting_down())),
-                request = requests.message(), if end.is_none() && has_room => match request {
+                request = requests.next(), if end.is_none() && has_room => match request.transpose() {
                     Ok(Some(request)) => {
                         let items = request.request.as_ref().map_or(0, |r| r.items.len());
                         let response = self.clone().answer_on_stream(request);

@@ -11,6 +11,7 @@ use switchboard_api::{
     limits::GRPC_MESSAGE_BYTES_MAX,
     v1::{PeerAnswers, PeerHello, peer_answer, peer_call, peer_service_client::PeerServiceClient},
 };
+use switchboard_process::event_loops;
 use switchboard_transport::{
     Credentials, Endpoint, KeepAlive, RequestSource, endpoint, for_each_response, open_stream,
 };
@@ -56,7 +57,7 @@ impl PeerLink {
         let source = RequestSource::new(PeerCallQueue::default());
         let refusal = RefusalReason::default();
         let (connecting, calls, refused) = (target.clone(), source.clone(), refusal.clone());
-        tokio::spawn(async move {
+        event_loops::pick().spawn(async move {
             let _ = stop.run_until_cancelled(keep_connected(&connecting, &calls, &refused)).await;
             fail_all(&calls);
         });

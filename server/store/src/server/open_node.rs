@@ -4,6 +4,7 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use switchboard_engine::META_GROUP;
+use switchboard_process::event_loops;
 use switchboard_raft::{BootstrapError, Node, NodeOptions};
 
 use super::{Environment, StoreStartError};
@@ -23,6 +24,7 @@ pub(super) async fn open_node(
     let mut options = NodeOptions::new(&config.data, config.node_id, advertised);
     options.clock = environment.clock.clone();
     options.files = environment.files.clone();
+    options.runtimes = event_loops::all();
     options.transport = peers.clone();
     options.rules = config.limits.rules();
     options.formats = config.formats;

@@ -29,7 +29,7 @@ impl MailboxService for StoreApi {
     ) -> GrpcResult<Self::EnqueueStreamStream> {
         let requests = request.into_inner();
         Ok(self.stream(limits::STREAM_RESPONSES_MAX, |store, responses| {
-            store.serve_enqueue_stream(requests, responses)
+            store.serve_enqueue_stream(Box::pin(requests), responses)
         }))
     }
 

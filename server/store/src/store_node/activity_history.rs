@@ -52,7 +52,7 @@ impl ActivityHistory {
     pub(crate) fn record<'a>(
         &self,
         replies: impl Iterator<Item = &'a Reply>,
-        proposed_at: Instant,
+        proposed_at: impl Into<Option<Instant>>,
         now: Instant,
     ) {
         let mut replies = replies.peekable();
@@ -72,11 +72,12 @@ impl ActivityHistory {
                 _ => {}
             }
         }
-        let latency = now.saturating_duration_since(proposed_at);
-        let bucket = bucket_of(u32::try_from(latency.as_micros()).unwrap_or(u32::MAX));
         let mut seconds = self.seconds.lock();
         seconds.advance_to(self.second_of(now));
-        seconds.latencies[bucket] += 1;
+        if let Some(proposed_at) = proposed_at.into() {
+            let latency_us = now.saturating_duration_since(proposed_at).as_micros();
+            seconds.latencies[bucket_of(u32::try_from(latency_us).unwrap_or(u32::MAX))] += 1;
+        }
         let current = &mut seconds.current;
         current.stored = current.stored.saturating_add(stored);
         current.acknowledged = current.acknowledged.saturating_add(acknowledged);

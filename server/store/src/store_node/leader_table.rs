@@ -23,6 +23,7 @@ pub(crate) struct LeaderTable {
     /// Whether `in_transition` has entries. Usually it has none, and readers do not take its lock.
     is_any_in_transition: AtomicBool,
     invalidated: Notify,
+    changed: Notify,
 }
 
 impl LeaderTable {
@@ -44,6 +45,7 @@ impl LeaderTable {
     /// leader may not know yet that it was deposed, so the later term wins.
     pub(crate) fn update(&self, node: NodeId, led: &[LedShard]) {
         let mut reported = self.reported.write();
+        let before = reported.clone();
         reported.retain(|shard, (_, leader)| {
             *leader != node || led.iter().any(|led| led.shard == *shard)
         });
@@ -53,6 +55,14 @@ impl LeaderTable {
                 *entry = (*term, node);
             }
         }
+        if *reported != before {
+            self.changed.notify_one();
+        }
+    }
+
+    /// Resolves once the table has changed. Only one task may wait.
+    pub(crate) async fn changed(&self) {
+        self.changed.notified().await;
     }
 
     /// Requests an early refresh. Called when a node has refused a request because it does not lead
@@ -74,7 +84,11 @@ impl LeaderTable {
 
     pub(crate) fn set_in_transition(&self, shards: BTreeSet<u32>) {
         self.is_any_in_transition.store(!shards.is_empty(), Ordering::Release);
-        *self.in_transition.write() = shards;
+        let mut in_transition = self.in_transition.write();
+        if *in_transition != shards {
+            *in_transition = shards;
+            self.changed.notify_one();
+        }
     }
 
     pub(crate) fn is_in_transition(&self, shard: u32) -> bool {

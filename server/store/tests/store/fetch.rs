@@ -99,7 +99,7 @@ async fn acknowledged_messages_are_removed() {
         up_to_seq: seqs[2],
         seqs: vec![seqs[5], seqs[9], 12_345],
     };
-    let request = v1::AckRequest { items: vec![item] };
+    let request = v1::AckRequest { items: vec![item], ..Default::default() };
     let acked = single(store.mailboxes.ack(request).await.unwrap().into_inner().results);
     assert_status(acked.status, ItemStatus::Ok);
     assert!(acked.ack_floor >= seqs[2] && acked.ack_floor < seqs[3]);

@@ -162,7 +162,7 @@ impl TestStore {
     ) -> v1::ack_response::Result {
         let item =
             v1::ack_request::Item { device: Some(device), epoch, up_to_seq, seqs: Vec::new() };
-        let request = v1::AckRequest { items: vec![item] };
+        let request = v1::AckRequest { items: vec![item], ..Default::default() };
         wait_for("a final result", async || {
             let response =
                 retry_unavailable(async || self.mailboxes.ack(request.clone()).await).await;

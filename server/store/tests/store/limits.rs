@@ -74,7 +74,13 @@ async fn claims_acks_and_stats_of_invalid_devices_fail() {
         seqs: vec![1; 1_025],
         ..Default::default()
     });
-    let results = store.mailboxes.ack(v1::AckRequest { items }).await.unwrap().into_inner().results;
+    let results = store
+        .mailboxes
+        .ack(v1::AckRequest { items, ..Default::default() })
+        .await
+        .unwrap()
+        .into_inner()
+        .results;
     results.iter().for_each(|result| assert_status(result.status, ItemStatus::Invalid));
 
     let items = bad.map(|device| stat_request::Item { device, ..Default::default() }).to_vec();
@@ -116,7 +122,8 @@ async fn requests_above_a_limit_fail_as_a_whole() {
     let error = store.mailboxes.stat(v1::StatRequest { items }).await.unwrap_err();
     assert_error(&error, Code::InvalidArgument, "TOO_MANY_ITEMS", false);
     let items = vec![ack_request::Item::default(); 1_025];
-    let error = store.mailboxes.ack(v1::AckRequest { items }).await.unwrap_err();
+    let error =
+        store.mailboxes.ack(v1::AckRequest { items, ..Default::default() }).await.unwrap_err();
     assert_error(&error, Code::InvalidArgument, "TOO_MANY_ITEMS", false);
 
     // Slightly more than 4 MiB, and more than the decoder accepts.

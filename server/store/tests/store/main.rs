@@ -10,6 +10,7 @@ mod gateways;
 mod harness;
 mod http_access;
 mod http_api;
+mod in_process;
 mod json_schema;
 mod limits;
 mod probe;

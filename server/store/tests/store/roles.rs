@@ -59,7 +59,11 @@ async fn a_gateway_cannot_acknowledge_or_release_without_the_epoch_of_the_sessio
     let ack = v1::ack_request::Item { device: bob.clone(), epoch: 0, up_to_seq: seq, seqs: vec![] };
     let release = v1::release_request::Item { device: bob, epoch: 0 };
     for refused in [
-        store.mailboxes.ack(v1::AckRequest { items: vec![ack] }).await.unwrap_err(),
+        store
+            .mailboxes
+            .ack(v1::AckRequest { items: vec![ack], ..Default::default() })
+            .await
+            .unwrap_err(),
         store.sessions.release(v1::ReleaseRequest { items: vec![release] }).await.unwrap_err(),
     ] {
         assert_eq!(refused.code(), Code::PermissionDenied);

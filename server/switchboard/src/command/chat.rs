@@ -7,7 +7,7 @@ use clap::Args;
 use serde::Serialize;
 use switchboard_chat::ChatConfig;
 
-use super::block_on_with_shutdown_timeout;
+use super::block_on_servers;
 use super::credentials::CredentialArgs;
 use super::server::{ConfigArgs, is_unset, run_server, start_error, start_traces};
 use crate::output::CommandError;
@@ -112,7 +112,7 @@ impl ChatCommand {
         };
         let name = config.name.as_ref().or(config.advertise.as_ref());
         start_traces(&config.traces, name.map_or(config.listen.to_string(), String::clone))?;
-        block_on_with_shutdown_timeout(async {
+        block_on_servers(async {
             let start = async {
                 switchboard_chat::start(config)
                     .await

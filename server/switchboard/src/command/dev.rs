@@ -21,14 +21,13 @@ use switchboard_process::addresses;
 use switchboard_process::ready;
 use switchboard_sdk::{Client, ClientOptions};
 use switchboard_store::{Environment, StoreConfig};
-use switchboard_transport::InProcessNetwork;
 
 pub(crate) use self::config::DevConfig;
 use self::config::SERVER_ROLES;
 use self::flags::DevFlags;
 use self::gateway_keys::{issue_certificate, prepare_token_key};
 use self::instructions::print_instructions;
-use super::block_on_with_shutdown_timeout;
+use super::block_on_servers;
 use super::credentials::require_roles;
 use super::server::{
     ConfigArgs, RunningServer, address_of, announce_addresses, shutdown_on_signals, start_error,
@@ -84,7 +83,7 @@ impl DevCommand {
             .transpose()
             .context("cannot create a temporary directory")?;
         let data = ephemeral.as_ref().map_or(config.data.clone(), |dir| dir.path().to_owned());
-        block_on_with_shutdown_timeout(serve(&config, &data))
+        block_on_servers(serve(&config, &data))
     }
 }
 
@@ -96,13 +95,13 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
     let web_chat_servers = web_chat::RunningServers::default();
     let mut environment = Environment::default();
     environment.pages = web_chat::router(&web_chat_servers);
+    let local = environment.local.clone();
     let mut store = start_store(store_config, environment).await?;
     let store_address = address_of(store.addresses(), "store-grpc")
         .ok_or_else(|| CommandError::new("the store has no gRPC listener"))?;
     let store_addresses = vec![store_address.to_string()];
     let vapid_key_file =
         config.push.vapid_key_file.clone().map_or_else(|| vapid_key::ensure_file(data), Ok)?;
-    let local = InProcessNetwork::default();
     let chat_config = ChatConfig {
         store: store_addresses.clone(),
         listen: config.listen_chat,

@@ -11,7 +11,7 @@ use switchboard_gateway::GatewayConfig;
 
 use self::with_chat::{EmbeddedChatArgs, GatewayWithChat};
 use super::auth_flags::AuthFlags;
-use super::block_on_with_shutdown_timeout;
+use super::block_on_servers;
 use super::credentials::CredentialArgs;
 use super::server::{ConfigArgs, is_unset, run_server, start_error, start_traces};
 use crate::output::CommandError;
@@ -100,9 +100,9 @@ impl GatewayCommand {
         start_traces(&config.traces, name.map_or(config.listen.to_string(), String::clone))?;
         if let Some(chat) = self.chat.load(&config)? {
             let start = GatewayWithChat::start(config, chat);
-            return block_on_with_shutdown_timeout(run_server(start, |_| {}));
+            return block_on_servers(run_server(start, |_| {}));
         }
-        block_on_with_shutdown_timeout(async {
+        block_on_servers(async {
             let start = async {
                 switchboard_gateway::start(config)
                     .await

@@ -8,7 +8,7 @@ use serde::Serialize;
 use switchboard_process::addresses;
 use switchboard_store::{Environment, StoreConfig, StoreStartError};
 
-use super::block_on_with_shutdown_timeout;
+use super::block_on_servers;
 use super::credentials::CredentialArgs;
 use super::format::format_with_causes;
 use super::server::{ConfigArgs, is_unset, run_server, start_error, start_traces};
@@ -76,7 +76,7 @@ impl StoreCommand {
             return Ok(());
         };
         start_traces(&config.traces, format!("node-{}", config.node_id))?;
-        block_on_with_shutdown_timeout(async {
+        block_on_servers(async {
             let data = config.data.clone();
             let write = |bound: &[_]| write_addresses(&data, bound);
             let result =

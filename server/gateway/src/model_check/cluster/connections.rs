@@ -128,7 +128,7 @@ impl ClusterModel<'_> {
                 ConversationAction::Fetch(request) => {
                     self.in_flight.push(InFlightMessage::Fetch { connection, request });
                 }
-                ConversationAction::Ack { id, item } => {
+                ConversationAction::Ack { id, item, .. } => {
                     let device = self.bob.clone();
                     let (epoch, up_to_seq, seqs) = (item.epoch, item.up_to_seq, item.seqs);
                     let ack = engine::Ack { device, epoch, up_to_seq, seqs };

@@ -1,0 +1,126 @@
+//! The events that the task of a connection has not taken yet.
+//!
+//! Messages of different senders come over different streams, so a push can overtake its predecessor.
+//! Such an *early* push waits here for a moment. Otherwise the connection would fetch both messages and
+//! store their receipts, which costs most when the servers are busiest.
+
+use std::{collections::VecDeque, time::Instant};
+
+use switchboard_api::{
+    device::v1::Signal,
+    v1::{ConnectionRef, Message},
+};
+
+use super::event::ConnectionEvent;
+use crate::{
+    limits::EARLY_PUSH_WAIT_MAX,
+    tokens::{TokenGrant, TokenRefusal},
+};
+
+#[derive(Debug, Default)]
+pub(crate) struct PendingEvents {
+    pub(crate) events: VecDeque<ConnectionEvent>,
+    pub(crate) signals: Vec<Signal>,
+    /// The highest seq that the mailbox is known to have, apart from the pushes in `events`; 0 if
+    /// none is known.
+    pub(crate) tail: u64,
+    /// The result of checking a token that the device has sent to renew its login.
+    pub(crate) checked_token: Option<Result<TokenGrant, TokenRefusal>>,
+    /// Number of pushes and direct receipts among the events, which share one limit.
+    pub(super) pushes: usize,
+    /// The connection has ended, and takes no further pushes.
+    pub(super) is_closed: bool,
+    pub(super) early_pushes_due_at: Option<Instant>,
+}
+
+impl PendingEvents {
+    /// Queues a push before all pushes with a higher seq.
+    pub(super) fn insert_push(
+        &mut self,
+        epoch: u64,
+        message: Message,
+        receipt_to: Option<ConnectionRef>,
+    ) {
+        let mut position = self.events.len();
+        for (index, event) in self.events.iter().enumerate().rev() {
+            match event {
+                ConnectionEvent::Push { message: queued, .. } if queued.seq <= message.seq => break,
+                ConnectionEvent::Push { .. } => position = index,
+                _ => {}
+            }
+        }
+        self.events.insert(position, ConnectionEvent::Push { epoch, message, receipt_to });
+    }
+
+    /// Removes the pushes whose predecessor is neither delivered nor queued, unless they are due.
+    pub(super) fn split_off_early_pushes(
+        &mut self,
+        delivered_up_to: u64,
+        now: Instant,
+    ) -> Option<Box<Self>> {
+        let mut reached = delivered_up_to;
+        let first_early = self.events.iter().position(|event| {
+            let ConnectionEvent::Push { message, .. } = event else { return false };
+            // The push of a duplicate names itself as its predecessor.
+            let is_early = reached < message.prev_seq && message.prev_seq < message.seq;
+            reached = reached.max(message.seq);
+            is_early
+        })?;
+        // Once a gap has closed, the wait for the next one begins.
+        let is_same_gap = !self.events.iter().take(first_early).any(is_push);
+        let due_at = self.early_pushes_due_at.filter(|_| is_same_gap);
+        let due_at = due_at.unwrap_or(now + EARLY_PUSH_WAIT_MAX);
+        if due_at <= now {
+            return None;
+        }
+        let (events, others): (VecDeque<_>, _) =
+            self.events.drain(first_early..).partition(is_push);
+        self.events.extend(others);
+        let (pushes, early_pushes_due_at) = (events.len(), Some(due_at));
+        Some(Box::new(Self { events, pushes, early_pushes_due_at, ..Self::default() }))
+    }
+}
+
+fn is_push(event: &ConnectionEvent) -> bool {
+    matches!(event, ConnectionEvent::Push { .. })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn push(pending: &mut PendingEvents, prev_seq: u64, seq: u64) {
+        pending.insert_push(7, Message { prev_seq, seq, ..Message::default() }, None);
+    }
+
+    #[test]
+    fn an_early_push_waits_for_its_predecessor_and_holds_up_no_other_event() {
+        let (mut pending, now) = (PendingEvents::default(), Instant::now());
+        push(&mut pending, 10, 20);
+        push(&mut pending, 30, 40);
+        pending.events.push_back(ConnectionEvent::Revoked { epoch: 7 });
+        let mut early = pending.split_off_early_pushes(10, now).unwrap();
+        assert_eq!((pending.events.len(), early.pushes), (2, 1));
+        push(&mut early, 20, 30);
+        assert!(early.split_off_early_pushes(20, now).is_none());
+        assert_eq!(early.events.len(), 2);
+    }
+
+    #[test]
+    fn later_pushes_do_not_prolong_the_wait_for_a_lost_one() {
+        let (mut pending, now) = (PendingEvents::default(), Instant::now());
+        push(&mut pending, 20, 30);
+        let mut early = pending.split_off_early_pushes(10, now).unwrap();
+        push(&mut early, 30, 40);
+        let mut early = early.split_off_early_pushes(10, now + EARLY_PUSH_WAIT_MAX / 2).unwrap();
+        assert!(early.split_off_early_pushes(10, now + EARLY_PUSH_WAIT_MAX).is_none());
+        assert_eq!(early.events.len(), 2);
+    }
+
+    #[test]
+    fn the_push_of_a_duplicate_does_not_wait() {
+        let mut pending = PendingEvents::default();
+        push(&mut pending, 30, 30);
+        assert!(pending.split_off_early_pushes(10, Instant::now()).is_none());
+    }
+}
