@@ -1,5 +1,5 @@
 //! Decides which faults occur, and when. Both depend only on the seed, and not on what the cluster
-//! does.
+//! does, except in [`FaultSchedule::split_at_promotion`].
 
 use switchboard_engine::GroupId;
 use switchboard_engine::fs::sim::Random;
@@ -90,6 +90,15 @@ impl FaultSchedule {
             FaultMix::ManyBlackouts if self.random.one_in(4) => SimFault::Blackout,
             FaultMix::ManyMoves if !self.random.one_in(4) => self.draw_fault_during_moves(),
             _ => self.draw_fault(),
+        })
+    }
+
+    /// May cut a leader and its next voter off from the others, long enough for an election on both
+    /// sides. Faults at random times hardly ever hit this moment.
+    pub fn split_at_promotion(&mut self, (leader, learner): (usize, usize)) -> Option<SimFault> {
+        (self.mix == FaultMix::ManyMoves && self.random.one_in(2)).then(|| {
+            self.next_ms += 3_000;
+            SimFault::Isolate { node: leader, prefer_leader: false, neighbour: Some(learner) }
         })
     }
 

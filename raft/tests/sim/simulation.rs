@@ -106,6 +106,8 @@ struct Simulation {
     /// Whether events are printed: `SWITCHBOARD_SIM_TRACE`.
     prints_events: bool,
     membership_change: Option<MembershipChange>,
+    /// A leader, and the learner that it is about to make a voter.
+    promotion: Arc<Mutex<Option<(usize, usize)>>>,
     /// The node whose clock was skewed last, and when its peers' readings of the skewed clock
     /// expire.
     last_wrong_clock: Option<(usize, u64)>,
@@ -139,6 +141,7 @@ impl Simulation {
             random,
             prints_events: std::env::var_os("SWITCHBOARD_SIM_TRACE").is_some(),
             membership_change: None,
+            promotion: Arc::default(),
             last_wrong_clock: None,
             lost_disk: None,
             recreated_replicas: Arc::default(),
@@ -166,7 +169,9 @@ impl Simulation {
         }
         let end_ms = self.now_ms() + fault_ms;
         while self.now_ms() < end_ms {
-            if let Some(fault) = schedule.next_due(self.now_ms()) {
+            let promotion = self.promotion.lock().take();
+            let split = promotion.and_then(|nodes| schedule.split_at_promotion(nodes));
+            if let Some(fault) = split.or_else(|| schedule.next_due(self.now_ms())) {
                 self.inject(fault);
             }
             self.step(true)?;

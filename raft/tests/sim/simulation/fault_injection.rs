@@ -177,11 +177,14 @@ impl Simulation {
         if next_voters == voters || next_voters.len() < 2 {
             return;
         }
+        let promotion = self.promotion.clone();
         self.start_membership_change(leader, async move {
             let is_added = match added {
                 Some(added) => operator::add_learner(&group, added).await,
                 None => true,
             };
+            *promotion.lock() =
+                added.filter(|_| is_added).map(|added| (leader, added as usize - 1));
             is_added && operator::change_voters(&group, next_voters).await
         });
     }
