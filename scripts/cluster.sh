@@ -12,7 +12,7 @@ fi
 binary=$(realpath "$BINARY")
 unset SWITCHBOARD_STORE SWITCHBOARD_GATEWAY SWITCHBOARD_OUTPUT
 work=$(mktemp -d)
-declare -A pid_of=()
+declare -gA pid_of=()
 
 # Scripts that create a network replace this function.
 remove_network() { :; }
