@@ -7,7 +7,8 @@ use switchboard_api::limits;
 /// Maximum number of unanswered messages and receipts of one Route stream. At the limit the stream
 /// is not read, so HTTP/2 flow control makes the gateway wait.
 pub(crate) const STREAM_ITEMS_MAX: usize = 8_192;
-/// The largest window for a gateway. Its stream stays readable for direct receipts.
+/// The largest window for a gateway. It is below `STREAM_ITEMS_MAX`, because at that limit the
+/// stream is not read, and its direct receipts would wait too.
 pub(crate) const STREAM_WINDOW_MAX: usize = STREAM_ITEMS_MAX - 1_024;
 /// The streams share at least this many unanswered items. If the store is too slow even for these,
 /// sends are refused, so that they do not wait in the gateways for long.

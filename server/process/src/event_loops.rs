@@ -46,7 +46,7 @@ pub struct EventLoops(Vec<LoopThread>);
 #[derive(Debug)]
 struct LoopThread {
     handle: Handle,
-    /// Takes the timeout of the shutdown.
+    /// Stops the loop. The value says how long it waits for blocking work.
     stop: oneshot::Sender<Duration>,
     thread: JoinHandle<()>,
 }

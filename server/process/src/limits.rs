@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-/// After this time for connections, an event loop begins no further batch of them in the same turn.
+/// How long an event loop runs connections in one turn. It always finishes the current batch.
 /// A longer time makes larger log entries, and lets each wait longer.
 pub(crate) const LOOP_CONNECTION_TIME: Duration = Duration::from_millis(4);
 /// Batches of connections in one turn. Tokio ends a batch after 61 connections.
