@@ -39,47 +39,82 @@ mod shard;
 mod state;
 mod storage;
 mod store;
+mod value;
 
-pub use clock::{Clock, ManualClock, SystemClock};
-pub use codec::DecodeError;
-pub use command::{
-    AccessChange, AccessCommand, AccessMark, AccessPolicy, Ack, AddApiKey, ApiKeyId, BeginMoves,
-    BudgetCharge, Claim, ClaimKey, ClaimWithToken, Command, EndIncarnation, EndMove, Enqueue,
-    EnqueueForDevices, EnqueueFromUser, EntryBuilder, EntryReader, Erase, ForgetPushToken,
-    GatewayKind, Init, InitCluster, MessageKind, MoveEnd, MoveStep, NO_PUSH_TOKEN, NodeState,
-    NoteMove, PublishKeys, Purge, PushError, RaiseFormat, ReadmitNode, RegisterGateway, Release,
-    RemoveApiKey, ReplicaMove, Revoke, Rules, SetDeviceList, SetListedDevices, SetNode,
-    SetNodeState, SetPlacement, Sweep, Unregister,
+#[doc(inline)]
+pub use command::{Enqueue, MessageKind};
+pub use device::DeviceId;
+pub use store::{
+    AsyncStore, Durability, Options, Store, StoreError, StoreOpenError, ValueError, Values,
 };
-#[allow(deprecated)]
-pub use deprecated::{
-    Acked, Claimed, Enqueued, Located, LocatedOne, Move, Purged, Registered, Released, Status,
-    Stored, Swept, Unregistered,
-};
-pub use device::{ALL_DEVICES, DeviceId, PRIMARY_DEVICE, Session, is_valid_user};
-pub use format::{
-    FORMAT_ACCESS, FORMAT_API_KEYS, FORMAT_DEVICE_KEYS, FORMAT_FULL_RECEIPT_LIMITS,
-    FORMAT_LISTED_DEVICES, FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_PUSH_TOKENS, FORMAT_REVOCATIONS,
-    Formats,
-};
-pub use log_id::{EntryPayload, GroupId, LogId, META_GROUP, group_of_shard};
-pub use position::Position;
-pub use reply::{
-    AckReply, ClaimReply, ClaimedKey, CommandStatus, DeviceEnqueueReply, EnqueueReply, EraseReply,
-    KeyClaimReply, PurgeReply, RegisterReply, ReleaseReply, Reply, RevokeReply, SweepReply,
-    UnregisterReply,
-};
-pub use shard::{
-    CheckpointError, CheckpointLoadError, ExportError, ExportHeader, FetchError, ImportError, Page,
-    PublishedKeys, Restoration, Shard, ShardOpenError, ShardOptions, StoredMessage,
-};
-pub use state::{
-    AccessMarks, AccessStatus, ActiveMove, ApiKeyInfo, ApplyError, ClusterInfo,
-    CompactUserPresence, GatewayInfo, MailboxHistory, MailboxStat, MetaState, NodeInfo, NodeRole,
-    Placement, PublishedKeyStatus, RevokedSessions, SenderAccess, SessionRecord, ShardStats,
-    StoredReport, UserPresence,
-};
-pub use storage::{
-    backup, body_files::BodyError, checkpoint::CheckpointMeta, scrub, sections::SectionError,
-};
-pub use store::{Options, Store, StoreError, StoreOpenError};
+pub use value::{Expiry, Value};
+
+#[doc(no_inline)]
+pub use self::{replication::*, types::*};
+
+/// Further arguments and results of the calls of [`Store`].
+pub mod types {
+    #[doc(inline)]
+    pub use crate::command::{Ack, Rules};
+    pub use crate::{
+        clock::{Clock, ManualClock, SystemClock},
+        device::{ALL_DEVICES, PRIMARY_DEVICE, Session, is_valid_user},
+        reply::{
+            AckReply, ClaimReply, CommandStatus, DeviceEnqueueReply, EnqueueReply, EraseReply,
+            PurgeReply, UnregisterReply,
+        },
+        shard::{CheckpointError, ExportError, FetchError, Page, StoredMessage},
+        state::{MailboxStat, SessionRecord, ShardStats, UserPresence},
+        store::{StoreRestoreError, ValueWatch},
+        value::{ValueChange, ValueInfo, ValueLimitError, ValueStats},
+    };
+}
+
+/// For programs that replicate the state themselves: a [`Shard`] applies the [`Command`]s of a
+/// [`Log`](crate::log::Log).
+pub mod replication {
+    #[allow(deprecated)]
+    pub use crate::deprecated::{
+        Acked, Claimed, Enqueued, Located, LocatedOne, Move, Purged, Registered, Released, Status,
+        Stored, Swept, Unregistered,
+    };
+    pub use crate::{
+        codec::DecodeError,
+        command::{
+            AccessChange, AccessCommand, AccessMark, AccessPolicy, AddApiKey, ApiKeyId, BeginMoves,
+            BudgetCharge, Claim, ClaimKey, ClaimWithToken, Command, EndIncarnation, EndMove,
+            EnqueueForDevices, EnqueueFromUser, EntryBuilder, EntryReader, Erase, ForgetPushToken,
+            GatewayKind, Init, InitCluster, MoveEnd, MoveStep, NO_PUSH_TOKEN, NodeState, NoteMove,
+            PublishKeys, Purge, PushError, RaiseFormat, ReadmitNode, RegisterGateway, Release,
+            RemoveApiKey, ReplicaMove, Revoke, SetDeviceList, SetListedDevices, SetNode,
+            SetNodeState, SetPlacement, Sweep, Unregister, ValueCondition, ValueOperation,
+            WriteValue,
+        },
+        format::{
+            FORMAT_ACCESS, FORMAT_API_KEYS, FORMAT_DEVICE_KEYS, FORMAT_FULL_RECEIPT_LIMITS,
+            FORMAT_LISTED_DEVICES, FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_PUSH_TOKENS,
+            FORMAT_REVOCATIONS, FORMAT_VALUES, Formats,
+        },
+        log_id::{EntryPayload, GroupId, LogId, META_GROUP, group_of_shard},
+        position::Position,
+        reply::{
+            ClaimedKey, KeyClaimReply, RegisterReply, ReleaseReply, Reply, RevokeReply, SweepReply,
+            ValueOutcome, ValueReply,
+        },
+        shard::{
+            CheckpointLoadError, ExportHeader, ImportError, PublishedKeys, Restoration, Shard,
+            ShardOpenError, ShardOptions,
+        },
+        state::{
+            AccessMarks, AccessStatus, ActiveMove, ApiKeyInfo, ApplyError, ClusterInfo,
+            CompactUserPresence, GatewayInfo, MailboxHistory, MetaState, NodeInfo, NodeRole,
+            Placement, PublishedKeyStatus, RevokedSessions, SenderAccess, StoredReport, ValuePage,
+            ValueSubscription, parse_integer,
+        },
+        storage::{
+            backup, body_files::BodyError, checkpoint::CheckpointMeta, scrub,
+            sections::SectionError,
+        },
+        value::ValueKey,
+    };
+}

@@ -49,8 +49,8 @@ pub const ACK_SEQS_MAX: usize = 1_024;
 pub const RECORD_HEAD_BYTES_MAX: usize = 1 + MESSAGE_ID_BYTES + 3 + 1 + USER_BYTES_MAX;
 /// Maximum length of a message record.
 pub const RECORD_BYTES_MAX: usize = RECORD_HEAD_BYTES_MAX + BODY_BYTES_MAX;
-/// Maximum length of an encoded command. An `EnqueueFromUser` with the largest body has this
-/// length.
+/// Maximum length of an encoded command other than `WriteValue`. An `EnqueueFromUser` with the largest
+/// body has this length.
 pub const COMMAND_BYTES_MAX: usize = RECORD_BYTES_MAX + 3 + 10 + 3 + 1 + USER_BYTES_MAX + 10 + 3;
 
 /// Default limit for the number of content messages in a mailbox.
@@ -120,6 +120,41 @@ pub const REPORT_BYTES_MAX: usize = 64 * 1024;
 pub const USER_REPORTS_MAX: usize = 256;
 /// Maximum total length of the waiting reports of one user.
 pub const USER_REPORT_BYTES_MAX: usize = 1024 * 1024;
+
+// Changing any limit of this group requires a new format.
+/// Maximum length of a value.
+pub const VALUE_BYTES_MAX: usize = 512 * 1024;
+/// Maximum length of a value's key.
+pub const VALUE_KEY_BYTES_MAX: usize = 1_024;
+/// Maximum length of a namespace.
+pub const NAMESPACE_BYTES_MAX: usize = 64;
+/// Values up to this length are in memory. Larger ones are read from the log or from body files.
+pub const SMALL_VALUE_BYTES_MAX: usize = 4 * 1024;
+/// Maximum number of a user's values in one namespace. One command can remove them all.
+pub const USER_VALUES_MAX: u64 = 65_536;
+/// How long the reply to a write with a request id is remembered: 5 minutes.
+pub const VALUE_REPLY_LIFE_MS: u64 = 5 * 60 * 1000;
+/// A shard's values are divided into this many buckets.
+pub const VALUE_BUCKETS: usize = 1_024;
+/// The memory that is counted for a value's places in the indexes.
+pub(crate) const VALUE_OVERHEAD_BYTES: usize = 256;
+/// Each entry frees this many expired values, and two more for each of its commands.
+pub(crate) const EXPIRED_VALUES_PER_ENTRY: usize = 256;
+
+/// Default limit for the memory of all values.
+pub const VALUE_MEMORY_BYTES_MAX: u64 = 4 << 30;
+/// Maximum number of values that a scan collects under one lock.
+pub const VALUE_PAGE_MAX: usize = 1_024;
+/// A thread frees its replaced values in batches of this size. Each batch interrupts all cores.
+pub(crate) const RETIRED_VALUES_MAX: usize = 256;
+/// Maximum number of changes that wait for a watch of the embedded store.
+pub(crate) const WATCH_CHANGES_MAX: usize = 16_384;
+/// How often a waiting watch of the embedded store looks for expired values.
+pub(crate) const WATCH_EXPIRY_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
+/// Size of the log's mapped tail. A power cut never loses more than this.
+pub(crate) const MAPPED_TAIL_BYTES: usize = 4 * 1024 * 1024;
+/// With a mapped tail, free space is measured after this many bytes of log, because that is a system call.
+pub(crate) const SPACE_CHECK_BYTES: usize = 256 * 1024;
 
 /// A shard's users are divided into this many buckets. Expiry and sweeps visit the buckets in order
 /// on all replicas, so changing this number requires a new format.
@@ -198,6 +233,10 @@ pub const BODY_FILES_SMALL_MAX: usize = 64;
 pub const REPLAY_READ_BYTES: usize = 4 * 1024 * 1024;
 
 const _: () = {
+    assert!(VALUE_BYTES_MAX + COMMAND_BYTES_MAX < ENTRY_BYTES_MAX);
+    assert!(2 * ENTRY_BYTES_MAX <= MAPPED_TAIL_BYTES);
+    // Body files have both, and are checked against the larger limit.
+    assert!(RECORD_BYTES_MAX <= VALUE_BYTES_MAX);
     assert!(COMMAND_BYTES_MAX + ENTRY_HEAD_BYTES <= ENTRY_BYTES_MAX);
     assert!(ACCESS_COMMAND_USERS_MAX * (USER_BYTES_MAX + 3) + 256 <= COMMAND_BYTES_MAX);
     assert!(REPORT_BYTES_MAX + USER_BYTES_MAX + 32 <= COMMAND_BYTES_MAX);

@@ -186,6 +186,13 @@ impl Log {
         }
     }
 
+    /// Like [`Self::append`], but returns a refusal. If the write fails, later calls get its error.
+    pub(crate) fn append_in_background(&self, records: Vec<Record>) -> Result<(), AppendError> {
+        let known = append::append(self.shared(), records, Box::new(drop));
+        self.shared().queue_changed.notify_all();
+        known.map_or(Ok(()), |(_, result)| result)
+    }
+
     /// Appends records and waits until they are durable. If no other thread is writing, this thread
     /// writes them together with all queued records.
     pub fn append_wait(&self, records: Vec<Record>) -> Result<(), AppendError> {

@@ -1,7 +1,9 @@
 //! Replies to commands.
 //!
-//! The kind of a command determines the type of its reply, even if the command is refused. The only
-//! exception is [`Reply::NotAllowed`]. A group that is not initialised refuses a command with
+//! The kind of a command determines the type of its reply, even if the command is refused. The
+//! exceptions are [`Reply::NotAllowed`] and [`Reply::Value`].
+//!
+//! A group that is not initialised refuses a command with
 //! `Unavailable`. A group that does not support the command refuses it with `Invalid`.
 
 use smallvec::SmallVec;
@@ -63,6 +65,8 @@ pub enum Reply {
     Ended(CommandStatus),
     /// The reply to a message of a sender whom the recipient does not allow. Nothing was stored.
     NotAllowed,
+    /// The reply to `WriteValue`. A malformed one gets `Done` with its status.
+    Value(ValueReply),
 }
 
 /// The reply to `Claim` and `ClaimWithToken`.
@@ -278,4 +282,44 @@ pub struct RegisterReply {
     pub gateway_id: u32,
     /// The new incarnation, higher than all previous ones.
     pub incarnation: u64,
+}
+
+/// The reply to `WriteValue`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ValueReply {
+    /// Only `Applied` has changed anything.
+    pub outcome: ValueOutcome,
+    /// The version of the value after the write, even a refused one; 0 if there is no value.
+    pub version: u64,
+    /// The sum of an increment, or the number of values that `DeleteAll` has removed.
+    pub number: i64,
+}
+
+impl ValueReply {
+    pub(crate) fn new(outcome: ValueOutcome, version: u64) -> Self {
+        Self { outcome, version, number: 0 }
+    }
+}
+
+/// Whether a write has taken effect, or why not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ValueOutcome {
+    /// It has.
+    Applied,
+    /// There is no value to delete or to touch.
+    NotFound,
+    /// The version differs, or the condition does not hold.
+    ConditionFailed,
+    /// The value to increment is not a decimal number of 64 bits.
+    NotAnInteger,
+    /// The sum does not fit 64 bits.
+    Overflow,
+    /// The shard's values would exceed their memory limit.
+    MemoryFull,
+    /// The user has [`USER_VALUES_MAX`](crate::limits::USER_VALUES_MAX) values in this namespace.
+    UserFull,
+    /// The request id was used with a higher sequence number.
+    Superseded,
 }

@@ -27,9 +27,14 @@ mod import;
 mod open;
 mod removal;
 mod snapshot_writer;
+mod values;
 
-use std::sync::{Arc, atomic::AtomicBool};
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU64},
+};
 
+use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
@@ -69,9 +74,9 @@ pub struct Shard {
     group: GroupId,
     log: Log,
     options: ShardOptions,
-    /// The lock is held only to clone the `Arc`, or to replace the state after an import.
-    state: RwLock<Arc<ReplicatedState>>,
-    /// Session look-ups read this index, so they do not have to lock `state`.
+    /// An import replaces the state.
+    state: ArcSwap<ReplicatedState>,
+    /// Session look-ups read this index, so they do not have to load `state`.
     session_index: CurrentSessionIndex,
     body_files: BodyFiles,
     id_files: IdFiles,
@@ -85,12 +90,13 @@ pub struct Shard {
     checkpoint_lock: Mutex<()>,
     /// If true, checkpoints and imports are refused. Only the holder of `checkpoint_lock` sets it.
     is_being_removed: AtomicBool,
+    imports: AtomicU64,
     checkpoint_meta: RwLock<Option<CheckpointMeta>>,
 }
 
 impl Shard {
     fn state(&self) -> Arc<ReplicatedState> {
-        Arc::clone(&self.state.read())
+        self.state.load_full()
     }
 
     /// Applies a committed entry and returns one reply for each of its commands, in order.
@@ -99,7 +105,7 @@ impl Shard {
     /// See [`ApplyError`]. After an error, the state is unchanged.
     pub fn apply(&self, at: LogId, payload: &EntryPayload) -> Result<Vec<Reply>, ApplyError> {
         let _guard = self.apply_lock.lock();
-        self.state().apply(at, payload)
+        self.state.load().apply(at, payload)
     }
 
     /// The group of this shard.
@@ -111,7 +117,7 @@ impl Shard {
     /// The last applied entry.
     #[must_use]
     pub fn applied(&self) -> Option<LogId> {
-        self.state().header().applied
+        self.state.load().applied()
     }
 
     /// The last applied membership, and the log id that set it.
@@ -289,8 +295,8 @@ impl Shard {
         self.state().expired_messages()
     }
 
-    /// A lower bound on the log time at which the next message expires. Once that time has passed,
-    /// the leader proposes `Tick` commands to remove expired messages.
+    /// A lower bound on the log time at which the next message or value expires. Once that time has
+    /// passed, the leader proposes `Tick` commands to remove it.
     #[must_use]
     pub fn next_due_ms(&self) -> Option<u64> {
         self.state().next_expiry_ms()

@@ -19,6 +19,7 @@
 //! | `expiry` | drops expired messages |
 //! | `dedup` | recognises repeated message ids |
 //! | `device_keys` | the public keys of devices |
+//! | `values` | the key-value store |
 //! | `meta` | nodes, gateways and the placement of replicas |
 //! | `users` | the data of one user: devices, sessions and queued messages |
 //! | `user_map` | all users of a shard; session look-ups without a lock |
@@ -46,6 +47,7 @@ mod state_hash;
 mod stats;
 mod user_map;
 mod users;
+mod values;
 
 pub(crate) use access::AccessTable;
 pub use access::{AccessMarks, AccessStatus, SenderAccess, StoredReport};
@@ -71,6 +73,8 @@ pub(crate) use users::{
     decode_users, encode_user, encode_user_count, put_location,
 };
 pub use users::{MailboxHistory, SessionRecord};
+pub(crate) use values::ValueSnapshot;
+pub use values::{ValuePage, ValueSubscription, parse_integer};
 
 use std::sync::{Arc, atomic::AtomicU64};
 
@@ -78,6 +82,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::command::Rules;
 use user_map::UserMap;
+use values::ValueState;
 
 /// The replicated state of one group.
 #[derive(Debug)]
@@ -86,6 +91,7 @@ pub(crate) struct ReplicatedState {
     /// entry.
     header: RwLock<GroupHeader>,
     users: UserMap,
+    pub(crate) values: Arc<ValueState>,
     /// Only `apply` and new snapshots take this lock, so look-ups never wait for it.
     dedup: Mutex<Dedup>,
     /// Shared with snapshots, and copied on write while a snapshot exists.
@@ -106,6 +112,7 @@ impl ReplicatedState {
     pub(crate) fn new(header: GroupHeader) -> Self {
         Self {
             users: UserMap::new(&header.dedup_key),
+            values: Arc::new(ValueState::new(header.log_time_ms)),
             dedup: Mutex::new(Dedup::default()),
             revocations: RwLock::default(),
             access: RwLock::default(),
@@ -122,6 +129,10 @@ impl ReplicatedState {
 
     pub(crate) fn header(&self) -> GroupHeader {
         self.header.read().clone()
+    }
+
+    pub(crate) fn applied(&self) -> Option<crate::LogId> {
+        self.header.read().applied
     }
 
     pub(crate) fn log_time_ms(&self) -> u64 {

@@ -17,3 +17,4 @@ pub(crate) mod id_files;
 pub mod scrub;
 pub(crate) mod sections;
 pub(crate) mod state_sections;
+pub(crate) mod value_sections;

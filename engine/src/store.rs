@@ -1,27 +1,41 @@
-//! The embedded engine: one shard on one disk, without a network and without async.
+//! The embedded engine: one shard on one disk, without a network.
 //!
 //! ```text
 //!   calling threads ──▶ queue ──▶ one thread commits for all: one entry, one sync ──▶ replies
 //! ```
-//! A call returns when its changes are durable on this disk. Calls that arrive during a sync share
-//! the next sync. If the disk is lost, so is the data. To survive the loss of a disk, run the
+//! By default, a call returns when its changes are durable on this disk. Calls that arrive during a
+//! sync share the next sync.
+//!
+//! If the disk is lost, so is the data. To survive the loss of a disk, run the
 //! servers, which replicate the data.
 //!
 //! Invariants:
-//! - At most one log entry is in flight.
+//! - One thread at a time appends and applies an entry.
 //! - Every durable entry is committed, because no other process writes this log.
 //! - After a failed write or sync, the store accepts nothing until it is opened again.
 
+mod async_store;
+mod checkpointer;
 mod committer;
 mod error;
+mod maintenance;
+mod mapped_tail;
+mod value_watch;
+mod values;
 
-use std::{path::Path, sync::Arc, time::Duration};
+use std::{
+    path::Path,
+    sync::{Arc, atomic::AtomicU64},
+};
 
 use bytes::Bytes;
 
-pub use error::{StoreError, StoreOpenError};
+pub use async_store::AsyncStore;
+pub use error::{StoreError, StoreOpenError, StoreRestoreError, ValueError};
+pub use value_watch::ValueWatch;
+pub use values::Values;
 
-use committer::Committer;
+use self::{checkpointer::StoreCheckpointer, committer::Committer, mapped_tail::MappedTail};
 
 use crate::{
     Ack, AckReply, CheckpointError, Claim, ClaimReply, Clock, Command, CommandStatus, DeviceId,
@@ -30,11 +44,26 @@ use crate::{
     UnregisterReply, UserPresence,
     fs::{Files, RealFiles},
     group_of_shard,
-    limits::STORE_CHECKPOINT_BYTES,
+    limits::{STORE_CHECKPOINT_BYTES, VALUE_MEMORY_BYTES_MAX},
     log::{AppendError, Log, LogOptions, Record},
 };
 
 const GROUP: GroupId = group_of_shard(0);
+/// An embedded store has no elections, so all its entries have the same term.
+const TERM: u64 = 1;
+
+/// What a write survives once its call has returned. It can differ each time that a store is opened.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Durability {
+    /// A power cut: the call waits for a sync.
+    #[default]
+    Synced,
+    /// A killed process: the call copies the write into a mapped file, and a sync follows within
+    /// milliseconds. A power cut can lose the last writes, but never an earlier one without all later
+    /// ones. Needs the system's files.
+    Mapped,
+}
 
 /// Options of [`Store::open`].
 #[derive(Clone)]
@@ -44,7 +73,8 @@ pub struct Options {
     /// Options of the log. An entry takes at most a quarter of a segment, so large batches are
     /// refused if segments are smaller than 8 MiB.
     pub log: LogOptions,
-    /// A checkpoint is taken when the log reaches this many bytes. Default 64 MiB.
+    /// A checkpoint is taken when the log reaches this many bytes, and the memory of the values.
+    /// Default 64 MiB.
     pub checkpoint_bytes: u64,
     /// The clock that timestamps log entries. Default: the system's clock.
     pub clock: Arc<dyn Clock>,
@@ -74,7 +104,7 @@ impl std::fmt::Debug for Options {
     }
 }
 
-/// Sessions and mailboxes in a directory. All methods can be called from any thread.
+/// Values, sessions and mailboxes in a directory. All methods can be called from any thread.
 ///
 /// ```
 /// use bytes::Bytes;
@@ -106,8 +136,9 @@ impl std::fmt::Debug for Options {
 /// ```
 #[derive(Debug)]
 pub struct Store {
-    shard: Shard,
-    committer: Committer,
+    shard: Arc<Shard>,
+    committer: Arc<Committer>,
+    value_memory_bytes_max: AtomicU64,
     clock: Arc<dyn Clock>,
 }
 
@@ -119,19 +150,26 @@ impl Store {
     /// See [`StoreOpenError`]. If a file is damaged, the error names the file and the offset.
     /// Damaged files are not repaired.
     pub fn open(dir: impl AsRef<Path>, options: Options) -> Result<Self, StoreOpenError> {
-        let dir = dir.as_ref();
-        let Options { rules, log: log_options, checkpoint_bytes, clock, files } = options;
-        let reserve_bytes = log_options.reserve_bytes;
+        Self::open_with(dir, options, Durability::Synced)
+    }
 
-        let log = Log::open(Arc::clone(&files), dir, log_options)?;
-        commit_last_entry(&log)?;
-        let shard_options = ShardOptions { purge_after_checkpoint: true };
-        let shard = Shard::open(log.clone(), Arc::clone(&files), dir, GROUP, shard_options)?;
-
-        let last_log_id = log.group_state(GROUP).last.max(shard.applied());
+    /// Like [`Self::open`], with a choice of durability.
+    pub fn open_with(
+        dir: impl AsRef<Path>,
+        options: Options,
+        durability: Durability,
+    ) -> Result<Self, StoreOpenError> {
+        let (log, shard) = open_shard(dir.as_ref(), &options)?;
+        let checkpointer = StoreCheckpointer::new(log.clone(), shard.clone(), &options, durability);
+        let Options { rules, clock, files, .. } = options;
+        let tail = match durability {
+            Durability::Synced => None,
+            Durability::Mapped => Some(MappedTail::create(&*files, dir.as_ref())?),
+        };
         let committer =
-            Committer::new(log, last_log_id, Arc::clone(&clock), checkpoint_bytes, reserve_bytes);
-        let store = Self { shard, committer, clock };
+            Committer::new(log, shard.clone(), clock.clone(), checkpointer, tail).into();
+        let value_memory_bytes_max = VALUE_MEMORY_BYTES_MAX.into();
+        let store = Self { shard, committer, value_memory_bytes_max, clock };
         if !store.shard.is_initialized() {
             store.initialize(&*files, rules)?;
         }
@@ -152,7 +190,7 @@ impl Store {
     /// Fails if the free disk space is less than the log's reserve. Methods that need disk space
     /// call this first.
     fn check_space(&self) -> Result<(), StoreError> {
-        Ok(self.committer.check_space(&self.shard)?)
+        Ok(self.committer.check_space()?)
     }
 
     /// Records that a device is connected, through connection `connection` of gateway `gateway`.
@@ -264,7 +302,7 @@ impl Store {
         after_seq: u64,
         messages_max: usize,
     ) -> Result<Page, StoreError> {
-        self.expire_due_messages()?;
+        self.committer.tick_if_due()?;
         Ok(self.shard.fetch(device, after_seq, messages_max, usize::MAX)?)
     }
 
@@ -291,7 +329,7 @@ impl Store {
 
     /// The number and size of the messages in a device's mailbox.
     pub fn stat(&self, device: &DeviceId) -> Result<MailboxStat, StoreError> {
-        self.expire_due_messages()?;
+        self.committer.tick_if_due()?;
         Ok(self.shard.stat(device))
     }
 
@@ -306,17 +344,22 @@ impl Store {
         self.shard.state_hash()
     }
 
+    /// Waits until all earlier writes survive a power cut. Only [`Durability::Mapped`] needs it.
+    pub fn sync(&self) -> Result<(), StoreError> {
+        Ok(self.committer.log.flush()?)
+    }
+
     /// Makes the state durable outside the log and purges the log. The store also takes checkpoints
     /// automatically as the log grows. If an automatic checkpoint fails, the log keeps its entries,
     /// and the store tries again after a pause. [`Store::checkpoint_error`] returns the reason.
     pub fn checkpoint(&self) -> Result<(), StoreError> {
-        Ok(self.committer.checkpoint(&self.shard)?)
+        Ok(self.committer.checkpointer.checkpoint()?)
     }
 
     /// The error of the last automatic checkpoint. `None` if that checkpoint succeeded, or if a
     /// call to [`Store::checkpoint`] has succeeded since.
     pub fn checkpoint_error(&self) -> Option<Arc<CheckpointError>> {
-        self.committer.checkpoint_error()
+        self.committer.checkpointer.last_error()
     }
 
     fn commit_one(&self, command: Command) -> Result<Reply, StoreError> {
@@ -346,22 +389,22 @@ impl Store {
     }
 
     fn commit(&self, commands: Vec<Command>) -> Result<Vec<Reply>, StoreError> {
-        self.committer.commit(&self.shard, commands)
+        self.committer.commit(commands)
     }
+}
 
-    /// Commits a `Tick` if a message is due to expire, at most once a second. Reads call this
-    /// first, because expiry follows log time, and only new entries advance log time.
-    fn expire_due_messages(&self) -> Result<(), StoreError> {
-        let now_ms = self.clock.unix_ms();
-        let since_last_entry =
-            Duration::from_millis(now_ms.saturating_sub(self.shard.log_time_ms()));
-        let is_due = since_last_entry >= Duration::from_secs(1)
-            && self.shard.next_due_ms().is_some_and(|due_ms| due_ms <= now_ms);
-        if is_due {
-            self.commit(vec![Command::Tick])?;
-        }
-        Ok(())
+fn open_shard(dir: &Path, options: &Options) -> Result<(Log, Arc<Shard>), StoreOpenError> {
+    let files = &options.files;
+    let log = Log::open(Arc::clone(files), dir, options.log.clone())?;
+    mapped_tail::recover(&**files, dir, &log)?;
+    commit_last_entry(&log)?;
+    let shard_options = ShardOptions { purge_after_checkpoint: true };
+    let shard = Shard::open(log.clone(), Arc::clone(files), dir, GROUP, shard_options)?;
+    // After a restore, the log has to begin behind the restored state.
+    if let Some(upto) = shard.applied().filter(|_| log.group_state(GROUP).last.is_none()) {
+        log.append_wait(vec![Record::Purge { group: GROUP, upto }])?;
     }
+    Ok((log, Arc::new(shard)))
 }
 
 /// Records in the log that its last entry is committed. After a crash, the entry may be durable
@@ -390,7 +433,7 @@ fn refused_error(reply: &Reply) -> StoreError {
         Reply::Acked(reply) => reply.status,
         Reply::Purged(reply) => reply.status,
         Reply::Registered(reply) => reply.status,
-        Reply::NotAllowed => crate::CommandStatus::Invalid,
+        Reply::NotAllowed | Reply::Value(_) => CommandStatus::Invalid,
     };
     StoreError::Refused { status }
 }

@@ -31,3 +31,5 @@ mod revocations;
 mod shard_model;
 #[path = "shard/support.rs"]
 mod support;
+#[path = "shard/values.rs"]
+mod values;

@@ -1,5 +1,10 @@
 //! The embedded store: durable replies, group commit, restarts, checkpoints, crashes, limits.
 
+#[path = "store/mapped.rs"]
+mod mapped;
+#[path = "store/values.rs"]
+mod values;
+
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;

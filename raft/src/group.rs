@@ -213,17 +213,16 @@ impl Group {
         self.proposer.propose_within(commands, wait_max.min(DEFERRED_WAIT_MAX))
     }
 
-    /// Proposes a tick if this replica leads and messages in its shard are due to expire.
-    pub(crate) fn tick_if_due(&self) {
+    /// Proposes a tick if this replica leads and something in its shard is due to expire. Returns
+    /// whether it did.
+    pub(crate) fn tick_if_due(&self) -> bool {
         // Only the leader calls `next_due_ms`, because it scans every bucket of the shard.
         let is_due = || {
             let due_ms = self.shard.next_due_ms();
             due_ms.is_some_and(|due_ms| due_ms <= self.log_time_now_ms())
         };
-        if self.is_leader() && is_due() {
-            // The result does not matter: the tick is repeated while expired messages remain.
-            let _ = self.propose(vec![Command::Tick]);
-        }
+        // The reply does not matter: the tick is repeated while anything expired remains.
+        self.is_leader() && is_due() && self.propose(vec![Command::Tick]).is_ok()
     }
 
     /// Waits until a read of [`Self::shard`] is as fresh as required, and returns how stale it may
@@ -231,11 +230,17 @@ impl Group {
     pub async fn barrier(&self, consistency: Consistency) -> Result<Staleness, BarrierError> {
         match consistency {
             Consistency::Local => return Ok(self.staleness()),
-            Consistency::Lease if self.lease.allows_read(&self.raft, self.shard.applied()) => {}
+            Consistency::Lease if self.has_lease() => {}
             Consistency::Lease => self.lease_barrier.wait().await?,
             Consistency::Linearizable => self.read_index_barrier.wait().await?,
         }
         Ok(Staleness::fresh(self.shard.applied()))
+    }
+
+    /// Whether a read with [`Consistency::Lease`] can be answered at this moment, without waiting.
+    #[must_use]
+    pub fn has_lease(&self) -> bool {
+        self.lease.allows_read(&self.raft, self.shard.applied())
     }
 
     /// How stale a read of this replica may be at this moment.
@@ -348,6 +353,12 @@ impl Group {
     #[must_use]
     pub fn log_time_now_ms(&self) -> u64 {
         self.log_time().now_ms()
+    }
+
+    /// Like [`Self::log_time_now_ms`], but `None` after a restart, until a majority's clocks are known.
+    #[must_use]
+    pub fn known_time_ms(&self) -> Option<u64> {
+        self.log_time().can_stamp().then(|| self.log_time_now_ms())
     }
 
     pub(crate) fn log_time(&self) -> &LogTime {

@@ -101,6 +101,8 @@ pub const FAILURE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a leader checks whether messages are due to expire. Two ticks of a group are at least
 /// this far apart.
 pub const TICK_INTERVAL: Duration = Duration::from_secs(1);
+/// Pause between the ticks of a shard with more expired values than one tick frees.
+pub(crate) const BACKLOG_TICK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How much the wall clock may gain on monotonic time before the gain counts as a leap.
 pub const CLOCK_JUMP_MAX_MS: u64 = 500;

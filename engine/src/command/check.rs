@@ -51,6 +51,7 @@ impl Command {
             Self::EnqueueFromUser(c) => check_enqueue(&c.enqueue),
             Self::Access(user, c) if c.is_valid() => check_user(user),
             Self::Access(..) => Err(CommandStatus::Invalid),
+            Self::WriteValue(c) => c.check(),
             Self::Ack(c) => {
                 check_device(&c.device)?;
                 check_at_most(c.seqs.len(), ACK_SEQS_MAX)
@@ -131,6 +132,7 @@ impl Command {
                 device_len(&c.device) + floor + varint_len(c.seqs.len() as u64) + seqs
             }
             Self::Purge(c) => device_len(&c.device) + 2 + c.reason.len(),
+            Self::WriteValue(c) => c.encoded_len(),
             Self::Tick => 0,
             Self::InitCluster(_) => 16 + 4 + 1,
             Self::SetNode(c) => 8 + 2 + c.address.len() + 16,

@@ -1,4 +1,4 @@
-//! Maps files into memory, read-only.
+//! Maps files into memory.
 //!
 //! The first access to a part of a map reads it from the disk. If the disk cannot read a sector,
 //! that access ends the process with SIGBUS. So the pages are first loaded with
@@ -10,7 +10,7 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use memmap2::Mmap;
+use memmap2::{Mmap, MmapMut};
 
 use crate::os::read_pages;
 
@@ -31,6 +31,14 @@ pub(super) fn map_read_only(file: &File) -> io::Result<Bytes> {
     // detected.
     let map = unsafe { Mmap::map(file)? };
     Ok(Bytes::from_owner(map))
+}
+
+/// Maps a file that the caller has just created in a locked directory, and opens in no other way.
+#[allow(unsafe_code)]
+pub(crate) fn map_writable(file: &File) -> io::Result<MmapMut> {
+    // SAFETY: nothing else changes the file while the map is alive. The lock of the directory excludes
+    // other processes of this program, as for `map_read_only`.
+    unsafe { MmapMut::map_mut(file) }
 }
 
 /// Number of parts into which a [`FileMap`] is divided. Each part is loaded as a whole.

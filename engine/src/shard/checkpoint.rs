@@ -62,6 +62,9 @@ impl Shard {
         for relocations in std::mem::take(&mut written.users.relocations) {
             relocations.apply_to(&state);
         }
+        for moved in &written.users.moved_values {
+            state.values.table.lock().relocate(moved);
+        }
         *self.checkpoint_meta.write() = Some(CheckpointMeta { at, membership });
         self.adopt_checkpoint_files(at.index, written)?;
         self.purge_log_if_configured(at)?;

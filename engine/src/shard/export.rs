@@ -7,6 +7,7 @@
 //!   kind 2   users, without the locations of their messages         any number, each followed by
 //!   kind 5   records of their messages that have not expired, in    any number
 //!            the order of the messages: length u32, record
+//!   kind 10  values; the bytes of a large one follow its record     any number
 //!   kind 3   dedup table, with all message ids                      any number
 //!   kind 8   revocations                                            at most once
 //!   kind 9   access table                                           any number
@@ -24,7 +25,9 @@ use crate::{
     storage::{
         sections::{FileKind, SectionWriter},
         state_sections::{ACCESS, USERS, write_dedup, write_header, write_meta, write_revocations},
+        value_sections::write_values,
     },
+    value::FileLocation,
 };
 
 pub(super) const RECORDS: u8 = 5;
@@ -50,6 +53,12 @@ impl Shard {
                 self.write_records(&mut sections, &messages)?;
             }
         }
+        write_values(&mut sections, &snapshot.values, |record, location, out| {
+            let nowhere = FileLocation { file: 0, offset: 0, ..location };
+            out.put_slice(record.with_location(nowhere).encoded());
+            out.put_slice(&self.read_large_value(record)?.unwrap_or_default());
+            Ok::<_, ExportError>(())
+        })?;
         write_dedup(&mut sections, &snapshot.dedup)?;
         write_revocations(&mut sections, &snapshot.revocations)?;
         snapshot.access.encode(|part| sections.write(ACCESS, part))?;

@@ -3,7 +3,12 @@
 
 mod reader;
 
-use std::{cell::Cell, collections::BTreeSet, io::Read, sync::Arc};
+use std::{
+    cell::Cell,
+    collections::BTreeSet,
+    io::Read,
+    sync::{Arc, atomic::Ordering},
+};
 
 use bytes::Bytes;
 
@@ -78,7 +83,7 @@ impl Shard {
         input: &mut dyn Read,
     ) -> Result<(ExportHeader, ShardStats), ImportError> {
         let state =
-            reader::read_state(group, input, |_| Ok(()), |_, _| Ok(MessageLocation::Expired))?;
+            reader::read_state(group, input, |_| Ok(()), |_, _, _| Ok(MessageLocation::Expired))?;
         Ok((ExportHeader::from_group_header(&state.header()), state.stats()))
     }
 
@@ -90,6 +95,12 @@ impl Shard {
         let _guard = self.checkpoint_lock.lock();
         self.check_not_being_removed()?;
         self.import_with(input, |_| Ok(()))
+    }
+
+    /// How often an import has replaced the state since the shard was opened. An import skips entries.
+    #[must_use]
+    pub fn import_count(&self) -> u64 {
+        self.imports.load(Ordering::Relaxed)
     }
 
     /// Restores a backup into a group that has not applied any entry. The restored state gets a new
@@ -141,10 +152,11 @@ impl Shard {
             format.set(header.format);
             self.check_not_behind(header.applied)
         };
-        let state = reader::read_state(self.group, input, check_header, |message, record| {
-            let writer = writer.get_or_insert_with(|| self.body_files.new_writer(format.get()));
-            writer.append(message.expires_at_ms(), record, message.crc)
-        })?;
+        let state =
+            reader::read_state(self.group, input, check_header, |expires_at_ms, record, crc| {
+                let writer = writer.get_or_insert_with(|| self.body_files.new_writer(format.get()));
+                writer.append(expires_at_ms, record, crc)
+            })?;
         if let Some(writer) = writer {
             writer.finish().map_err(CheckpointError::from)?;
         }
@@ -171,11 +183,9 @@ impl Shard {
         let written = self.write_checkpoint(&snapshot, at, BTreeSet::new(), true)?;
         let membership = snapshot.header.membership.clone();
         drop(snapshot);
-        let previous = {
-            let mut current = self.state.write();
-            self.session_index.replace(Arc::clone(state.session_index()));
-            std::mem::replace(&mut *current, state)
-        };
+        let previous = self.state.swap(Arc::clone(&state));
+        self.session_index.replace(Arc::clone(state.session_index()));
+        self.imports.fetch_add(1, Ordering::Relaxed);
         drop(previous);
         *self.checkpoint_meta.write() = Some(CheckpointMeta { at, membership });
         Ok(self.adopt_checkpoint_files(at.index, written)?)

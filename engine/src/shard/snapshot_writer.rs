@@ -1,4 +1,4 @@
-//! Writes the users of a snapshot to a checkpoint and copies their message bodies to body files.
+//! Writes the users and values of a snapshot to a checkpoint and copies their bodies to body files.
 //!
 //! ```text
 //!   for each bucket:  encode its users; meanwhile `apply` can change all other buckets
@@ -22,7 +22,9 @@ use crate::{
         body_files::{BodyFileUsage, BodyFileWriter},
         sections::SectionWriter,
         state_sections::USERS,
+        value_sections::{move_value, write_values},
     },
+    value::{NEVER, ValueRecord},
 };
 
 /// Where one bucket's message bodies were copied to, ascending by seq.
@@ -53,10 +55,13 @@ impl BucketRelocations {
 }
 
 /// The result of [`SnapshotWriter::write_users`].
+#[derive(Default)]
 pub(super) struct WrittenUsers {
     /// How much of each body file the checkpoint uses.
     pub(super) body_file_usage: BodyFileUsage,
     pub(super) relocations: Vec<BucketRelocations>,
+    /// The large values that were copied, with their new locations.
+    pub(super) moved_values: Vec<ValueRecord>,
 }
 
 /// A message in the buffer that holds a bucket's encoded users.
@@ -84,13 +89,12 @@ impl<'a> SnapshotWriter<'a> {
         snapshot: &'a StateSnapshot,
         files_to_rewrite: BTreeSet<u32>,
     ) -> Self {
-        let written =
-            WrittenUsers { body_file_usage: BodyFileUsage::default(), relocations: Vec::new() };
+        let written = WrittenUsers::default();
         let body_writer = shard.body_files.new_writer(snapshot.header.format);
         Self { shard, snapshot, files_to_rewrite, body_writer, written }
     }
 
-    /// Writes all users. The copied bodies are durable when this returns.
+    /// Writes all users and values. The copied bodies are durable when this returns.
     pub(super) fn write_users(
         mut self,
         sections: &mut SectionWriter<'_>,
@@ -111,8 +115,23 @@ impl<'a> SnapshotWriter<'a> {
         if !users.is_empty() {
             sections.write(USERS, &users)?;
         }
+        self.write_values(sections)?;
         self.body_writer.finish()?;
         Ok(self.written)
+    }
+
+    fn write_values(&mut self, sections: &mut SectionWriter<'_>) -> Result<(), CheckpointError> {
+        write_values(sections, &self.snapshot.values, |record, mut location, out| {
+            if location.file == 0 || self.files_to_rewrite.contains(&location.file) {
+                let data = self.shard.read_large_value(record)?.unwrap_or_default();
+                let copy = self.body_writer.append(NEVER, &data, location.crc)?;
+                location = move_value(location, copy);
+                self.written.moved_values.push(record.with_location(location));
+            }
+            self.written.body_file_usage.add_record(location.file, record.data_len());
+            out.extend_from_slice(record.with_location(location).encoded());
+            Ok(())
+        })
     }
 
     /// Copies bodies where needed, and puts the location of every message into the encoded users.

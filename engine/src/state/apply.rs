@@ -13,7 +13,7 @@ use crate::{
     AccessPolicy, DecodeError, EntryPayload, FORMAT_LISTED_DEVICES, LogId, META_GROUP, Position,
     command::{
         Command, DecodedCommand, EnqueueForDevices, EnqueueFromUser, EntryReader, Init,
-        RaiseFormat, Rules,
+        RaiseFormat, RecordRef, Rules,
     },
     limits::{GENERATION_MAX, PREFETCH_COMMANDS},
     reply::{CommandStatus, Reply},
@@ -134,6 +134,7 @@ impl ReplicatedState {
         self.dedup.lock().forget_old_slices(now_ms, &rules);
         self.forget_revocations(now_ms);
         self.drop_expired(previous_ms, now_ms, &rules, format);
+        self.values.begin_entry(now_ms, commands.len());
         let mut replies = Vec::with_capacity(commands.len());
         let mut commands = commands.into_iter();
         while commands.len() > 0 {
@@ -207,6 +208,8 @@ impl ReplicatedState {
         if group == META_GROUP {
             return self.apply_meta(&context, &command);
         }
+        // The decoder has found the record of each command that has a body.
+        let body = record.unwrap_or(RecordRef { offset: 0, len: 0, crc: 0 });
         let reply = match command {
             Command::Init(c) => Reply::Done(self.init(&c)),
             Command::Tick => Reply::Done(CommandStatus::Ok),
@@ -227,27 +230,33 @@ impl ReplicatedState {
             Command::SetDeviceList(c) => Reply::Done(self.set_device_list(&c)),
             Command::SetListedDevices(c) => Reply::Done(self.set_listed_devices(&c)),
             Command::Access(user, c) => Reply::Done(self.apply_access(&context, &user, &c)),
-            command => match (command, record) {
-                (Command::Enqueue(c), Some(record)) => {
-                    self.enqueue(&context, &c, EnqueueChecks::default(), record)
-                }
-                (Command::EnqueueForDevices(c), Some(record)) => {
-                    let device_list_version = Some(c.device_list_version);
-                    let checks = EnqueueChecks { device_list_version, default_policy: None };
-                    self.enqueue(&context, &c.enqueue, checks, record)
-                }
-                (Command::EnqueueFromUser(c), Some(record)) => {
-                    let checks = EnqueueChecks {
-                        device_list_version: c.device_list_version,
-                        default_policy: Some(c.default_policy),
-                    };
-                    self.enqueue(&context, &c.enqueue, checks, record)
-                }
-                (Command::PublishKeys(c), Some(record)) => {
-                    Reply::Done(self.publish_keys(&context, &c, record))
-                }
-                (other, _) => other.build_refusal(CommandStatus::Invalid),
-            },
+            Command::Enqueue(c) => self.enqueue(&context, &c, EnqueueChecks::default(), body),
+            Command::EnqueueForDevices(c) => {
+                let device_list_version = Some(c.device_list_version);
+                let checks = EnqueueChecks { device_list_version, default_policy: None };
+                self.enqueue(&context, &c.enqueue, checks, body)
+            }
+            Command::EnqueueFromUser(c) => {
+                let (device_list_version, policy) = (c.device_list_version, c.default_policy);
+                let checks = EnqueueChecks { device_list_version, default_policy: Some(policy) };
+                self.enqueue(&context, &c.enqueue, checks, body)
+            }
+            Command::PublishKeys(c) => Reply::Done(self.publish_keys(&context, &c, body)),
+            Command::WriteValue(c) => {
+                Reply::Value(self.values.table.lock().apply(&c, record, position.get(), now_ms))
+            }
+            Command::InitCluster(_)
+            | Command::SetNode(_)
+            | Command::RegisterGateway(_)
+            | Command::EndIncarnation(_)
+            | Command::SetNodeState(_)
+            | Command::SetPlacement(_)
+            | Command::BeginMoves(_)
+            | Command::NoteMove(_)
+            | Command::EndMove(_)
+            | Command::ReadmitNode(_)
+            | Command::AddApiKey(_)
+            | Command::RemoveApiKey(_) => command.build_refusal(CommandStatus::Invalid),
         };
         self.expired_messages.fetch_add(context.expired_messages.get(), Ordering::Relaxed);
         reply

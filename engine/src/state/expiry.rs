@@ -39,8 +39,9 @@ impl ReplicatedState {
         }
     }
 
-    /// No message expires before the returned time; `None` if there is no message.
+    /// No message or value expires before the returned time; `None` if nothing expires.
     pub(crate) fn next_expiry_ms(&self) -> Option<u64> {
-        self.users.next_expiries_ms().min().filter(|at_ms| *at_ms != u64::MAX)
+        let value_ms = self.values.table.lock().nth_expiry_ms(0);
+        self.users.next_expiries_ms().chain(value_ms).min().filter(|at_ms| *at_ms != u64::MAX)
     }
 }

@@ -14,8 +14,8 @@ use std::sync::Arc;
 
 use super::user_map::SnapshotCopies;
 use super::{
-    AccessTable, GroupHeader, MetaState, ReplicatedState, Revocations, dedup::DedupWindow,
-    users::UserRecord,
+    AccessTable, GroupHeader, MetaState, ReplicatedState, Revocations, ValueSnapshot,
+    dedup::DedupWindow, users::UserRecord,
 };
 
 /// The state of a group as of one entry. Each bucket can be visited once.
@@ -25,6 +25,7 @@ pub(crate) struct StateSnapshot {
     pub(crate) dedup: DedupWindow,
     pub(crate) revocations: Arc<Revocations>,
     pub(crate) access: AccessTable,
+    pub(crate) values: ValueSnapshot,
     pub(crate) meta: Arc<MetaState>,
     /// Number of users.
     pub(crate) users: u64,
@@ -42,6 +43,7 @@ impl StateSnapshot {
             dedup,
             revocations: Arc::clone(&state.revocations.read()),
             access: state.access.read().clone(),
+            values: ValueSnapshot::begin(&state.values),
             meta,
             users: state.stats().users,
             copies: state.users.snapshots().begin(),

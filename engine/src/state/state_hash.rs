@@ -1,6 +1,6 @@
 //! A hash of everything that must be equal on all replicas.
 //!
-//! The order of users within a bucket may differ between replicas. So each user is hashed
+//! The order of users within a bucket may differ between replicas. So each user and value is hashed
 //! separately, and the hashes are summed. Locations of messages are left out, because they also
 //! differ between replicas. The hash does not cover the last applied log id, which is reported
 //! separately.
@@ -27,7 +27,8 @@ impl StateSnapshot {
             });
         }
         buffer.clear();
-        buffer.put_u128_le(users);
+        let values = self.values.take_records().map(|it| xxh3_128(it.replicated_bytes()));
+        buffer.put_u128_le(values.fold(users, u128::wrapping_add));
         self.header.encode_content(&mut buffer);
         encode_dedup(&mut buffer, &self.dedup);
         // Adds no bytes if there are no revocations. So builds that do not know revocations compute

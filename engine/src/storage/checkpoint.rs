@@ -5,6 +5,7 @@
 //!   kind 1   header: log ids, log time, generation, dedup key, rules     once, first
 //!   kind 7   number of users                                             once
 //!   kind 2   users, with the locations of their messages                 any number
+//!   kind 10  values, with the locations of large ones                    any number
 //!   kind 6   dedup index, with the numbers of the id files               once
 //!   kind 8   revocations                                                 at most once
 //!   kind 9   access table                                                any number

@@ -9,44 +9,35 @@ use std::{
     collections::{HashMap, VecDeque},
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
+use bytes::Bytes;
 use foldhash::fast::FixedState;
 use parking_lot::{Condvar, Mutex};
 
-use super::{GROUP, StoreError};
+use super::{GROUP, StoreError, TERM, checkpointer::StoreCheckpointer, mapped_tail::MappedTail};
 use crate::{
-    CheckpointError, Clock, Command, EntryBuilder, EntryPayload, LogId, PushError, Reply, Shard,
-    log::{AppendError, Log, Record, Space, SpaceLevel},
+    Clock, Command, EntryBuilder, EntryPayload, LogId, PushError, Reply, Shard,
+    limits::{ENTRY_HEAD_BYTES, SPACE_CHECK_BYTES},
+    log::{AppendError, Log, Record},
 };
 
-/// An embedded store has no elections, so all its entries have the same term.
-const TERM: u64 = 1;
-/// When disk space is low, the checkpoint threshold is `checkpoint_bytes` divided by this number.
-const LOW_SPACE_DIVISOR: u64 = 8;
-/// Pause after a failed checkpoint. The cause may be temporary.
-const CHECKPOINT_RETRY_PAUSE: Duration = Duration::from_secs(10);
-
 pub(super) struct Committer {
-    log: Log,
+    /// `None` if each entry is synced before it is applied. Only the leader takes the lock. It is
+    /// dropped before the log unlocks the directory.
+    tail: Option<Mutex<MappedTail>>,
+    /// Bytes in the tail since the disk last had enough space.
+    unchecked_bytes: AtomicUsize,
+    pub(super) checkpointer: StoreCheckpointer,
+    pub(super) log: Log,
+    shard: Arc<Shard>,
     clock: Arc<dyn Clock>,
-    checkpoint_bytes: u64,
-    reserve_bytes: u64,
-    is_checkpointing: AtomicBool,
-    /// `None` if the last checkpoint has succeeded.
-    failed_checkpoint: Mutex<Option<FailedCheckpoint>>,
     queue: Mutex<CommandQueue>,
     /// Notified when the leader has finished an entry.
     entry_done: Condvar,
-}
-
-struct FailedCheckpoint {
-    error: Arc<CheckpointError>,
-    /// Earliest time of the next attempt, as measured by `Clock::monotonic`.
-    retry_at: Duration,
 }
 
 struct CommandQueue {
@@ -74,7 +65,7 @@ struct CallResult {
 struct CommandBatch {
     log_id: LogId,
     previous: Option<LogId>,
-    payload: EntryPayload,
+    payload: Bytes,
     /// The call id of each command, in order.
     calls: Vec<u64>,
 }
@@ -88,11 +79,12 @@ impl std::fmt::Debug for Committer {
 impl Committer {
     pub(super) fn new(
         log: Log,
-        last_log_id: Option<LogId>,
+        shard: Arc<Shard>,
         clock: Arc<dyn Clock>,
-        checkpoint_bytes: u64,
-        reserve_bytes: u64,
+        checkpointer: StoreCheckpointer,
+        tail: Option<MappedTail>,
     ) -> Self {
+        let last_log_id = log.group_state(GROUP).last.max(shard.applied());
         let queue = CommandQueue {
             commands: VecDeque::new(),
             results: HashMap::default(),
@@ -102,12 +94,12 @@ impl Committer {
             last_log_id,
         };
         Self {
+            tail: tail.map(Mutex::new),
+            unchecked_bytes: AtomicUsize::new(SPACE_CHECK_BYTES),
+            checkpointer,
             log,
+            shard,
             clock,
-            checkpoint_bytes,
-            reserve_bytes,
-            is_checkpointing: AtomicBool::new(false),
-            failed_checkpoint: Mutex::new(None),
             queue: Mutex::new(queue),
             entry_done: Condvar::new(),
         }
@@ -118,11 +110,7 @@ impl Committer {
     ///
     /// If the commands span several entries, it can happen that only a prefix is committed, for
     /// example if the disk becomes full. Only the replies for that prefix are then returned.
-    pub(super) fn commit(
-        &self,
-        shard: &Shard,
-        commands: Vec<Command>,
-    ) -> Result<Vec<Reply>, StoreError> {
+    pub(super) fn commit(&self, commands: Vec<Command>) -> Result<Vec<Reply>, StoreError> {
         let command_count = commands.len();
         if command_count == 0 {
             return Ok(Vec::new());
@@ -146,7 +134,7 @@ impl Committer {
             queue.has_leader = true;
             let batch = queue.take_batch(self.clock.unix_ms());
             drop(queue);
-            let applied = self.append_and_apply(shard, &batch);
+            let applied = self.append_and_apply(&batch);
             queue = self.queue.lock();
             queue.has_leader = false;
             let distributed = queue.distribute_replies(&batch, applied);
@@ -154,88 +142,58 @@ impl Committer {
             distributed?;
         };
         drop(queue);
-        self.checkpoint_if_due(shard);
+        if self.is_check_due() {
+            self.checkpointer.checkpoint_if_due();
+        }
         Ok(replies)
     }
 
-    fn append_and_apply(
-        &self,
-        shard: &Shard,
-        batch: &CommandBatch,
-    ) -> Result<Vec<Reply>, StoreError> {
-        let CommandBatch { log_id, payload, .. } = batch;
-        let log_id = *log_id;
-        let entry = Record::Entry { group: GROUP, log_id, payload: payload.clone() };
-        self.log.append_wait(vec![entry, Record::Committed { group: GROUP, log_id }])?;
-        Ok(shard.apply(log_id, payload)?)
-    }
-
-    /// Takes a checkpoint if the log is long enough and no other call is taking a checkpoint.
-    ///
-    /// A failure is not returned, because the commands of this call are durable and their replies
-    /// must reach the caller. The log keeps its entries until a later checkpoint succeeds. A failed
-    /// checkpoint is retried after `CHECKPOINT_RETRY_PAUSE`. Waiting for more log growth would not
-    /// work, because the log may stop growing while space is low.
-    fn checkpoint_if_due(&self, shard: &Shard) {
-        let log_bytes = self.log.retained_bytes(GROUP);
-        // When disk space is low, a checkpoint is taken earlier, to shorten the log.
-        let low_space_bytes = self.checkpoint_bytes / LOW_SPACE_DIVISOR;
-        let is_due = log_bytes >= low_space_bytes
-            && !self.is_pausing_checkpoints()
-            && (log_bytes >= self.checkpoint_bytes || self.check_reserve().is_err());
-        if !is_due || self.is_checkpointing.swap(true, Ordering::AcqRel) {
-            return;
+    fn append_and_apply(&self, batch: &CommandBatch) -> Result<Vec<Reply>, StoreError> {
+        let (log_id, payload) = (batch.log_id, EntryPayload::Commands(batch.payload.clone()));
+        if let Some(tail) = &self.tail {
+            tail.lock().append(&self.log, log_id, &batch.payload)?;
+            self.unchecked_bytes.fetch_add(batch.payload.len(), Ordering::Relaxed);
+        } else {
+            let entry = Record::Entry { group: GROUP, log_id, payload: payload.clone() };
+            self.log.append_wait(vec![entry, Record::Committed { group: GROUP, log_id }])?;
         }
-        let failed = shard.checkpoint().err().map(|error| FailedCheckpoint {
-            error: Arc::new(error),
-            retry_at: self.clock.monotonic().saturating_add(CHECKPOINT_RETRY_PAUSE),
-        });
-        *self.failed_checkpoint.lock() = failed;
-        self.is_checkpointing.store(false, Ordering::Release);
+        Ok(self.shard.apply(log_id, &payload)?)
     }
 
-    fn is_pausing_checkpoints(&self) -> bool {
-        let failed = self.failed_checkpoint.lock();
-        failed.as_ref().is_some_and(|failed| self.clock.monotonic() < failed.retry_at)
+    /// Whether to look at the length of the log and at the free space. Beside a sync that costs little.
+    fn is_check_due(&self) -> bool {
+        self.tail.is_none() || self.unchecked_bytes.load(Ordering::Relaxed) >= SPACE_CHECK_BYTES
     }
 
-    /// Takes a checkpoint, whether one is due or not.
-    pub(super) fn checkpoint(&self, shard: &Shard) -> Result<(), CheckpointError> {
-        shard.checkpoint()?;
-        *self.failed_checkpoint.lock() = None;
+    /// See [`StoreCheckpointer::check_space`].
+    pub(super) fn check_space(&self) -> Result<(), AppendError> {
+        if self.is_check_due() {
+            self.checkpointer.check_space()?;
+            self.unchecked_bytes.store(0, Ordering::Relaxed);
+        }
         Ok(())
     }
 
-    /// The error of the last automatic checkpoint, if it failed.
-    pub(super) fn checkpoint_error(&self) -> Option<Arc<CheckpointError>> {
-        self.failed_checkpoint.lock().as_ref().map(|failed| Arc::clone(&failed.error))
-    }
-
-    /// Fails if free disk space is below the reserve. Before failing, tries to free space by taking
-    /// a checkpoint, if one is due. That must happen here, because a refused call never reaches the
-    /// checkpoint in `commit`.
-    pub(super) fn check_space(&self, shard: &Shard) -> Result<(), AppendError> {
-        self.check_reserve().or_else(|_| {
-            self.checkpoint_if_due(shard);
-            self.check_reserve()
-        })
-    }
-
-    /// Fails if less than the reserve is free. The reserve is for commands that free space.
-    fn check_reserve(&self) -> Result<(), AppendError> {
-        let Space { free_bytes, level, .. } = self.log.space();
-        let needed_bytes = self.reserve_bytes;
-        match level {
-            SpaceLevel::Ample => Ok(()),
-            _ => Err(AppendError::DiskFull { needed_bytes, free_bytes }),
+    /// Commits a `Tick` if something is due to expire, because only new entries advance log time. That
+    /// happens at most once a second, unless many values wait to be freed.
+    pub(super) fn tick_if_due(&self) -> Result<(), StoreError> {
+        let now_ms = self.clock.unix_ms();
+        let since_last_entry =
+            Duration::from_millis(now_ms.saturating_sub(self.shard.log_time_ms()));
+        let is_due = since_last_entry >= Duration::from_secs(1)
+            && self.shard.next_due_ms().is_some_and(|due_ms| due_ms <= now_ms);
+        if is_due || self.shard.has_expiry_backlog(now_ms) {
+            self.commit(vec![Command::Tick])?;
         }
+        Ok(())
     }
 }
 
 impl CommandQueue {
     /// Takes the commands for one entry: at least one, because every command fits into an entry.
     fn take_batch(&mut self, now_ms: u64) -> CommandBatch {
-        let mut builder = EntryBuilder::new(now_ms);
+        let first_len = self.commands.front().map_or(0, |(_, command)| command.encoded_len());
+        let mut builder = EntryBuilder::with_capacity(now_ms, ENTRY_HEAD_BYTES + first_len);
         let mut calls = Vec::new();
         while let Some((call, command)) = self.commands.front() {
             match builder.push(command) {
@@ -249,7 +207,7 @@ impl CommandQueue {
         let index = previous.map_or(1, |last| last.index.saturating_add(1));
         let log_id = LogId::new(TERM, index);
         self.last_log_id = Some(log_id);
-        CommandBatch { log_id, previous, payload: EntryPayload::Commands(builder.finish()), calls }
+        CommandBatch { log_id, previous, payload: builder.finish(), calls }
     }
 
     /// Removes and returns the result of a call, if the call is complete.

@@ -1,11 +1,13 @@
 //! The errors of an embedded store.
 
-use std::io;
+use std::{io, path::PathBuf};
 
 use thiserror::Error;
 
 use crate::{
-    ApplyError, CheckpointError, CommandStatus, FetchError, ShardOpenError,
+    ApplyError, CheckpointError, CommandStatus, FetchError, ImportError, ShardOpenError,
+    ValueLimitError,
+    limits::{USER_VALUES_MAX, WATCH_CHANGES_MAX},
     log::{AppendError, LogOpenError},
 };
 
@@ -61,4 +63,65 @@ pub enum StoreError {
     /// An earlier failure has closed the store.
     #[error("the store is closed because of an earlier failure: open it again")]
     Closed,
+}
+
+/// Why a call on values has failed. Except with `Store`, nothing has changed.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum ValueError {
+    /// A part of the request exceeds its limit.
+    #[error(transparent)]
+    TooLong(#[from] ValueLimitError),
+    /// The user is empty, or the call needs one.
+    #[error("no user is selected: pass a name of 1 to 64 bytes to `of_user`")]
+    NoUser,
+    /// The value does not have the expected version.
+    #[error("the value has version {version}, not the expected one: read it again")]
+    Conflict {
+        /// The current version; 0 if there is no value.
+        version: u64,
+    },
+    /// The value cannot be incremented.
+    #[error("the value is not a decimal number of 64 bits")]
+    NotAnInteger,
+    /// The result of an increment is out of range.
+    #[error("the sum does not fit a signed number of 64 bits")]
+    Overflow,
+    /// See [`Store::set_value_memory_limit`](crate::Store::set_value_memory_limit).
+    #[error(
+        "the values have reached their memory limit of {bytes_max} bytes: delete some or raise it"
+    )]
+    MemoryFull {
+        /// The limit.
+        bytes_max: u64,
+    },
+    /// The user cannot have a further value.
+    #[error("the user has {USER_VALUES_MAX} values in this namespace: delete some")]
+    UserFull,
+    /// Later changes are missing. Start a new watch, and then scan.
+    #[error(
+        "the watch has ended: {WATCH_CHANGES_MAX} changes were unread, or the store was closed"
+    )]
+    WatchEnded,
+    /// The disk is full or has failed.
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// Why a backup was not restored.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum StoreRestoreError {
+    /// A restore never overwrites data.
+    #[error("{0} has a store already: restore into a new directory")]
+    NotEmpty(PathBuf),
+    /// The backup cannot be read twice.
+    #[error("cannot seek in the backup: {0}")]
+    Seek(#[from] io::Error),
+    /// The backup is damaged, or cannot be written to the directory.
+    #[error(transparent)]
+    Import(#[from] ImportError),
+    /// The directory cannot be opened.
+    #[error(transparent)]
+    Open(#[from] StoreOpenError),
 }

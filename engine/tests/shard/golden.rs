@@ -5,9 +5,9 @@ use std::path::Path;
 
 use bytes::Bytes;
 use switchboard_engine::{
-    ClaimKey, Command, Erase, GatewayKind, InitCluster, META_GROUP, MessageKind, PublishKeys,
-    RaiseFormat, RegisterGateway, Revoke, Rules, SetDeviceList, SetNode, Shard, ShardOptions,
-    fs::write_atomic,
+    ClaimKey, Command, EntryBuilder, Erase, GatewayKind, InitCluster, META_GROUP, MessageKind,
+    PublishKeys, RaiseFormat, RegisterGateway, Revoke, Rules, SetDeviceList, SetNode, Shard,
+    ShardOptions, fs::write_atomic,
 };
 
 use crate::support::{
@@ -19,6 +19,8 @@ const EXPORT: &str = include_str!("golden/export-v1.hex");
 const EXPORT_2: &str = include_str!("golden/export-v2.hex");
 const EXPORT_KEYS: &str = include_str!("golden/export-keys-v3.hex");
 const EXPORT_ACCESS: &str = include_str!("golden/export-access-v5.hex");
+const EXPORT_VALUES: &str = include_str!("golden/export-values-v5.hex");
+const ENTRY_VALUES: &str = include_str!("golden/entry-values-v5.hex");
 const META: &str = include_str!("golden/export-meta-v1.hex");
 const BODY_FILE: &str = include_str!("golden/old-v1.hex");
 const COMPRESSED_BODY_FILE: &str = include_str!("golden/old-blocks-v3.hex");
@@ -177,4 +179,22 @@ fn the_bytes_of_an_export_with_an_access_table_are_stable_and_can_be_imported() 
     other.shard.import(&mut &from_hex(EXPORT_ACCESS)[..]).expect("import");
     assert_eq!(other.shard.state_hash(), shard.state_hash());
     assert_eq!(other.shard.franking_secret(), shard.franking_secret());
+}
+
+#[test]
+fn the_bytes_of_values_in_an_entry_and_in_an_export_are_stable() {
+    let (commands, mut entry) = (crate::values::sample_commands(), EntryBuilder::new(START_MS));
+    for command in &commands {
+        let before = entry.bytes();
+        entry.push(command).expect("room");
+        assert_eq!(entry.bytes() - before, command.encoded_len());
+    }
+    assert_golden("entry-values-v5.hex", &entry.finish(), ENTRY_VALUES);
+    let (replica, mut export) = (TestReplica::new(1, ShardOptions::default()), Vec::new());
+    LogDriver::initialize(&[&replica], Rules::default()).propose(&[&replica], &commands);
+    replica.shard.export(&mut export).expect("export");
+    assert_golden("export-values-v5.hex", &export, EXPORT_VALUES);
+    let other = TestReplica::new(2, ShardOptions::default());
+    other.shard.import(&mut &export[..]).expect("import");
+    assert_eq!(other.shard.state_hash(), replica.shard.state_hash());
 }

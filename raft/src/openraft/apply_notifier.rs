@@ -22,6 +22,12 @@ pub struct AppliedEntry {
 }
 
 impl AppliedEntry {
+    /// The replies alone, which need no decoding.
+    #[must_use]
+    pub fn replies(&self) -> &[Reply] {
+        self.replies.as_slice()
+    }
+
     /// Each command with its reply, in order. Commands share the memory of the entry.
     pub fn items(&self) -> impl Iterator<Item = (Command, &Reply)> {
         // The entry was applied, so decoding succeeds. If it did not, the iterator would be empty.

@@ -1,7 +1,8 @@
 //! Decides which commands a node accepts while its disk is almost full.
 //!
 //! The log keeps a reserve of disk space, and reports when all other space is used up. From then
-//! on, a leader refuses commands that store more data: messages and sessions. Commands that free
+//! on, a leader refuses commands that store more data: messages, sessions and values.
+//! Commands that free
 //! space, such as acks, purges and the end of sessions, still fit into the reserve, and so does a
 //! checkpoint.
 //!
@@ -11,8 +12,8 @@
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
+use switchboard_engine::Command;
 use switchboard_engine::log::SpaceLevel;
-use switchboard_engine::{AccessCommand, Command};
 
 /// The free space on a node's disk when it was last measured. All groups of the node share it.
 #[derive(Debug, Default)]
@@ -40,49 +41,9 @@ impl DiskAdmission {
     pub(crate) fn accepts(&self, commands: &[Command]) -> bool {
         match self.level.load(Ordering::Relaxed) {
             0 => true,
-            1 => !commands.iter().any(stores_data),
+            1 => !commands.iter().any(Command::stores_data),
             _ => false,
         }
-    }
-}
-
-fn stores_data(command: &Command) -> bool {
-    match command {
-        Command::Enqueue(_)
-        | Command::EnqueueForDevices(_)
-        | Command::EnqueueFromUser(_)
-        | Command::Access(_, AccessCommand::AddReport(..))
-        | Command::PublishKeys(_)
-        | Command::SetDeviceList(_)
-        | Command::SetListedDevices(_)
-        | Command::Claim(_)
-        | Command::ClaimWithToken(_) => true,
-        Command::Init(_)
-        | Command::SetRules(_)
-        | Command::Release(_)
-        | Command::Unregister(_)
-        | Command::ForgetPushToken(_)
-        | Command::ClaimKey(_)
-        | Command::Access(..)
-        | Command::Revoke(_)
-        | Command::Erase(_)
-        | Command::Sweep(_)
-        | Command::Ack(_)
-        | Command::Purge(_)
-        | Command::Tick
-        | Command::InitCluster(_)
-        | Command::SetNode(_)
-        | Command::RegisterGateway(_)
-        | Command::RaiseFormat(_)
-        | Command::SetNodeState(_)
-        | Command::SetPlacement(_)
-        | Command::BeginMoves(_)
-        | Command::NoteMove(_)
-        | Command::EndMove(_)
-        | Command::ReadmitNode(_)
-        | Command::AddApiKey(_)
-        | Command::RemoveApiKey(_)
-        | Command::EndIncarnation(_) => false,
     }
 }
 

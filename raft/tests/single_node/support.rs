@@ -77,7 +77,7 @@ pub(crate) fn status(reply: &Reply) -> CommandStatus {
         Reply::Acked(reply) => reply.status,
         Reply::Purged(reply) => reply.status,
         Reply::Registered(reply) => reply.status,
-        Reply::NotAllowed => panic!("the sender is not allowed"),
+        Reply::NotAllowed | Reply::Value(_) => panic!("this reply has no status"),
     }
 }
 

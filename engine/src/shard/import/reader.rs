@@ -15,16 +15,18 @@ use crate::{
     storage::{
         sections::SectionReader,
         state_sections::{StateLoadError, StateLoader, USERS},
+        value_sections::{VALUES, load_values, move_value},
     },
+    value::NEVER,
 };
 
 /// Reads a whole export. `check_header` may refuse the export before its users are read.
-/// `store_record` receives each verified message record and returns its location.
+/// `store_record` receives each verified record with its expiry and CRC, and returns its location.
 pub(super) fn read_state(
     group: GroupId,
     input: &mut dyn Read,
     check_header: impl Fn(&GroupHeader) -> Result<(), ImportError>,
-    mut store_record: impl FnMut(&QueuedMessage, &Bytes) -> Result<MessageLocation, BodyError>,
+    mut store_record: impl FnMut(u64, &Bytes, u32) -> Result<MessageLocation, BodyError>,
 ) -> Result<ReplicatedState, ImportError> {
     let mut sections = SectionReader::new(input, export::FILE_KIND)?;
     let mut loader = StateLoader::default();
@@ -48,10 +50,18 @@ pub(super) fn read_state(
                     if !is_intact || record.len() != message.record_len() {
                         return Err(ImportError::Record { seq: message.seq });
                     }
-                    let location = store_record(message, &record).map_err(CheckpointError::from)?;
-                    message.set_location(location);
+                    let location = store_record(message.expires_at_ms(), &record, message.crc);
+                    message.set_location(location.map_err(CheckpointError::from)?);
                 }
             }
+            VALUES => load_values(loader.state(at)?, at, payload, |len, stated, reader| {
+                let data = reader.bytes(len).ok().filter(|it| crc32fast::hash(it) == stated.crc);
+                let reason = "a value does not have its stated length or CRC";
+                let data = data.ok_or(StateLoadError::Inconsistent { at, reason })?;
+                let stored =
+                    store_record(NEVER, &data, stated.crc).map_err(CheckpointError::from)?;
+                Ok::<_, ImportError>(move_value(stated, stored))
+            })?,
             kind => {
                 loader.add(at, kind, payload)?;
                 check_header(&loader.state(at)?.header())?;

@@ -50,7 +50,27 @@ impl ReplicatedState {
             Command::AddApiKey(c) => Reply::Done(meta.add_api_key(c, now_ms)),
             Command::RemoveApiKey(c) => Reply::Done(meta.remove_api_key(c.id)),
             Command::EndMove(c) => Reply::Done(meta.placement.end_move(c.shard, c.id, c.end)),
-            other => other.build_refusal(CommandStatus::Invalid),
+            Command::Init(_)
+            | Command::SetRules(_)
+            | Command::Sweep(_)
+            | Command::Claim(_)
+            | Command::ClaimWithToken(_)
+            | Command::Release(_)
+            | Command::Unregister(_)
+            | Command::ForgetPushToken(_)
+            | Command::Revoke(_)
+            | Command::Erase(_)
+            | Command::PublishKeys(_)
+            | Command::ClaimKey(_)
+            | Command::SetDeviceList(_)
+            | Command::SetListedDevices(_)
+            | Command::Enqueue(_)
+            | Command::EnqueueForDevices(_)
+            | Command::EnqueueFromUser(_)
+            | Command::Access(..)
+            | Command::Ack(_)
+            | Command::Purge(_)
+            | Command::WriteValue(_) => command.build_refusal(CommandStatus::Invalid),
         }
     }
 

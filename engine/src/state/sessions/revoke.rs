@@ -9,7 +9,7 @@ use std::sync::Arc;
 use smallvec::SmallVec;
 
 use crate::{
-    ALL_DEVICES, DeviceId, PRIMARY_DEVICE, Session,
+    ALL_DEVICES, DeviceId, PRIMARY_DEVICE, Session, ValueKey,
     command::{ClaimWithToken, Erase, Revoke},
     reply::{ClaimReply, CommandStatus, EraseReply, RevokeReply},
     state::{ReplicatedState, apply::ApplyContext, revocations::Revocation, users::DeviceRecord},
@@ -52,6 +52,7 @@ impl ReplicatedState {
         }
         let sessions = self.sessions_claimed_before(&user, context.position.get());
         self.access.write().erase(&command.user);
+        self.values.table.lock().remove_all(&ValueKey::of_user(&command.user), context.now_ms);
         self.users.write(&command.user, |user| {
             let mut reply = EraseReply { sessions, ..EraseReply::refused(CommandStatus::Ok) };
             for device in user.devices_mut() {

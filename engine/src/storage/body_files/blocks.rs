@@ -20,12 +20,12 @@ use bytes::{BufMut, BytesMut};
 use super::format::{self, Damage, HEADER_BYTES};
 use crate::{
     fs::{FileHandle, map::FileMap},
-    limits::{BODY_BLOCK_BYTES, BODY_BLOCKS_SKIPPED, BODY_FILE_BYTES_MAX, RECORD_BYTES_MAX},
+    limits::{BODY_BLOCK_BYTES, BODY_BLOCKS_SKIPPED, BODY_FILE_BYTES_MAX, VALUE_BYTES_MAX},
 };
 
 const BLOCK_HEAD_BYTES: usize = 12;
 const INDEX_ENTRY_BYTES: usize = 8;
-const PLAIN_BYTES_MAX: usize = BODY_BLOCK_BYTES + format::RECORD_HEAD_BYTES + RECORD_BYTES_MAX;
+const PLAIN_BYTES_MAX: usize = BODY_BLOCK_BYTES + format::RECORD_HEAD_BYTES + VALUE_BYTES_MAX;
 const INDEX_BYTES_MAX: usize =
     (BODY_FILE_BYTES_MAX as usize / BODY_BLOCK_BYTES + 2) * INDEX_ENTRY_BYTES;
 

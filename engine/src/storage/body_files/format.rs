@@ -14,7 +14,7 @@ use std::io::{self, Read};
 
 use bytes::{BufMut, BytesMut};
 
-use crate::{GroupId, format::FORMAT_COMPRESSED_BODIES, limits::RECORD_BYTES_MAX};
+use crate::{GroupId, format::FORMAT_COMPRESSED_BODIES, limits::VALUE_BYTES_MAX};
 
 const MAGIC: &[u8; 8] = b"SBOLD001";
 pub(super) const HEADER_BYTES: usize = 24;
@@ -92,7 +92,7 @@ pub(super) fn find_damaged_record(input: &mut dyn Read) -> io::Result<Option<Dam
         }
         let &[len, crc] = head.as_chunks().0 else { return Ok(Some((offset, CUT_OFF))) };
         let len = u32::from_le_bytes(len) as usize;
-        if len > RECORD_BYTES_MAX {
+        if len > VALUE_BYTES_MAX {
             return Ok(Some((offset, TOO_LONG)));
         }
         let record = read_up_to(input, len)?;

@@ -18,8 +18,12 @@ impl BodyFileUsage {
     /// Counts a message's record as in use, if `location` is in a body file.
     pub(crate) fn add_message(&mut self, location: MessageLocation, message: &QueuedMessage) {
         if let MessageLocation::InBodyFile { file, .. } = location {
-            *self.bytes.entry(file).or_default() += plain_bytes(message.record_len());
+            self.add_record(file, message.record_len());
         }
+    }
+
+    pub(crate) fn add_record(&mut self, file: u32, len: usize) {
+        *self.bytes.entry(file).or_default() += plain_bytes(len);
     }
 
     /// Adds the messages of a user. Several devices may share one message record, whose bytes are

@@ -15,6 +15,7 @@ use crate::{
         id_files::IdFiles,
         sections::{SectionHead, SectionIndex},
         state_sections::{DEDUP, HEADER, StateLoadError, StateLoader, USERS},
+        value_sections::{VALUES, load_values},
     },
 };
 
@@ -28,6 +29,7 @@ pub(super) fn load(
         index.heads.iter().partition(|head| head.kind == USERS);
     let mut loader = StateLoader::default();
     let (mut user_count, mut dedup_index) = (None, None);
+    let mut value_usage = BodyFileUsage::default();
     for head in &others {
         let (at, payload) = (head.offset as u64, index.payload(head)?);
         let invalid = |source| StateLoadError::Decode { at, source };
@@ -41,6 +43,10 @@ pub(super) fn load(
             DEDUP_INDEX if dedup_index.is_none() => {
                 dedup_index = Some(decode_dedup_index(payload).map_err(invalid)?);
             }
+            VALUES => load_values(loader.state(at)?, at, payload, |len, location, _| {
+                value_usage.add_record(location.file, len);
+                Ok::<_, StateLoadError>(location)
+            })?,
             DEDUP => {
                 let reason = "a dedup table is allowed in exports only";
                 return Err(StateLoadError::Inconsistent { at, reason });
@@ -59,7 +65,8 @@ pub(super) fn load(
         let usage = load_users(index, &users, state);
         (usage, dedup.join().unwrap_or_else(|panic| resume_unwind(panic)))
     });
-    let (usage, dedup) = (usage?, dedup?);
+    let (mut usage, dedup) = (usage?, dedup?);
+    usage.merge(&value_usage);
     if state.stats().users != user_count {
         return Err(inconsistent("the number of users differs from the user count"));
     }

@@ -1,0 +1,201 @@
+//! The command that changes values. It needs [`FORMAT_VALUES`](crate::FORMAT_VALUES).
+
+use bytes::{BufMut, Bytes, BytesMut};
+
+use super::{RecordRef, byte_tag::byte_tag};
+use crate::{
+    codec::{ByteReader, DecodeError, put_count, put_varint, varint_len},
+    limits::{SMALL_VALUE_BYTES_MAX, VALUE_BYTES_MAX, VALUE_MEMORY_BYTES_MAX},
+    reply::CommandStatus,
+    value::{Expiry, ValueKey},
+};
+
+/// Changes a value, if its conditions hold.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WriteValue {
+    /// For [`ValueOperation::DeleteAll`], a prefix.
+    pub key: ValueKey,
+    /// The change.
+    pub operation: ValueOperation,
+    /// For a put, a touch, and an increment that creates the value.
+    pub expiry: Expiry,
+    /// The version that the value must have. 0: it must not exist.
+    pub if_version: Option<u64>,
+    /// Must hold too.
+    pub condition: ValueCondition,
+    /// An id and a sequence number, which make the write safe to repeat. The shard remembers the reply
+    /// to the highest number of each id, for [`VALUE_REPLY_LIFE_MS`](crate::limits::VALUE_REPLY_LIFE_MS).
+    pub request: Option<([u8; 16], u64)>,
+    /// The shard's values do not grow beyond this memory.
+    pub memory_bytes_max: u64,
+}
+
+/// What a [`WriteValue`] does.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ValueOperation {
+    /// Creates or replaces the value.
+    Put(Bytes),
+    /// Removes the value.
+    Delete,
+    /// Changes only the expiry.
+    Touch,
+    /// Adds to a value that is a decimal number. A missing value counts as 0.
+    Increment(i64),
+    /// Removes a user's values whose keys have the prefix. It takes no condition.
+    DeleteAll,
+}
+
+/// What a [`WriteValue`] requires of the current value. All but `Always` require that it exists.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ValueCondition {
+    /// Nothing.
+    #[default]
+    Always,
+    /// Only that.
+    Exists,
+    /// It has an expiry.
+    Expires,
+    /// It has no expiry.
+    NeverExpires,
+    /// It expires before the new expiry.
+    ExpiresEarlier,
+    /// It has an expiry after the new one.
+    ExpiresLater,
+    /// It has an expiry after the new one, or none.
+    LivesLonger,
+}
+
+byte_tag!(
+    ValueCondition,
+    "condition of a write",
+    Always = 0,
+    Exists = 1,
+    Expires = 2,
+    NeverExpires = 3,
+    ExpiresEarlier = 4,
+    ExpiresLater = 5,
+    LivesLonger = 6
+);
+
+impl WriteValue {
+    /// Creates a write without conditions, under the default memory limit.
+    #[must_use]
+    pub fn new(key: ValueKey, operation: ValueOperation, expiry: Expiry) -> Self {
+        let (condition, memory_bytes_max) = (ValueCondition::Always, VALUE_MEMORY_BYTES_MAX);
+        Self {
+            key,
+            operation,
+            expiry,
+            if_version: None,
+            condition,
+            request: None,
+            memory_bytes_max,
+        }
+    }
+
+    pub(crate) fn stores_data(&self) -> bool {
+        matches!(self.operation, ValueOperation::Put(_) | ValueOperation::Increment(_))
+    }
+
+    pub(super) fn check(&self) -> Result<(), CommandStatus> {
+        let has_condition = self.if_version.is_some() || self.condition != ValueCondition::Always;
+        match &self.operation {
+            ValueOperation::Put(data) if data.len() > VALUE_BYTES_MAX => {
+                Err(CommandStatus::TooLarge)
+            }
+            ValueOperation::DeleteAll if has_condition || !self.key.has_user() => {
+                Err(CommandStatus::Invalid)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn expiry_fields(&self) -> (u8, Option<u64>) {
+        match self.expiry {
+            Expiry::Never => (0, None),
+            Expiry::Keep => (1, None),
+            Expiry::AfterMs(ms) => (2, Some(ms)),
+            Expiry::AtMs(ms) => (3, Some(ms)),
+        }
+    }
+
+    pub(super) fn encoded_len(&self) -> usize {
+        let numbers = [self.expiry_fields().1, self.if_version, Some(self.memory_bytes_max)];
+        let numbers: usize = numbers.into_iter().flatten().map(varint_len).sum();
+        let request = self.request.map_or(0, |(id, sequence)| id.len() + varint_len(sequence));
+        let operand = match &self.operation {
+            ValueOperation::Put(data) => 4 + data.len(),
+            ValueOperation::Increment(_) => 8,
+            ValueOperation::Delete | ValueOperation::Touch | ValueOperation::DeleteAll => 0,
+        };
+        2 + self.key.name().len() + 5 + numbers + request + operand
+    }
+
+    pub(super) fn encode(&self, out: &mut BytesMut) {
+        self.key.encode(out);
+        let version = (self.if_version.is_some().into(), self.if_version);
+        for (tag, number) in [self.expiry_fields(), version] {
+            out.put_u8(tag);
+            number.into_iter().for_each(|number| put_varint(out, number));
+        }
+        out.put_slice(&[self.condition.to_u8(), self.request.is_some().into()]);
+        if let Some((id, sequence)) = &self.request {
+            out.put_slice(id);
+            put_varint(out, *sequence);
+        }
+        put_varint(out, self.memory_bytes_max);
+        match &self.operation {
+            ValueOperation::Put(data) => {
+                out.put_u8(0);
+                put_count(out, data.len());
+                out.put_slice(data);
+            }
+            ValueOperation::Delete => out.put_u8(1),
+            ValueOperation::Touch => out.put_u8(2),
+            ValueOperation::Increment(by) => {
+                out.put_u8(3);
+                out.put_i64_le(*by);
+            }
+            ValueOperation::DeleteAll => out.put_u8(4),
+        }
+    }
+
+    /// Also returns where a large value is in the entry.
+    pub(super) fn decode(
+        reader: &mut ByteReader,
+    ) -> Result<(Self, Option<RecordRef>), DecodeError> {
+        let key = ValueKey::decode(reader)?;
+        let expiry = match (reader.offset(), reader.u8()?) {
+            (_, 0) => Expiry::Never,
+            (_, 1) => Expiry::Keep,
+            (_, 2) => Expiry::AfterMs(reader.varint()?),
+            (_, 3) => Expiry::AtMs(reader.varint()?),
+            (at, tag) => return Err(DecodeError::Tag { what: "kind of expiry", tag, at }),
+        };
+        let if_version = reader.optional("version flag", ByteReader::varint)?;
+        let condition = ValueCondition::decode(reader)?;
+        let request = reader.optional("request flag", |it| Ok((it.array()?, it.varint()?)))?;
+        let memory_bytes_max = reader.varint()?;
+        let mut record = None;
+        let operation = match (reader.offset(), reader.u8()?) {
+            (_, 0) => {
+                let len = reader.u32()?;
+                let (offset, data) = (reader.offset() as u32, reader.bytes(len as usize)?);
+                let locate = || RecordRef { offset, len, crc: crc32fast::hash(&data) };
+                record = (data.len() > SMALL_VALUE_BYTES_MAX).then(locate);
+                ValueOperation::Put(data)
+            }
+            (_, 1) => ValueOperation::Delete,
+            (_, 2) => ValueOperation::Touch,
+            (_, 3) => ValueOperation::Increment(i64::from_le_bytes(reader.array()?)),
+            (_, 4) => ValueOperation::DeleteAll,
+            (at, tag) => return Err(DecodeError::Tag { what: "operation on a value", tag, at }),
+        };
+        let write =
+            Self { key, operation, expiry, if_version, condition, request, memory_bytes_max };
+        Ok((write, record))
+    }
+}

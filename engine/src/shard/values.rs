@@ -1,0 +1,111 @@
+//! Reads of values. They go by log time, which stands still in an idle shard. So the caller also compares
+//! [`ValueInfo::expires_at_ms`] with its clock.
+
+use bytes::Bytes;
+
+use super::{FetchError, Shard};
+use crate::{
+    Position,
+    limits::EXPIRED_VALUES_PER_ENTRY,
+    state::{ValuePage, ValueSubscription},
+    value::{FileLocation, Value, ValueChange, ValueInfo, ValueKey, ValueRecord, ValueStats},
+};
+
+impl Shard {
+    /// Looks a value up without a lock. Compare its expiry with the current time, because log time
+    /// stands still in an idle shard.
+    #[must_use]
+    pub fn find_value(&self, key: &ValueKey) -> Option<ValueInfo> {
+        self.state.load().values.get(key).map(ValueInfo)
+    }
+
+    /// Gets the bytes of a value that was just found. A large one is read from a file, which blocks the
+    /// calling thread. If a checkpoint has removed that file, the result is the key's current value.
+    ///
+    /// # Errors
+    /// See [`FetchError`].
+    pub fn load_value(&self, mut info: ValueInfo) -> Result<Option<Value>, FetchError> {
+        loop {
+            let error = match self.read_large_value(&info.0) {
+                Ok(from_file) => return Ok(Some(Value { info, from_file })),
+                Err(error) => error,
+            };
+            match self.find_value(&info.0.key()) {
+                Some(current) if current == info => return Err(error),
+                Some(current) => info = current,
+                None => return Ok(None),
+            }
+        }
+    }
+
+    /// Returns `None` for a small value.
+    pub(super) fn read_large_value(
+        &self,
+        record: &ValueRecord,
+    ) -> Result<Option<Bytes>, FetchError> {
+        let Some(FileLocation { crc, file, offset }) = record.location() else { return Ok(None) };
+        let len = record.data_len();
+        Ok(Some(if file == 0 {
+            let index = Position::clamped(record.version()).index();
+            // A copy, because a value that the caller keeps must not keep a segment from being reused.
+            let entry = self.log.pin_entry(self.group, index)?;
+            Bytes::copy_from_slice(&entry.part(offset as usize, len, crc)?)
+        } else {
+            self.body_files.read_record(&*self.body_files.map_file(file)?, offset, len, crc)?
+        }))
+    }
+
+    /// Up to `max` values whose keys have `prefix` and are above `after`, in byte order.
+    #[must_use]
+    pub fn scan_values(
+        &self,
+        prefix: &ValueKey,
+        after: Option<&ValueKey>,
+        max: usize,
+    ) -> ValuePage {
+        self.state().values.table.lock().scan(prefix, after, max)
+    }
+
+    /// Like [`Self::scan_values`], for one of [`VALUE_BUCKETS`](crate::limits::VALUE_BUCKETS). A key is
+    /// in the same bucket on all replicas, so the number of a bucket can be a cursor.
+    #[must_use]
+    pub fn scan_value_bucket(
+        &self,
+        bucket: usize,
+        prefix: &ValueKey,
+        after: Option<&ValueKey>,
+        max: usize,
+    ) -> ValuePage {
+        self.state().values.table.lock().scan_bucket(bucket, prefix, after, max)
+    }
+
+    /// The number of values with the user and the namespace of `key`, counted as in [`ValueStats`].
+    #[must_use]
+    pub fn count_values(&self, key: &ValueKey) -> u64 {
+        self.state().values.table.lock().count(key)
+    }
+
+    /// Totals of the values.
+    #[must_use]
+    pub fn value_stats(&self) -> ValueStats {
+        self.state().values.table.lock().stats
+    }
+
+    /// Whether more values have expired by `now_ms` than one entry frees.
+    #[must_use]
+    pub fn has_expiry_backlog(&self, now_ms: u64) -> bool {
+        let due_ms = self.state().values.table.lock().nth_expiry_ms(EXPIRED_VALUES_PER_ENTRY);
+        due_ms.is_some_and(|due_ms| due_ms <= now_ms)
+    }
+
+    /// Calls `on_change` for each change under `prefix`. It runs inside `apply`, so it must neither
+    /// block nor use the shard. It is dropped when it returns false, and when an import replaces the
+    /// state.
+    pub fn watch_values(
+        &self,
+        prefix: ValueKey,
+        on_change: impl Fn(ValueChange, ValueInfo) -> bool + Send + 'static,
+    ) -> ValueSubscription {
+        self.state().values.table.lock().watchers.add(prefix, Box::new(on_change))
+    }
+}

@@ -1,0 +1,36 @@
+//! Finds a record by its name, without a lock. It is never iterated, so its random seed has no effect on
+//! the replicated state.
+
+use std::sync::OnceLock;
+
+use foldhash::fast::RandomState;
+
+use crate::{
+    limits::RETIRED_VALUES_MAX,
+    value::{ValueKey, ValueRecord},
+};
+
+/// A shard without values allocates nothing.
+#[derive(Default)]
+pub(super) struct HashIndex(OnceLock<papaya::HashMap<ValueKey, ValueRecord, RandomState>>);
+
+impl HashIndex {
+    #[inline]
+    pub(super) fn get(&self, key: &ValueKey) -> Option<ValueRecord> {
+        self.0.get()?.pin().get(key).cloned()
+    }
+
+    pub(super) fn insert(&self, record: ValueRecord) {
+        let map = self.0.get_or_init(|| {
+            let collector = seize::Collector::new().batch_size(RETIRED_VALUES_MAX);
+            papaya::HashMap::builder().hasher(RandomState::default()).collector(collector).build()
+        });
+        map.pin().insert(record.key(), record);
+    }
+
+    pub(super) fn remove(&self, key: &ValueKey) {
+        if let Some(map) = self.0.get() {
+            map.pin().remove(key);
+        }
+    }
+}

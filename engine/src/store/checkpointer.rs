@@ -1,0 +1,135 @@
+//! Decides when an embedded store takes a checkpoint, and watches the free space of its disk.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread::{self, JoinHandle},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+
+use super::{Durability, GROUP, Options};
+use crate::{
+    CheckpointError, Clock, Shard,
+    log::{AppendError, Log, Space, SpaceLevel},
+};
+
+/// When disk space is low, the checkpoint threshold is `checkpoint_bytes` divided by this number.
+const LOW_SPACE_DIVISOR: u64 = 8;
+/// Pause after a failed checkpoint. The cause may be temporary.
+const RETRY_PAUSE: Duration = Duration::from_secs(10);
+
+pub(super) struct StoreCheckpointer {
+    log: Log,
+    checkpoint_bytes: u64,
+    reserve_bytes: u64,
+    runs_in_background: bool,
+    thread: Mutex<Option<JoinHandle<()>>>,
+    job: Arc<CheckpointJob>,
+}
+
+struct CheckpointJob {
+    shard: Arc<Shard>,
+    clock: Arc<dyn Clock>,
+    is_running: AtomicBool,
+    /// The error of the last automatic checkpoint, and the monotonic time of the next attempt.
+    failure: Mutex<Option<(Arc<CheckpointError>, Duration)>>,
+}
+
+impl CheckpointJob {
+    fn run(&self) {
+        let error = self.shard.checkpoint().err();
+        let retry_at = self.clock.monotonic().saturating_add(RETRY_PAUSE);
+        *self.failure.lock() = error.map(|error| (Arc::new(error), retry_at));
+        self.is_running.store(false, Ordering::Release);
+    }
+
+    fn is_paused(&self) -> bool {
+        self.failure.lock().as_ref().is_some_and(|(_, until)| self.clock.monotonic() < *until)
+    }
+}
+
+impl StoreCheckpointer {
+    pub(super) fn new(
+        log: Log,
+        shard: Arc<Shard>,
+        options: &Options,
+        durability: Durability,
+    ) -> Self {
+        let (clock, is_running) = (Arc::clone(&options.clock), AtomicBool::new(false));
+        Self {
+            log,
+            checkpoint_bytes: options.checkpoint_bytes,
+            reserve_bytes: options.log.reserve_bytes,
+            runs_in_background: durability == Durability::Mapped,
+            thread: Mutex::new(None),
+            job: Arc::new(CheckpointJob { shard, clock, is_running, failure: Mutex::new(None) }),
+        }
+    }
+
+    /// Takes a checkpoint if the log is long enough and no other checkpoint is running.
+    ///
+    /// A failure is not returned, because the caller's commands are committed. The log keeps its
+    /// entries, and the checkpoint is retried after a pause. Waiting for more log growth would not
+    /// work, because the log may stop growing while space is low.
+    pub(super) fn checkpoint_if_due(&self) {
+        let log_bytes = self.log.retained_bytes(GROUP);
+        // A checkpoint writes all small values again, so it waits for as many bytes of log.
+        let due_bytes = || self.checkpoint_bytes.max(self.job.shard.value_stats().memory_bytes);
+        let is_due = log_bytes >= self.checkpoint_bytes / LOW_SPACE_DIVISOR
+            && !self.job.is_paused()
+            && (log_bytes >= due_bytes() || self.check_reserve().is_err());
+        if !is_due || self.job.is_running.swap(true, Ordering::AcqRel) {
+            return;
+        }
+        if !self.runs_in_background || !self.start_thread() {
+            self.job.run();
+        }
+    }
+
+    fn start_thread(&self) -> bool {
+        let (job, mut thread) = (Arc::clone(&self.job), self.thread.lock());
+        drop(thread.take().map(JoinHandle::join));
+        *thread = thread::Builder::new().name("checkpoint".into()).spawn(move || job.run()).ok();
+        thread.is_some()
+    }
+
+    /// Takes a checkpoint, whether one is due or not.
+    pub(super) fn checkpoint(&self) -> Result<(), CheckpointError> {
+        self.job.shard.checkpoint()?;
+        *self.job.failure.lock() = None;
+        Ok(())
+    }
+
+    pub(super) fn last_error(&self) -> Option<Arc<CheckpointError>> {
+        self.job.failure.lock().as_ref().map(|(error, _)| Arc::clone(error))
+    }
+
+    /// Fails if free disk space is below the reserve. Before failing, tries to free space by taking
+    /// a checkpoint, if one is due. That must happen here, because a refused call commits nothing.
+    pub(super) fn check_space(&self) -> Result<(), AppendError> {
+        self.check_reserve().or_else(|_| {
+            self.checkpoint_if_due();
+            self.check_reserve()
+        })
+    }
+
+    /// Fails if less than the reserve is free. The reserve is for commands that free space.
+    fn check_reserve(&self) -> Result<(), AppendError> {
+        let Space { free_bytes, level, .. } = self.log.space();
+        match level {
+            SpaceLevel::Ample => Ok(()),
+            _ => Err(AppendError::DiskFull { needed_bytes: self.reserve_bytes, free_bytes }),
+        }
+    }
+}
+
+impl Drop for StoreCheckpointer {
+    fn drop(&mut self) {
+        // The thread keeps the directory locked.
+        drop(self.thread.get_mut().take().map(JoinHandle::join));
+    }
+}

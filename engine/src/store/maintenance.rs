@@ -1,0 +1,73 @@
+//! What operators do with the servers, for an embedded store.
+
+use std::{
+    io::{Read, Seek, Write},
+    path::Path,
+};
+
+use bytes::Bytes;
+
+use super::{Options, Store, StoreError, StoreRestoreError, open_shard, refused_error};
+use crate::{
+    Command, CommandStatus, Erase, EraseReply, ExportError, Reply, Restoration, Shard, Sweep,
+    limits::SWEEP_SESSIONS_MAX,
+};
+
+impl Store {
+    /// Ends all sessions of a gateway, for example after its crash. Returns their number.
+    pub fn end_gateway_sessions(&self, gateway: u32) -> Result<u64, StoreError> {
+        let (mut ended, mut next_cursor) = (0, Some(0));
+        while let Some(cursor) = next_cursor {
+            let (gateway_id, sessions_max) = (gateway, SWEEP_SESSIONS_MAX);
+            let sweep = Sweep { gateway_id, up_to_incarnation: 0, cursor, sessions_max };
+            match self.commit_one(Command::Sweep(sweep))? {
+                Reply::Swept(swept) if swept.status == CommandStatus::Ok => {
+                    ended += u64::from(swept.sessions);
+                    next_cursor = swept.next_cursor;
+                }
+                reply => return Err(refused_error(&reply)),
+            }
+        }
+        Ok(ended)
+    }
+
+    /// Removes a user's devices, sessions, messages and values. The reply has the sessions whose
+    /// connections the caller should close.
+    pub fn erase(&self, user: impl AsRef<[u8]>) -> Result<EraseReply, StoreError> {
+        let user = Bytes::copy_from_slice(user.as_ref());
+        match self.commit_one(Command::Erase(Erase { user }))? {
+            Reply::Erased(erased) if erased.status == CommandStatus::Ok => {
+                for session in &erased.sessions {
+                    self.unregister(&session.device)?;
+                }
+                Ok(erased)
+            }
+            reply => Err(refused_error(&reply)),
+        }
+    }
+
+    /// Writes the whole store as of one moment, while other threads continue to use it.
+    pub fn back_up(&self, mut out: impl Write) -> Result<(), ExportError> {
+        self.shard.export(&mut out)
+    }
+
+    /// Creates a store from a backup, in a directory that has none. New versions, epochs and seqs are
+    /// higher than all of the store that was backed up.
+    pub fn restore(
+        dir: impl AsRef<Path>,
+        options: Options,
+        mut backup: impl Read + Seek,
+    ) -> Result<Self, StoreRestoreError> {
+        let start = backup.stream_position()?;
+        let generation = Shard::read_export_header(&mut backup)?.generation.saturating_add(1);
+        backup.seek(std::io::SeekFrom::Start(start))?;
+        let (log, shard) = open_shard(dir.as_ref(), &options)?;
+        if shard.applied().is_some() {
+            return Err(StoreRestoreError::NotEmpty(dir.as_ref().to_owned()));
+        }
+        let restoration = Restoration { generation, membership: Bytes::new(), cluster_id: [0; 16] };
+        shard.restore(&mut backup, &restoration)?;
+        drop((log, shard));
+        Ok(Self::open(dir, options)?)
+    }
+}

@@ -1,0 +1,133 @@
+//! What a program gives to and gets from the key-value store.
+
+mod key;
+mod record;
+
+use std::{ops::Deref, time::Duration};
+
+use bytes::Bytes;
+
+pub use key::{ValueKey, ValueLimitError};
+pub(crate) use record::{FileLocation, NEVER, ValueRecord};
+
+/// A stored value. It dereferences to its bytes, and a clone shares them.
+#[derive(Clone, Debug)]
+pub struct Value {
+    pub(crate) info: ValueInfo,
+    /// The bytes of a value that is too large to be kept in memory.
+    pub(crate) from_file: Option<Bytes>,
+}
+
+impl Value {
+    /// The key, the version and the expiry.
+    #[must_use]
+    pub fn info(&self) -> &ValueInfo {
+        &self.info
+    }
+
+    /// See [`ValueInfo::version`].
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.info.version()
+    }
+}
+
+impl Deref for Value {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        self.from_file.as_deref().or(self.info.0.data()).unwrap_or_default()
+    }
+}
+
+impl AsRef<[u8]> for Value {
+    fn as_ref(&self) -> &[u8] {
+        self
+    }
+}
+
+/// All about a value that is known without reading a file.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ValueInfo(pub(crate) ValueRecord);
+
+impl ValueInfo {
+    /// The key within its namespace.
+    #[must_use]
+    pub fn key(&self) -> &[u8] {
+        key::split(self.0.name()).2
+    }
+
+    /// Rises whenever the bytes are written, also after a deletion. A new expiry keeps it.
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.0.version()
+    }
+
+    /// The first Unix millisecond in which the value is gone; `None` if it does not expire.
+    #[must_use]
+    pub fn expires_at_ms(&self) -> Option<u64> {
+        Some(self.0.expires_at_ms()).filter(|at_ms| *at_ms != NEVER)
+    }
+
+    /// The length of the value in bytes.
+    #[must_use]
+    pub fn size(&self) -> usize {
+        self.0.data_len()
+    }
+
+    /// The value, if it is small enough to be in memory. Otherwise returns `self`.
+    pub fn into_small_value(self) -> Result<Value, Self> {
+        if self.0.data().is_some() { Ok(Value { info: self, from_file: None }) } else { Err(self) }
+    }
+}
+
+/// When a value expires. A [`Duration`] and `None` convert to it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Expiry {
+    /// The value stays until it is deleted.
+    #[default]
+    Never,
+    /// As before this write. A new value never expires.
+    Keep,
+    /// This many milliseconds after the write. With 0, the write deletes the value.
+    AfterMs(u64),
+    /// At this Unix time in milliseconds. If it has passed, the write deletes the value.
+    AtMs(u64),
+}
+
+impl From<Duration> for Expiry {
+    fn from(ttl: Duration) -> Self {
+        Self::AfterMs(u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX))
+    }
+}
+
+impl From<Option<Duration>> for Expiry {
+    fn from(ttl: Option<Duration>) -> Self {
+        ttl.map_or(Self::Never, Self::from)
+    }
+}
+
+/// What has happened to a watched value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ValueChange {
+    /// It was put or incremented.
+    Written,
+    /// It has a new expiry.
+    Touched,
+    /// It was deleted, or its user was erased.
+    Deleted,
+    /// Its time has passed.
+    Expired,
+}
+
+/// Totals of a shard's values. An expired value counts until its memory is freed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ValueStats {
+    /// In all namespaces, with and without a user.
+    pub values: u64,
+    /// What counts against the memory limit, including remembered replies.
+    pub memory_bytes: u64,
+}

@@ -1,0 +1,126 @@
+//! The full name of a value: user length u8, user, namespace length u8, namespace, key. So the values
+//! of a user and those of a namespace are neighbours in byte order.
+
+use std::borrow::Borrow;
+
+use bytes::BytesMut;
+use smallvec::SmallVec;
+use thiserror::Error;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::{
+    codec::{ByteReader, DecodeError, put_bytes_with_u16_len},
+    limits::{
+        NAMESPACE_BYTES_MAX, USER_BYTES_MAX, VALUE_BUCKETS, VALUE_BYTES_MAX, VALUE_KEY_BYTES_MAX,
+    },
+};
+
+/// Begins the name of a remembered reply. No user is this long.
+const REPLY_MARK: u8 = u8::MAX;
+
+/// A user, a namespace, a key or a value is too long.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error("{what} has {length} bytes: the limit is {max}")]
+#[non_exhaustive]
+pub struct ValueLimitError {
+    /// `user`, `namespace`, `key` or `value`.
+    pub what: &'static str,
+    /// In bytes.
+    pub length: usize,
+    /// In bytes.
+    pub max: usize,
+}
+
+impl ValueLimitError {
+    fn check(what: &'static str, bytes: &[u8], max: usize) -> Result<(), Self> {
+        if bytes.len() <= max { Ok(()) } else { Err(Self { what, length: bytes.len(), max }) }
+    }
+
+    pub(crate) fn check_data(data: &[u8]) -> Result<(), Self> {
+        Self::check("value", data, VALUE_BYTES_MAX)
+    }
+}
+
+/// Names a value, or all values whose keys have a prefix.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct ValueKey(SmallVec<[u8; 40]>);
+
+impl ValueKey {
+    /// Each part may be empty. With an empty `user`, the value belongs to no user.
+    #[inline]
+    pub fn new(user: &[u8], namespace: &[u8], key: &[u8]) -> Result<Self, ValueLimitError> {
+        ValueLimitError::check("user", user, USER_BYTES_MAX)?;
+        ValueLimitError::check("namespace", namespace, NAMESPACE_BYTES_MAX)?;
+        ValueLimitError::check("key", key, VALUE_KEY_BYTES_MAX)?;
+        Ok(Self::join(&[&[user.len() as u8], user, &[namespace.len() as u8], namespace, key]))
+    }
+
+    #[inline]
+    pub(crate) fn join(parts: &[&[u8]]) -> Self {
+        let mut name = SmallVec::with_capacity(parts.iter().map(|part| part.len()).sum());
+        parts.iter().for_each(|part| name.extend_from_slice(part));
+        Self(name)
+    }
+
+    pub(crate) fn of_reply(request_id: &[u8; 16]) -> Self {
+        Self::join(&[&[REPLY_MARK], request_id])
+    }
+
+    /// The prefix of a user's values in all namespaces.
+    pub(crate) fn of_user(user: &[u8]) -> Self {
+        Self::join(&[&[user.len() as u8], user])
+    }
+
+    pub(crate) fn name(&self) -> &[u8] {
+        &self.0
+    }
+
+    pub(crate) fn has_user(&self) -> bool {
+        !split(&self.0).0.is_empty()
+    }
+
+    /// The name without its key. It is empty for a remembered reply.
+    pub(crate) fn scope(&self) -> &[u8] {
+        &self.0[..self.0.len() - split(&self.0).2.len()]
+    }
+
+    /// What selects the shard: the user, or else the key.
+    pub(crate) fn routing_key(&self) -> &[u8] {
+        let (user, _, key) = split(&self.0);
+        if user.is_empty() { key } else { user }
+    }
+
+    pub(crate) fn bucket(&self) -> usize {
+        (xxh3_64(self.routing_key()) % VALUE_BUCKETS as u64) as usize
+    }
+
+    pub(crate) fn encode(&self, out: &mut BytesMut) {
+        put_bytes_with_u16_len(out, &self.0);
+    }
+
+    pub(crate) fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
+        let (at, what) = (reader.offset(), "name of a value");
+        let name = reader.bytes_with_u16_len(what, usize::MAX)?;
+        let (user, namespace, key) = split(&name);
+        let decoded = Self::new(user, namespace, key).ok().filter(|it| it.name() == name);
+        decoded.ok_or(DecodeError::Range { what, at })
+    }
+}
+
+impl Borrow<[u8]> for ValueKey {
+    fn borrow(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+/// Returns user, namespace and key. A part whose length does not fit is empty.
+pub(super) fn split(name: &[u8]) -> (&[u8], &[u8], &[u8]) {
+    fn take_part(bytes: &[u8]) -> (&[u8], &[u8]) {
+        let parts =
+            bytes.split_first().and_then(|(len, rest)| rest.split_at_checked((*len).into()));
+        parts.unwrap_or((&[], bytes))
+    }
+    let (user, rest) = take_part(name);
+    let (namespace, key) = take_part(rest);
+    (user, namespace, key)
+}

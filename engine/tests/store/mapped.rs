@@ -1,0 +1,69 @@
+//! The durability that returns before the sync.
+
+use std::path::Path;
+
+use switchboard_engine::{Durability, Options, Store, limits::VALUE_BYTES_MAX, log::WriterMode};
+
+fn open(dir: &Path, writer: WriterMode, durability: Durability) -> Store {
+    let mut options = Options { checkpoint_bytes: 2 << 20, ..Options::default() };
+    (options.log.writer, options.log.segment_bytes) = (writer, 4 << 20);
+    Store::open_with(dir, options, durability).unwrap()
+}
+
+/// A stepped log writes only when a call waits for it. So dropping the store is like killing its process.
+fn open_until_killed(dir: &Path) -> Store {
+    open(dir, WriterMode::Stepped, Durability::Mapped)
+}
+
+#[test]
+fn writes_that_never_reached_the_log_survive_a_kill() {
+    let dir = tempfile::tempdir().unwrap();
+    for round in 0..3_u8 {
+        let store = open_until_killed(dir.path());
+        assert_eq!(store.values().increment("starts", 1, None).unwrap(), i64::from(round) + 1);
+        // The later rounds fill the tail, and take checkpoints.
+        for n in 0..round * 9 {
+            store.put([n], vec![round; VALUE_BYTES_MAX], None).unwrap();
+        }
+        store.put("last", [round], None).unwrap();
+        let hash = store.state_hash();
+        drop(store);
+        assert_eq!(open(dir.path(), WriterMode::Thread, Durability::Synced).state_hash(), hash);
+    }
+}
+
+#[test]
+fn a_page_that_a_power_cut_loses_takes_all_later_writes_with_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open_until_killed(dir.path());
+    for key in ["first", "second", "third"] {
+        store.put(key, "", None).unwrap();
+    }
+    drop(store);
+    let path = dir.path().join("mapped.tail");
+    let mut tail = std::fs::read(&path).unwrap();
+    let second = tail.windows(6).position(|bytes| bytes == b"second").unwrap();
+    tail[second] = 0;
+    std::fs::write(&path, tail).unwrap();
+    open_until_killed(dir.path()).put("fourth", "", None).unwrap();
+    let values = open_until_killed(dir.path()).values().scan("", None, 9).unwrap();
+    assert!(values.iter().map(|it| it.info().key()).eq([&b"first"[..], b"fourth"]));
+}
+
+#[test]
+fn large_values_stay_readable_while_checkpoints_move_them() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = &open(dir.path(), WriterMode::Thread, Durability::Mapped);
+    std::thread::scope(|scope| {
+        for key in ["a", "b", "c"] {
+            scope.spawn(move || {
+                for n in 0..100 {
+                    store.put(key, vec![n; 50_000], None).unwrap();
+                    assert!(store.values().touch(key, None).unwrap());
+                    assert!(*store.get(key).unwrap().unwrap() == [n; 50_000]);
+                }
+            });
+        }
+    });
+    assert!(store.checkpoint_error().is_none());
+}
