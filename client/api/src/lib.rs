@@ -17,6 +17,7 @@ mod shard;
 pub mod signed_list;
 pub mod silent_message;
 pub mod validate;
+mod values;
 
 #[allow(deprecated)]
 pub use deprecated::Ahead;
@@ -44,6 +45,9 @@ pub const SYSTEM_USER: &[u8] = b"switchboard:system";
 
 /// A `Claim` with this push token replaces the stored token and disables wake-ups.
 pub const NO_PUSH_TOKEN: &str = "\0";
+
+/// The address with which a gateway registers if it uses `GatewayEventService`. No process calls it.
+pub const NO_ADDRESS: &str = "none";
 
 /// The encoded `FileDescriptorSet` of both packages, for server reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("generated/descriptors.bin");

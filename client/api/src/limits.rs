@@ -69,6 +69,12 @@ pub const CHARGE_RECIPIENTS_MAX: usize = 512;
 pub const REPORT_BYTES_MAX: usize = 64 * 1024;
 /// Bytes of the reason in a report.
 pub const REPORT_REASON_BYTES_MAX: usize = 2_048;
+/// Maximum length of a value.
+pub const VALUE_BYTES_MAX: usize = 512 * 1024;
+/// Maximum length of a value's key.
+pub const VALUE_KEY_BYTES_MAX: usize = 1_024;
+/// Maximum length of the name of a namespace.
+pub const NAMESPACE_BYTES_MAX: usize = 64;
 /// Messages in one report.
 pub const REPORT_MESSAGES_MAX: usize = 100;
 /// Reports in a page.

@@ -13,6 +13,7 @@ mod device_frames;
 mod store_requests;
 #[cfg(test)]
 mod tests;
+mod values;
 
 pub use self::{
     access::{access_change, report},
@@ -24,6 +25,7 @@ pub use self::{
         page_bytes, page_messages, publish_keys, purge_reason, register, release_item,
         remove_device, request_bytes, ttl_ms,
     },
+    values::{value_ref, value_write},
 };
 #[allow(deprecated)]
 pub use crate::deprecated::Fault;
@@ -159,6 +161,18 @@ pub enum ValidationError {
         /// The value in the request.
         factor: u32,
     },
+    /// A value is too large.
+    #[error("value has {length} bytes: the limit is {}", limits::VALUE_BYTES_MAX)]
+    ValueTooLarge {
+        /// The value in the request.
+        length: usize,
+    },
+    /// The fields of a write do not fit together.
+    #[error("{problem}")]
+    ValueWrite {
+        /// What is wrong.
+        problem: &'static str,
+    },
 }
 
 impl ValidationError {
@@ -169,6 +183,7 @@ impl ValidationError {
             Self::BodyTooLarge { .. }
             | Self::SignalTooLarge { .. }
             | Self::KeysTooLarge { .. }
+            | Self::ValueTooLarge { .. }
             | Self::RequestTooLarge { .. } => ItemStatus::TooLarge,
             _ => ItemStatus::Invalid,
         }
@@ -197,6 +212,8 @@ impl ValidationError {
             Self::SameUser => "SAME_USER",
             Self::BackEndOnly { .. } => "BACK_END_ONLY",
             Self::BudgetFactor { .. } => "BUDGET_FACTOR",
+            Self::ValueTooLarge { .. } => "VALUE_TOO_LARGE",
+            Self::ValueWrite { .. } => "INVALID_WRITE",
         }
     }
 }
@@ -263,11 +280,11 @@ pub fn at_most(field: &'static str, count: usize, max: usize) -> Result<(), Vali
 
 fn check_length(
     field: &'static str,
-    text: &str,
+    text: impl AsRef<[u8]>,
     min: usize,
     max: usize,
 ) -> Result<(), ValidationError> {
-    let length = text.len();
+    let length = text.as_ref().len();
     if length < min || length > max {
         return Err(ValidationError::TextLength { field, length, min, max });
     }

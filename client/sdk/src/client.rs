@@ -6,6 +6,7 @@ mod mailboxes;
 mod operator;
 mod sessions;
 mod users;
+mod values;
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,7 +18,7 @@ use switchboard_transport::Credentials;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::DropGuard;
 
-pub use self::sessions::LocatedUsers;
+pub use self::{sessions::LocatedUsers, values::ValueWatch};
 use crate::{
     Alarms, ClientOptions, Error,
     core::{ClientCore, RetryPolicy},

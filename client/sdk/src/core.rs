@@ -8,7 +8,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use parking_lot::{Mutex, RwLock};
 use switchboard_api::v1::ShardMapResponse;
-use switchboard_transport::Backoff;
+use switchboard_transport::{Backoff, RequestIdPool};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
@@ -24,6 +24,7 @@ pub(crate) struct ClientCore {
     pub(crate) stop: CancellationToken,
     pub(crate) retry_budget: RetryBudget,
     pub(crate) alarms: Alarms,
+    pub(crate) request_ids: RequestIdPool,
     /// The nodes whose addresses the client was given.
     seeds: Vec<Arc<NodeClient>>,
     /// The seeds and the nodes of the shard map, by address, so that a new map keeps existing
@@ -56,6 +57,7 @@ impl ClientCore {
             stop: stop.clone(),
             retry_budget: RetryBudget::new(),
             alarms: Alarms::default(),
+            request_ids: RequestIdPool::default(),
             nodes: Mutex::new(nodes),
             routes: RwLock::new(Arc::new(ShardRoutes::without_shard_map(seeds.clone()))),
             seeds,

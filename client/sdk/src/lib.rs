@@ -33,7 +33,7 @@ mod registration;
 mod watch;
 
 pub use alarms::Alarms;
-pub use client::{Client, LocatedUsers};
+pub use client::{Client, LocatedUsers, ValueWatch};
 pub use error::Error;
 pub use options::ClientOptions;
 pub use registration::{Lease, LeaseState, Load, Registration};

@@ -8,6 +8,7 @@
 //! | [`open_stream`], [`for_each_response`] | the responses of a stream |
 //! | [`InProcessNetwork`] | streams between servers in one process |
 //! | [`InboundStreams`] | whether other processes can reach this process |
+//! | [`RequestIdPool`] | ids that make a request safe to repeat |
 //! | [`Backoff`] | the waits between attempts |
 //! | [`read_pem_file`], [`read_text_file`] | files as editors and shells save them |
 //!
@@ -21,6 +22,7 @@ mod credentials;
 mod endpoint;
 mod in_process_network;
 mod inbound_streams;
+mod request_ids;
 mod request_source;
 mod responses;
 mod text_file;
@@ -30,6 +32,7 @@ pub use credentials::{CertificateFileError, Credentials, TLS_READ_BUFFER_BYTES, 
 pub use endpoint::{Endpoint, KeepAlive, endpoint};
 pub use in_process_network::{InProcessNetwork, IncomingMessages, LocalStream};
 pub use inbound_streams::{InboundStream, InboundStreams};
+pub use request_ids::{PooledRequestId, RequestIdPool};
 pub use request_source::{RequestQueue, RequestSource, RequestStream};
 pub use responses::{for_each_response, open_stream};
 pub use text_file::{decode_text, normalize_pem, read_pem_file, read_text_file, text_from_bytes};

@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use foldhash::HashMap;
 use parking_lot::RwLock;
+use switchboard_api::NO_ADDRESS;
 use switchboard_api::v1::{
     ConnectionRef, GatewayInfo, RelayedItem, deliver_request::Push, enqueue_request,
     enqueue_response,
@@ -99,6 +100,7 @@ impl PushDispatcher {
         for (gateway, push) in make_pushes(item, result) {
             match self.sender(gateway) {
                 Some(sender) => sender.push(Push { receipt_to, ..push }),
+                None if self.needs_no_pushes(gateway) => {}
                 None => self.metrics.dropped.increment(1),
             }
         }
@@ -118,6 +120,10 @@ impl PushDispatcher {
         known.or_else(|| self.find_or_create_sender(gateway))
     }
 
+    fn needs_no_pushes(&self, gateway: TargetGateway) -> bool {
+        find_gateway(&self.gateways.borrow(), gateway).is_some_and(|it| it.address == NO_ADDRESS)
+    }
+
     /// Creates a sender for each gateway that the store reports as live.
     async fn watch_gateways(self: Arc<Self>) {
         let mut gateways = self.gateways.clone();
@@ -133,8 +139,11 @@ impl PushDispatcher {
     }
 
     /// Returns the sender for a gateway incarnation, and creates it if necessary. Returns `None` if
-    /// there are too many gateways, or if the process is shutting down.
+    /// it needs no pushes, if there are too many gateways, or if the process is shutting down.
     fn find_or_create_sender(self: &Arc<Self>, gateway: TargetGateway) -> Option<Arc<PushSender>> {
+        if self.needs_no_pushes(gateway) {
+            return None;
+        }
         let mut senders = self.senders.write();
         if let Some(sender) = senders.get(&gateway) {
             return Some(sender.clone());
@@ -161,8 +170,8 @@ impl PushDispatcher {
         let shown = gateways.wait_for(|live| find_gateway(live, gateway).is_some());
         let address = match timeout(GATEWAY_REPORT_WAIT_MAX, shown).await {
             Ok(Ok(live)) => match find_gateway(&live, gateway) {
-                Some(info) => info.address.clone(),
-                None => return,
+                Some(info) if info.address != NO_ADDRESS => info.address.clone(),
+                _ => return,
             },
             Ok(Err(_)) | Err(_) => return,
         };

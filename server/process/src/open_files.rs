@@ -34,7 +34,7 @@ fn set_highest<E>(
 }
 
 /// The number of files that this process may have open. `None`: no limit.
-pub(crate) fn limit() -> Option<u64> {
+pub fn limit() -> Option<u64> {
     getrlimit(Resource::Nofile).current
 }
 

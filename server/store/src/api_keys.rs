@@ -25,10 +25,11 @@ pub(crate) enum Scope {
     OperateCluster = 5,
     ChangeAccess = 6,
     HandleReports = 7,
+    Values = 8,
 }
 
 impl Scope {
-    pub(crate) const ALL: [Self; 8] = [
+    pub(crate) const ALL: [Self; 9] = [
         Self::SendMessages,
         Self::ReadUsers,
         Self::RevokeUsers,
@@ -37,6 +38,7 @@ impl Scope {
         Self::OperateCluster,
         Self::ChangeAccess,
         Self::HandleReports,
+        Self::Values,
     ];
 
     /// The scope's name, as used in requests and in the documentation.
@@ -50,6 +52,7 @@ impl Scope {
             Self::OperateCluster => "cluster:operate",
             Self::ChangeAccess => "users:access",
             Self::HandleReports => "reports:handle",
+            Self::Values => "values",
         }
     }
 
@@ -149,6 +152,11 @@ impl StoreNode {
         let keys =
             self.raft_node.meta().shard().meta(|meta| meta.api_keys().map(describe_key).collect());
         v1::ListApiKeysResponse { keys }
+    }
+
+    /// Whether a key has not been revoked since its validation.
+    pub(crate) fn has_api_key(&self, key: &ValidApiKey) -> bool {
+        self.raft_node.meta().shard().meta(|meta| meta.api_key(&key.id).is_some())
     }
 
     /// The name of a key; empty if the key has been revoked since its validation.

@@ -69,7 +69,7 @@ impl BatchProposal {
             // `Unavailable` is a placeholder until the command's reply arrives.
             replies.push(Err(item.as_ref().err().copied().unwrap_or(ItemStatus::Unavailable)));
             let Ok(command) = item else { continue };
-            let Some(user) = user_of(&command).filter(|_| count > 0) else { continue };
+            let Some(user) = command.routing_key().filter(|_| count > 0) else { continue };
             let (positions, commands) = by_shard
                 .entry(shard_of(user, count))
                 .or_insert_with(|| (Vec::with_capacity(capacity), Vec::with_capacity(capacity)));
@@ -180,29 +180,5 @@ fn fail_items(
         if let Some(reply) = replies.get_mut(*position) {
             *reply = Err(status(index));
         }
-    }
-}
-
-/// The user whose shard a command belongs to.
-fn user_of(command: &Command) -> Option<&[u8]> {
-    match command {
-        Command::Claim(c) => Some(&c.device.user),
-        Command::ClaimWithToken(c) => Some(&c.claim.device.user),
-        Command::Release(c) => Some(&c.device.user),
-        Command::Unregister(c) => Some(&c.device.user),
-        Command::ForgetPushToken(c) => Some(&c.device.user),
-        Command::Revoke(c) => Some(&c.device.user),
-        Command::Erase(c) => Some(&c.user),
-        Command::PublishKeys(c) => Some(&c.device.user),
-        Command::ClaimKey(c) => Some(&c.device.user),
-        Command::SetDeviceList(c) => Some(&c.user),
-        Command::SetListedDevices(c) => Some(&c.user),
-        Command::Enqueue(c) => Some(&c.to_user),
-        Command::EnqueueForDevices(c) => Some(&c.enqueue.to_user),
-        Command::EnqueueFromUser(c) => Some(&c.enqueue.to_user),
-        Command::Access(user, _) => Some(user),
-        Command::Ack(c) => Some(&c.device.user),
-        Command::Purge(c) => Some(&c.device.user),
-        _ => None,
     }
 }

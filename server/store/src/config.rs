@@ -34,6 +34,13 @@ pub struct StoreConfig {
     pub advertise: String,
     /// The address for health checks, metrics, the console and the HTTP API.
     pub http: SocketAddr,
+    /// The address for the Redis protocol. Default: none. Clients need an API key with the scope
+    /// `values` if the address is not loopback, or if the cluster has certificates.
+    pub listen_resp: Option<SocketAddr>,
+    /// A PEM file with the certificate chain for `listen_resp`, which then accepts only TLS.
+    pub tls_resp_cert: Option<PathBuf>,
+    /// A PEM file with the private key of `tls_resp_cert`.
+    pub tls_resp_key: Option<PathBuf>,
     /// Serve unencrypted connections on addresses other than loopback, and let every client make
     /// operator calls.
     pub insecure: bool,
@@ -88,9 +95,9 @@ impl From<DefaultPolicy> for AccessPolicy {
     }
 }
 
-/// Limits of mailboxes, devices, duplicate detection and proposals. `waiting_items_max` and
-/// `waiting_bytes_max` apply to this node only. The other limits are replicated state. After a
-/// restart with changed values, each shard's leader proposes them.
+/// Limits of mailboxes, devices, duplicate detection and proposals. The limits on waiting commands
+/// and on memory apply to the shards that this node leads. The other limits are replicated state.
+/// After a restart with changed values, each shard's leader proposes them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LimitsConfig {
@@ -110,6 +117,9 @@ pub struct LimitsConfig {
     /// as sent. If false, new messages are refused (MAILBOX_FULL). A user's message drops only
     /// messages of the same sender.
     pub mailbox_drop_oldest: bool,
+    /// The memory that all values of the cluster may take, counted once for all replicas; at least
+    /// 1 MiB. Each shard gets an equal part, and refuses to grow beyond it. Give all nodes the same value.
+    pub value_memory_bytes_max: u64,
     /// Maximum number of queued commands per shard. Further commands are refused (OVERLOADED).
     pub waiting_items_max: usize,
     /// Maximum total size of the queued commands per shard. Further commands are refused
@@ -127,6 +137,9 @@ impl Default for StoreConfig {
             listen: SocketAddr::from(([127, 0, 0, 1], 7400)),
             advertise: String::new(),
             http: SocketAddr::from(([127, 0, 0, 1], 7401)),
+            listen_resp: None,
+            tls_resp_cert: None,
+            tls_resp_key: None,
             insecure: false,
             credentials: CredentialFiles::default(),
             lease_ms: contract::LEASE_MS,
@@ -155,6 +168,7 @@ impl Default for LimitsConfig {
             dedup_horizon_ms: rules.dedup_horizon_ms,
             dedup_ids_max: rules.dedup_ids_max,
             mailbox_drop_oldest: rules.drop_oldest,
+            value_memory_bytes_max: switchboard_engine::limits::VALUE_MEMORY_BYTES_MAX,
             waiting_items_max: switchboard_raft::limits::WAITING_ITEMS_MAX,
             waiting_bytes_max: switchboard_raft::limits::WAITING_BYTES_MAX,
         }
@@ -198,6 +212,12 @@ impl LimitsConfig {
         let day_ms = 24 * 60 * 60 * 1000;
         faults.check_range(&key("dedup_horizon_ms"), self.dedup_horizon_ms, 1_000, day_ms);
         faults.check_range(&key("dedup_ids_max"), self.dedup_ids_max, 1_000, 100_000_000);
+        faults.check_range(
+            &key("value_memory_bytes_max"),
+            self.value_memory_bytes_max,
+            1 << 20,
+            1 << 50,
+        );
         let items_min = contract::ITEMS_PER_BATCH_MAX;
         faults.check_range(&key("waiting_items_max"), self.waiting_items_max, items_min, 1 << 20);
         let bytes_min = contract::REQUEST_BYTES_MAX;
@@ -220,6 +240,12 @@ impl Config for StoreConfig {
         let is_plain_text_allowed = self.insecure || self.credentials.are_set();
         faults.check_plain_text("listen", self.listen, is_plain_text_allowed);
         faults.check_plain_text("http", self.http, self.insecure);
+        let has_tls = self.tls_resp_cert.is_some();
+        let unpaired = "and `tls_resp_key` belong together: set both";
+        faults.check(has_tls == self.tls_resp_key.is_some(), "tls_resp_cert", unpaired);
+        let is_local = self.listen_resp.is_none_or(|address| address.ip().is_loopback());
+        let exposed = "is beyond loopback: set `tls_resp_cert` and `tls_resp_key`, or `insecure`";
+        faults.check(is_local || has_tls || self.insecure, "listen_resp", exposed);
         faults.check_range("lease_ms", self.lease_ms, contract::LEASE_MS_MIN, 600_000);
         faults.check_range("logins_per_second", self.logins_per_second, 0, 1_000_000);
         faults.check_range("checkpoint_bytes", self.checkpoint_bytes, 1 << 20, 16 << 30);

@@ -176,6 +176,27 @@ pub(crate) fn check_applied(applied: CommandStatus) -> Result<(), Status> {
     Err(status(code, reason, message.to_owned(), None))
 }
 
+// Values and watches
+
+pub(crate) fn value_limit(error: switchboard_engine::ValueLimitError) -> Status {
+    status(Code::InvalidArgument, "TEXT_LENGTH", error.to_string(), None)
+}
+
+pub(crate) fn unreadable_value(error: &dyn std::error::Error) -> Status {
+    tracing::error!(%error, "cannot read a value from the disk");
+    status(Code::DataLoss, "UNREADABLE", format!("cannot read a value: {error}"), None)
+}
+
+pub(crate) fn no_leader_of_value() -> Status {
+    let message = "no leader of the value's shard has answered: see `switchboard cluster status`";
+    status(Code::Unavailable, "UNAVAILABLE", message.to_owned(), Some(RETRY_AFTER))
+}
+
+pub(crate) fn watch_interrupted() -> Status {
+    let message = "the watch or a replica has fallen behind, so events are missing: watch again";
+    status(Code::Unavailable, "WATCH_INTERRUPTED", message.to_owned(), Some(RETRY_AFTER))
+}
+
 // Items of a batch
 
 /// The status of an item whose command was applied.

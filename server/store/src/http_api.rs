@@ -21,10 +21,12 @@ mod plans;
 mod problem;
 mod reports;
 mod request;
+mod routes;
 #[cfg(test)]
 mod tests;
 mod users;
 mod uuid_recipients;
+mod values;
 mod wrong_keys;
 
 use std::{sync::Arc, time::Instant};
@@ -38,7 +40,7 @@ use axum::{
     routing::{MethodFilter, on},
 };
 use bytes::{Bytes, BytesMut};
-use futures::{FutureExt as _, StreamExt as _, future::BoxFuture};
+use futures::StreamExt as _;
 use serde_json::Value;
 use tokio::{sync::Semaphore, time::timeout};
 
@@ -49,6 +51,7 @@ use self::{
     mailboxes::LastMailboxSearch,
     problem::ProblemDetails,
     request::ApiRequest,
+    routes::{ROUTES, Route},
     uuid_recipients::UuidRecipients,
     wrong_keys::WrongKeyCounter,
 };
@@ -58,107 +61,6 @@ use crate::{api_keys::Scope, limits, store_node::StoreNode};
 const OPENAPI: &str = include_str!("http_api/openapi.json");
 
 type ApiResult = Result<Value, ProblemDetails>;
-
-/// A route of the API.
-struct Route {
-    method: Method,
-    path: &'static str,
-    scope: Scope,
-    answer: fn(Arc<HttpApi>, ApiRequest) -> BoxFuture<'static, ApiResult>,
-}
-
-static ROUTES: [Route; 15] = [
-    Route {
-        method: Method::POST,
-        path: "/v1/messages",
-        scope: Scope::SendMessages,
-        answer: |api, request| messages::send(api, request).boxed(),
-    },
-    Route {
-        method: Method::GET,
-        path: "/v1/users/{user}",
-        scope: Scope::ReadUsers,
-        answer: |api, request| users::describe(api, request).boxed(),
-    },
-    Route {
-        method: Method::DELETE,
-        path: "/v1/users/{user}",
-        scope: Scope::EraseUsers,
-        answer: |api, request| users::erase(api, request).boxed(),
-    },
-    Route {
-        method: Method::POST,
-        path: "/v1/users/{user}/revoke",
-        scope: Scope::RevokeUsers,
-        answer: |api, request| users::revoke(api, request).boxed(),
-    },
-    Route {
-        method: Method::DELETE,
-        path: "/v1/users/{user}/devices/{device}",
-        scope: Scope::EraseUsers,
-        answer: |api, request| users::remove_device(api, request).boxed(),
-    },
-    Route {
-        method: Method::GET,
-        path: "/v1/users/{user}/access",
-        scope: Scope::ReadUsers,
-        answer: |api, request| access::describe(api, request).boxed(),
-    },
-    Route {
-        method: Method::POST,
-        path: "/v1/users/{user}/access",
-        scope: Scope::ChangeAccess,
-        answer: |api, request| access::change_settings(api, request).boxed(),
-    },
-    Route {
-        method: Method::POST,
-        path: "/v1/access",
-        scope: Scope::ChangeAccess,
-        answer: |api, request| access::change_pairs(api, request).boxed(),
-    },
-    Route {
-        method: Method::GET,
-        path: "/v1/reports",
-        scope: Scope::HandleReports,
-        answer: |api, request| reports::list(api, request).boxed(),
-    },
-    Route {
-        method: Method::DELETE,
-        path: "/v1/users/{user}/reports/{id}",
-        scope: Scope::HandleReports,
-        answer: |api, request| reports::remove(api, request).boxed(),
-    },
-    Route {
-        method: Method::GET,
-        path: "/v1/cluster",
-        scope: Scope::ReadCluster,
-        answer: |api, _| cluster::describe(api).boxed(),
-    },
-    Route {
-        method: Method::GET,
-        path: "/v1/cluster/overview",
-        scope: Scope::ReadCluster,
-        answer: |api, request| overview::describe(api, request).boxed(),
-    },
-    Route {
-        method: Method::GET,
-        path: "/v1/cluster/mailboxes",
-        scope: Scope::ReadUsers,
-        answer: |api, _| mailboxes::list_deepest(api).boxed(),
-    },
-    Route {
-        method: Method::POST,
-        path: "/v1/cluster/plans",
-        scope: Scope::ReadCluster,
-        answer: |api, request| actions::plan(api, request).boxed(),
-    },
-    Route {
-        method: Method::POST,
-        path: "/v1/cluster/actions",
-        scope: Scope::OperateCluster,
-        answer: |api, request| actions::execute(api, request).boxed(),
-    },
-];
 
 /// The state that all requests share.
 struct HttpApi {
@@ -228,13 +130,21 @@ impl HttpApi {
             let permit = self.permits.try_acquire().map_err(|_| ProblemDetails::overloaded())?;
             Ok((caller, permit))
         });
-        let bytes_max = if caller.is_ok() { limits::API_REQUEST_BYTES_MAX } else { 0 };
+        let bytes_max = match (&caller, route.scope) {
+            (Err(_), _) => 0,
+            (_, Scope::Values) => limits::API_VALUE_REQUEST_BYTES_MAX,
+            _ => limits::API_REQUEST_BYTES_MAX,
+        };
         let body = timeout(limits::API_BODY_TIMEOUT, read_body(body, bytes_max)).await;
         let (caller, _permit) = caller?;
         let body = body.unwrap_or_else(|_| Err(ProblemDetails::slow_body()))?;
         tracing::debug!(route = route.path, key = caller.key_id(), "request of a back end");
         let request = ApiRequest::new(caller, path, head.uri.query(), body);
-        request.refuse_unused_parameters(&route.method)?;
+        // A `GET` may have a query that defeats caches. The routes for values check their own.
+        if route.method != Method::GET && route.scope != Scope::Values {
+            request.parameters([])?;
+        }
+        request.refuse_unused_body(&route.method)?;
         let answer = (route.answer)(self.clone(), request);
         timeout(limits::API_ANSWER_TIMEOUT, answer)
             .await
@@ -272,5 +182,9 @@ async fn read_body(body: Body, bytes_max: usize) -> Result<Bytes, ProblemDetails
             bytes.extend_from_slice(&chunk);
         }
     }
-    if is_too_large { Err(ProblemDetails::request_too_large()) } else { Ok(bytes.freeze()) }
+    if is_too_large {
+        Err(ProblemDetails::request_too_large(bytes_max))
+    } else {
+        Ok(bytes.freeze())
+    }
 }

@@ -3,6 +3,8 @@
 //! ```text
 //!  services/                    one file per gRPC service: checks a request and passes it on
 //!  http_api/                    the same for back ends and the console, over HTTP with API keys
+//!  resp/                        the Redis protocol
+//!     ├─ values/                the key-value store
 //!     ├─ sessions/  mailboxes/  what clients do with devices and messages
 //!     ├─ access.rs  reports.rs  who may write to whom, and how much; what users report
 //!     ├─ leases/  events/       gateway and chat processes; changes of sessions for watchers
@@ -38,16 +40,20 @@ mod metrics;
 mod peers;
 mod placement;
 mod reports;
+mod resp;
 mod response_size;
 mod server;
 mod services;
 mod sessions;
 mod shard_rules;
+mod shard_watch;
 mod store_node;
 mod streams;
+mod values;
 
 pub use config::{DefaultPolicy, LimitsConfig, StoreConfig};
 pub use peers::membership::MembershipFileError;
+pub use resp::parser::{ParsedCommand, RespParser, RespSyntaxError};
 pub use server::{
     ApiKeyFileError, Environment, StoreFailure, StoreServer, StoreStartError, start, start_with,
 };

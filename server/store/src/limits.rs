@@ -24,7 +24,7 @@ pub const STREAM_ITEMS_MAX: usize = 4 * limits::ITEMS_PER_BATCH_MAX;
 /// Maximum number of responses that wait for a client to read them. At the maximum, the client's
 /// requests are not read.
 pub const STREAM_RESPONSES_MAX: usize = 64;
-/// Maximum number of open watch streams, for sessions, processes, moves and shard maps together.
+/// Maximum number of open watch streams, of all kinds together.
 pub const WATCHES_MAX: usize = 4_096;
 /// The retry delay suggested with a temporary error.
 pub const RETRY_AFTER: Duration = Duration::from_millis(100);
@@ -130,6 +130,8 @@ pub const API_REQUESTS_MAX: usize = 1_024;
 /// Maximum size of a request body. The largest message fits, even if JSON escapes each of its
 /// bytes.
 pub const API_REQUEST_BYTES_MAX: usize = 512 << 10;
+/// The same for the largest value.
+pub(crate) const API_VALUE_REQUEST_BYTES_MAX: usize = 7 * limits::VALUE_BYTES_MAX;
 /// Maximum length of a message id supplied by a back end, in bytes.
 pub const REQUEST_ID_BYTES_MAX: usize = 256;
 /// For how many UUIDs in the `id` of a message a node remembers the recipient. Each takes about 60
@@ -151,6 +153,54 @@ pub const ROUTE_TIMEOUT: Duration = Duration::from_secs(4);
 /// Only this many requests with an invalid API key get a detailed error each second. The rest get
 /// an error that says that there were too many wrong keys.
 pub const WRONG_KEYS_PER_S: u32 = 10;
+
+// Values
+
+/// How long a request is repeated while its shard has no leader, or is overloaded.
+pub(crate) const VALUE_HOLD_MAX: Duration = Duration::from_secs(10);
+/// The pause between two attempts doubles up to this time.
+pub(crate) const VALUE_RETRY_PAUSE_MAX: Duration = Duration::from_millis(50);
+/// Maximum total length of the values in one response. The rest of its limit is for keys.
+pub(crate) const VALUE_RESPONSE_BYTES: usize = limits::RESPONSE_BYTES_MAX / 2;
+/// The size of a page unless the request names one.
+pub(crate) const VALUE_PAGE_DEFAULT: u32 = 100;
+/// How many shards one scan asks at the same time.
+pub(crate) const SCAN_SHARDS_IN_FLIGHT_MAX: usize = 4;
+/// A watch ends if this many changes of one shard wait for its client.
+pub(crate) const VALUE_CHANGES_MAX: usize = 8_192;
+/// How often a watch checks that its replicas still follow their leaders.
+pub(crate) const WATCH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+// The Redis protocol
+
+/// Further connections are refused. They also get at most half of the process's open files.
+pub(crate) const RESP_CONNECTIONS_MAX: usize = 10_000;
+/// `SELECT` takes numbers below this one, like Redis by default.
+pub(crate) const RESP_DATABASES: i64 = 16;
+/// Maximum number of words in a command.
+pub const RESP_ARGUMENTS_MAX: usize = 65_536;
+/// Maximum length of a command.
+pub const RESP_COMMAND_BYTES_MAX: usize = 4 << 20;
+/// Maximum length of a command that is a line of words.
+pub(crate) const RESP_LINE_BYTES_MAX: usize = 64 << 10;
+/// A command that is too large is skipped up to this length, so that its client gets to read the error.
+pub(crate) const RESP_SKIPPED_BYTES_MAX: usize = 64 << 20;
+/// What a client may send before it has logged in.
+pub(crate) const RESP_LOGIN_BYTES_MAX: usize = 16 << 10;
+/// The usual size of a connection's buffers.
+pub(crate) const RESP_BUFFER_BYTES: usize = 16 << 10;
+/// A connection executes what it has read after at most this many bytes.
+pub(crate) const RESP_READ_BYTES_MAX: usize = 64 << 10;
+/// A connection is not read while this many bytes of replies wait for its client.
+pub(crate) const RESP_REPLY_BYTES_MAX: usize = 32 << 20;
+/// The time for a TLS handshake, and then for the login.
+pub(crate) const RESP_LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// A client that neither finishes its command nor reads a reply is closed after once to twice this time.
+pub(crate) const RESP_STALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// After this idle time, the system asks whether the client's machine is still there.
+pub(crate) const RESP_KEEP_ALIVE: Duration = Duration::from_secs(120);
+/// How often the files of the certificate are checked for changes.
+pub(crate) const RESP_CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 // The console
 

@@ -30,6 +30,7 @@ const COUNTERS: &[(&str, &str)] = &[
         "switchboard_store_kept_out_total",
         "Messages and receipts of senders who are blocked or not allowed, by reason.",
     ),
+    ("switchboard_store_value_memory_full_total", "Writes of values refused at the memory limit."),
     ("switchboard_store_rpc_errors_total", "Calls that failed as a whole."),
     ("switchboard_store_http_api_errors_total", "Failed requests of back ends, by reason."),
     (
@@ -55,6 +56,7 @@ pub(crate) async fn run(store: Arc<StoreNode>, readiness: Readiness) {
         "switchboard_store_revoked_sessions",
         "Connections that gateways still have to close, because their login was revoked."
     );
+    describe_gauge!("switchboard_store_resp_connections", "Connections of Redis clients.");
     HISTOGRAMS.iter().for_each(|(name, text)| describe_histogram!(*name, *text));
     let (token, node) = (store.shutdown.token(), store.clone());
     let alarm_names = move || node.alarms().into_iter().map(|(name, _)| name).collect();

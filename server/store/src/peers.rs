@@ -39,7 +39,7 @@ use switchboard_raft::{
 use switchboard_transport::{Credentials, InboundStreams};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
-use tonic::{Status, Streaming};
+use tonic::{Status, Streaming, transport::Channel};
 
 use self::{
     link::{PeerLink, PeerTarget},
@@ -243,13 +243,21 @@ impl PeerNodes {
         node: NodeId,
         shard: u32,
     ) -> Result<Streaming<v1::WatchResponse>, Status> {
+        let (channel, hello) = self.open_channel(node).await?;
+        let request = v1::WatchShardRequest { hello: Some(hello), shard };
+        Ok(PeerServiceClient::new(channel).watch_shard(request).await?.into_inner())
+    }
+
+    /// Makes a further connection to a node. Also returns the hello for it.
+    pub(crate) async fn open_channel(
+        &self,
+        node: NodeId,
+    ) -> Result<(Channel, v1::PeerHello), Status> {
         let links = self.links(node).ok_or_else(|| errors::peer_unreachable(node))?;
         let target = links.requests.target().clone();
         let unreachable = |_| errors::peer_unreachable(node);
         let endpoint = target.endpoint().map_err(unreachable)?;
-        let channel = endpoint.connect().await.map_err(unreachable)?;
-        let request = v1::WatchShardRequest { hello: Some(target.hello), shard };
-        Ok(PeerServiceClient::new(channel).watch_shard(request).await?.into_inner())
+        Ok((endpoint.connect().await.map_err(unreachable)?, target.hello))
     }
 
     fn links(&self, to: NodeId) -> Option<Arc<PeerLinks>> {

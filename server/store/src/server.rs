@@ -15,10 +15,13 @@ use switchboard_engine::{
     log::{Log, LogOpenError},
 };
 use switchboard_process::{
-    BindError, Readiness, Shutdown, bind, grpc::AcceptedCallers, http, tls::CredentialsError,
+    BindError, Readiness, Shutdown, bind,
+    grpc::AcceptedCallers,
+    http,
+    tls::{CredentialsError, IdentityError, is_wrong_content},
 };
 use switchboard_raft::{BootstrapError, Node, NodeOpenError};
-use switchboard_transport::InProcessNetwork;
+use switchboard_transport::{InProcessNetwork, RequestIdPool};
 use tokio::{
     sync::{Notify, Semaphore, watch},
     task::JoinHandle,
@@ -33,6 +36,7 @@ use crate::{
     limits, metrics,
     peers::{PeerNodes, membership::MembershipFileError},
     placement::mover,
+    resp::RespListener,
     sessions::revoked_sessions,
     shard_rules,
     store_node::{
@@ -61,6 +65,9 @@ pub enum StoreStartError {
     /// The certificate of this node cannot be used.
     #[error(transparent)]
     Credentials(#[from] CredentialsError),
+    /// The certificate for the Redis protocol cannot be used.
+    #[error(transparent)]
+    RespCertificate(#[from] IdentityError),
     /// A server cannot be set up.
     #[error("the store cannot serve: {reason}")]
     Serve {
@@ -75,6 +82,7 @@ impl StoreStartError {
     #[must_use]
     pub fn is_configuration_error(&self) -> bool {
         matches!(self, Self::Credentials(error) if error.is_configuration_error())
+            || matches!(self, Self::RespCertificate(error) if is_wrong_content(error))
     }
 
     /// Whether another process uses the data directory.
@@ -168,6 +176,8 @@ async fn launch(
         |error: &dyn std::fmt::Display| StoreStartError::Serve { reason: error.to_string() };
     let grpc_listener = bind("listen", config.listen)?;
     let http_listener = bind("http", config.http)?;
+    let resp = config.listen_resp.map(|address| bind("listen_resp", address)).transpose()?;
+    let resp = resp.map(|listener| RespListener::new(listener, &config)).transpose()?;
     let grpc_address = grpc_listener.local_addr().map_err(|error| serve_error(&error))?;
     let http_address = http_listener.local_addr().map_err(|error| serve_error(&error))?;
     let local_access = LocalAccess::new(http_address, config.credentials.are_set());
@@ -189,7 +199,10 @@ async fn launch(
         grpc::build_server(&store, &readiness, accepted).map_err(|error| serve_error(&error))?;
     let grpc = tokio::spawn(grpc_server.serve(grpc_listener, store.shutdown.token()));
     store.shutdown.spawn(readiness::keep_up_to_date(store.clone(), readiness.clone()));
-    let addresses = vec![("store-grpc", grpc_address), ("store-http", http_address)];
+    let mut addresses = vec![("store-grpc", grpc_address), ("store-http", http_address)];
+    if let Some(resp) = resp {
+        addresses.push(("store-resp", resp.start(&store).map_err(|error| serve_error(&error))?));
+    }
     Ok(StoreServer { addresses, store, readiness, grpc })
 }
 
@@ -212,6 +225,8 @@ fn build_store_node(
         default_policy: config.access_policy.into(),
         logins_per_s: config.logins_per_s(),
         events: SessionEventLog::new(clock.unix_ms()),
+        value_memory_bytes_max: config.limits.value_memory_bytes_max,
+        request_ids: RequestIdPool::default(),
         revocation_applied: Notify::new(),
         watch_permits: Arc::new(Semaphore::new(limits::WATCHES_MAX)),
         backup_permits: Arc::new(Semaphore::new(limits::BACKUPS_MAX)),

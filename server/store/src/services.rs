@@ -4,6 +4,7 @@
 mod access;
 mod api_keys;
 mod cluster;
+mod gateway_events;
 mod gateways;
 mod instrumented;
 mod keys;
@@ -13,6 +14,7 @@ mod peers;
 mod reports;
 mod sessions;
 mod users;
+mod values;
 
 use std::sync::Arc;
 

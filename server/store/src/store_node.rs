@@ -13,6 +13,7 @@ use switchboard_api::v1::{self, DeviceRef};
 use switchboard_engine::{AccessPolicy, Clock, Command, MetaState, Reply, Shard};
 use switchboard_process::Shutdown;
 use switchboard_raft::{Consistency, Group, Node, shard_of};
+use switchboard_transport::RequestIdPool;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tonic::Status;
 
@@ -38,6 +39,9 @@ pub(crate) struct StoreNode {
     pub(crate) logins_per_s: u32,
     /// Who may write to users who have no policy of their own.
     pub(crate) default_policy: AccessPolicy,
+    /// For all shards together.
+    pub(crate) value_memory_bytes_max: u64,
+    pub(crate) request_ids: RequestIdPool,
     /// The latest shard map, for clients that watch it.
     pub(crate) shard_map: watch::Sender<v1::ShardMapResponse>,
     pub(crate) move_progress: MoveProgressTable,

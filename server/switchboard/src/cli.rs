@@ -49,6 +49,8 @@ enum TopLevelCommand {
     #[command(subcommand)]
     User(command::user::UserCommand),
     #[command(subcommand)]
+    Value(command::value::ValueCommand),
+    #[command(subcommand)]
     GatewayCtl(command::gateway_ctl::GatewayCtlCommand),
     Top(command::top::TopCommand),
     #[command(subcommand)]
@@ -84,6 +86,7 @@ impl Cli {
             TopLevelCommand::Session(session) => block_on(session.run(output)),
             TopLevelCommand::Mailbox(mailbox) => block_on(mailbox.run(output)),
             TopLevelCommand::User(user) => block_on(user.run(output)),
+            TopLevelCommand::Value(value) => block_on(value.run(output)),
             TopLevelCommand::GatewayCtl(gateway_ctl) => block_on(gateway_ctl.run(output)),
             // The terminal may be closed while a thread is blocked in a read from it.
             TopLevelCommand::Top(top) => block_on_with_shutdown_timeout(top.run(output)),

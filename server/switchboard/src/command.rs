@@ -27,6 +27,7 @@ mod store_client;
 pub(crate) mod token;
 pub(crate) mod top;
 pub(crate) mod user;
+pub(crate) mod value;
 
 use switchboard_process::event_loops::EventLoops;
 

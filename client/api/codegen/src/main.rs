@@ -11,7 +11,7 @@ use std::{
 
 use prost::Message as _;
 
-const PROTO_FILES: [&str; 14] = [
+const PROTO_FILES: [&str; 16] = [
     "switchboard/v1/session.proto",
     "switchboard/v1/gateway.proto",
     "switchboard/v1/mailbox.proto",
@@ -25,6 +25,8 @@ const PROTO_FILES: [&str; 14] = [
     "switchboard/v1/key.proto",
     "switchboard/v1/access.proto",
     "switchboard/v1/report.proto",
+    "switchboard/v1/value.proto",
+    "switchboard/v1/gateway_event.proto",
     "switchboard/device/v1/device.proto",
 ];
 

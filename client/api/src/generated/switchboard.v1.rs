@@ -2058,7 +2058,8 @@ pub struct RegisterRequest {
     /// 1 to 64 bytes of UTF-8, chosen by the operator. Unique among the processes of a kind.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Address of the gRPC service of the process, as host:port.
+    /// Address of the gRPC service of the process, as host:port. `none`: the gateway has no such
+    /// service, and uses GatewayEventService.
     #[prost(string, tag = "2")]
     pub address: ::prost::alloc::string::String,
     #[prost(enumeration = "register_request::Kind", tag = "3")]
@@ -8318,6 +8319,924 @@ pub mod user_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+/// The name of a value. Its shard is that of `user`, or without a user that of `key`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ValueRef {
+    /// 0 to 1,024 bytes.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// 0 to 64 bytes.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub namespace: ::prost::bytes::Bytes,
+    /// Empty: the value belongs to no user. Each user has keys of their own.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub user: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StoredValue {
+    /// Only in a scan and in a watch.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// Up to 512 KiB.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub data: ::prost::bytes::Bytes,
+    /// The length of the value, even if `data` is left out.
+    #[prost(uint32, tag = "3")]
+    pub size: u32,
+    /// Rises with each put and increment, also after a deletion. A touch keeps it.
+    #[prost(uint64, tag = "4")]
+    pub version: u64,
+    /// Unix milliseconds. 0: never.
+    #[prost(uint64, tag = "5")]
+    pub expires_at_ms: u64,
+    /// The time that is left. 0 if the value never expires, and in a watch.
+    #[prost(uint64, tag = "6")]
+    pub ttl_ms: u64,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetValuesRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub keys: ::prost::alloc::vec::Vec<ValueRef>,
+    #[prost(bool, tag = "2")]
+    pub without_data: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct GetValuesResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<get_values_response::Result>,
+}
+/// Nested message and enum types in `GetValuesResponse`.
+pub mod get_values_response {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Result {
+        /// TOO_LARGE: the response was full, so ask for this key again. The first key always fits.
+        #[prost(enumeration = "super::ItemStatus", tag = "1")]
+        pub status: i32,
+        /// Unset with OK: there is no such value.
+        #[prost(message, optional, tag = "2")]
+        pub value: ::core::option::Option<super::StoredValue>,
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ValueWrite {
+    #[prost(message, optional, tag = "1")]
+    pub key: ::core::option::Option<ValueRef>,
+    #[prost(enumeration = "value_write::Operation", tag = "2")]
+    pub operation: i32,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub data: ::prost::bytes::Bytes,
+    #[prost(sint64, tag = "4")]
+    pub by: i64,
+    /// The version that the value must have. 0: it must not exist.
+    #[prost(uint64, optional, tag = "8")]
+    pub if_version: ::core::option::Option<u64>,
+    #[prost(enumeration = "value_write::Condition", tag = "9")]
+    pub condition: i32,
+    /// Empty, or 16 bytes that make this write safe to send again: for 5 minutes, a repeat has no
+    /// effect and gets the first result. Each id takes about 360 bytes of the memory limit meanwhile.
+    #[prost(bytes = "bytes", tag = "10")]
+    pub request_id: ::prost::bytes::Bytes,
+    /// Once a write is answered, its id can serve another write with a higher number. That saves memory.
+    #[prost(uint64, tag = "11")]
+    pub request_sequence: u64,
+    /// Unset: the value never expires.
+    #[prost(oneof = "value_write::Expiry", tags = "5, 6, 7")]
+    pub expiry: ::core::option::Option<value_write::Expiry>,
+}
+/// Nested message and enum types in `ValueWrite`.
+pub mod value_write {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Operation {
+        Put = 0,
+        Delete = 1,
+        /// Changes only the expiry.
+        Touch = 2,
+        /// Adds `by` to a decimal number. A missing value counts as 0, and gets the expiry.
+        Increment = 3,
+        /// Removes the user's values in the namespace whose keys begin with `key`. Takes no condition.
+        DeleteAll = 4,
+    }
+    impl Operation {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Put => "PUT",
+                Self::Delete => "DELETE",
+                Self::Touch => "TOUCH",
+                Self::Increment => "INCREMENT",
+                Self::DeleteAll => "DELETE_ALL",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "PUT" => Some(Self::Put),
+                "DELETE" => Some(Self::Delete),
+                "TOUCH" => Some(Self::Touch),
+                "INCREMENT" => Some(Self::Increment),
+                "DELETE_ALL" => Some(Self::DeleteAll),
+                _ => None,
+            }
+        }
+    }
+    /// All but ALWAYS require that the value exists.
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Condition {
+        Always = 0,
+        Exists = 1,
+        Expires = 2,
+        NeverExpires = 3,
+        /// Its expiry is before the new one.
+        ExpiresEarlier = 4,
+        /// It has an expiry after the new one.
+        ExpiresLater = 5,
+        /// It has an expiry after the new one, or none.
+        LivesLonger = 6,
+    }
+    impl Condition {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Always => "ALWAYS",
+                Self::Exists => "EXISTS",
+                Self::Expires => "EXPIRES",
+                Self::NeverExpires => "NEVER_EXPIRES",
+                Self::ExpiresEarlier => "EXPIRES_EARLIER",
+                Self::ExpiresLater => "EXPIRES_LATER",
+                Self::LivesLonger => "LIVES_LONGER",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "ALWAYS" => Some(Self::Always),
+                "EXISTS" => Some(Self::Exists),
+                "EXPIRES" => Some(Self::Expires),
+                "NEVER_EXPIRES" => Some(Self::NeverExpires),
+                "EXPIRES_EARLIER" => Some(Self::ExpiresEarlier),
+                "EXPIRES_LATER" => Some(Self::ExpiresLater),
+                "LIVES_LONGER" => Some(Self::LivesLonger),
+                _ => None,
+            }
+        }
+    }
+    /// Unset: the value never expires.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Expiry {
+        /// At least 1.
+        #[prost(uint64, tag = "5")]
+        TtlMs(u64),
+        /// Unix milliseconds, at least 1. If the time has passed, the write deletes the value.
+        #[prost(uint64, tag = "6")]
+        ExpiresAtMs(u64),
+        #[prost(bool, tag = "7")]
+        KeepExpiry(bool),
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WriteValuesRequest {
+    #[prost(message, repeated, tag = "1")]
+    pub writes: ::prost::alloc::vec::Vec<ValueWrite>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct WriteValuesResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub results: ::prost::alloc::vec::Vec<write_values_response::Result>,
+}
+/// Nested message and enum types in `WriteValuesResponse`.
+pub mod write_values_response {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Result {
+        /// OK: see `outcome`. OVERLOADED: no effect. UNAVAILABLE: the write may have taken effect.
+        #[prost(enumeration = "super::ItemStatus", tag = "1")]
+        pub status: i32,
+        #[prost(enumeration = "super::WriteOutcome", tag = "2")]
+        pub outcome: i32,
+        /// The version of the value afterwards, even if the write was refused. 0: there is no value.
+        #[prost(uint64, tag = "3")]
+        pub version: u64,
+        /// The sum of an INCREMENT, or the number of values that DELETE_ALL has removed.
+        #[prost(sint64, tag = "4")]
+        pub number: i64,
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScanValuesRequest {
+    #[prost(message, optional, tag = "1")]
+    pub prefix: ::core::option::Option<ValueRef>,
+    /// From the previous page.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub after: ::core::option::Option<::prost::bytes::Bytes>,
+    /// 0 means 100. At most 1,024.
+    #[prost(uint32, tag = "3")]
+    pub limit: u32,
+    #[prost(bool, tag = "4")]
+    pub without_data: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ScanValuesResponse {
+    /// Any page may have fewer than `limit`, or none.
+    #[prost(message, repeated, tag = "1")]
+    pub values: ::prost::alloc::vec::Vec<StoredValue>,
+    /// Unset: this is the last page.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub next_after: ::core::option::Option<::prost::bytes::Bytes>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatchValuesRequest {
+    #[prost(message, optional, tag = "1")]
+    pub prefix: ::core::option::Option<ValueRef>,
+    /// Set by nodes: only these shards, from the replicas of the called node.
+    #[prost(uint32, repeated, tag = "2")]
+    pub shards: ::prost::alloc::vec::Vec<u32>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatchValuesResponse {
+    #[prost(enumeration = "watch_values_response::Change", tag = "1")]
+    pub change: i32,
+    /// Without its data.
+    #[prost(message, optional, tag = "2")]
+    pub value: ::core::option::Option<StoredValue>,
+}
+/// Nested message and enum types in `WatchValuesResponse`.
+pub mod watch_values_response {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Change {
+        Started = 0,
+        Written = 1,
+        Touched = 2,
+        Deleted = 3,
+        Expired = 4,
+    }
+    impl Change {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Started => "STARTED",
+                Self::Written => "WRITTEN",
+                Self::Touched => "TOUCHED",
+                Self::Deleted => "DELETED",
+                Self::Expired => "EXPIRED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "STARTED" => Some(Self::Started),
+                "WRITTEN" => Some(Self::Written),
+                "TOUCHED" => Some(Self::Touched),
+                "DELETED" => Some(Self::Deleted),
+                "EXPIRED" => Some(Self::Expired),
+                _ => None,
+            }
+        }
+    }
+}
+/// Whether a write has taken effect, or why not.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+#[repr(i32)]
+pub enum WriteOutcome {
+    /// The status of the item is not OK.
+    NoOutcome = 0,
+    Applied = 1,
+    /// There is no value to delete or to touch.
+    NotFound = 2,
+    ConditionFailed = 3,
+    NotAnInteger = 4,
+    /// The sum does not fit a signed number of 64 bits.
+    IntegerOverflow = 5,
+    /// The values of the shard have reached their memory limit.
+    MemoryFull = 6,
+    /// The user has 65,536 values in this namespace.
+    UserFull = 7,
+    /// The request id was used with a higher sequence number.
+    Superseded = 8,
+}
+impl WriteOutcome {
+    /// String value of the enum field names used in the ProtoBuf definition.
+    ///
+    /// The values are not transformed in any way and thus are considered stable
+    /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+    pub fn as_str_name(&self) -> &'static str {
+        match self {
+            Self::NoOutcome => "NO_OUTCOME",
+            Self::Applied => "APPLIED",
+            Self::NotFound => "NOT_FOUND",
+            Self::ConditionFailed => "CONDITION_FAILED",
+            Self::NotAnInteger => "NOT_AN_INTEGER",
+            Self::IntegerOverflow => "INTEGER_OVERFLOW",
+            Self::MemoryFull => "MEMORY_FULL",
+            Self::UserFull => "USER_FULL",
+            Self::Superseded => "SUPERSEDED",
+        }
+    }
+    /// Creates an enum from field names used in the ProtoBuf definition.
+    pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+        match value {
+            "NO_OUTCOME" => Some(Self::NoOutcome),
+            "APPLIED" => Some(Self::Applied),
+            "NOT_FOUND" => Some(Self::NotFound),
+            "CONDITION_FAILED" => Some(Self::ConditionFailed),
+            "NOT_AN_INTEGER" => Some(Self::NotAnInteger),
+            "INTEGER_OVERFLOW" => Some(Self::IntegerOverflow),
+            "MEMORY_FULL" => Some(Self::MemoryFull),
+            "USER_FULL" => Some(Self::UserFull),
+            "SUPERSEDED" => Some(Self::Superseded),
+            _ => None,
+        }
+    }
+}
+/// Generated client implementations.
+#[cfg(feature = "grpc")]
+pub mod value_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// The key-value store. Every node answers for every key. While a shard elects a leader, the node
+    /// holds the request for up to 10 seconds. Needs format 5.
+    #[derive(Debug, Clone)]
+    pub struct ValueServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl ValueServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> ValueServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> ValueServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            ValueServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Reads up to 1,024 values. A read sees every write that was answered before it.
+        pub async fn get(
+            &mut self,
+            request: impl tonic::IntoRequest<super::GetValuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetValuesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/switchboard.v1.ValueService/Get",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("switchboard.v1.ValueService", "Get"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Makes up to 1,024 writes, each atomic by itself. The writes to one key keep their order.
+        pub async fn write(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WriteValuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WriteValuesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/switchboard.v1.ValueService/Write",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("switchboard.v1.ValueService", "Write"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Returns a page of the values whose keys have a prefix, in byte order.
+        pub async fn scan(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ScanValuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ScanValuesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/switchboard.v1.ValueService/Scan",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("switchboard.v1.ValueService", "Scan"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Sends STARTED, and then each change under a prefix. It never skips a change: it ends with
+        /// UNAVAILABLE instead. Then watch again, and scan after STARTED.
+        pub async fn watch(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WatchValuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::WatchValuesResponse>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/switchboard.v1.ValueService/Watch",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("switchboard.v1.ValueService", "Watch"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "grpc")]
+pub mod value_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with ValueServiceServer.
+    #[async_trait]
+    pub trait ValueService: std::marker::Send + std::marker::Sync + 'static {
+        /// Reads up to 1,024 values. A read sees every write that was answered before it.
+        async fn get(
+            &self,
+            request: tonic::Request<super::GetValuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::GetValuesResponse>,
+            tonic::Status,
+        >;
+        /// Makes up to 1,024 writes, each atomic by itself. The writes to one key keep their order.
+        async fn write(
+            &self,
+            request: tonic::Request<super::WriteValuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::WriteValuesResponse>,
+            tonic::Status,
+        >;
+        /// Returns a page of the values whose keys have a prefix, in byte order.
+        async fn scan(
+            &self,
+            request: tonic::Request<super::ScanValuesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ScanValuesResponse>,
+            tonic::Status,
+        >;
+        /// Server streaming response type for the Watch method.
+        type WatchStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::WatchValuesResponse, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Sends STARTED, and then each change under a prefix. It never skips a change: it ends with
+        /// UNAVAILABLE instead. Then watch again, and scan after STARTED.
+        async fn watch(
+            &self,
+            request: tonic::Request<super::WatchValuesRequest>,
+        ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
+    }
+    /// The key-value store. Every node answers for every key. While a shard elects a leader, the node
+    /// holds the request for up to 10 seconds. Needs format 5.
+    #[derive(Debug)]
+    pub struct ValueServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> ValueServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for ValueServiceServer<T>
+    where
+        T: ValueService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/switchboard.v1.ValueService/Get" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetSvc<T: ValueService>(pub Arc<T>);
+                    impl<
+                        T: ValueService,
+                    > tonic::server::UnaryService<super::GetValuesRequest>
+                    for GetSvc<T> {
+                        type Response = super::GetValuesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::GetValuesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ValueService>::get(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/switchboard.v1.ValueService/Write" => {
+                    #[allow(non_camel_case_types)]
+                    struct WriteSvc<T: ValueService>(pub Arc<T>);
+                    impl<
+                        T: ValueService,
+                    > tonic::server::UnaryService<super::WriteValuesRequest>
+                    for WriteSvc<T> {
+                        type Response = super::WriteValuesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::WriteValuesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ValueService>::write(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WriteSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/switchboard.v1.ValueService/Scan" => {
+                    #[allow(non_camel_case_types)]
+                    struct ScanSvc<T: ValueService>(pub Arc<T>);
+                    impl<
+                        T: ValueService,
+                    > tonic::server::UnaryService<super::ScanValuesRequest>
+                    for ScanSvc<T> {
+                        type Response = super::ScanValuesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ScanValuesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ValueService>::scan(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ScanSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/switchboard.v1.ValueService/Watch" => {
+                    #[allow(non_camel_case_types)]
+                    struct WatchSvc<T: ValueService>(pub Arc<T>);
+                    impl<
+                        T: ValueService,
+                    > tonic::server::ServerStreamingService<super::WatchValuesRequest>
+                    for WatchSvc<T> {
+                        type Response = super::WatchValuesResponse;
+                        type ResponseStream = T::WatchStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::WatchValuesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as ValueService>::watch(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WatchSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for ValueServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "switchboard.v1.ValueService";
+    impl<T> tonic::server::NamedService for ValueServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct IdentifyRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -8436,7 +9355,7 @@ pub struct WatchShardRequest {
 pub struct ForwardedCall {
     #[prost(
         oneof = "forwarded_call::Call",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92"
     )]
     pub call: ::core::option::Option<forwarded_call::Call>,
 }
@@ -8530,6 +9449,12 @@ pub mod forwarded_call {
         ListReports(super::ListReportsRequest),
         #[prost(message, tag = "86")]
         RemoveReport(super::RemoveReportRequest),
+        #[prost(message, tag = "90")]
+        GetValues(super::GetValuesRequest),
+        #[prost(message, tag = "91")]
+        WriteValues(super::WriteValuesRequest),
+        #[prost(message, tag = "92")]
+        ScanShard(super::ScanShardRequest),
     }
 }
 /// Sent to the leader of a group.
@@ -8543,6 +9468,35 @@ pub struct ReadPointResponse {
     /// Everything acknowledged before the request is at or below this index.
     #[prost(uint64, tag = "1")]
     pub index: u64,
+}
+/// Lists the values of one shard, without their data.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ScanShardRequest {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    #[prost(message, optional, tag = "2")]
+    pub prefix: ::core::option::Option<ValueRef>,
+    #[prost(bytes = "bytes", optional, tag = "3")]
+    pub after: ::core::option::Option<::prost::bytes::Bytes>,
+    /// 0: only count.
+    #[prost(uint32, tag = "4")]
+    pub limit: u32,
+    /// Set: go bucket by bucket from this one on, and not in byte order. The last bucket may exceed
+    /// `limit`.
+    #[prost(uint32, optional, tag = "5")]
+    pub bucket: ::core::option::Option<u32>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ScanShardResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub values: ::prost::alloc::vec::Vec<StoredValue>,
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub next_after: ::core::option::Option<::prost::bytes::Bytes>,
+    #[prost(uint32, tag = "3")]
+    pub next_bucket: u32,
+    /// All values with the user and the namespace of the prefix.
+    #[prost(uint64, tag = "4")]
+    pub count: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ClockRequest {}
@@ -8761,7 +9715,7 @@ pub mod peer_answer {
 pub struct ForwardedAnswer {
     #[prost(
         oneof = "forwarded_answer::Answer",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92"
     )]
     pub answer: ::core::option::Option<forwarded_answer::Answer>,
 }
@@ -8856,6 +9810,12 @@ pub mod forwarded_answer {
         ListReports(super::ListReportsResponse),
         #[prost(message, tag = "86")]
         RemoveReport(super::RemoveReportResponse),
+        #[prost(message, tag = "90")]
+        GetValues(super::GetValuesResponse),
+        #[prost(message, tag = "91")]
+        WriteValues(super::WriteValuesResponse),
+        #[prost(message, tag = "92")]
+        ScanShard(super::ScanShardResponse),
     }
 }
 /// A gRPC status.
@@ -10865,6 +11825,392 @@ pub mod drain_service_server {
     /// Generated gRPC service name
     pub const SERVICE_NAME: &str = "switchboard.v1.DrainService";
     impl<T> tonic::server::NamedService for DrainServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WatchGatewayEventsRequest {
+    #[prost(uint32, tag = "1")]
+    pub gateway_id: u32,
+    #[prost(uint64, tag = "2")]
+    pub incarnation: u64,
+    /// Set by nodes: only these shards, from the replicas of the called node.
+    #[prost(uint32, repeated, tag = "3")]
+    pub shards: ::prost::alloc::vec::Vec<u32>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GatewayEvent {
+    #[prost(enumeration = "gateway_event::Kind", tag = "1")]
+    pub kind: i32,
+    #[prost(message, optional, tag = "2")]
+    pub session: ::core::option::Option<SessionInfo>,
+    #[prost(uint64, tag = "3")]
+    pub seq: u64,
+}
+/// Nested message and enum types in `GatewayEvent`.
+pub mod gateway_event {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Kind {
+        /// Earlier events are missing. Check that each session is still current, and fetch its mailbox.
+        Started = 0,
+        /// The device has a new message. Fetch with `seq` as `min_position`.
+        Message = 1,
+        /// Close the connection: the device has a newer one.
+        Replaced = 2,
+        /// Close the connection: the login was revoked, or the device or its user was removed.
+        Revoked = 3,
+        /// Close the connection, if it is still open: its session was released.
+        Released = 4,
+    }
+    impl Kind {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Started => "STARTED",
+                Self::Message => "MESSAGE",
+                Self::Replaced => "REPLACED",
+                Self::Revoked => "REVOKED",
+                Self::Released => "RELEASED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "STARTED" => Some(Self::Started),
+                "MESSAGE" => Some(Self::Message),
+                "REPLACED" => Some(Self::Replaced),
+                "REVOKED" => Some(Self::Revoked),
+                "RELEASED" => Some(Self::Released),
+                _ => None,
+            }
+        }
+    }
+}
+/// Generated client implementations.
+#[cfg(feature = "grpc")]
+pub mod gateway_event_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// For a gateway that has registered with the address `none`, and so serves no DeliveryService.
+    #[derive(Debug, Clone)]
+    pub struct GatewayEventServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl GatewayEventServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> GatewayEventServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> GatewayEventServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            GatewayEventServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Sends STARTED, and then each event for the sessions of one incarnation. It never skips an event:
+        /// it ends with UNAVAILABLE instead. Then watch again, at any node.
+        pub async fn watch(
+            &mut self,
+            request: impl tonic::IntoRequest<super::WatchGatewayEventsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<tonic::codec::Streaming<super::GatewayEvent>>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/switchboard.v1.GatewayEventService/Watch",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("switchboard.v1.GatewayEventService", "Watch"));
+            self.inner.server_streaming(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "grpc")]
+pub mod gateway_event_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with GatewayEventServiceServer.
+    #[async_trait]
+    pub trait GatewayEventService: std::marker::Send + std::marker::Sync + 'static {
+        /// Server streaming response type for the Watch method.
+        type WatchStream: tonic::codegen::tokio_stream::Stream<
+                Item = std::result::Result<super::GatewayEvent, tonic::Status>,
+            >
+            + std::marker::Send
+            + 'static;
+        /// Sends STARTED, and then each event for the sessions of one incarnation. It never skips an event:
+        /// it ends with UNAVAILABLE instead. Then watch again, at any node.
+        async fn watch(
+            &self,
+            request: tonic::Request<super::WatchGatewayEventsRequest>,
+        ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
+    }
+    /// For a gateway that has registered with the address `none`, and so serves no DeliveryService.
+    #[derive(Debug)]
+    pub struct GatewayEventServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> GatewayEventServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for GatewayEventServiceServer<T>
+    where
+        T: GatewayEventService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/switchboard.v1.GatewayEventService/Watch" => {
+                    #[allow(non_camel_case_types)]
+                    struct WatchSvc<T: GatewayEventService>(pub Arc<T>);
+                    impl<
+                        T: GatewayEventService,
+                    > tonic::server::ServerStreamingService<
+                        super::WatchGatewayEventsRequest,
+                    > for WatchSvc<T> {
+                        type Response = super::GatewayEvent;
+                        type ResponseStream = T::WatchStream;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::ResponseStream>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::WatchGatewayEventsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as GatewayEventService>::watch(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = WatchSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for GatewayEventServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "switchboard.v1.GatewayEventService";
+    impl<T> tonic::server::NamedService for GatewayEventServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
     }
 }

@@ -10,7 +10,7 @@ use switchboard_api::{
         cluster_service_client::ClusterServiceClient, gateway_service_client::GatewayServiceClient,
         key_service_client::KeyServiceClient, mailbox_service_client::MailboxServiceClient,
         report_service_client::ReportServiceClient, session_service_client::SessionServiceClient,
-        user_service_client::UserServiceClient,
+        user_service_client::UserServiceClient, value_service_client::ValueServiceClient,
     },
 };
 use switchboard_transport::{Backoff, Endpoint, InProcessNetwork, KeepAlive};
@@ -126,6 +126,10 @@ impl NodeClient {
 
     pub(crate) fn access(&self) -> AccessServiceClient<Channel> {
         AccessServiceClient::new(self.unary_calls.clone())
+    }
+
+    pub(crate) fn values(&self) -> ValueServiceClient<Channel> {
+        ValueServiceClient::new(self.unary_calls.clone())
     }
 
     pub(crate) fn reports(&self) -> ReportServiceClient<Channel> {

@@ -49,6 +49,7 @@ pub(super) fn gateway_of<'a>(
 ) -> Option<&'a GatewayInfo> {
     gateways.iter().find(|gateway| {
         gateway.live
+            && gateway.address != switchboard_api::NO_ADDRESS
             && gateway.gateway_id == session.gateway_id
             && gateway.incarnation == session.incarnation
     })

@@ -19,6 +19,7 @@ pub(crate) trait BatchRequest: NodeRequest + Clone {
     fn user(item: &Self::Item) -> &[u8];
     fn into_results(response: Self::Response) -> Vec<Self::ItemResult>;
     fn into_response(results: Vec<Self::ItemResult>) -> Self::Response;
+    fn status(result: &Self::ItemResult) -> ItemStatus;
 
     /// Builds an item result that contains only `status`.
     fn status_only_result(status: ItemStatus) -> Self::ItemResult;
@@ -49,6 +50,10 @@ macro_rules! batch_requests {
                 v1::$response { results }
             }
 
+            fn status(result: &Self::ItemResult) -> ItemStatus {
+                result.status()
+            }
+
             #[allow(clippy::needless_update, reason = "some results have only a status")]
             fn status_only_result(status: ItemStatus) -> Self::ItemResult {
                 Self::ItemResult { status: status.into(), ..Default::default() }
@@ -77,6 +82,10 @@ batch_requests! {
         => CheckAccessResponse(check_access_response),
     ChargeRequest { items: v1::charge_request::Item }, |item| &item.user
         => ChargeResponse(charge_response),
+    GetValuesRequest { keys: v1::ValueRef }, |key| key.routing_key()
+        => GetValuesResponse(get_values_response),
+    WriteValuesRequest { writes: v1::ValueWrite }, |write| write.routing_key()
+        => WriteValuesResponse(write_values_response),
     AckRequest { items: v1::ack_request::Item }, |item| user_of(&item.device)
         => AckResponse(ack_response),
     StatRequest { items: v1::stat_request::Item }, |item| user_of(&item.device)

@@ -99,6 +99,13 @@ node_requests! {
         |store, request| store.read_reports(request).await,
     RemoveReport(RemoveReportRequest) -> RemoveReportResponse:
         |store, request| store.remove_report(request).await,
+    // Values, on the leader of their shard.
+    GetValues(GetValuesRequest) -> GetValuesResponse:
+        |store, request| store.get_values_locally(request).await,
+    WriteValues(WriteValuesRequest) -> WriteValuesResponse:
+        |store, request| Ok(store.write_values_locally(request).await),
+    ScanShard(ScanShardRequest) -> ScanShardResponse:
+        |store, request| store.scan_shard_locally(request).await,
     // Gateway and chat processes, on the leader of the meta group.
     Register(RegisterRequest) -> RegisterResponse: |store, request| store.register(request).await,
     Deregister(DeregisterRequest) -> DeregisterResponse:

@@ -11,7 +11,11 @@ use axum::{
 };
 use metrics::counter;
 use serde_json::{Value, json};
-use switchboard_api::{limits as contract, v1::ItemStatus, validate::ValidationError};
+use switchboard_api::{
+    limits as contract,
+    v1::{ItemStatus, write_values_response},
+    validate::ValidationError,
+};
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
@@ -124,8 +128,8 @@ impl ProblemDetails {
         Self::new(StatusCode::BAD_REQUEST, "INCOMPLETE_BODY", detail)
     }
 
-    pub(super) fn request_too_large() -> Self {
-        let detail = format!("the body has more than {} bytes", limits::API_REQUEST_BYTES_MAX);
+    pub(super) fn request_too_large(bytes_max: usize) -> Self {
+        let detail = format!("the body has more than {bytes_max} bytes");
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "REQUEST_TOO_LARGE", detail)
     }
 
@@ -148,7 +152,7 @@ impl ProblemDetails {
     /// `place` is `query` or `body`.
     pub(super) fn unknown_parameter(name: &str, place: &str) -> Self {
         let detail = format!(
-            "the {place} has `{name}`, but this route takes nothing in its {place}: see \
+            "the {place} has `{name}`, which this route does not take there, or not twice: see \
              /v1/openapi.json. Nothing was changed"
         );
         Self::new(StatusCode::BAD_REQUEST, "UNKNOWN_PARAMETER", detail)
@@ -197,6 +201,24 @@ impl ProblemDetails {
     pub(super) fn invalid_cursor() -> Self {
         let detail = "invalid query: use only `cursor`, with `next_cursor` of the previous page";
         Self::new(StatusCode::BAD_REQUEST, "INVALID_CURSOR", detail)
+    }
+
+    pub(super) fn invalid_version() -> Self {
+        let detail = "invalid `if_version`: use the `version` of a value, or \"0\" for none";
+        Self::new(StatusCode::BAD_REQUEST, "INVALID_VERSION", detail)
+    }
+
+    pub(super) fn no_value() -> Self {
+        Self::new(StatusCode::NOT_FOUND, "NOT_FOUND", "the key has no value, or it has expired")
+    }
+
+    pub(super) fn from_write(result: &write_values_response::Result) -> Option<Self> {
+        let (status, reason) = match result.status() {
+            ItemStatus::Ok => (StatusCode::CONFLICT, result.outcome().as_str_name()),
+            ItemStatus::Overloaded => (StatusCode::TOO_MANY_REQUESTS, "OVERLOADED"),
+            _ => (StatusCode::SERVICE_UNAVAILABLE, "OUTCOME_UNKNOWN"),
+        };
+        Some(Self::new(status, reason, result.refusal()?))
     }
 
     pub(super) fn too_many_pairs(count: usize) -> Self {

@@ -1,6 +1,6 @@
 //! An authenticated request.
 
-use std::{borrow::Cow, ops::RangeInclusive};
+use std::ops::RangeInclusive;
 
 use axum::http::Method;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -21,8 +21,8 @@ use super::{caller::ApiCaller, problem::ProblemDetails};
 /// The parts of a request that a handler needs.
 pub(super) struct ApiRequest {
     pub(super) caller: ApiCaller,
-    /// The decoded user in the path. Empty if the route has no user.
-    user: Bytes,
+    /// The decoded user or key in the path. Empty if the route has neither.
+    name: Bytes,
     /// The last part of the path.
     last_segment: String,
     query: String,
@@ -32,17 +32,21 @@ pub(super) struct ApiRequest {
 impl ApiRequest {
     pub(super) fn new(caller: ApiCaller, path: &str, query: Option<&str>, body: Bytes) -> Self {
         // The path is parsed by hand, because axum's extractors reject user ids that are not UTF-8.
-        let user = path.strip_prefix("/v1/users/").and_then(|rest| rest.split('/').next());
-        let user = Cow::from(percent_decode_str(user.unwrap_or_default()));
+        let rest = path.strip_prefix("/v1/users/").or(path.strip_prefix("/v1/values/"));
+        let name = rest.and_then(|rest| rest.split('/').next()).unwrap_or_default();
         let last_segment = path.rsplit('/').next().unwrap_or_default().to_owned();
         let query = query.unwrap_or_default().to_owned();
-        Self { caller, last_segment, query, user: Bytes::copy_from_slice(&user), body }
+        Self { caller, last_segment, query, name: percent_decode_str(name).collect(), body }
     }
 
     /// Returns the user id from the URL path.
     pub(super) fn user(&self) -> Result<Bytes, ProblemDetails> {
-        validate::user(&self.user).map_err(|fault| ProblemDetails::invalid(&fault))?;
-        Ok(self.user.clone())
+        validate::user(&self.name).map_err(|fault| ProblemDetails::invalid(&fault))?;
+        Ok(self.name.clone())
+    }
+
+    pub(super) fn value_key(&self) -> Bytes {
+        self.name.clone()
     }
 
     /// Returns the user and the device from the URL path.
@@ -65,11 +69,8 @@ impl ApiRequest {
         if self.query.is_empty() {
             return Ok(None);
         }
-        let digit = |digit: &u8| char::from(*digit).to_digit(16);
-        let byte = |pair: &[u8]| Some((digit(pair.first()?)? << 4 | digit(pair.get(1)?)?) as u8);
         let digits = self.query.strip_prefix("cursor=").unwrap_or_default();
-        let cursor: Option<Bytes> = digits.as_bytes().chunks(2).map(byte).collect();
-        cursor
+        decode_hex(digits.as_bytes())
             .filter(|it| bytes.contains(&it.len()))
             .map(Some)
             .ok_or_else(ProblemDetails::invalid_cursor)
@@ -79,14 +80,24 @@ impl ApiRequest {
         !self.body.is_empty()
     }
 
-    /// Refuses the parts of a request that no handler reads. They may be meant to limit its effect,
-    /// as `?device=2` does. A `GET` has no effect, and may have a query that defeats caches.
-    pub(super) fn refuse_unused_parameters(&self, method: &Method) -> Result<(), ProblemDetails> {
-        let mut parameters = self.query.split('&').filter(|it| !it.is_empty());
-        if let Some(parameter) = parameters.next().filter(|_| method != Method::GET) {
-            let name = parameter.split('=').next().unwrap_or_default();
-            return Err(ProblemDetails::unknown_parameter(name, "query"));
+    /// Decodes the query. Other and repeated names are refused, because they may be meant to limit the
+    /// effect of the request, as `?device=2` does.
+    pub(super) fn parameters<const N: usize>(
+        &self,
+        names: [&str; N],
+    ) -> Result<[Option<Bytes>; N], ProblemDetails> {
+        let mut values = [const { None }; N];
+        for parameter in self.query.split('&').filter(|it| !it.is_empty()) {
+            let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
+            let slot = names.iter().zip(&mut values).find(|it| *it.0 == name && it.1.is_none());
+            let (_, slot) = slot.ok_or_else(|| ProblemDetails::unknown_parameter(name, "query"))?;
+            *slot = Some(percent_decode_str(&value.replace('+', " ")).collect());
         }
+        Ok(values)
+    }
+
+    /// No `DELETE` reads a body, which may be meant to limit its effect too.
+    pub(super) fn refuse_unused_body(&self, method: &Method) -> Result<(), ProblemDetails> {
         if method == Method::DELETE && !matches!(self.body.trim_ascii(), b"" | b"null") {
             let fields: Map<String, Value> = self.json()?;
             if let Some(name) = fields.keys().next() {
@@ -113,6 +124,12 @@ impl ApiRequest {
     }
 }
 
+pub(super) fn decode_hex(digits: &[u8]) -> Option<Bytes> {
+    let digit = |digit: &u8| char::from(*digit).to_digit(16);
+    let byte = |pair: &[u8]| Some((digit(pair.first()?)? << 4 | digit(pair.get(1)?)?) as u8);
+    digits.chunks(2).map(byte).collect()
+}
+
 /// An object without objects in it. serde alone would also take an array for a struct, and an object
 /// for the name of a variant.
 pub(super) struct FlatObject<T>(pub(super) T);
@@ -133,9 +150,10 @@ pub(super) fn with_whole_numbers<'de, D: Deserializer<'de>, T: DeserializeOwned>
     json: D,
 ) -> Result<T, D::Error> {
     fn convert(value: &mut Value) {
-        let is_whole = |it: &f64| it.fract() == 0.0 && (0.0..u64::MAX as f64).contains(it);
+        let is_whole =
+            |it: &f64| it.fract() == 0.0 && *it > i64::MIN as f64 && *it < u64::MAX as f64;
         if let Some(number) = value.as_f64().filter(|it| value.is_f64() && is_whole(it)) {
-            *value = (number as u64).into();
+            *value = if number < 0.0 { (number as i64).into() } else { (number as u64).into() };
         }
         value.as_object_mut().into_iter().flat_map(Map::values_mut).for_each(convert);
     }

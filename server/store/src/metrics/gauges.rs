@@ -31,6 +31,11 @@ const GAUGES: &[(&str, &str)] = &[
     ),
     ("switchboard_store_revocations", "Revoked logins that a shard remembers."),
     ("switchboard_store_reports", "Reports of users that wait in a shard for the back end."),
+    ("switchboard_store_values", "Values in a shard."),
+    (
+        "switchboard_store_value_memory_bytes",
+        "Memory that counts against a shard's limit for values.",
+    ),
     ("switchboard_store_processes", "Live gateway and chat processes."),
     (
         "switchboard_store_leader",
@@ -96,6 +101,9 @@ fn report_replica(shard: &str, group: &Group) {
     set("switchboard_store_dedup_ids", state.dedup_ids);
     set("switchboard_store_revocations", group.shard().revocation_count() as u64);
     set("switchboard_store_reports", group.shard().report_count() as u64);
+    let values = group.shard().value_stats();
+    set("switchboard_store_values", values.values);
+    set("switchboard_store_value_memory_bytes", values.memory_bytes);
     let horizon = Duration::from_millis(state.dedup_horizon_ms);
     gauge("switchboard_store_dedup_horizon_seconds").set(horizon.as_secs_f64());
     set("switchboard_store_log_retained_bytes", raft.log_bytes);

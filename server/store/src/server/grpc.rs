@@ -6,10 +6,12 @@ use switchboard_api::{
     FILE_DESCRIPTOR_SET, limits as contract,
     v1::{
         access_service_server::AccessServiceServer, api_key_service_server::ApiKeyServiceServer,
-        cluster_service_server::ClusterServiceServer, gateway_service_server::GatewayServiceServer,
-        key_service_server::KeyServiceServer, mailbox_service_server::MailboxServiceServer,
-        peer_service_server::PeerServiceServer, report_service_server::ReportServiceServer,
-        session_service_server::SessionServiceServer, user_service_server::UserServiceServer,
+        cluster_service_server::ClusterServiceServer,
+        gateway_event_service_server::GatewayEventServiceServer,
+        gateway_service_server::GatewayServiceServer, key_service_server::KeyServiceServer,
+        mailbox_service_server::MailboxServiceServer, peer_service_server::PeerServiceServer,
+        report_service_server::ReportServiceServer, session_service_server::SessionServiceServer,
+        user_service_server::UserServiceServer, value_service_server::ValueServiceServer,
     },
 };
 use switchboard_process::{
@@ -36,6 +38,8 @@ const OPTIONS: GrpcOptions = GrpcOptions {
         KeyServiceServer::<StoreApi>::NAME,
         AccessServiceServer::<StoreApi>::NAME,
         ReportServiceServer::<StoreApi>::NAME,
+        ValueServiceServer::<StoreApi>::NAME,
+        GatewayEventServiceServer::<StoreApi>::NAME,
     ],
     ping_interval: limits::HTTP2_PING_INTERVAL,
     window_bytes: Some(limits::HTTP2_WINDOW_BYTES),
@@ -68,6 +72,8 @@ pub(super) fn build_server(
         .add_service(instrument(store, KeyServiceServer::new(api())))
         .add_service(instrument(store, AccessServiceServer::new(api())))
         .add_service(instrument(store, ReportServiceServer::new(api())))
+        .add_service(instrument(store, ValueServiceServer::new(api())))
+        .add_service(instrument(store, GatewayEventServiceServer::new(api())))
         .add_service(peers);
     GrpcServer::new(routes, OPTIONS, readiness, accepted)
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
+use prost::Message as _;
 use switchboard_api::v1::{
     self, PeerAnswer, PeerAnswers, PeerCall, PeerCalls, peer_answer, peer_call::Call,
 };
@@ -63,7 +64,7 @@ async fn answer_calls(
         while let Some(Some(answer)) = in_flight.next().now_or_never() {
             done.push(answer);
         }
-        if !done.is_empty() && answers.send(Ok(PeerAnswers { answers: done })).await.is_err() {
+        if !send_answers(&answers, done).await {
             return;
         }
         tokio::select! {
@@ -73,7 +74,7 @@ async fn answer_calls(
                 while let Some(Some(answer)) = in_flight.next().now_or_never() {
                     done.push(answer);
                 }
-                if answers.send(Ok(PeerAnswers { answers: done })).await.is_err() {
+                if !send_answers(&answers, done).await {
                     return;
                 }
             }
@@ -85,6 +86,24 @@ async fn answer_calls(
             }
         }
     }
+}
+
+/// Returns false if the stream has ended. Many large answers in one message would exceed the other node's
+/// limit, and break the link.
+async fn send_answers(stream: &StreamSender<PeerAnswers>, mut answers: Vec<PeerAnswer>) -> bool {
+    while !answers.is_empty() {
+        let mut bytes = 0;
+        let last = answers.iter().position(|answer| {
+            bytes += answer.encoded_len();
+            bytes >= limits::PEER_MESSAGE_BYTES
+        });
+        let rest = last.map(|last| answers.split_off(last + 1)).unwrap_or_default();
+        if stream.send(Ok(PeerAnswers { answers })).await.is_err() {
+            return false;
+        }
+        answers = rest;
+    }
+    true
 }
 
 /// Polls a call once, so that it takes its place in a queue. Returns its answer if that is ready.

@@ -25,6 +25,10 @@ pub(super) async fn notify_gateway(
     credentials: &Credentials,
     requests: Vec<DeliverRequest>,
 ) -> Result<(), Status> {
+    // Such a gateway learns from `GatewayEventService` which connections to close.
+    if address == switchboard_api::NO_ADDRESS {
+        return Ok(());
+    }
     let notify = async {
         let keep_alive =
             KeepAlive { interval: limits::PEER_PING_INTERVAL, timeout: limits::PEER_PING_TIMEOUT };

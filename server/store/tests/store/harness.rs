@@ -40,6 +40,7 @@ pub(crate) fn config(data: &Path) -> StoreConfig {
         shards: 4,
         listen: any,
         http: any,
+        listen_resp: Some(any),
         ..StoreConfig::default()
     };
     config.segment_bytes = SEGMENT_BYTES;

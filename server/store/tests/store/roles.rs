@@ -13,7 +13,7 @@ use tonic::Code;
 use crate::harness::{TestStore, address, assert_status, config, device, message, single};
 use crate::retries::{DEADLINE, retry_unavailable};
 
-fn issue(authority: &CertificateAuthority, role: CertificateRole) -> CredentialFiles {
+pub(crate) fn issue(authority: &CertificateAuthority, role: CertificateRole) -> CredentialFiles {
     let (name, hosts) = (role.as_str().to_owned(), vec!["127.0.0.1".to_owned()]);
     let request = CertificateRequest { name, roles: vec![role], hosts, days: 1 };
     let dir = authority.certificate().parent().unwrap();

@@ -33,6 +33,7 @@ Scopes:
   users:erase       erase all stored data of users
   users:access      block, allow and forbid users; set policies and budgets
   reports:handle    read and remove the reports of users
+  values            read and write all values, by HTTP and the Redis protocol
   cluster:read      see nodes, shards, gateways and chats
   cluster:operate   drain nodes, move shards and transfer leadership")]
 pub(crate) struct KeyCreateArgs {

@@ -60,6 +60,15 @@ struct StoreFlags {
     /// Address for health checks, metrics and status [default: 127.0.0.1:7401]
     #[arg(long, value_name = "A")]
     http: Option<SocketAddr>,
+    /// Address for the Redis protocol, such as 127.0.0.1:6379 [default: none]
+    #[arg(long, value_name = "A")]
+    listen_resp: Option<SocketAddr>,
+    /// PEM file with the certificate for --listen-resp, which then accepts only TLS
+    #[arg(long, value_name = "FILE")]
+    tls_resp_cert: Option<PathBuf>,
+    /// PEM file with the private key of --tls-resp-cert
+    #[arg(long, value_name = "FILE")]
+    tls_resp_key: Option<PathBuf>,
     /// Allow unencrypted connections from other machines, and operator commands from any client
     #[arg(long)]
     #[serde(skip_serializing_if = "is_unset")]

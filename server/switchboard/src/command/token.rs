@@ -102,8 +102,8 @@ impl TokenKeyArgs {
     }
 }
 
-/// Parses a token lifetime such as `90s`, `15m`, `1h` or `7d`.
-fn parse_lifetime(text: &str) -> Result<Duration, String> {
+/// Parses a lifetime such as `90s`, `15m`, `1h` or `7d`.
+pub(super) fn parse_lifetime(text: &str) -> Result<Duration, String> {
     let units = [('s', 1), ('m', 60), ('h', 3_600), ('d', 86_400)];
     let seconds = units.iter().find_map(|(unit, seconds)| {
         let count: u64 = text.strip_suffix(*unit)?.parse().ok()?;

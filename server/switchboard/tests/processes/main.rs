@@ -24,5 +24,6 @@ mod tls_proxy;
 mod top;
 mod traces;
 mod usage;
+mod values;
 mod web_chat;
 mod with_chat;

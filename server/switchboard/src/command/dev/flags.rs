@@ -36,6 +36,9 @@ pub(super) struct DevFlags {
     /// Address for gRPC of the store [default: 127.0.0.1:7400]
     #[arg(long, value_name = "A", visible_alias = "listen")]
     listen_store: Option<SocketAddr>,
+    /// Address for the Redis protocol, such as 127.0.0.1:6379 [default: none]
+    #[arg(long, value_name = "A")]
+    listen_resp: Option<SocketAddr>,
     /// Address for gRPC of the gateway [default: 127.0.0.1:7415]
     #[arg(long, value_name = "A")]
     listen_gateway: Option<SocketAddr>,

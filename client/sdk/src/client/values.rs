@@ -1,0 +1,157 @@
+//! The key-value store; see `ValueService`.
+
+use std::sync::Arc;
+
+use switchboard_api::{
+    v1::{
+        self, ItemStatus, StoredValue, ValueRef, ValueWrite, get_values_response,
+        write_values_response,
+    },
+    validate,
+};
+use tonic::Streaming;
+
+use super::Client;
+use crate::{
+    Error,
+    batch::call_by_node,
+    core::{ClientCore, RetryPolicy},
+    error,
+};
+
+impl Client {
+    /// Reads one value.
+    pub async fn get_value(&self, key: ValueRef) -> Result<Option<StoredValue>, Error> {
+        let result = self.get_values(vec![key]).await?.pop();
+        let value = result.filter(|it| it.status() == ItemStatus::Ok).map(|it| it.value);
+        value.ok_or_else(|| error::retryable("UNAVAILABLE", NO_ANSWER.to_owned()))
+    }
+
+    /// Reads up to 1,024 values. See `ValueService.Get`.
+    pub async fn get_values(
+        &self,
+        keys: Vec<ValueRef>,
+    ) -> Result<Vec<get_values_response::Result>, Error> {
+        call_by_node(
+            &self.core,
+            keys,
+            ValueRef::routing_key,
+            |node, keys| async move {
+                let request = v1::GetValuesRequest { keys, without_data: false };
+                Ok(node.values().get(request).await?.into_inner().results)
+            },
+            |status| get_values_response::Result { status: status.into(), value: None },
+        )
+        .await
+    }
+
+    /// Makes one write. It takes effect at most once, however often the client has to send it.
+    ///
+    /// ```no_run
+    /// # async fn example(client: switchboard_sdk::Client) -> Result<(), switchboard_sdk::Error> {
+    /// use std::time::Duration;
+    /// use switchboard_api::v1::{ValueRef, ValueWrite};
+    ///
+    /// let write = ValueWrite::put(ValueRef::new("session:7"), "alice");
+    /// let version = client.write_value(write.with_ttl(Duration::from_secs(3600))).await?.version;
+    /// let stored = client.get_value(ValueRef::new("session:7")).await?;
+    /// assert_eq!(stored.map(|it| it.version), Some(version));
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// `Rejected` with the name of the outcome as its reason, for all but `APPLIED` and `NOT_FOUND`.
+    pub async fn write_value(
+        &self,
+        write: ValueWrite,
+    ) -> Result<write_values_response::Result, Error> {
+        let result = self.write_values(vec![write]).await?.pop().unwrap_or_default();
+        match (result.status(), result.refusal()) {
+            (ItemStatus::Ok, None) => Ok(result),
+            (ItemStatus::Ok, Some(why)) => {
+                Err(Error::rejected(result.outcome().as_str_name(), why))
+            }
+            // Even after OVERLOADED, an earlier attempt may have taken effect.
+            (_, why) => Err(Error::OutcomeUnknown { message: why.unwrap_or(NO_ANSWER).to_owned() }),
+        }
+    }
+
+    /// Makes up to 1,024 writes, each at most once. See `ValueService.Write`.
+    pub async fn write_values(
+        &self,
+        mut writes: Vec<ValueWrite>,
+    ) -> Result<Vec<write_values_response::Result>, Error> {
+        writes.iter().try_for_each(validate::value_write)?;
+        let request = self.core.request_ids.take();
+        ValueWrite::assign_ids(&mut writes, 1, request.id, request.sequence);
+        call_by_node(
+            &self.core,
+            writes,
+            ValueWrite::routing_key,
+            |node, writes| async move {
+                let request = v1::WriteValuesRequest { writes };
+                Ok(node.values().write(request).await?.into_inner().results)
+            },
+            |status| write_values_response::Result { status: status.into(), ..Default::default() },
+        )
+        .await
+    }
+
+    /// Returns a page of values. See `ValueService.Scan`.
+    pub async fn scan_values(
+        &self,
+        request: v1::ScanValuesRequest,
+    ) -> Result<v1::ScanValuesResponse, Error> {
+        self.core
+            .call_any_node(RetryPolicy::WhenSlow, |node| {
+                let request = request.clone();
+                async move { Ok(node.values().scan(request).await?.into_inner()) }
+            })
+            .await
+    }
+
+    /// Follows the changes under a prefix. See `ValueService.Watch`.
+    #[must_use]
+    pub fn watch_values(&self, prefix: ValueRef) -> ValueWatch {
+        let request = v1::WatchValuesRequest { prefix: Some(prefix), shards: Vec::new() };
+        ValueWatch { core: self.core.clone(), request, stream: None }
+    }
+}
+
+const NO_ANSWER: &str = "no leader of the value's shard has answered";
+
+/// A stream of changes. It begins with `STARTED`, and has that again wherever changes are missing.
+pub struct ValueWatch {
+    core: Arc<ClientCore>,
+    request: v1::WatchValuesRequest,
+    stream: Option<Streaming<v1::WatchValuesResponse>>,
+}
+
+impl std::fmt::Debug for ValueWatch {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ValueWatch").finish_non_exhaustive()
+    }
+}
+
+impl ValueWatch {
+    /// Waits for the next change.
+    ///
+    /// # Errors
+    /// If no node accepts the watch within the client's deadline. The next call tries again.
+    pub async fn next(&mut self) -> Result<v1::WatchValuesResponse, Error> {
+        loop {
+            if let Some(stream) = &mut self.stream
+                && let Ok(Some(change)) = stream.message().await
+            {
+                return Ok(change);
+            }
+            self.stream = None;
+            let request = &self.request;
+            let opening = self.core.call_any_node(RetryPolicy::WhenSlow, |node| async move {
+                Ok(node.values().watch(request.clone()).await?.into_inner())
+            });
+            self.stream = Some(opening.await?);
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Joins the events of several shards into one stream, which ends rather than skips an event.
+//!
+//! The events come from the replicas on this node. For other shards, this node makes the same call at a
+//! node that has a replica. The default value of an event means STARTED.
+
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
+
+use futures::{
+    StreamExt as _,
+    stream::{self, BoxStream, SelectAll},
+};
+use switchboard_raft::{Group, NodeId};
+use tokio::{sync::mpsc, time::sleep};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, Streaming, transport::Channel};
+
+use crate::{errors, limits, store_node::StoreNode, streams::ResponseStream};
+
+/// A request for the events of shards.
+pub(crate) trait ShardWatch: Clone + Send + Sync {
+    type Event: Default + Send + 'static;
+
+    /// Empty unless another node is the caller.
+    fn shards_mut(&mut self) -> &mut Vec<u32>;
+
+    /// Subscribes before it returns. The stream ends if it loses an event.
+    fn follow_replica(&self, replica: &Group) -> Result<BoxStream<'static, Self::Event>, Status>;
+
+    fn follow_node(
+        self,
+        node: Channel,
+    ) -> impl Future<Output = Result<Streaming<Self::Event>, Status>> + Send;
+}
+
+/// `None` marks the end of a source.
+type EventSource<T> = BoxStream<'static, Option<T>>;
+
+impl StoreNode {
+    pub(crate) async fn watch_shards<W: ShardWatch>(
+        self: &Arc<Self>,
+        mut request: W,
+        shards: Range<u32>,
+    ) -> Result<ResponseStream<W::Event>, Status> {
+        let permit = self.acquire_watch_permit()?;
+        let named = std::mem::take(request.shards_mut());
+        let (mut sources, mut replicas) = (SelectAll::<EventSource<W::Event>>::new(), Vec::new());
+        let mut remote = BTreeMap::<NodeId, W>::new();
+        let end = || stream::once(async { None });
+        for shard in shards.filter(|shard| named.is_empty() || named.contains(shard)) {
+            let replica = self.shard_replica(shard);
+            if let Some(replica) = replica.as_ref().filter(|it| self.is_up_to_date(it)) {
+                replicas.push((Arc::downgrade(replica), replica.shard().import_count()));
+                sources.push(request.follow_replica(replica)?.map(Some).chain(end()).boxed());
+                continue;
+            }
+            let node =
+                self.remote_shard_leader(shard, replica.as_deref()).filter(|_| named.is_empty());
+            let node = node.ok_or_else(|| errors::no_leader(shard))?;
+            remote.entry(node).or_insert_with(|| request.clone()).shards_mut().push(shard);
+        }
+        for (node, request) in remote {
+            let events = request.follow_node(self.peers.open_channel(node).await?.0).await?;
+            sources.push(events.skip(1).map(Result::ok).chain(end()).boxed());
+        }
+        let (responses, receiver) = mpsc::channel(limits::STREAM_RESPONSES_MAX);
+        // The error has its place even if the client has stopped reading.
+        let last =
+            responses.clone().try_reserve_owned().map_err(|_| errors::watch_interrupted())?;
+        let store = self.clone();
+        self.shutdown.spawn(async move {
+            let _permit = permit;
+            let pass_on = async {
+                let mut next = Some(W::Event::default());
+                while let Some(event) = next
+                    && responses.send(Ok(event)).await.is_ok()
+                {
+                    next = sources.next().await.flatten();
+                }
+            };
+            let fell_behind = async {
+                while replicas.iter().all(|(replica, imports)| {
+                    let replica = replica.upgrade().filter(|it| store.is_up_to_date(it));
+                    replica.is_some_and(|it| it.shard().import_count() == *imports)
+                }) {
+                    sleep(limits::WATCH_CHECK_INTERVAL).await;
+                }
+            };
+            last.send(Err(tokio::select! {
+                biased;
+                () = store.shutdown.triggered() => errors::shutting_down(),
+                () = pass_on => errors::watch_interrupted(),
+                () = fell_behind => errors::watch_interrupted(),
+                () = responses.closed() => return,
+            }));
+        });
+        Ok(ReceiverStream::new(receiver))
+    }
+
+    /// A replica that is cut off from its leader would look like one without events.
+    fn is_up_to_date(&self, replica: &Group) -> bool {
+        let is_recent = |ms: u64| u128::from(ms) <= limits::LEADERLESS_MAX.as_millis();
+        self.peers.is_alone() || replica.staleness().ms.is_some_and(is_recent)
+    }
+}

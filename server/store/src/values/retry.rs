@@ -1,0 +1,71 @@
+//! Holds a request while its shard has no leader, so that the client sees a pause and no error.
+
+use std::time::Duration;
+
+use switchboard_api::v1::ItemStatus;
+use tokio::time::{Instant, sleep};
+use tonic::{Code, Status};
+
+use crate::{
+    forwarding::batches::BatchRequest,
+    limits::{VALUE_HOLD_MAX, VALUE_RETRY_PAUSE_MAX},
+    store_node::StoreNode,
+};
+
+pub(super) struct RetrySchedule {
+    deadline: Instant,
+    pause: Duration,
+}
+
+impl RetrySchedule {
+    pub(super) fn start() -> Self {
+        Self { deadline: Instant::now() + VALUE_HOLD_MAX, pause: Duration::from_millis(1) }
+    }
+
+    /// Waits for the next attempt. Returns false if there is none.
+    pub(super) async fn wait(&mut self) -> bool {
+        sleep(self.pause).await;
+        self.pause = (self.pause * 2).min(VALUE_RETRY_PAUSE_MAX);
+        Instant::now() < self.deadline
+    }
+}
+
+impl StoreNode {
+    /// Has each item answered by its leader, and sends those again whose status `is_temporary`. The
+    /// items of a shard fail together, so they keep their order.
+    pub(super) async fn answer_with_retries<R: BatchRequest>(
+        &self,
+        mut request: R,
+        is_temporary: impl Fn(ItemStatus) -> bool,
+    ) -> Result<Vec<R::ItemResult>, Status> {
+        let mut schedule = RetrySchedule::start();
+        let mut results = self.attempt(request.clone()).await?;
+        if !results.iter().map(R::status).any(&is_temporary) {
+            return Ok(results);
+        }
+        let mut open: Vec<_> = results.iter_mut().collect();
+        loop {
+            let items = std::mem::take(request.items_mut()).into_iter().zip(open);
+            (*request.items_mut(), open) = items.filter(|it| is_temporary(R::status(it.1))).unzip();
+            if open.is_empty() || !schedule.wait().await {
+                return Ok(results);
+            }
+            for (slot, result) in open.iter_mut().zip(self.attempt(request.clone()).await?) {
+                // OVERLOADED would deny that an earlier attempt may have taken effect.
+                if R::status(&result) != ItemStatus::Overloaded {
+                    **slot = result;
+                }
+            }
+        }
+    }
+
+    async fn attempt<R: BatchRequest>(&self, mut request: R) -> Result<Vec<R::ItemResult>, Status> {
+        let count = request.items_mut().len();
+        match self.answer_by_leaders(request).await {
+            Err(status) if status.code() == Code::Unavailable => {
+                Ok((0..count).map(|_| R::status_only_result(ItemStatus::Unavailable)).collect())
+            }
+            answer => answer.map(R::into_results),
+        }
+    }
+}
