@@ -86,6 +86,12 @@ impl ReportEntry {
         cost(id, description, highest / costs[1], "x").target(GROWTH_MAX)
     }
 
+    /// Like [`Self::growth`], from the rates of one load with a tenth of the keys and with all of them.
+    pub(crate) fn tenfold_growth(id: &str, call: &str, few: Throughput, all: Throughput) -> Self {
+        let description = format!("cost of a {call} with 10 x the keys");
+        cost(id, description, few.per_second / all.per_second, "x").target(GROWTH_MAX)
+    }
+
     fn new(id: &str, description: String, value: f64, unit: &str, is_higher_better: bool) -> Self {
         let row = row_of(id);
         Self {

@@ -11,6 +11,7 @@
 
 #![forbid(unsafe_code)]
 
+mod callers;
 mod chat_client;
 pub mod compare;
 pub mod counting_files;

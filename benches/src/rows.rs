@@ -19,6 +19,9 @@ mod rebalance;
 mod recovery;
 mod security;
 mod session_map;
+mod values_embedded;
+mod values_redis;
+mod values_three;
 mod write_amplification;
 
 use anyhow::{Result, anyhow};
@@ -55,6 +58,9 @@ pub const ROWS: &[ReportRow] = &[
     ReportRow { id: "C14", title: "failover", measure: failover::measure },
     ReportRow { id: "C15", title: "a dead gateway", measure: dead_gateway::measure },
     ReportRow { id: "C16", title: "rebalance", measure: rebalance::measure },
+    ReportRow { id: "C19", title: "values, embedded", measure: values_embedded::measure },
+    ReportRow { id: "C20", title: "values, Redis protocol", measure: values_redis::measure },
+    ReportRow { id: "C21", title: "values, three nodes", measure: values_three::measure },
 ];
 
 /// Runs the probe with this name in this process and prints its figures. `arguments` are JSON.

@@ -7,7 +7,7 @@ use switchboard_engine::{DeviceId, EntryPayload, LogId, fs::sim::SimFiles};
 
 use crate::{
     SeedInput,
-    fuzz_replica::{DIR, FuzzReplica, GROUP, create_file, sample_shard},
+    fuzz_replica::{DIR, FuzzReplica, GROUP, create_file, put_large_value, sample_shard},
     sections,
 };
 
@@ -20,7 +20,8 @@ fn is_checkpoint(path: &Path) -> bool {
 /// Takes a sample checkpoint, and returns the path and content of each of its files. The log is not
 /// included.
 fn create_checkpoint_files() -> Vec<(PathBuf, Vec<u8>)> {
-    let replica = sample_shard();
+    let mut replica = sample_shard();
+    replica.propose_one(put_large_value());
     replica.shard.checkpoint().expect("a checkpoint");
     let is_state = |path: &PathBuf| {
         let parts: Vec<_> = path.strip_prefix(DIR).into_iter().flat_map(Path::iter).collect();
@@ -84,7 +85,7 @@ pub fn run(data: &[u8]) {
 
 /// Calls all read methods. Damage must cause an error, never a panic.
 fn call_read_methods(replica: &FuzzReplica) {
-    let _ = replica.export();
+    let _ = (replica.export(), replica.read_sample_values());
     let _ = (replica.shard.stats(), replica.shard.next_due_ms(), replica.shard.rules());
     for number in 1..=2 {
         let device = DeviceId::new("ann", number);

@@ -7,19 +7,24 @@ use switchboard_engine::{
     ClaimWithToken, Command, DeviceId, EndIncarnation, Enqueue, EnqueueForDevices, EnqueueFromUser,
     EntryBuilder, EntryReader, Erase, ForgetPushToken, GatewayKind, Init, InitCluster, PublishKeys,
     Purge, PushError, RaiseFormat, RegisterGateway, Release, RemoveApiKey, Revoke, Rules,
-    SetDeviceList, SetNode, SetPlacement, Sweep, Unregister,
+    SetDeviceList, SetNode, SetPlacement, Sweep, Unregister, ValueOperation, WriteValue,
     command::{DecodedCommand, ENTRY_HEAD_BYTES, RecordHead},
+    limits::SMALL_VALUE_BYTES_MAX,
 };
 
 use crate::{
     SeedInput,
-    fuzz_replica::{ack, claim, enqueue},
+    fuzz_replica::{ack, claim, enqueue, put_large_value, sample_value_writes},
 };
 
-/// Returns the seed corpus: an entry with all commands of a shard, and an entry with all commands
-/// of the meta group.
+/// Returns the seed corpus: entries with all commands of a shard and of the meta group.
 pub fn seeds() -> Vec<SeedInput> {
-    vec![("shard", build_shard_entry()), ("meta", build_meta_entry())]
+    vec![
+        ("shard", build_shard_entry()),
+        ("meta", build_meta_entry()),
+        ("values", build_entry(&sample_value_writes())),
+        ("large", build_entry(&[put_large_value()])),
+    ]
 }
 
 /// Checks one entry.
@@ -56,7 +61,7 @@ pub fn run(data: &[u8]) {
     assert_eq!(again, payload, "an entry has only one encoding");
 }
 
-/// If the command contains a message record, checks the record's offset, length, CRC and content.
+/// If the command contains a record or a large value, checks its offset, length, CRC and content.
 fn check_record(payload: &Bytes, item: &DecodedCommand) {
     let (head, body) = match &item.command {
         Command::Enqueue(enqueue)
@@ -66,6 +71,11 @@ fn check_record(payload: &Bytes, item: &DecodedCommand) {
             (Some(RecordHead { kind, message_id, from }), &enqueue.body)
         }
         Command::PublishKeys(publish) => (None, &publish.keys),
+        Command::WriteValue(WriteValue { operation: ValueOperation::Put(data), .. })
+            if data.len() > SMALL_VALUE_BYTES_MAX =>
+        {
+            (None, data)
+        }
         _ => {
             assert_eq!(item.record, None);
             return;
@@ -75,9 +85,18 @@ fn check_record(payload: &Bytes, item: &DecodedCommand) {
     let start = found.offset as usize;
     let record = payload.slice(start..start + found.len as usize);
     assert_eq!(crc32fast::hash(&record), found.crc);
+    if matches!(item.command, Command::WriteValue(_)) {
+        return assert_eq!(&record, body);
+    }
     let (found_head, found_body) = RecordHead::split(record).expect("a valid record");
     assert_eq!(&found_body, body);
     assert!(head.is_none_or(|head| head == found_head));
+}
+
+fn build_entry(commands: &[Command]) -> Vec<u8> {
+    let mut builder = EntryBuilder::new(1_700_000_000_000);
+    commands.iter().for_each(|command| builder.push(command).expect("the commands fit an entry"));
+    builder.finish().to_vec()
 }
 
 fn build_shard_entry() -> Vec<u8> {

@@ -5,18 +5,22 @@ use switchboard_engine::{Command, DeviceId, Rules, Shard};
 
 use crate::{
     SeedInput,
-    fuzz_replica::{FuzzReplica, ack, claim, enqueue, sample_shard},
+    fuzz_replica::{
+        FuzzReplica, ack, claim, enqueue, put_large_value, sample_shard, sample_value_writes,
+    },
     sections,
 };
 
 const MAGIC: &[u8; 8] = b"SBEXPT01";
 
-/// Returns the seed corpus: the export of a shard with all kinds of data, and the export of an
-/// empty shard.
+/// Returns the seed corpus: the exports of a shard with all kinds of data, of an empty shard, and of
+/// a shard with a large value.
 pub fn seeds() -> Vec<SeedInput> {
     let empty = FuzzReplica::new_initialized(Rules::default());
+    let mut large = FuzzReplica::new_initialized(Rules::default());
+    large.propose_one(put_large_value());
     let export = |replica: FuzzReplica| replica.export().expect("an export");
-    vec![("full", export(sample_shard())), ("empty", export(empty))]
+    vec![("full", export(sample_shard())), ("empty", export(empty)), ("large", export(large))]
 }
 
 /// Imports `data` into a shard that has a message already.
@@ -47,6 +51,8 @@ pub fn run(data: &[u8]) {
     let other = FuzzReplica::new_initialized(Rules::default());
     other.import(&again).expect("and imported again");
     assert_eq!(other.shard.state_hash(), imported, "the second import has the same state");
+    let values = replica.read_sample_values().expect("imported values can be read");
+    assert_eq!(other.read_sample_values(), Some(values));
 
     let mut replica = replica.reopen(true).expect("an import is durable");
     assert_eq!(replica.shard.state_hash(), imported, "the restart has the same state");
@@ -61,7 +67,7 @@ fn apply_entries(replica: &mut FuzzReplica) {
     }
     let (one, all) = (DeviceId::new("ann", 1), DeviceId::new("ann", 0));
     replica.propose(&[Command::Enqueue(enqueue(&all, 77, b"new")), claim(&one, 9, b"")]);
-    replica.propose_one(ack(&one, 0, u64::MAX, Vec::new()));
+    replica.propose(&[&[ack(&one, 0, u64::MAX, Vec::new())][..], &sample_value_writes()].concat());
     replica.now_ms = replica.now_ms.saturating_add(100 * 24 * 60 * 60 * 1000);
     replica.propose_one(Command::Tick);
     let at_end = replica.shard.state_hash();

@@ -4,9 +4,11 @@ use std::{path::Path, sync::Arc};
 
 use bytes::Bytes;
 use switchboard_engine::{
-    Ack, Claim, Command, DeviceId, Enqueue, EntryBuilder, EntryPayload, GroupId, ImportError, Init,
-    LogId, MessageKind, Reply, Revoke, Rules, Shard, ShardOpenError, ShardOptions,
+    Ack, Claim, Command, DeviceId, Enqueue, EntryBuilder, EntryPayload, Expiry, GroupId,
+    ImportError, Init, LogId, MessageKind, Reply, Revoke, Rules, Shard, ShardOpenError,
+    ShardOptions, ValueCondition, ValueKey, ValueOperation, WriteValue,
     fs::{Files, OpenMode, sim::SimFiles},
+    limits::SMALL_VALUE_BYTES_MAX,
     log::{Log, LogOptions, Record, WriterMode},
 };
 
@@ -100,6 +102,13 @@ impl FuzzReplica {
         self.propose(&[command]).pop().expect("a reply for each command")
     }
 
+    /// Reads the values in the namespace of the samples. `None` if one cannot be read.
+    pub(crate) fn read_sample_values(&self) -> Option<Vec<Vec<u8>>> {
+        let page = self.shard.scan_values(&sample_key(""), None, usize::MAX);
+        let load = |info| Some(self.shard.load_value(info).ok()??.to_vec());
+        page.values.into_iter().map(load).collect()
+    }
+
     /// Exports the shard. `None` if a message body cannot be read.
     pub(crate) fn export(&self) -> Option<Vec<u8>> {
         let mut bytes = Vec::new();
@@ -145,8 +154,34 @@ pub(crate) fn ack(device: &DeviceId, epoch: u64, up_to_seq: u64, seqs: Vec<u64>)
     Command::Ack(Ack { device: device.clone(), epoch, up_to_seq, seqs })
 }
 
+fn sample_key(key: &str) -> ValueKey {
+    ValueKey::new(b"ann", b"web", key.as_bytes()).expect("a short key")
+}
+
+fn write_value(key: &str, operation: ValueOperation, expiry: Expiry) -> WriteValue {
+    WriteValue::new(sample_key(key), operation, expiry)
+}
+
+/// Each operation and each kind of expiry. They leave two values and a remembered reply.
+pub(crate) fn sample_value_writes() -> [Command; 5] {
+    let mut put = write_value("a", ValueOperation::Put("small".into()), Expiry::AfterMs(500));
+    (put.if_version, put.request) = (Some(0), Some(([8; 16], 300)));
+    let mut touch = write_value("a", ValueOperation::Touch, Expiry::AtMs(START_MS + 60_000));
+    touch.condition = ValueCondition::ExpiresEarlier;
+    let increment = write_value("b", ValueOperation::Increment(-7), Expiry::Never);
+    let [delete, delete_all] = [ValueOperation::Delete, ValueOperation::DeleteAll]
+        .map(|operation| write_value("c", operation, Expiry::Keep));
+    [put, touch, increment, delete, delete_all].map(Command::WriteValue)
+}
+
+/// Puts the shortest value that is kept in a file.
+pub(crate) fn put_large_value() -> Command {
+    let put = ValueOperation::Put(vec![4; SMALL_VALUE_BYTES_MAX + 1].into());
+    Command::WriteValue(write_value("large", put, Expiry::Never))
+}
+
 /// Builds the replica from which seed inputs are made. It has sessions, messages in the log and in
-/// body files, and an expired message.
+/// body files, an expired message, and small values.
 pub(crate) fn sample_shard() -> FuzzReplica {
     let rules = Rules { dedup_horizon_ms: 1_000, ..Rules::default() };
     let mut replica = FuzzReplica::new_initialized(rules);
@@ -167,5 +202,6 @@ pub(crate) fn sample_shard() -> FuzzReplica {
     replica.propose(&[Command::Enqueue(brief), Command::Enqueue(enqueue(&two, 5, b"young"))]);
     replica.now_ms += 100;
     replica.propose(&[Command::Tick, Command::Revoke(Revoke { device: two })]);
+    replica.propose(&sample_value_writes());
     replica
 }

@@ -1,5 +1,5 @@
-//! Fuzz targets for the engine, for the messages between replicas, and for the protocol between
-//! devices and gateways.
+//! Fuzz targets for the engine, for the messages between replicas, for the protocol between
+//! devices and gateways, and for the Redis protocol.
 //!
 //! ```text
 //!   libFuzzer ──bytes──▶ fuzz_targets/NAME.rs ──▶ src/NAME.rs: run(bytes)
@@ -17,6 +17,7 @@
 //! | [`peer_codec`] | a message between replicas | if it decodes, encoding, decoding and encoding it again gives the same bytes |
 //! | [`device_frames`] | the byte stream of a device | the size of reads does not change the decoded frames or the error; every frame survives a round trip |
 //! | [`device_conversation`] | actions of a device, the store and a chat process | delivery is in order and within the window, receipts come first, and in the end all messages are delivered and acknowledged |
+//! | [`resp_parser`] | the byte stream of a Redis client | the size of reads does not change the commands or the error; buffer and commands stay within their limits; every command survives a round trip |
 //!
 //! A target is deterministic: it reads no clock, no file and no randomness of the system. The
 //! engine loads and recovers with several threads, whose order does not change the result. So an
@@ -34,12 +35,15 @@ pub mod export_import;
 pub mod frames;
 mod fuzz_replica;
 pub mod input;
+mod limits;
 pub mod log_recovery;
 pub mod peer_codec;
+pub mod resp_parser;
 pub mod sections;
 #[path = "../../engine/tests/shard/shard_model.rs"]
 mod shard_model;
 pub mod state_model;
+mod value_model;
 
 use std::path::Path;
 
@@ -84,5 +88,6 @@ mod tests {
         check(peer_codec::seeds(), peer_codec::run);
         check(device_frames::seeds(), device_frames::run);
         check(device_conversation::seeds(), device_conversation::run);
+        check(resp_parser::seeds(), resp_parser::run);
     }
 }

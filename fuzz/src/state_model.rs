@@ -12,6 +12,7 @@ use crate::{
     fuzz_replica::{FuzzReplica, START_MS, ack, enqueue},
     input::FuzzInput,
     shard_model::{ShardModel, check_reply, check_totals, check_users},
+    value_model::ValueModel,
 };
 
 const USERS: [&str; 3] = ["ann", "bob", "a user whose name fits no slot that a map has in place"];
@@ -33,11 +34,19 @@ fn small_rules(is_tight: bool, drop_oldest: bool) -> Rules {
     }
 }
 
-/// Returns the seed corpus: inputs with all kinds of steps, and an input with many claims.
+/// Returns the seed corpus: inputs with all kinds of steps, and inputs with many claims and values.
 pub fn seeds() -> Vec<SeedInput> {
     let every = |steps: u8| (0..steps).flat_map(|n| [n, n, n / 3, n / 2, n, n % 7]).collect();
     let claims = (0..120_u8).flat_map(|n| [4, n % 3, n % 4, n]).collect();
-    vec![("every", every(240)), ("few", every(30)), ("claims", claims)]
+    let write = |n: u8| [32, n % 4 * 5, n / 3, n, n % 7, n / 2, n % 13, n];
+    let values = (0..45)
+        .flat_map(|n| [&write(n)[..], &[[26, 9], [28, 30], [29, n]][usize::from(n % 3)]].concat());
+    vec![
+        ("every", every(240)),
+        ("few", every(30)),
+        ("claims", claims),
+        ("values", values.collect()),
+    ]
 }
 
 /// Runs the steps of one input.
@@ -48,15 +57,16 @@ pub fn run(data: &[u8]) {
     let mut input = FuzzInput::new(data);
     let mut replica = FuzzReplica::new_initialized(small_rules(false, false));
     let mut model = ShardModel::new(small_rules(false, false), START_MS);
+    let mut values = ValueModel::default();
     let mut now_ms = START_MS;
     let mut steps_left = STEPS_MAX;
     while !input.is_empty() && steps_left > 0 {
         steps_left -= 1;
-        let kind = input.u8() % 32;
+        let kind = input.u8() % 42;
         match kind {
             0..=24 => {
                 replica.now_ms = now_ms;
-                propose_commands(&mut replica, &mut model, kind, &mut input);
+                propose_commands(&mut replica, &mut model, &mut values, kind, &mut input);
             }
             25..=27 => now_ms += u64::from(input.u8()) * [10, 100, 1_000][usize::from(kind - 25)],
             28 => drop(replica.shard.checkpoint().expect("a checkpoint")),
@@ -66,7 +76,12 @@ pub fn run(data: &[u8]) {
                 assert_eq!(replica.shard.state_hash(), hash, "a restart changes nothing");
             }
             30 => replica = move_to_other_disk(&replica),
-            _ => {
+            32.. => {
+                replica.now_ms = now_ms;
+                model.advance_to(now_ms);
+                values.propose_write(&mut replica, model.generation, &mut input);
+            }
+            31 => {
                 let at = replica.shard.applied().expect("an initialized shard");
                 let next = LogId::new(at.term, at.index + 1);
                 let payload = EntryPayload::Membership(Bytes::from_static(b"members"));
@@ -74,7 +89,9 @@ pub fn run(data: &[u8]) {
             }
         }
         check_users(&replica.shard, &model, &USERS);
-        if kind >= 28 {
+        values.check_reads(&replica.shard, model.now_ms);
+        if (28..32).contains(&kind) {
+            values.check_scans(&replica.shard, model.now_ms);
             check_totals(&replica.shard, &model);
         }
     }
@@ -94,6 +111,7 @@ fn move_to_other_disk(replica: &FuzzReplica) -> FuzzReplica {
 fn propose_commands(
     replica: &mut FuzzReplica,
     model: &mut ShardModel,
+    values: &mut ValueModel,
     kind: u8,
     input: &mut FuzzInput<'_>,
 ) {
@@ -107,6 +125,9 @@ fn propose_commands(
         let place = u16::try_from(place).expect("few commands");
         let position = Position::new(model.generation, index, place).expect("small numbers");
         check_reply(model, position.get(), command, reply);
+        if let Command::Erase(erase) = command {
+            values.erase(&erase.user);
+        }
     }
 }
 

@@ -93,6 +93,11 @@ impl StoreCluster {
         self.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
     }
 
+    /// The address at which the first node speaks the Redis protocol.
+    pub fn resp_address(&self) -> Result<SocketAddr> {
+        super::listener_address(&self.nodes[0], "store-resp")
+    }
+
     /// The process ids of the nodes.
     pub fn pids(&self) -> Vec<u32> {
         self.nodes.iter().map(|node| node.process().pid()).collect()

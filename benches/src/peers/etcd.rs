@@ -5,6 +5,7 @@
 //! that no generated code is required.
 
 mod failover;
+mod gets;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -13,23 +14,24 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
 
 use super::server::{PeerProcess, free_addresses};
-use crate::{measure::Throughput, run::BenchRun};
+use crate::{callers::call_from_tasks, measure::Throughput, run::BenchRun};
 
 pub use failover::measure_failover;
+pub(crate) use gets::measure_gets;
 
 const NODES: usize = 3;
 const CONNECTIONS: usize = 8;
 const LEASES: usize = 100;
 const LEASE_TTL_SECONDS: i64 = 86_400;
-const VALUE_BYTES: usize = 48;
+pub(crate) const VALUE_BYTES: usize = 48;
 /// As many as `switchboard bench claim` has users.
-const KEYS: u64 = 100_000;
+pub(crate) const KEYS: u64 = 100_000;
 /// Shares no factor with [`KEYS`], so that the keys of a transaction differ, as etcd demands.
 const KEY_STRIDE: u64 = 61_803;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
@@ -221,7 +223,7 @@ impl PutLoad {
     fn build_put(&self, number: u64) -> PutRequest {
         let user = number * KEY_STRIDE % KEYS;
         PutRequest {
-            key: format!("user:{user:012}").into_bytes(),
+            key: key_of(user),
             value: vec![b'v'; VALUE_BYTES],
             lease: self.leases[user as usize % self.leases.len()],
         }
@@ -235,27 +237,24 @@ async fn put_values(
     requests: usize,
     duration: Duration,
 ) -> Result<Vec<Duration>> {
+    let channels = connect_callers(addresses, requests).await?;
+    let callers = channels.into_iter().map(|channel| (channel, Arc::clone(load))).collect();
+    let put = |(channel, load): (Channel, Arc<PutLoad>), _| async move {
+        load.send_request(&channel).await
+    };
+    call_from_tasks(callers, duration, put).await
+}
+
+/// Returns a channel for each caller. They share [`CONNECTIONS`].
+async fn connect_callers(addresses: &[SocketAddr], callers: usize) -> Result<Vec<Channel>> {
     let mut channels = Vec::new();
     for address in addresses.iter().cycle().take(CONNECTIONS) {
         channels.push(endpoint(*address)?.connect().await?);
     }
-    let end = Instant::now() + duration;
-    let mut callers = Vec::new();
-    for channel in channels.iter().cycle().take(requests) {
-        let (channel, load) = (channel.clone(), Arc::clone(load));
-        callers.push(tokio::spawn(async move {
-            let mut latencies = Vec::new();
-            while Instant::now() < end {
-                let sent = Instant::now();
-                load.send_request(&channel).await?;
-                latencies.push(sent.elapsed());
-            }
-            anyhow::Ok(latencies)
-        }));
-    }
-    let mut latencies = Vec::new();
-    for caller in callers {
-        latencies.extend(caller.await.map_err(|error| anyhow!("a caller failed: {error}"))??);
-    }
-    Ok(latencies)
+    Ok(channels.into_iter().cycle().take(callers).collect())
+}
+
+/// One of the [`KEYS`].
+pub(crate) fn key_of(number: u64) -> Vec<u8> {
+    format!("user:{:012}", number % KEYS).into_bytes()
 }

@@ -33,7 +33,7 @@ pub fn stream_of(n: u64) -> Vec<u8> {
 /// A running server.
 pub struct RedisServer {
     server: PeerProcess,
-    address: SocketAddr,
+    pub(crate) address: SocketAddr,
 }
 
 impl RedisServer {
@@ -130,7 +130,7 @@ pub struct RedisClient {
 }
 
 impl RedisClient {
-    fn connect(address: SocketAddr) -> Result<Self> {
+    pub(crate) fn connect(address: SocketAddr) -> Result<Self> {
         let stream = TcpStream::connect(address)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;

@@ -9,6 +9,7 @@ mod sessions;
 mod store_calls;
 mod traffic;
 mod user;
+mod values;
 
 pub(super) use accident_run::AccidentRun;
 pub(super) use accidents::check_accidents;
@@ -17,3 +18,4 @@ pub(super) use logins::DeviceLogins;
 pub(super) use sessions::check_sessions;
 pub(super) use store_calls::{first_device, locate_sessions, store_message};
 pub(super) use traffic::{DeviceTraffic, user_name};
+pub(super) use values::check_values;

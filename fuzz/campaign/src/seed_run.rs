@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
+use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use switchboard_api::v1::compare_replicas_response::Outcome;
@@ -12,7 +13,7 @@ use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
 use super::clients::{
-    DeviceLogins, DeviceTraffic, check_accidents, check_histories, check_sessions,
+    DeviceLogins, DeviceTraffic, check_accidents, check_histories, check_sessions, check_values,
     ensure_histories_were_decided,
 };
 use super::fault_kind::{FaultKind, FaultTarget};
@@ -47,8 +48,9 @@ struct SeedClients {
     logins: DeviceLogins,
     traffic: DeviceTraffic,
     journal: Arc<SeedJournal>,
-    /// Whether the cluster supports encryption and revocations.
+    /// Whether the cluster supports encryption, revocations and values.
     has_new_format: AtomicBool,
+    last_clock_step: Mutex<Option<Instant>>,
     is_ending: AtomicBool,
 }
 
@@ -74,6 +76,7 @@ impl SeedRun {
             traffic: DeviceTraffic::new(random.random(), journal.clone()),
             journal,
             has_new_format: AtomicBool::new(false),
+            last_clock_step: Mutex::default(),
             is_ending: AtomicBool::new(false),
         });
         Ok(Self { network, clocks, servers, clients, random })
@@ -151,6 +154,9 @@ impl SeedRun {
         std::thread::sleep(Duration::from_millis(self.random.random_range(CALM_MS)));
         if episode != FaultEpisode::default() {
             journal.begin_episode();
+            if episode.clocks.is_some() {
+                *clients.last_clock_step.lock() = Some(Instant::now());
+            }
             self.inject(episode)?;
             self.check_health(false)?;
             operator.runtime.block_on(traffic.end_silence());
@@ -239,6 +245,7 @@ fn ensure_scenario_has_tested(record: &SeedRecord) -> Result<()> {
     ensure!(record.checks(Guarantee::ShownOnce) > 0, "no message was shown: raise --rate");
     if scenario == Scenario::Linearizability {
         ensure_histories_were_decided(record)?;
+        ensure!(record.checks(Guarantee::Values) > 0, "no history of values was checked");
     }
     Ok(())
 }
@@ -287,9 +294,18 @@ impl SeedClients {
                 false => Ok(()),
             }
         };
-        let clients = futures::future::join3(histories, accidents, sessions_and_drain);
+        let Self { last_clock_step, has_new_format, is_ending, .. } = &*self;
+        let values = check_values(
+            &operator.client,
+            plan,
+            journal,
+            last_clock_step,
+            has_new_format,
+            is_ending,
+        );
+        let clients = futures::future::join4(histories, accidents, values, sessions_and_drain);
         tokio::select! {
-            (histories, accidents, ()) = clients => histories.and(accidents),
+            (histories, accidents, (), ()) = clients => histories.and(accidents),
             result = traffic.run(plan.messages_per_second) => result,
         }
     }

@@ -28,7 +28,7 @@ pub const USERS: usize = 3;
 const DEVICE: u32 = 1;
 /// How long a client waits for an answer. Most pauses of a node are longer, so that some requests
 /// are still processed after their client has given up.
-const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1_000);
+pub(crate) const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1_000);
 /// How long an operation is retried.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -104,10 +104,7 @@ impl HistoryClient {
     /// If an address is invalid.
     pub fn new(round: &HistoryRound, id: u64, history: Arc<Mutex<History>>) -> Self {
         let nodes = round.addresses.iter().map(|address| {
-            let endpoint =
-                Endpoint::from_shared(format!("http://{address}")).expect("the address is valid");
-            let channel =
-                endpoint.connect_timeout(ATTEMPT_TIMEOUT).tcp_nodelay(true).connect_lazy();
+            let channel = connect_lazily(address);
             NodeServices {
                 sessions: SessionServiceClient::new(channel.clone()),
                 mailboxes: MailboxServiceClient::new(channel),
@@ -364,6 +361,12 @@ impl HistoryClient {
             },
         ))
     }
+}
+
+pub(crate) fn connect_lazily(address: &str) -> Channel {
+    let endpoint =
+        Endpoint::from_shared(format!("http://{address}")).expect("the address is valid");
+    endpoint.connect_timeout(ATTEMPT_TIMEOUT).tcp_nodelay(true).connect_lazy()
 }
 
 /// Waits for an answer until the timeout.

@@ -5,7 +5,8 @@
 //! check them with [`check_linearizability`].
 //!
 //! The model consists of the session and the mailbox of one user. Users share no state, so the
-//! history of each user is checked separately. This keeps the search short.
+//! history of each user is checked separately. This keeps the search short. [`values`] does the same
+//! for each key of the key-value store.
 //!
 //! ```
 //! use switchboard_histories::{
@@ -28,6 +29,7 @@ pub mod grpc_client;
 mod history;
 mod linearizability;
 mod user_model;
+pub mod values;
 
 pub use history::{ClientAction, ClientOutcome, History, Operation};
 pub use linearizability::{Linearizability, check_linearizability};

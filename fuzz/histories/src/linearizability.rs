@@ -12,6 +12,8 @@
 //!   place.
 
 use std::collections::{BTreeMap, HashSet};
+use std::fmt::Debug;
+use std::hash::Hash;
 
 use crate::{
     history::{ClientAction, ClientOutcome, History, Operation},
@@ -33,26 +35,46 @@ pub enum Linearizability {
     Undecided,
 }
 
+/// An operation with its outcome, as a step of a sequential model.
+pub(crate) trait ModelStep: Debug {
+    type Model: Clone + Debug + Default + Eq + Hash;
+
+    /// Whether the step leaves every state as it is.
+    fn is_read(&self) -> bool;
+
+    /// Returns the next state, or `None` if the outcome is impossible in this one.
+    fn apply(&self, model: &Self::Model) -> Option<Self::Model>;
+}
+
 /// An operation that the search has to place.
-struct SearchedOperation<'a> {
-    operation: &'a Operation,
-    invoked: u64,
+pub(crate) struct SearchedOperation<S> {
+    pub(crate) step: S,
+    pub(crate) invoked: u64,
     /// `u64::MAX` if the outcome is unknown. The operation may then be left out.
-    returned: u64,
+    pub(crate) returned: u64,
+}
+
+impl<S> SearchedOperation<S> {
+    fn is_optional(&self) -> bool {
+        self.returned == u64::MAX
+    }
+}
+
+#[derive(Debug)]
+struct UserStep<'a> {
+    operation: &'a Operation,
     /// The seq or epoch that the operation was given, if the history contains it.
     position: Option<u64>,
 }
 
-impl SearchedOperation<'_> {
+impl ModelStep for UserStep<'_> {
+    type Model = UserModel;
+
     fn is_read(&self) -> bool {
         matches!(
             self.operation.action,
             ClientAction::Fetch | ClientAction::Locate | ClientAction::Stat
         )
-    }
-
-    fn is_optional(&self) -> bool {
-        self.returned == u64::MAX
     }
 
     fn apply(&self, user: &UserModel) -> Option<UserModel> {
@@ -64,10 +86,13 @@ impl SearchedOperation<'_> {
 #[must_use]
 pub fn check_linearizability(history: &History, user: usize) -> Linearizability {
     let (seqs, epochs) = (history.seqs_by_message(user), history.epochs_by_connection(user));
-    let mut operations: Vec<_> = history
-        .operations_of(user)
-        .filter_map(|operation| prepare_operation(operation, &seqs, &epochs))
-        .collect();
+    let prepare = |operation| prepare_operation(operation, &seqs, &epochs);
+    search_order(history.operations_of(user).filter_map(prepare).collect())
+}
+
+pub(crate) fn search_order<S: ModelStep>(
+    mut operations: Vec<SearchedOperation<S>>,
+) -> Linearizability {
     operations.sort_by_key(|operation| operation.invoked);
     let visited = HashSet::new();
     Search { operations, visited, configurations: 0, longest_valid_order: (0, String::new()) }.run()
@@ -78,7 +103,7 @@ fn prepare_operation<'a>(
     operation: &'a Operation,
     seqs: &BTreeMap<u64, u64>,
     epochs: &BTreeMap<u64, u64>,
-) -> Option<SearchedOperation<'a>> {
+) -> Option<SearchedOperation<UserStep<'a>>> {
     let is_unknown = matches!(operation.outcome, None | Some(ClientOutcome::Unknown));
     let position = match operation.action {
         _ if operation.outcome == Some(ClientOutcome::NoEffect) => return None,
@@ -100,35 +125,35 @@ fn prepare_operation<'a>(
     let returned = operation.returned.unwrap_or(u64::MAX);
     // `Stat` may return any earlier state, so it may be placed anywhere before its return.
     let invoked = if operation.action == ClientAction::Stat { 0 } else { operation.invoked };
-    Some(SearchedOperation { operation, invoked, returned, position })
+    Some(SearchedOperation { step: UserStep { operation, position }, invoked, returned })
 }
 
 /// A bit for each operation that has been placed.
 type PlacedOperations = Vec<u64>;
 
-struct Search<'a> {
-    operations: Vec<SearchedOperation<'a>>,
+struct Search<S: ModelStep> {
+    operations: Vec<SearchedOperation<S>>,
     /// Configurations that need not be visited again.
-    visited: HashSet<(PlacedOperations, UserModel)>,
+    visited: HashSet<(PlacedOperations, S::Model)>,
     configurations: u64,
     /// Length and description of the longest linearizable prefix.
     longest_valid_order: (usize, String),
 }
 
 /// A linearizable prefix, and the operations that may come next.
-struct SearchNode {
+struct SearchNode<M> {
     placed: PlacedOperations,
     placed_count: usize,
     /// All operations before this index have been placed.
     first_unplaced: usize,
-    user: UserModel,
+    model: M,
     candidates: Vec<usize>,
 }
 
-impl Search<'_> {
+impl<S: ModelStep> Search<S> {
     fn run(mut self) -> Linearizability {
         let words = self.operations.len().div_ceil(64);
-        let mut path = vec![self.create_node(vec![0; words], 0, 0, UserModel::default())];
+        let mut path = vec![self.create_node(vec![0; words], 0, 0, S::Model::default())];
         while let Some(node) = path.last_mut() {
             let is_complete = (node.first_unplaced..self.operations.len())
                 .all(|at| is_placed(&node.placed, at) || self.operations[at].is_optional());
@@ -139,22 +164,22 @@ impl Search<'_> {
                 path.pop();
                 continue;
             };
-            let Some(user) = self.operations[candidate].apply(&node.user) else { continue };
+            let Some(model) = self.operations[candidate].step.apply(&node.model) else { continue };
             // Placing an optional operation without an effect is the same as leaving it out.
-            if self.operations[candidate].is_optional() && user == node.user {
+            if self.operations[candidate].is_optional() && model == node.model {
                 continue;
             }
             let mut placed = node.placed.clone();
             placed[candidate / 64] |= 1 << (candidate % 64);
             let (placed_count, first_unplaced) = (node.placed_count + 1, node.first_unplaced);
-            if !self.visited.insert((placed.clone(), user.clone())) {
+            if !self.visited.insert((placed.clone(), model.clone())) {
                 continue;
             }
             self.configurations += 1;
             if self.configurations > CONFIGURATIONS_MAX {
                 return Linearizability::Undecided;
             }
-            let node = self.create_node(placed, placed_count, first_unplaced, user);
+            let node = self.create_node(placed, placed_count, first_unplaced, model);
             path.push(node);
         }
         Linearizability::Violated(self.longest_valid_order.1)
@@ -167,8 +192,8 @@ impl Search<'_> {
         placed: PlacedOperations,
         placed_count: usize,
         mut first_unplaced: usize,
-        user: UserModel,
-    ) -> SearchNode {
+        model: S::Model,
+    ) -> SearchNode<S::Model> {
         while first_unplaced < self.operations.len() && is_placed(&placed, first_unplaced) {
             first_unplaced += 1;
         }
@@ -184,7 +209,7 @@ impl Search<'_> {
         }
         candidates.retain(|at| self.operations[*at].invoked <= first_return);
         let is_fitting_read = |at: &usize| {
-            self.operations[*at].is_read() && self.operations[*at].apply(&user).is_some()
+            self.operations[*at].step.is_read() && self.operations[*at].step.apply(&model).is_some()
         };
         if let Some(read) = candidates.iter().copied().find(is_fitting_read) {
             candidates = vec![read];
@@ -194,11 +219,11 @@ impl Search<'_> {
         candidates.sort_by_key(|at| std::cmp::Reverse((self.operations[*at].returned, *at)));
         if placed_count >= self.longest_valid_order.0 {
             let next: Vec<_> =
-                candidates.iter().rev().take(4).map(|at| self.operations[*at].operation).collect();
-            let description = format!("after {placed_count} operations: {user:?}; next {next:?}");
+                candidates.iter().rev().take(4).map(|at| &self.operations[*at].step).collect();
+            let description = format!("after {placed_count} operations: {model:?}; next {next:?}");
             self.longest_valid_order = (placed_count, description);
         }
-        SearchNode { placed, placed_count, first_unplaced, user, candidates }
+        SearchNode { placed, placed_count, first_unplaced, model, candidates }
     }
 }
 

@@ -27,6 +27,7 @@ mod service;
 mod simulation;
 mod slow_link;
 mod trace;
+mod value_clients;
 
 use counters::RunSummary;
 use faults::FaultMix;
@@ -53,34 +54,40 @@ fn fault_mix_from_env() -> FaultMix {
 }
 
 /// The command that repeats a run.
-fn format_repeat_command(config: SimConfig) -> String {
+fn format_repeat_command(test: &str, config: SimConfig) -> String {
     let SimConfig { seed, fault_ms, fault_mix, .. } = config;
     let stress = fault_mix.name();
     format!(
         "SWITCHBOARD_SIM_SEED={seed} SWITCHBOARD_SIM_MS={fault_ms} SWITCHBOARD_SIM_STRESS={stress} \
-         cargo test -p switchboard-raft --test sim every_invariant -- --nocapture"
+         cargo test -p switchboard-raft --test sim {test} -- --nocapture"
     )
 }
 
-#[test]
-fn every_invariant_holds_under_faults() {
+fn seeds_from_env() -> std::ops::Range<u64> {
     let is_single = std::env::var("SWITCHBOARD_SIM_SEED").is_ok();
     let seeds = if is_single { 1 } else { number_from_env("SWITCHBOARD_SIM_SEEDS", DEFAULT_SEEDS) };
     let first = number_from_env("SWITCHBOARD_SIM_FIRST", 1);
     let first = number_from_env("SWITCHBOARD_SIM_SEED", first);
+    first..first + seeds
+}
+
+#[test]
+fn every_invariant_holds_under_faults() {
+    let seeds = seeds_from_env();
     let fault_ms = number_from_env("SWITCHBOARD_SIM_MS", DEFAULT_FAULT_MS);
     let fault_mix = fault_mix_from_env();
     let mut summary = RunSummary::default();
-    for seed in first..first + seeds {
+    for seed in seeds.clone() {
         let config = SimConfig { seed, fault_ms, fault_mix, trust_replaced_disks: false };
         let result = run(config);
         if let Some(violation) = result.violation {
-            panic!("{violation}\n{:?}\n{}", result.counters, format_repeat_command(config));
+            let repeat = format_repeat_command("every_invariant", config);
+            panic!("{violation}\n{:?}\n{repeat}", result.counters);
         }
         summary.add(&result.counters);
     }
     println!("{summary}");
-    if seeds >= 20 && fault_mix == FaultMix::Even {
+    if seeds.count() >= 20 && fault_mix == FaultMix::Even {
         assert_eq!(summary.rare_events(), Vec::<&str>::new(), "too rare to test anything");
     }
 }

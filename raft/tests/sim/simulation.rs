@@ -27,12 +27,14 @@ use crate::network::SimNetwork;
 use crate::observer::ReplicaObserver;
 use crate::process::{NodeCrash, NodeProcess, STEP_MS};
 use crate::trace::EventTrace;
+use crate::value_clients::ValueClients;
 
 mod disk_replacement;
 mod fault_injection;
 mod message_delivery;
 mod phases;
 mod slow_links;
+mod values;
 
 /// The meta group and two shards.
 const GROUPS: [GroupId; 3] = [0, 1, 2];
@@ -99,6 +101,8 @@ struct Simulation {
     processes: Vec<NodeProcess>,
     clients: Vec<SimClient>,
     history: History,
+    /// Has clients only in the runs that test values.
+    value_clients: ValueClients,
     observer: ReplicaObserver,
     trace: EventTrace,
     counters: RunCounters,
@@ -135,6 +139,7 @@ impl Simulation {
             processes,
             clients,
             history: History::default(),
+            value_clients: ValueClients::default(),
             observer: ReplicaObserver::default(),
             trace: EventTrace::default(),
             counters: RunCounters::default(),
@@ -203,6 +208,7 @@ impl Simulation {
         for client in &mut self.clients {
             client.step(now_ms, &mut self.history, &self.network, nodes, may_start);
         }
+        self.value_clients.step(self.time.true_unix_ms(), &self.processes, may_start);
         self.finish_membership_change();
         self.check_vote_events()?;
         self.continue_disk_replacement();

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::fault_kind::FaultKind;
 
-/// The eleven guarantees of `docs/consistency.md`, and six more that the manual gives.
+/// The twelve guarantees of `docs/consistency.md`, and six more that the manual gives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Guarantee {
@@ -19,6 +19,7 @@ pub(crate) enum Guarantee {
     CorruptionDetected,
     Bounded,
     TicksAreTrue,
+    Values,
     Formats,
     Receipts,
     Encryption,
@@ -28,7 +29,7 @@ pub(crate) enum Guarantee {
 }
 
 impl Guarantee {
-    pub(super) const ALL: [Self; 17] = [
+    pub(super) const ALL: [Self; 18] = [
         Self::SentIsSafe,
         Self::NothingMissed,
         Self::ShownOnce,
@@ -40,6 +41,7 @@ impl Guarantee {
         Self::CorruptionDetected,
         Self::Bounded,
         Self::TicksAreTrue,
+        Self::Values,
         Self::Formats,
         Self::Receipts,
         Self::Encryption,
@@ -61,6 +63,7 @@ impl Guarantee {
             Self::CorruptionDetected => "9. Corruption is detected",
             Self::Bounded => "10. Everything is bounded",
             Self::TicksAreTrue => "11. A tick never lies",
+            Self::Values => "12. Values are linearizable",
             Self::Formats => "Formats and releases",
             Self::Receipts => "Receipts come back",
             Self::Encryption => "Encrypted messages can be read",
@@ -110,6 +113,10 @@ impl Guarantee {
             Self::TicksAreTrue => {
                 "A device is restored, used twice, purged, reinstalled or stolen. Its successor \
                  shows all texts, the writer sees them as delivered, and a thief reads nothing new."
+            }
+            Self::Values => {
+                "One order of the calls explains all answers in 8 s of a key's history. In it, a \
+                 repeated write takes effect once, and an expired value is not read."
             }
             Self::Formats => {
                 "The format is not raised while a store runs the old binary, or it is raised when \

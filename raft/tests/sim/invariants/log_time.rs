@@ -5,7 +5,7 @@ use switchboard_raft::limits::{CLOCK_ANSWER_WAIT_MAX, CLOCK_JUMP_MAX_MS};
 
 use super::{CheckResult, ReplicaView, violation};
 
-const AHEAD_MS_MAX: u64 = CLOCK_JUMP_MAX_MS + CLOCK_ANSWER_WAIT_MAX.as_millis() as u64 / 2;
+pub const AHEAD_MS_MAX: u64 = CLOCK_JUMP_MAX_MS + CLOCK_ANSWER_WAIT_MAX.as_millis() as u64 / 2;
 
 pub fn check(replica: &ReplicaView<'_>, median_clock_ms: u64) -> CheckResult {
     let log_time_ms = replica.status.log_time_ms;

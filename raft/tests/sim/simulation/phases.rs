@@ -133,7 +133,7 @@ impl Simulation {
 
     /// Runs without new operations until a condition holds. It is a violation if that takes too
     /// long.
-    fn run_until(
+    pub(super) fn run_until(
         &mut self,
         condition: &str,
         mut holds: impl FnMut(&mut Self) -> bool,

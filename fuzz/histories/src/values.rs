@@ -1,0 +1,151 @@
+//! Histories of calls to the key-value store.
+//!
+//! A client repeats each call, with the same request id, until it has an answer. So a history has no
+//! unknown outcomes, and each write must have taken effect exactly as its answer says. Expiries are
+//! absolute times, so that the model knows them.
+
+#[cfg(feature = "grpc")]
+pub mod grpc_client;
+mod model;
+#[cfg(test)]
+mod tests;
+mod workload;
+
+pub use workload::{KEYS, ValueWorkload, decode_number, encode_number};
+
+use self::model::ValueStep;
+use crate::linearizability::{Linearizability, SearchedOperation, search_order};
+
+/// What a write does. Numbers are positive, so a sum shows whether there was a value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ValueEdit {
+    /// Stores this number.
+    Put(i64),
+    /// Adds this number.
+    Increment(i64),
+    /// Changes only the expiry.
+    Touch,
+    /// Removes the value.
+    Delete,
+}
+
+/// What a client asks about a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ValueCall {
+    /// A linearizable read.
+    Get,
+    /// A write with a request id.
+    Write {
+        /// The change.
+        edit: ValueEdit,
+        /// The version that the value must have. 0: it must not exist.
+        if_version: Option<u64>,
+        /// In Unix milliseconds.
+        expires_at_ms: Option<u64>,
+    },
+}
+
+/// A value, as a read returns it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct StoredNumber {
+    /// See [`decode_number`].
+    pub number: i64,
+    /// Never 0.
+    pub version: u64,
+    /// In Unix milliseconds.
+    pub expires_at_ms: Option<u64>,
+}
+
+/// The answer to a [`ValueCall`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ValueAnswer {
+    /// A read has found this value.
+    Found(StoredNumber),
+    /// There is no value to read, to touch or to delete.
+    NotFound,
+    /// The write has taken effect.
+    Applied {
+        /// 0 if the write has left no value.
+        version: u64,
+        /// The result of an increment, and otherwise 0.
+        sum: i64,
+    },
+    /// The value has this version, and not the expected one.
+    Conflict(u64),
+    /// An answer that no call of a history may get.
+    Unexpected(String),
+}
+
+/// How far the store's time may differ from the times in a history.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TimeTolerance {
+    /// A value may still be seen this long after its expiry.
+    pub behind_ms: u64,
+    /// A value may be gone this long before its expiry.
+    pub ahead_ms: u64,
+}
+
+/// A call that waits for its answer.
+#[derive(Clone, Copy, Debug)]
+pub struct StartedCall {
+    /// Below [`KEYS`].
+    pub key: usize,
+    /// What is asked.
+    pub call: ValueCall,
+    /// Rises with each call, so it can be the sequence number of a request id.
+    pub event: u64,
+    at_ms: u64,
+}
+
+#[derive(Debug)]
+struct AnsweredCall {
+    started: StartedCall,
+    answer: ValueAnswer,
+    event: u64,
+    at_ms: u64,
+}
+
+/// The answered calls of all clients.
+#[derive(Debug, Default)]
+pub struct ValueHistory {
+    calls: Vec<AnsweredCall>,
+    events: u64,
+}
+
+impl ValueHistory {
+    /// Records the beginning of a call, before its first attempt.
+    pub fn invoke(&mut self, key: usize, call: ValueCall, at_ms: u64) -> StartedCall {
+        self.events += 1;
+        StartedCall { key, call, event: self.events, at_ms }
+    }
+
+    /// Records the answer to any of the attempts.
+    pub fn finish(&mut self, started: StartedCall, answer: ValueAnswer, at_ms: u64) {
+        self.events += 1;
+        self.calls.push(AnsweredCall { started, answer, event: self.events, at_ms });
+    }
+
+    /// In the order of their arrival.
+    pub fn answers(&self) -> impl ExactSizeIterator<Item = &ValueAnswer> {
+        self.calls.iter().map(|call| &call.answer)
+    }
+
+    /// Checks the calls about one key.
+    ///
+    /// # Panics
+    /// If a call has no answer.
+    #[must_use]
+    pub fn check(&self, key: usize, tolerance: TimeTolerance) -> Linearizability {
+        assert_eq!(self.events, 2 * self.calls.len() as u64, "a call has no answer");
+        let prepare = |AnsweredCall { started, answer, event, at_ms }: &AnsweredCall| {
+            let step = ValueStep {
+                call: started.call,
+                answer: answer.clone(),
+                earliest_ms: started.at_ms.saturating_sub(tolerance.behind_ms),
+                latest_ms: at_ms.saturating_add(tolerance.ahead_ms),
+            };
+            SearchedOperation { step, invoked: started.event, returned: *event }
+        };
+        search_order(self.calls.iter().filter(|it| it.started.key == key).map(prepare).collect())
+    }
+}

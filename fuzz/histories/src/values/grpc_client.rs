@@ -1,0 +1,139 @@
+//! Clients that record a history of values. Each attempt goes to a random node. Some answers are
+//! dropped on purpose, so that writes are repeated even without a fault.
+
+use std::time::{Duration, Instant, SystemTime};
+
+use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use switchboard_api::v1::{
+    self, ItemStatus, ValueRef, ValueWrite, WriteOutcome,
+    value_service_client::ValueServiceClient,
+    value_write::{Expiry, Operation},
+};
+use tokio::time::{sleep, timeout};
+use tonic::transport::Channel;
+
+use super::{
+    KEYS, StartedCall, StoredNumber, ValueAnswer, ValueCall, ValueEdit, ValueHistory,
+    ValueWorkload, decode_number, encode_number,
+};
+use crate::grpc_client::{ATTEMPT_TIMEOUT, connect_lazily};
+
+const DROPPED_ANSWER_SHARE: f64 = 0.15;
+
+type ValueNode = ValueServiceClient<Channel>;
+
+/// What the clients of one history have in common.
+#[derive(Debug)]
+pub struct ValueRound {
+    /// Each round needs a seed of its own, which also gives it new keys and request ids.
+    pub seed: u64,
+    /// The addresses of the nodes.
+    pub addresses: Vec<String>,
+    /// The longest pause after an attempt.
+    pub pause_max: Duration,
+    /// Has the times of this machine's clock.
+    pub history: Mutex<ValueHistory>,
+}
+
+impl ValueRound {
+    /// Makes random calls until `end`, and then reads every key. A call is repeated without limit. So
+    /// the caller needs a timeout, below the five minutes for which the store remembers a reply.
+    ///
+    /// # Panics
+    /// If an address is invalid.
+    pub async fn run_client(&self, id: u64, end: Instant) {
+        let mut client = ValueHistoryClient {
+            round: self,
+            request_id: [self.seed, id].map(u64::to_be_bytes).concat(),
+            random: StdRng::seed_from_u64(self.seed.wrapping_mul(1_000).wrapping_add(id)),
+            nodes: self.addresses.iter().map(|it| ValueNode::new(connect_lazily(it))).collect(),
+        };
+        let mut workload = ValueWorkload::default();
+        while Instant::now() < end {
+            let (key, call) = workload.choose(unix_ms(), |end| client.random.random_range(0..end));
+            workload.observe(key, &client.perform(key, call).await);
+            client.pause().await;
+        }
+        for key in 0..KEYS {
+            client.perform(key, ValueCall::Get).await;
+        }
+    }
+}
+
+struct ValueHistoryClient<'a> {
+    round: &'a ValueRound,
+    request_id: Vec<u8>,
+    random: StdRng,
+    nodes: Vec<ValueNode>,
+}
+
+impl ValueHistoryClient<'_> {
+    async fn perform(&mut self, key: usize, call: ValueCall) -> ValueAnswer {
+        let started = self.round.history.lock().invoke(key, call, unix_ms());
+        loop {
+            let node = self.nodes[self.random.random_range(0..self.nodes.len())].clone();
+            let is_dropped =
+                call != ValueCall::Get && self.random.random_bool(DROPPED_ANSWER_SHARE);
+            let answer = timeout(ATTEMPT_TIMEOUT, self.attempt(node, started)).await;
+            if let Some(answer) = answer.ok().flatten().filter(|_| !is_dropped) {
+                self.round.history.lock().finish(started, answer.clone(), unix_ms());
+                return answer;
+            }
+            self.pause().await;
+        }
+    }
+
+    async fn pause(&mut self) {
+        sleep(self.round.pause_max.mul_f64(self.random.random())).await;
+    }
+
+    async fn attempt(&self, node: ValueNode, started: StartedCall) -> Option<ValueAnswer> {
+        let key = ValueRef::new(format!("value-{}-{}", self.round.seed, started.key));
+        let ValueCall::Write { edit, if_version, expires_at_ms } = started.call else {
+            return send_get(node, key).await;
+        };
+        let mut write = match edit {
+            ValueEdit::Put(number) => ValueWrite::put(key, encode_number(started.key, number)),
+            ValueEdit::Increment(by) => ValueWrite::increment(key, by),
+            ValueEdit::Touch => ValueWrite::new(Operation::Touch, key),
+            ValueEdit::Delete => ValueWrite::new(Operation::Delete, key),
+        };
+        (write.if_version, write.expiry) = (if_version, expires_at_ms.map(Expiry::ExpiresAtMs));
+        write.request_id = self.request_id.clone().into();
+        write.request_sequence = started.event;
+        send_write(node, write).await
+    }
+}
+
+async fn send_get(mut node: ValueNode, key: ValueRef) -> Option<ValueAnswer> {
+    let request = v1::GetValuesRequest { keys: vec![key], without_data: false };
+    let result = node.get(request).await.ok()?.into_inner().results.pop();
+    let value = result.filter(|it| it.status() == ItemStatus::Ok)?.value;
+    Some(value.map_or(ValueAnswer::NotFound, |value| {
+        ValueAnswer::Found(StoredNumber {
+            number: decode_number(&value.data),
+            version: value.version,
+            expires_at_ms: (value.expires_at_ms > 0).then_some(value.expires_at_ms),
+        })
+    }))
+}
+
+async fn send_write(mut node: ValueNode, write: ValueWrite) -> Option<ValueAnswer> {
+    let request = v1::WriteValuesRequest { writes: vec![write] };
+    let result = node.write(request).await.ok()?.into_inner().results.pop()?;
+    Some(match result.outcome() {
+        WriteOutcome::NoOutcome => return None,
+        WriteOutcome::Applied => {
+            ValueAnswer::Applied { version: result.version, sum: result.number }
+        }
+        WriteOutcome::NotFound => ValueAnswer::NotFound,
+        WriteOutcome::ConditionFailed => ValueAnswer::Conflict(result.version),
+        _ => ValueAnswer::Unexpected(format!("{result:?}")),
+    })
+}
+
+fn unix_ms() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64)
+}

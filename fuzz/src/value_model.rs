@@ -1,0 +1,218 @@
+//! The part of [`crate::state_model`] for values: chooses writes, and predicts replies and reads.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use switchboard_engine::{
+    Command, Expiry, Position, Reply, Shard, ValueCondition, ValueKey, ValueOperation,
+    ValueOutcome, WriteValue,
+    limits::{SMALL_VALUE_BYTES_MAX, VALUE_REPLY_LIFE_MS},
+};
+
+use crate::{fuzz_replica::FuzzReplica, input::FuzzInput};
+
+/// Users with namespaces. Without their lengths, some would be prefixes of others.
+const SCOPES: [(&str, &str); 4] = [("", "ann"), ("ann", ""), ("ann", "a"), ("anna", "")];
+const KEYS: [&str; 4] = ["", "a", "ab", "b"];
+const TEXTS: [&str; 6] = ["", "7", "-1", "07", "text", "9223372036854775807"];
+const CONDITIONS: [ValueCondition; 6] = [
+    ValueCondition::Exists,
+    ValueCondition::Expires,
+    ValueCondition::NeverExpires,
+    ValueCondition::ExpiresEarlier,
+    ValueCondition::ExpiresLater,
+    ValueCondition::LivesLonger,
+];
+const NEVER: u64 = u64::MAX;
+
+/// One of [`SCOPES`], and one of [`KEYS`].
+type ModelName = ((&'static str, &'static str), &'static str);
+/// Outcome, version and number.
+type ModelReply = (ValueOutcome, u64, i64);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct ModelValue {
+    data: Bytes,
+    version: u64,
+    expires_at_ms: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct ValueModel {
+    values: BTreeMap<ModelName, ModelValue>,
+    /// For each request id: the highest sequence number, its reply, and when both are forgotten.
+    replies: BTreeMap<[u8; 16], (u64, ModelReply, u64)>,
+}
+
+fn engine_key(((user, namespace), key): ModelName) -> ValueKey {
+    ValueKey::new(user.as_bytes(), namespace.as_bytes(), key.as_bytes()).expect("short names")
+}
+
+impl ValueModel {
+    /// Applies the write that the next seven bytes describe, and compares the replies.
+    pub(crate) fn propose_write(
+        &mut self,
+        replica: &mut FuzzReplica,
+        generation: u8,
+        input: &mut FuzzInput<'_>,
+    ) {
+        let (choice, now_ms) = (usize::from(input.u8()), replica.now_ms);
+        let name = (SCOPES[choice % SCOPES.len()], KEYS[choice / SCOPES.len() % KEYS.len()]);
+        let write = self.choose_write(name, now_ms, input);
+        let command = Command::WriteValue(write.clone());
+        if command.check().is_err() {
+            assert_eq!(write.operation, ValueOperation::DeleteAll, "{write:?}");
+            replica.propose_one(Command::Tick);
+            return;
+        }
+        let Reply::Value(reply) = replica.propose_one(command) else {
+            panic!("refused: {write:?}")
+        };
+        let index = replica.shard.applied().expect("an entry was applied").index;
+        let position = Position::new(generation, index, 0).expect("small numbers");
+        let expected = self.apply(name, &write, position.get(), now_ms);
+        assert_eq!((reply.outcome, reply.version, reply.number), expected, "{write:?}");
+    }
+
+    fn choose_write(&self, name: ModelName, now_ms: u64, input: &mut FuzzInput<'_>) -> WriteValue {
+        let operation = match (input.below(8), input.u8()) {
+            (0 | 1, n) => ValueOperation::Put(TEXTS[usize::from(n) % TEXTS.len()].into()),
+            (2, n) => {
+                ValueOperation::Put(vec![n; SMALL_VALUE_BYTES_MAX + usize::from(n % 3)].into())
+            }
+            (3 | 4, n) => ValueOperation::Increment(n.cast_signed().into()),
+            (5, _) => ValueOperation::Touch,
+            (6, _) => ValueOperation::Delete,
+            _ => ValueOperation::DeleteAll,
+        };
+        let expiry = match (input.below(4), u64::from(input.u8()) * 100) {
+            (0, _) => Expiry::Never,
+            (1, _) => Expiry::Keep,
+            (2, ms) => Expiry::AfterMs(ms),
+            (_, ms) => Expiry::AtMs(now_ms + ms - 500),
+        };
+        let mut write = WriteValue::new(engine_key(name), operation, expiry);
+        let (choice, request) = (usize::from(input.u8()), input.u8());
+        let version = self.values.get(&name).map_or(0, |value| value.version);
+        write.if_version = [version, 0, version + 1].get(choice % 7).copied();
+        write.condition = CONDITIONS.get(15 - choice / 16).copied().unwrap_or_default();
+        write.request = (request % 4 < 2).then_some(([request % 2; 16], u64::from(request / 8)));
+        write
+    }
+
+    fn apply(
+        &mut self,
+        name: ModelName,
+        write: &WriteValue,
+        position: u64,
+        now_ms: u64,
+    ) -> ModelReply {
+        self.values.retain(|_, value| value.expires_at_ms > now_ms);
+        self.replies.retain(|_, (_, _, until_ms)| *until_ms > now_ms);
+        if let Some((id, sequence)) = write.request
+            && let Some(&(highest, reply, _)) = self.replies.get(&id)
+            && sequence <= highest
+        {
+            return if sequence == highest { reply } else { (ValueOutcome::Superseded, 0, 0) };
+        }
+        let result = self.execute(name, write, position, now_ms);
+        let version = self.get(name, now_ms).map_or(0, |value| value.version);
+        let reply = (result.err().unwrap_or(ValueOutcome::Applied), version, result.unwrap_or(0));
+        if let Some((id, sequence)) = write.request {
+            self.replies.insert(id, (sequence, reply, now_ms + VALUE_REPLY_LIFE_MS));
+        }
+        reply
+    }
+
+    /// Returns the number of the reply.
+    fn execute(
+        &mut self,
+        name: ModelName,
+        write: &WriteValue,
+        version: u64,
+        now_ms: u64,
+    ) -> Result<i64, ValueOutcome> {
+        let old = self.values.get(&name).cloned();
+        let old_ms = old.as_ref().map(|value| value.expires_at_ms);
+        let expires_at_ms = match write.expiry {
+            Expiry::AfterMs(ms) => now_ms + ms,
+            Expiry::AtMs(ms) => ms,
+            Expiry::Keep => old_ms.unwrap_or(NEVER),
+            _ => NEVER,
+        };
+        let old_version = old.as_ref().map_or(0, |value| value.version);
+        let has_version = write.if_version.is_none_or(|it| it == old_version);
+        if !has_version || !holds(write.condition, old_ms, expires_at_ms) {
+            return Err(ValueOutcome::ConditionFailed);
+        }
+        let (existing, mut sum) = (old.ok_or(ValueOutcome::NotFound), 0);
+        let new = match &write.operation {
+            ValueOperation::Put(data) => ModelValue { data: data.clone(), version, expires_at_ms },
+            ValueOperation::Touch => ModelValue { expires_at_ms, ..existing? },
+            ValueOperation::Delete => ModelValue { expires_at_ms: 0, ..existing? },
+            ValueOperation::Increment(by) => {
+                let text = existing.map_or(Bytes::from_static(b"0"), |value| value.data);
+                let number = String::from_utf8_lossy(&text).parse::<i64>().ok();
+                let number = number.filter(|it| it.to_string().as_bytes() == &text[..]);
+                let number = number.ok_or(ValueOutcome::NotAnInteger)?;
+                sum = number.checked_add(*by).ok_or(ValueOutcome::Overflow)?;
+                let expires_at_ms = old_ms.unwrap_or(expires_at_ms);
+                ModelValue { data: sum.to_string().into(), version, expires_at_ms }
+            }
+            ValueOperation::DeleteAll => {
+                let before = self.values.len();
+                self.values.retain(|(scope, key), _| *scope != name.0 || !key.starts_with(name.1));
+                return Ok((before - self.values.len()) as i64);
+            }
+            other => unreachable!("{other:?} is never chosen"),
+        };
+        self.values.insert(name, new);
+        Ok(sum)
+    }
+
+    pub(crate) fn erase(&mut self, erased: &[u8]) {
+        self.values.retain(|((user, _), _), _| user.as_bytes() != erased);
+    }
+
+    fn get(&self, name: ModelName, now_ms: u64) -> Option<&ModelValue> {
+        self.values.get(&name).filter(|value| value.expires_at_ms > now_ms)
+    }
+
+    pub(crate) fn check_reads(&self, shard: &Shard, now_ms: u64) {
+        for name in SCOPES.into_iter().flat_map(|scope| KEYS.map(|key| (scope, key))) {
+            let load = |info| shard.load_value(info).expect("a readable value");
+            let found =
+                shard.find_value(&engine_key(name)).and_then(load).map(|value| ModelValue {
+                    version: value.version(),
+                    expires_at_ms: value.info().expires_at_ms().unwrap_or(NEVER),
+                    data: Bytes::copy_from_slice(&value),
+                });
+            assert_eq!(found.as_ref(), self.get(name, now_ms), "{name:?}");
+        }
+    }
+
+    /// A separate check, because it visits every bucket. There are so few values that each entry frees
+    /// all expired ones.
+    pub(crate) fn check_scans(&self, shard: &Shard, now_ms: u64) {
+        for scope in SCOPES {
+            let live = KEYS.into_iter().filter(|key| self.get((scope, *key), now_ms).is_some());
+            let (live, prefix) = (Vec::from_iter(live.map(str::as_bytes)), engine_key((scope, "")));
+            let page = shard.scan_values(&prefix, None, usize::MAX);
+            assert_eq!(Vec::from_iter(page.values.iter().map(|it| it.key())), live, "{scope:?}");
+            assert_eq!(shard.count_values(&prefix), live.len() as u64, "{scope:?}");
+        }
+    }
+}
+
+fn holds(condition: ValueCondition, old_ms: Option<u64>, new_ms: u64) -> bool {
+    match (condition, old_ms) {
+        (ValueCondition::Always, _)
+        | (ValueCondition::Exists, Some(_))
+        | (ValueCondition::Expires, Some(0..NEVER))
+        | (ValueCondition::NeverExpires, Some(NEVER)) => true,
+        (ValueCondition::ExpiresEarlier, Some(old_ms)) => old_ms < new_ms,
+        (ValueCondition::ExpiresLater, Some(old_ms @ 0..NEVER))
+        | (ValueCondition::LivesLonger, Some(old_ms)) => old_ms > new_ms,
+        _ => false,
+    }
+}
