@@ -1,6 +1,8 @@
 //! Messages between the devices of one user that wake no device, such as a notice about what the
 //! user has read. Their message ids begin with a fixed prefix.
 
+use crate::own_copy;
+
 /// No UUIDv7 begins with these bytes before the year 10,000.
 const ID_PREFIX: [u8; 6] = *b"\xffQUIET";
 
@@ -8,11 +10,25 @@ const ID_PREFIX: [u8; 6] = *b"\xffQUIET";
 #[must_use]
 pub fn id(mut random: [u8; 16]) -> [u8; 16] {
     random[..ID_PREFIX.len()].copy_from_slice(&ID_PREFIX);
-    random
+    // A message to oneself is refused if it has the id of a copy.
+    own_copy::original(&random).unwrap_or(random)
 }
 
 /// Whether a message must not wake the devices that it is for.
 #[must_use]
 pub fn is_silent(message_id: &[u8], from_user: &[u8], to_user: &[u8]) -> bool {
     message_id.starts_with(&ID_PREFIX) && from_user == to_user
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_silent_message_has_the_id_of_a_copy() {
+        for byte in 0..=u8::MAX {
+            let id = id([byte; 16]);
+            assert!(is_silent(&id, b"bob", b"bob") && own_copy::original(&id).is_none(), "{id:?}");
+        }
+    }
 }

@@ -143,7 +143,9 @@ fn the_server_numbers_a_device_and_an_operator_removes_it() {
 fn a_message_that_a_back_end_sends_for_a_user_appears_on_the_devices_of_both() {
     let devices = LinkedDevices::start();
     devices.receive("alice/auto");
-    let body = r#"{"from": "alice", "to": "bob", "text": "your order"}"#;
+    // The hash of this id and the recipient has the UUID version that `own_copy` reserves.
+    let body = r#"{"from": "alice", "to": "bob", "text": "your order",
+        "id": "01a2b6fa-8a8b-74ab-8305-e94285b37d33"}"#;
     let sent = call_api(&devices.dev, devices.server_data.path(), "POST /v1/messages", body);
     assert_eq!(sent["copied"], true, "{sent}");
     assert_eq!(parse_json(&devices.run("bob/auto", &["recv"]))["text"], "your order");
