@@ -135,7 +135,7 @@ async fn enqueue(
         ttl_ms,
         kind,
         body,
-        device_list_version: None,
+        device_list_version: message.device_list_version,
     };
     let stored = store.clone().enqueue(EnqueueRequest { items: vec![item] }, false).await?;
     Ok(stored.results.into_iter().next())
