@@ -361,7 +361,9 @@ impl Connector {
     fn end(&mut self, protocol: &mut DeviceProtocol, mut end: Disconnect, now: Now) {
         if let Some(code @ (Code::Unauthenticated | Code::ExpiredToken)) = end.code {
             self.refused_tokens = self.refused_tokens.saturating_add(1);
-            end.is_fatal = !self.options.token.may_retry(code, self.refused_tokens);
+            // A gateway whose clock is behind refuses good tokens, and names a pause.
+            let is_temporary = code == Code::ExpiredToken || !end.retry_after.is_zero();
+            end.is_fatal = !self.options.token.may_retry(is_temporary, self.refused_tokens);
         }
         if let Phase::Online { since, keepalive, .. } = &self.phase
             && now.elapsed.saturating_sub(*since) > keepalive.interval().min(STABLE_CONNECTION_MIN)

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use switchboard_api::device::v1::error::Code;
 
 /// The time of a call.
 #[derive(Clone, Copy, Debug)]
@@ -22,17 +21,17 @@ pub enum LoginToken {
     /// The application is asked before each login, and before its token expires.
     Requested {
         /// The device stops after this many refused logins in a row. `None`: it stops at the first
-        /// invalid token, and never for an expired one.
+        /// invalid token, and never for one that has expired or is not valid yet.
         refusals_max: Option<u32>,
     },
 }
 
 impl LoginToken {
     /// Whether to try again after the last of `refusals` refused logins.
-    pub(super) fn may_retry(&self, code: Code, refusals: u32) -> bool {
+    pub(super) fn may_retry(&self, is_temporary: bool, refusals: u32) -> bool {
         match self {
             Self::Fixed(_) => false,
-            Self::Requested { refusals_max: None } => code == Code::ExpiredToken,
+            Self::Requested { refusals_max: None } => is_temporary,
             Self::Requested { refusals_max: Some(max) } => refusals < *max,
         }
     }

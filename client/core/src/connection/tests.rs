@@ -254,3 +254,12 @@ fn a_read_receipt_leaves_before_the_goodbye() {
     assert_eq!(platform.next().1, send(Frame::Goodbye(Goodbye {})));
     assert_eq!(platform.protocol.stats().reads_pending, 1, "no gateway has accepted it");
 }
+
+#[test]
+fn a_gateway_whose_clock_is_behind_does_not_stop_a_device() {
+    let mut platform = Platform::start(ASKS);
+    platform.refuse(Code::Unauthenticated, 1_000);
+    assert!(!platform.offline().1);
+    platform.log_in(Welcome::default());
+    assert_eq!(platform.connector.gateway, "c");
+}

@@ -115,7 +115,8 @@ impl TokenRefusal {
             Self::NotYetValid => (
                 Unauthenticated,
                 "not_yet_valid",
-                "the token's `nbf` or `iat` is in the future: check the clock of its issuer",
+                "the token's `nbf` or `iat` is in the future: check the clock of its issuer, and \
+                 that of the gateway",
             ),
             Self::LifeTooLong => (
                 Unauthenticated,
@@ -181,7 +182,7 @@ impl TokenRefusal {
             Self::KeyNotLoaded | Self::Unavailable => {
                 AUTH_RETRY_AFTER.mul_f64(rand::random_range(0.5..=1.0))
             }
-            Self::RevokedJustNow => Duration::from_secs(1),
+            Self::RevokedJustNow | Self::NotYetValid => Duration::from_secs(1),
             _ => Duration::ZERO,
         }
     }

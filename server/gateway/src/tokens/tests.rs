@@ -133,6 +133,12 @@ async fn each_bad_token_is_refused_with_its_own_reason() {
 }
 
 #[test]
+fn a_token_from_the_future_may_be_tried_again() {
+    assert!(!TokenRefusal::NotYetValid.retry_after().is_zero());
+    assert!(TokenRefusal::Revoked.retry_after().is_zero());
+}
+
+#[test]
 fn an_expired_token_has_its_own_error_code() {
     assert_eq!(TokenRefusal::Expired.code(), Code::ExpiredToken);
     assert_eq!(TokenRefusal::Signature.code(), Code::Unauthenticated);
