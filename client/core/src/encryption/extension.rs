@@ -93,6 +93,12 @@ pub(crate) struct Unblock {
     /// Whether the device was away, so that the block may have ended long before.
     #[prost(bool, tag = "3")]
     pub(crate) is_late: bool,
+    /// The version of the access list at the device's last reading before the end; 0 if unknown.
+    #[prost(uint64, tag = "4")]
+    pub(crate) read_version: u64,
+    /// The time of that reading.
+    #[prost(uint64, tag = "5")]
+    pub(crate) read_at_ms: u64,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

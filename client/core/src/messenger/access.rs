@@ -37,6 +37,11 @@ struct AccessRecord {
     unblocks: Vec<Unblock>,
     #[prost(bool, tag = "4")]
     has_unshared_unblocks: bool,
+    /// The version and the time of the last reading.
+    #[prost(uint64, tag = "5")]
+    read_version: u64,
+    #[prost(uint64, tag = "6")]
+    read_at_ms: u64,
 }
 
 /// See the module documentation.
@@ -234,10 +239,16 @@ impl MessengerState {
     fn confirm_access(&mut self, list: GetAccessResponse, is_late: bool) {
         let at_ms = self.server_time_ms();
         let new = AccessList::new(&list, &[]);
+        let AccessRecord { read_version, read_at_ms, .. } = self.access.stored;
+        if list.version != UNKNOWN_VERSION {
+            (self.access.stored.read_version, self.access.stored.read_at_ms) =
+                (list.version, at_ms);
+        }
         let old = std::mem::replace(&mut self.access.stored.confirmed, list);
         let mut has_unblocked = false;
         for entry in old.entries.iter().filter(|it| it.blocked() && !new.is_blocked(&it.user)) {
-            self.remember_unblock(Unblock { user: entry.user.to_vec(), at_ms, is_late });
+            let user = entry.user.to_vec();
+            self.remember_unblock(Unblock { user, at_ms, is_late, read_version, read_at_ms });
             has_unblocked = true;
         }
         if has_unblocked {

@@ -141,3 +141,33 @@ fn a_device_that_has_lost_the_end_of_a_block_requests_only_the_later_messages() 
         assert_eq!(world.texts(laptop, "alice"), ["hello", "hi", "after"], "{has_seen_block}");
     }
 }
+
+#[test]
+fn the_end_of_an_earlier_block_does_not_let_in_the_messages_of_a_later_one() {
+    let (mut world, alice, phone) = quick_friends(1, 10_000);
+    let (laptop, tablet) = (world.link(phone), world.link(phone));
+    let change = |world: &mut World, device, change: fn(Vec<u8>) -> AccessChange| {
+        world.call(device, Call::ChangeAccess(change("alice".into())));
+        world.wait(DAY_MS);
+    };
+    change(&mut world, tablet, AccessChange::Block);
+    change(&mut world, tablet, AccessChange::Unblock);
+    // The tablet knows only the first end. The laptop learns of the second one at its login.
+    world.disconnect(tablet);
+    change(&mut world, phone, AccessChange::Block);
+    world.send(alice, "bob", "during");
+    world.disconnect(laptop);
+    world.disconnect(alice);
+    world.wait(DAY_MS);
+    change(&mut world, phone, AccessChange::Unblock);
+    world.lose(phone);
+    world.purge(laptop);
+    world.purge(tablet);
+    for device in [laptop, tablet, alice] {
+        world.connect(device);
+    }
+    world.wait(DAY_MS);
+    world.send(alice, "bob", "after");
+    let texts = [laptop, tablet].map(|device| world.texts(device, "alice"));
+    assert_eq!(texts, [["hello", "hi", "after"]; 2]);
+}

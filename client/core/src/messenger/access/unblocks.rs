@@ -9,6 +9,19 @@ use crate::{
     messenger::MessengerState,
 };
 
+impl Unblock {
+    /// Whether the block of `other` has lasted beyond this end, so that it is a later block. The
+    /// versions are compared too, because the clocks of two devices differ a little.
+    fn precedes(&self, other: &Self) -> bool {
+        self.at_ms < other.read_at_ms && self.read_version < other.read_version
+    }
+
+    fn replaces(&self, known: &Self) -> bool {
+        let is_better = !self.is_late && (known.is_late || self.at_ms > known.at_ms);
+        known.precedes(self) || (is_better && !self.precedes(known))
+    }
+}
+
 impl MessengerState {
     /// Whether a message of `user` is older than the end of a block. A time of 0 is unknown.
     pub(in crate::messenger) fn is_before_unblock(&self, user: &[u8], written_at_ms: u64) -> bool {
@@ -29,7 +42,7 @@ impl MessengerState {
     pub(in crate::messenger) fn accept_unblocks(&mut self, Unblocks { unblocks }: Unblocks) {
         for new in unblocks {
             let known = self.access.stored.unblocks.iter().find(|it| it.user == new.user);
-            if known.is_none_or(|it| !new.is_late && (it.is_late || new.at_ms > it.at_ms)) {
+            if known.is_none_or(|it| new.replaces(it)) {
                 self.remember_unblock(new);
             }
         }
