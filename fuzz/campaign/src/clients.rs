@@ -2,9 +2,11 @@
 
 mod accident_run;
 mod accidents;
+mod clock_accident;
 mod histories;
 mod ledger;
 mod logins;
+mod mailbox_accidents;
 mod sessions;
 mod store_calls;
 mod traffic;

@@ -22,6 +22,7 @@ pub(super) struct SeedPlan {
     pub(super) episodes: EpisodeSource,
     pub(super) messages_per_second: u64,
     pub(super) shards: u32,
+    pub(super) is_short: bool,
     pub(super) binary: PathBuf,
     /// The binary that all servers begin with, if the seed upgrades.
     pub(super) old_binary: Option<PathBuf>,
@@ -87,6 +88,7 @@ pub(super) fn plan_seeds(args: &CampaignArgs, binary: &Path) -> Result<Vec<SeedP
             episodes: episodes.clone(),
             messages_per_second: args.rate,
             shards: args.shards.unwrap_or(shards),
+            is_short: args.short,
             binary: binary.clone(),
             old_binary: old_binary.clone().filter(|_| has_upgrades && seed.is_multiple_of(2)),
             planted_bug: args.planted_bug.clone(),

@@ -283,7 +283,9 @@ impl SeedClients {
             && plan.scenario().is_none_or(|it| it == Scenario::DeviceAccidents);
         let accidents = async {
             match has_accidents {
-                true => check_accidents(&operator.client, logins, journal, &self.is_ending).await,
+                true => {
+                    check_accidents(&operator.client, plan, logins, journal, &self.is_ending).await
+                }
                 false => Ok(()),
             }
         };

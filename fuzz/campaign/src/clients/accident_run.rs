@@ -1,6 +1,6 @@
 //! The steps of an accident: what its writer, its reader and their back end do.
 
-use std::path::Path;
+use std::path::PathBuf;
 
 use anyhow::{Result, ensure};
 use switchboard_api::v1::{ItemStatus, unregister_request};
@@ -16,14 +16,18 @@ use crate::limits::POLL_INTERVAL;
 
 pub(crate) struct AccidentRun<'a> {
     pub(super) client: &'a Client,
-    logins: &'a DeviceLogins,
-    writer: String,
+    pub(super) logins: &'a DeviceLogins,
+    pub(super) writer: String,
     pub(super) reader: String,
     key: DatabaseKey,
     /// The address that devices use in place of the gateways of the seed.
-    pub(super) restored_gateway: Option<String>,
+    pub(super) other_gateway: Option<String>,
     /// The current step, for the report of a violation.
     pub(crate) awaited: &'static str,
+    /// Why a device has last stopped connecting, for the same report.
+    pub(super) stop_reason: watch::Sender<Option<String>>,
+    /// The state in which the writer must see all texts in the end.
+    pub(super) final_state: MessageState,
 }
 
 /// A running device, and its link code once it has one.
@@ -36,7 +40,17 @@ impl<'a> AccidentRun<'a> {
     pub(crate) fn new(client: &'a Client, logins: &'a DeviceLogins, name: &str) -> Self {
         let (writer, reader) = (format!("writer-{name}"), format!("reader-{name}"));
         let key = DatabaseKey::create();
-        Self { client, logins, writer, reader, key, restored_gateway: None, awaited: "" }
+        Self {
+            client,
+            logins,
+            writer,
+            reader,
+            key,
+            other_gateway: None,
+            awaited: "",
+            stop_reason: watch::Sender::new(None),
+            final_state: MessageState::Delivered,
+        }
     }
 
     /// Returns the first devices of the writer and the reader.
@@ -60,10 +74,10 @@ impl<'a> AccidentRun<'a> {
         expected: &[&str],
     ) -> Result<()> {
         self.wait_for_texts(current, expected).await?;
-        let reader = self.reader.clone();
+        let (reader, final_state) = (self.reader.clone(), self.final_state);
         let are_delivered = || async {
             let messages = writer.page(&*reader, None, 10).await?.messages;
-            Ok(messages.iter().all(|message| message.state == MessageState::Delivered))
+            Ok(messages.iter().all(|message| message.state == final_state))
         };
         self.wait("the writer sees all texts as delivered", are_delivered).await?;
         writer.shutdown().await;
@@ -125,7 +139,7 @@ impl<'a> AccidentRun<'a> {
     }
 
     pub(super) async fn start(&self, user: &str, number: u16, database: &str) -> Result<App> {
-        let connection = match &self.restored_gateway {
+        let connection = match &self.other_gateway {
             Some(gateway) => {
                 let gateways = vec![format!("tcp://{gateway}").parse()?];
                 Device::start(DeviceOptions {
@@ -135,14 +149,23 @@ impl<'a> AccidentRun<'a> {
             }
             None => self.logins.start_numbered(user, number, 0)?,
         };
-        let path = format!("{user}-{database}.db");
+        let dir = data_dir(user, database);
+        std::fs::create_dir_all(&dir)?;
+        std::fs::write(dir.join("key"), self.key.to_bytes())?;
         let (messenger, mut updates) =
-            Messenger::open(user, number, Path::new(&path), &self.key, connection).await?;
+            Messenger::open(user, number, &dir.join("messages.db"), &self.key, connection).await?;
         let (code_sender, link_code) = watch::channel(None);
+        let (stop_reason, name) = (self.stop_reason.clone(), format!("{user}/{number}"));
         tokio::spawn(async move {
             while let Some(update) = updates.recv().await {
-                if let Update::Messenger(MessengerEvent::NotLinked { code, .. }) = update {
-                    code_sender.send_replace(Some(code));
+                match update {
+                    Update::Messenger(MessengerEvent::NotLinked { code, .. }) => {
+                        code_sender.send_replace(Some(code));
+                    }
+                    Update::Offline { reason, fatal, replaced, .. } if fatal || replaced => {
+                        stop_reason.send_replace(Some(format!("{name} stays offline: {reason}")));
+                    }
+                    _ => {}
                 }
             }
         });
@@ -150,12 +173,26 @@ impl<'a> AccidentRun<'a> {
     }
 
     /// Returns a new device of the reader, and its link code.
-    pub(super) async fn install(&mut self, number: u16) -> Result<(Messenger, String)> {
+    async fn install(&mut self, number: u16) -> Result<(Messenger, String)> {
         let App { messenger, mut link_code } =
             self.start(&self.reader, number, &number.to_string()).await?;
         self.awaited = "the new device shows a link code";
         let code = link_code.wait_for(Option::is_some).await?.clone().unwrap_or_default();
         Ok((messenger, code))
+    }
+
+    /// Returns a second device of the reader, once it has the history.
+    pub(super) async fn link_second(&mut self, first: &Messenger) -> Result<Messenger> {
+        let (second, code) = self.install(2).await?;
+        first.link(code).await?;
+        self.wait_for_texts(&second, &["before"]).await?;
+        Ok(second)
+    }
+
+    pub(super) async fn purge_first(&mut self) -> Result<()> {
+        let (client, device) = (self.client, first_device(&self.reader));
+        let purge = || async { Ok(client.purge(device.clone(), "accident").await.is_ok()) };
+        self.wait("the mailbox is purged", purge).await
     }
 
     pub(super) async fn write(
@@ -198,4 +235,9 @@ impl<'a> AccidentRun<'a> {
         }
         Ok(())
     }
+}
+
+/// Holds a database and its key, as `switchboard device --data` expects them.
+pub(super) fn data_dir(user: &str, database: &str) -> PathBuf {
+    format!("{user}-{database}").into()
 }

@@ -10,10 +10,10 @@ use switchboard_messenger::{MessageState, Messenger};
 use switchboard_sdk::Client;
 use tokio::time::sleep;
 
-use super::accident_run::AccidentRun;
+use super::accident_run::{AccidentRun, data_dir};
 use super::logins::DeviceLogins;
-use super::store_calls::first_device;
 use crate::limits::{ACCIDENT_PAUSE, DRAIN_TIMEOUT, POLL_INTERVAL};
+use crate::plan::SeedPlan;
 use crate::results::{Guarantee, SeedJournal};
 
 /// What happens to the reader's first device.
@@ -27,9 +27,13 @@ enum Accident {
     RemovedByBackEnd,
     Erased,
     Impersonated,
+    MailboxFull,
+    MessageExpired,
+    ClockAhead,
+    ClockBehind,
 }
 
-const ACCIDENTS: [Accident; 8] = [
+const QUICK_ACCIDENTS: [Accident; 8] = [
     Accident::RestoredFromBackup,
     Accident::UsedTwice,
     Accident::MailboxPurged,
@@ -39,18 +43,24 @@ const ACCIDENTS: [Accident; 8] = [
     Accident::Erased,
     Accident::Impersonated,
 ];
+/// `--short` leaves these out.
+const SLOW_ACCIDENTS: [Accident; 4] =
+    [Accident::MailboxFull, Accident::MessageExpired, Accident::ClockAhead, Accident::ClockBehind];
 
 /// Runs one accident after the other until `is_ending` is set, and each kind at least once. Faults
 /// may delay an accident for any time, so its timeout begins when they have ended.
 pub(crate) async fn check_accidents(
     client: &Client,
+    plan: &SeedPlan,
     logins: &DeviceLogins,
     journal: &SeedJournal,
     is_ending: &AtomicBool,
 ) -> Result<()> {
     let is_ending = || is_ending.load(Ordering::Relaxed);
-    for (number, accident) in ACCIDENTS.into_iter().cycle().enumerate() {
-        let is_repeated = number >= ACCIDENTS.len();
+    let slow: &[_] = if plan.is_short { &[] } else { &SLOW_ACCIDENTS };
+    let accidents = [&QUICK_ACCIDENTS[..], slow].concat();
+    for (number, &accident) in accidents.iter().cycle().enumerate() {
+        let is_repeated = number >= accidents.len();
         if is_repeated && is_ending() {
             break;
         }
@@ -62,11 +72,13 @@ pub(crate) async fn check_accidents(
             sleep(DRAIN_TIMEOUT).await;
         };
         let is_kept = tokio::select! {
-            result = run.run(accident) => result?,
+            result = run.run(accident, &plan.binary) => result?,
             () = timeout => false,
         };
         journal.check(Guarantee::TicksAreTrue, is_kept, || {
-            format!("{} ({accident:?}) fails at this step: {}", run.reader, run.awaited)
+            let stop = run.stop_reason.borrow().as_ref().map(|it| format!("; {it}"));
+            let stop = stop.unwrap_or_default();
+            format!("{} ({accident:?}) fails at this step: {}{stop}", run.reader, run.awaited)
         });
         if !is_kept {
             break;
@@ -80,8 +92,12 @@ pub(crate) async fn check_accidents(
 
 impl AccidentRun<'_> {
     /// Returns false if a removed device or an impostor has read a message.
-    async fn run(&mut self, accident: Accident) -> Result<bool> {
-        let (writer, first) = self.begin().await?;
+    async fn run(&mut self, accident: Accident, binary: &Path) -> Result<bool> {
+        let server = match accident {
+            Accident::MessageExpired => Some(self.use_server_with_short_ttl(binary).await?),
+            _ => None,
+        };
+        let (mut writer, first) = self.begin().await?;
         let mut excluded = None;
         let (current, expected): (_, &[&str]) = match accident {
             Accident::RestoredFromBackup | Accident::UsedTwice => {
@@ -98,12 +114,24 @@ impl AccidentRun<'_> {
                     &["before", "between", "after"],
                 )
             }
-            Accident::MailboxPurged => {
+            Accident::ClockAhead | Accident::ClockBehind => {
+                first.shutdown().await;
+                writer.shutdown().await;
+                writer =
+                    self.talk_with_wrong_clocks(binary, accident == Accident::ClockAhead).await?;
+                (self.start(&self.reader, 1, "first").await?.messenger, &["before", "after"])
+            }
+            Accident::MailboxFull => {
+                self.write_to_full_mailbox(&writer, &first).await?;
+                (self.start(&self.reader, 1, "first").await?.messenger, &["before", "after"])
+            }
+            Accident::MailboxPurged | Accident::MessageExpired => {
                 first.shutdown().await;
                 self.write(&writer, "after", MessageState::Sent).await?;
-                let (client, device) = (self.client, first_device(&self.reader));
-                let purge = || async { Ok(client.purge(device.clone(), "accident").await.is_ok()) };
-                self.wait("the mailbox is purged", purge).await?;
+                match &server {
+                    Some(server) => self.wait_for_expiry(server).await?,
+                    None => self.purge_first().await?,
+                }
                 (self.start(&self.reader, 1, "first").await?.messenger, &["before", "after"])
             }
             Accident::Reinstalled | Accident::Erased | Accident::Impersonated => {
@@ -120,9 +148,7 @@ impl AccidentRun<'_> {
                 (second, &["after"])
             }
             Accident::StolenAndRemoved | Accident::RemovedByBackEnd => {
-                let (second, code) = self.install(2).await?;
-                first.link(code).await?;
-                self.wait_for_texts(&second, &["before"]).await?;
+                let second = self.link_second(&first).await?;
                 if accident == Accident::RemovedByBackEnd {
                     first.shutdown().await;
                     self.remove_first_by_back_end(&second).await?;
@@ -154,7 +180,7 @@ impl AccidentRun<'_> {
 
     /// Starts both devices at the gateway of a restored server.
     pub(crate) async fn check_restore(&mut self, gateway: &str) -> Result<()> {
-        self.restored_gateway = Some(gateway.to_owned());
+        self.other_gateway = Some(gateway.to_owned());
         let (writer, reader) = self.start_both().await?;
         self.finish(&writer, &reader, &["before", "after"]).await
     }
@@ -162,10 +188,11 @@ impl AccidentRun<'_> {
 
 /// Copies the database of a device that has shut down, with SQLite's log if there is one.
 fn copy_database(user: &str) -> Result<()> {
-    for suffix in ["db", "db-wal"] {
-        let from = format!("{user}-first.{suffix}");
-        if Path::new(&from).exists() {
-            std::fs::copy(from, format!("{user}-copy.{suffix}"))?;
+    let [from, to] = ["first", "copy"].map(|database| data_dir(user, database));
+    std::fs::create_dir(&to)?;
+    for file in ["messages.db", "messages.db-wal"] {
+        if from.join(file).exists() {
+            std::fs::copy(from.join(file), to.join(file))?;
         }
     }
     Ok(())

@@ -108,8 +108,9 @@ impl Guarantee {
                  other queues are not checked."
             }
             Self::TicksAreTrue => {
-                "A device is restored, used twice, purged, reinstalled or stolen. Its successor \
-                 shows all texts, the writer sees them as delivered, and a thief reads nothing new."
+                "A device is restored, used twice, purged, reinstalled or stolen, its mailbox fills \
+                 or expires, or its clock is wrong. It or its successor shows all texts, the \
+                 writer sees them as delivered, and a thief reads nothing new."
             }
             Self::Formats => {
                 "The format is not raised while a store runs the old binary, or it is raised when \
