@@ -250,7 +250,18 @@ impl Log {
         range: Range<u64>,
         bytes_max: usize,
     ) -> Result<Vec<(LogId, EntryPayload)>, ReadError> {
-        read::read_entries(self.shared(), group, range, bytes_max)
+        let entries = self.pin_entries(group, range, bytes_max)?;
+        entries.iter().map(|entry| Ok((entry.log_id(), entry.payload()?))).collect()
+    }
+
+    /// Pins the entries that [`Self::read`] would return, without reading them.
+    pub fn pin_entries(
+        &self,
+        group: GroupId,
+        range: Range<u64>,
+        bytes_max: usize,
+    ) -> Result<Vec<PinnedEntry>, ReadError> {
+        read::pin_entries(self.shared(), group, range, bytes_max)
     }
 
     /// Pins an entry, so that its payload stays readable even if it is purged.

@@ -28,6 +28,17 @@ pub(crate) async fn run<T: Send + 'static>(
     }
 }
 
+/// Like [`run`], for work whose result does not depend on when it runs. A simulation does it at once.
+pub(crate) async fn run_independent<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
+    #[cfg(feature = "simulation")]
+    if crate::simulation::is_running() {
+        return Ok(work());
+    }
+    run(work).await
+}
+
 /// Runs blocking work, and panics if the work panics.
 pub(crate) async fn run_or_panic<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,

@@ -13,27 +13,25 @@ use super::segment::{EntryLocation, Segment};
 use super::shared::LogShared;
 use crate::{EntryPayload, GroupId, LogId};
 
-pub(super) fn read_entries(
+pub(super) fn pin_entries(
     shared: &LogShared,
     group: GroupId,
     range: Range<u64>,
     bytes_max: usize,
-) -> Result<Vec<(LogId, EntryPayload)>, ReadError> {
-    let mut entries: Vec<EntryRef> = Vec::new();
-    {
-        let log_index = shared.index.read();
-        let present = log_index.group(group).map(|group| group.indexes()).unwrap_or_default();
-        let mut bytes = 0_usize;
-        for index in range.start.max(present.start)..range.end.min(present.end) {
-            let entry = log_index.entry(group, index).ok_or(ReadError::NoEntry { group, index })?;
-            bytes = bytes.saturating_add(entry.payload_bytes);
-            if bytes > bytes_max && !entries.is_empty() {
-                break;
-            }
-            entries.push(entry);
+) -> Result<Vec<PinnedEntry>, ReadError> {
+    let mut entries = Vec::new();
+    let log_index = shared.index.read();
+    let present = log_index.group(group).map(|group| group.indexes()).unwrap_or_default();
+    let mut bytes = 0_usize;
+    for index in range.start.max(present.start)..range.end.min(present.end) {
+        let entry = log_index.entry(group, index).ok_or(ReadError::NoEntry { group, index })?;
+        bytes = bytes.saturating_add(entry.payload_bytes);
+        if bytes > bytes_max && !entries.is_empty() {
+            break;
         }
+        entries.push(PinnedEntry { entry, is_crc_checked: AtomicBool::new(false) });
     }
-    entries.into_iter().map(|entry| Ok((entry.log_id, entry.source.read()?))).collect()
+    Ok(entries)
 }
 
 pub(super) fn pin_entry(
@@ -66,6 +64,12 @@ impl PinnedEntry {
     #[must_use]
     pub fn payload_len(&self) -> usize {
         self.entry.payload_bytes
+    }
+
+    /// Whether the payload can be read without the disk.
+    #[must_use]
+    pub fn is_cached(&self) -> bool {
+        matches!(self.entry.source, PayloadSource::Memory(_))
     }
 
     /// Reads the whole payload.

@@ -227,6 +227,24 @@ impl Group {
     pub async fn checkpoint(self: &Arc<Self>) -> bool {
         take_checkpoint_and_purge(self, false).await.is_some()
     }
+
+    /// Makes new replicas start from a snapshot, if they would otherwise replay more than
+    /// `replay_bytes_max` of log. A snapshot is sent at a bounded rate and installed off the event
+    /// loop, and lacks the messages that were acknowledged. If this fails, they get the log.
+    pub async fn limit_replay(self: &Arc<Self>, replay_bytes_max: u64) {
+        let (log, id) = (self.log(), self.id());
+        let state = log.group_state(id);
+        if state.purged.is_some() || log.retained_bytes(id) <= replay_bytes_max {
+            return;
+        }
+        if last_checkpoint(self).is_none() {
+            self.checkpoint().await;
+        }
+        // openraft sends a snapshot if any entry is missing. The others stay for lagging followers.
+        if let Some(at) = last_checkpoint(self) {
+            purge_log(self, at, state.first.and_then(|first| log.log_id_at(id, first))).await;
+        }
+    }
 }
 
 fn has_other_replicas(group: &Group) -> bool {

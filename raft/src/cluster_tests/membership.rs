@@ -130,6 +130,26 @@ async fn a_replica_moves_away_and_returns_in_a_new_life() {
     cluster.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_new_replica_gets_a_snapshot_instead_of_a_long_log() {
+    let cluster = start_cluster_with_spare_node().await;
+    cluster.tick(GROUP).await;
+    let applied = cluster.wait_for_leader(GROUP).await.shard().applied();
+    // Any of the replicas may lead during the move.
+    for node in &cluster.nodes[..3] {
+        let group = node.group(GROUP).expect("a replica");
+        wait_until("applied", || group.shard().applied() >= applied).await;
+        group.limit_replay(1 << 20).await;
+        assert_eq!(node.log().group_state(GROUP).purged, None);
+        group.limit_replay(0).await;
+        assert!(node.log().group_state(GROUP).purged < applied, "followers keep their entries");
+    }
+    move_replica(&cluster, 1, 4).await;
+    let installed = cluster.node(4).group(GROUP).expect("a replica").shard().checkpoint_meta();
+    assert!(installed.map(|snapshot| snapshot.at) >= applied);
+    cluster.shutdown().await;
+}
+
 /// The placement may be outdated, for example after a restart. An outdated placement must not cause
 /// the loss of a member.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

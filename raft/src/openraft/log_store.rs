@@ -21,7 +21,7 @@ use futures::stream::{self, Stream};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use parking_lot::Mutex;
-use switchboard_engine::log::{Log, Record};
+use switchboard_engine::log::{Log, PinnedEntry, Record};
 use switchboard_engine::{GroupId, LogId};
 use tokio::sync::oneshot;
 
@@ -29,7 +29,7 @@ use super::codec::{decode_vote, encode_vote};
 use super::convert::{entry_to_raft, payload_to_engine, to_engine, to_raft};
 use super::types::{RaftEntry, RaftLogId, RaftVote, TypeConfig};
 use crate::limits::{APPEND_BYTES_MAX, APPLY_READ_BYTES_MAX};
-use crate::planted_bugs;
+use crate::{blocking, planted_bugs};
 
 /// One group's part of the node's log.
 #[derive(Clone)]
@@ -88,13 +88,15 @@ impl LogStore {
     }
 
     /// Reads entries of a [clamped](Self::clamp_to_log) range: at least one, and about `bytes_max`
-    /// bytes.
-    fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
-        let entries = self.log.read(self.group, range, bytes_max).map_err(io::Error::other)?;
-        entries
-            .into_iter()
-            .map(|(log_id, payload)| entry_to_raft(log_id, payload).map_err(invalid_data_error))
-            .collect()
+    /// bytes. Old entries wait for the disk, so they are read off the event loop.
+    async fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<RaftEntry>> {
+        // The entries are pinned now, so a later purge or truncation does not change the result.
+        let pinned =
+            self.log.pin_entries(self.group, range, bytes_max).map_err(io::Error::other)?;
+        if pinned.iter().all(PinnedEntry::is_cached) {
+            return read_pinned(&pinned);
+        }
+        blocking::run_independent(move || read_pinned(&pinned)).await.map_err(io::Error::other)?
     }
 
     fn log_id_at(&self, index: u64) -> io::Result<LogId> {
@@ -130,7 +132,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
             if range.is_empty() {
                 return None;
             }
-            let entries = store.read(range.clone(), APPLY_READ_BYTES_MAX);
+            let entries = store.read(range.clone(), APPLY_READ_BYTES_MAX).await;
             match entries.as_ref().map(|entries| entries.len() as u64) {
                 Ok(read) if read > 0 => range.start += read,
                 Ok(_) | Err(_) => range.start = range.end,
@@ -149,7 +151,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let range = self.clamp_to_log(range);
-        if range.is_empty() { Ok(Vec::new()) } else { self.read(range, usize::MAX) }
+        if range.is_empty() { Ok(Vec::new()) } else { self.read(range, usize::MAX).await }
     }
 
     async fn limited_get_log_entries(
@@ -158,7 +160,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         end: u64,
     ) -> io::Result<Vec<RaftEntry>> {
         let range = self.clamp_to_log(start..end);
-        if range.is_empty() { Ok(Vec::new()) } else { self.read(range, APPEND_BYTES_MAX) }
+        if range.is_empty() { Ok(Vec::new()) } else { self.read(range, APPEND_BYTES_MAX).await }
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<RaftVote>> {
@@ -271,6 +273,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.append_unawaited(Record::Purge { group: self.group, upto: to_engine(&log_id) });
         Ok(())
     }
+}
+
+fn read_pinned(entries: &[PinnedEntry]) -> io::Result<Vec<RaftEntry>> {
+    let read = |entry: &PinnedEntry| {
+        let payload = entry.payload().map_err(io::Error::other)?;
+        entry_to_raft(entry.log_id(), payload).map_err(invalid_data_error)
+    };
+    entries.iter().map(read).collect()
 }
 
 fn invalid_data_error(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {

@@ -69,6 +69,8 @@ pub const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// applies while the proposal queues are empty. A login costs the store about 30 us of processor
 /// time, so most of each core remains for other work.
 pub const LOGINS_PER_CORE_PER_S: u32 = 10_000;
+/// The default budget of logins shrinks while the median commit takes this much longer than at best.
+pub(crate) const LOGIN_QUEUE_DELAY_MAX: Duration = Duration::from_millis(10);
 /// Minimum cluster-wide login rate limit, so that some devices can log in even while the proposal
 /// queues are full.
 pub const LOGINS_MIN_PER_S: u32 = 500;
@@ -206,6 +208,8 @@ pub const MOVE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum number of concurrent moves in the whole cluster. Each move reads a shard on one node and
 /// writes it on another.
 pub const MOVES_AT_ONCE_MAX: usize = 4;
+/// A new replica gets a snapshot instead of a log that is longer than this.
+pub(crate) const REPLAY_BYTES_MAX: u64 = 8 << 20;
 /// A learner may become a voter once it lags by at most this many entries. That is roughly the
 /// number of entries in flight.
 pub const CATCH_UP_ENTRIES_MAX: u64 = 64;

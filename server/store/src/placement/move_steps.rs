@@ -1,7 +1,7 @@
 //! Takes one step of a move, on the leader of the shard. The state of the group shows which steps
 //! are done, so a call can be repeated.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use switchboard_api::v1::{self, MoveStep};
 use switchboard_engine::group_of_shard;
@@ -10,7 +10,7 @@ use tonic::Status;
 
 use crate::{
     errors,
-    limits::{CATCH_UP_ENTRIES_MAX, HAND_OVER_ENTRIES_MAX},
+    limits::{CATCH_UP_ENTRIES_MAX, HAND_OVER_ENTRIES_MAX, REPLAY_BYTES_MAX},
     store_node::StoreNode,
 };
 
@@ -40,7 +40,11 @@ impl StoreNode {
         Ok(step.unwrap_or_else(blocked))
     }
 
-    async fn take_next_step(&self, group: &Group, request: &v1::AdvanceMoveRequest) -> StepResult {
+    async fn take_next_step(
+        &self,
+        group: &Arc<Group>,
+        request: &v1::AdvanceMoveRequest,
+    ) -> StepResult {
         let v1::AdvanceMoveRequest { from_node_id: from, to_node_id: to, .. } = *request;
         let allowed = request.allowed();
         let voters: BTreeSet<NodeId> = group.status().voters.into_iter().collect();
@@ -66,12 +70,13 @@ impl StoreNode {
     /// Replicates to the new replica until it has nearly caught up, then promotes it to voter.
     async fn add_replica(
         &self,
-        group: &Group,
+        group: &Arc<Group>,
         allowed: MoveStep,
         to: NodeId,
         mut voters: BTreeSet<NodeId>,
     ) -> StepResult {
         let Some(progress) = group.replication_progress(to) else {
+            group.limit_replay(REPLAY_BYTES_MAX).await;
             group.add_learner(to).await.map_err(|error| error.to_string())?;
             return Ok(response_at_step(MoveStep::MoveCatchingUp));
         };
