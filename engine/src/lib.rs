@@ -73,11 +73,13 @@ pub use shard::{
     CheckpointError, CheckpointLoadError, ExportError, ExportHeader, FetchError, ImportError, Page,
     PublishedKeys, Restoration, Shard, ShardOpenError, ShardOptions, StoredMessage,
 };
+#[doc(hidden)]
+pub use state::BareUserMap;
 pub use state::{
     AccessMarks, AccessStatus, ActiveMove, ApiKeyInfo, ApplyError, ClusterInfo,
-    CompactUserPresence, GatewayInfo, MailboxHistory, MailboxStat, MetaState, NodeInfo, NodeRole,
-    Placement, PublishedKeyStatus, RevokedSessions, SenderAccess, SessionRecord, ShardStats,
-    StoredReport, UserPresence,
+    CompactUserPresence, DeviceSessions, GatewayInfo, MailboxHistory, MailboxStat, MetaState,
+    NodeInfo, NodeRole, Placement, PublishedKeyStatus, RevokedSessions, SenderAccess,
+    SessionRecord, ShardStats, StoredReport, UserPresence,
 };
 pub use storage::{
     backup, body_files::BodyError, checkpoint::CheckpointMeta, scrub, sections::SectionError,

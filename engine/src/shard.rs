@@ -43,10 +43,10 @@ use current_session_index::CurrentSessionIndex;
 
 use crate::{
     ApplyError, CheckpointMeta, CompactUserPresence, DeviceId, EntryPayload, GroupId, LogId,
-    MailboxStat, MetaState, PRIMARY_DEVICE, PublishedKeyStatus, Reply, RevokedSessions, Rules,
-    SessionRecord, ShardStats, UserPresence,
+    MailboxStat, MetaState, PublishedKeyStatus, Reply, RevokedSessions, Rules, SessionRecord,
+    ShardStats, UserPresence,
     log::Log,
-    state::{ReplicatedState, SessionLookup, StateSnapshot},
+    state::{DeviceSessions, ReplicatedState, StateSnapshot},
     storage::{
         body_files::{BodyFileUsage, BodyFiles},
         checkpoint::CheckpointFiles,
@@ -167,12 +167,8 @@ impl Shard {
     /// The sessions and devices of a user. Includes the sessions of ended gateway incarnations.
     #[must_use]
     pub fn locate(&self, user: &[u8]) -> UserPresence {
-        match self.session_index.read(|index| index.look_up(user)) {
-            Some(answer) if answer != SessionLookup::NeedsLock => {
-                UserPresence::from_lookup(user, answer)
-            }
-            _ => self.state().locate(user),
-        }
+        let found = self.session_index.read(|index| index.devices(&index.key(user)).ok());
+        found.flatten().map_or_else(|| self.state().locate(user), |it| UserPresence::new(user, &it))
     }
 
     /// The sessions and devices of several users, in the same order. Faster than one call per user.
@@ -187,14 +183,18 @@ impl Shard {
         self.state().locate_each(users, on_located);
     }
 
+    /// Like [`Self::locate_each`], but allocates nothing for users with up to two devices.
+    pub fn locate_devices(&self, users: &[&[u8]], mut on_located: impl FnMut(DeviceSessions)) {
+        self.state().locate_devices(users, |_, devices| on_located(devices));
+    }
+
     /// The session of a device, even if the incarnation of its gateway has ended.
     #[must_use]
     #[inline]
     pub fn session(&self, user: &[u8], device: u16) -> Option<SessionRecord> {
-        match self.session_index.read(|index| index.look_up(user)) {
-            Some(SessionLookup::Online(session)) => (device == PRIMARY_DEVICE).then_some(session),
-            Some(SessionLookup::Offline) => None,
-            Some(SessionLookup::NeedsLock) | None => self.state().session(user, device),
+        match self.session_index.read(|index| index.session(&index.key(user), device)) {
+            Some(Ok(session)) => session,
+            _ => self.state().session_locked(user, device),
         }
     }
 

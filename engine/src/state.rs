@@ -32,6 +32,7 @@
 
 mod access;
 mod apply;
+mod bare_map;
 mod dedup;
 mod device_keys;
 mod expiry;
@@ -50,6 +51,7 @@ mod users;
 pub(crate) use access::AccessTable;
 pub use access::{AccessMarks, AccessStatus, SenderAccess, StoredReport};
 pub use apply::ApplyError;
+pub use bare_map::BareUserMap;
 pub(crate) use dedup::{
     Dedup, DedupEntry, DedupIndex, DedupWindow, decode_dedup, decode_dedup_index, decode_ids,
     encode_dedup, encode_dedup_index, encode_ids,
@@ -65,7 +67,8 @@ pub(crate) use revocations::{Revocations, decode_revocations, encode_revocations
 pub use sessions::{CompactUserPresence, RevokedSessions, UserPresence};
 pub(crate) use snapshot::StateSnapshot;
 pub use stats::ShardStats;
-pub(crate) use user_map::{BulkLoader, SessionIndex, SessionLookup};
+pub use user_map::DeviceSessions;
+pub(crate) use user_map::{BulkLoader, SessionIndex};
 pub(crate) use users::{
     DecodedUser, MessageLocation, QueuedMessage, UserDecodeContext, UserRecord, decode_user_count,
     decode_users, encode_user, encode_user_count, put_location,

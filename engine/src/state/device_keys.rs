@@ -9,9 +9,8 @@ use super::{
     users::{DeviceKeys, KeyClaim, MailboxHistory, QueuedMessage, StoredDeviceList, UserRecord},
 };
 use crate::{
-    DeviceId, FORMAT_ACCESS, MessageKind,
+    DeviceId, FORMAT_ACCESS,
     command::{ClaimKey, PublishKeys, RecordRef, SetDeviceList, SetListedDevices},
-    limits::EXPIRY_MS_MAX,
     reply::{ClaimedKey, CommandStatus, KeyClaimReply},
 };
 
@@ -31,9 +30,7 @@ impl ReplicatedState {
         command: &PublishKeys,
         record: RecordRef,
     ) -> CommandStatus {
-        let (ttl_ms, kind) = (u32::MAX, MessageKind::Content);
-        let (seq, body_len) = (context.position, command.keys.len());
-        let record = QueuedMessage::in_log(seq, 0, EXPIRY_MS_MAX, ttl_ms, kind, record, body_len);
+        let record = DeviceKeys::build_record(context.position, record, command.keys.len());
         self.users.write(&command.device.user, |user| {
             if !user.has_device(command.device.device) {
                 return CommandStatus::Invalid;

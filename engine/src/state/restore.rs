@@ -18,11 +18,6 @@ impl ReplicatedState {
         self.users.bulk_load()
     }
 
-    /// Adds a user. Returns false if the user exists. Any number of threads may call this.
-    pub(crate) fn restore_user(&self, name: &[u8], user: UserRecord) -> bool {
-        self.users.insert(name, user)
-    }
-
     /// Sets everything that a checkpoint or export has besides the header and the users.
     pub(crate) fn restore_tables(
         &mut self,
@@ -61,10 +56,11 @@ impl ReplicatedState {
         bucket: usize,
         new_location: impl Fn(&QueuedMessage) -> Option<MessageLocation>,
     ) {
-        let has_records = |user: &UserRecord| {
-            user.devices().iter().any(|device| device.stored_records().next().is_some())
+        let has_moved_record = |user: &UserRecord| {
+            let mut records = user.devices().iter().flat_map(DeviceRecord::stored_records);
+            records.any(|message| new_location(message).is_some())
         };
-        self.users.write_bucket(bucket, has_records, |_, user| {
+        self.users.write_bucket(bucket, has_moved_record, |_, user| {
             let devices = user.devices_mut().iter_mut();
             for message in devices.flat_map(DeviceRecord::stored_records_mut) {
                 if let Some(location) = new_location(message) {

@@ -2,10 +2,9 @@
 //!
 //! ```text
 //!   name ──hash──▶ bucket ──▶ session index: slots of 48 bytes     sessions; read without a lock
-//!                     └─────▶ lock ──▶ bucket contents             mailboxes, long names, and the
-//!                                                                  users that do not fit a slot
+//!                     └─────▶ lock ──▶ bucket contents             mailboxes, push tokens, keys
 //! ```
-//! - [`SessionIndex::look_up`] finds the session of a user without a lock. It writes no shared
+//! - [`SessionIndex::devices`] finds the sessions of a user without a lock. It writes no shared
 //!   memory, so readers on different cores do not slow each other down.
 //! - All other access locks the user's bucket.
 //!
@@ -18,10 +17,10 @@
 //! |---|---|
 //! | `session_index` | the look-up without a lock |
 //! | `seqlock` | the protocol that lets readers detect a concurrent write |
-//! | `slot`, `slot_table` | a user in 48 bytes; the hash table of a bucket |
+//! | `slot`, `slot_table` | a device in 48 bytes; the hash table of a bucket |
 //! | `arena`, `mapped_words` | memory that readers may access at any time |
 //! | `gateway_table` | short numbers for gateway incarnations |
-//! | `bucket`, `side_table`, `slab` | what the lock of a bucket guards |
+//! | `bucket`, `side_table`, `packed_details`, `slab` | what the lock of a bucket guards |
 //! | `bulk_load` | adds the users of a checkpoint |
 //! | `prefetch` | loads the memory of users before they are changed |
 //! | `active_snapshots` | copies users before they change |
@@ -32,6 +31,7 @@ mod bucket;
 mod bulk_load;
 mod gateway_table;
 mod mapped_words;
+mod packed_details;
 mod prefetch;
 mod seqlock;
 mod session_index;
@@ -54,7 +54,8 @@ pub(crate) use active_snapshots::SnapshotCopies;
 use bucket::BucketContents;
 pub(crate) use bucket::LockedBucket;
 pub(crate) use bulk_load::BulkLoader;
-pub(crate) use session_index::{SessionIndex, SessionLookup};
+pub use session_index::DeviceSessions;
+pub(crate) use session_index::SessionIndex;
 use shared_totals::SharedTotals;
 
 use super::users::{UserRecord, UserTotals};

@@ -1,10 +1,12 @@
 //! The data of one user: devices, their sessions, their public keys, and their queued messages.
 
+mod details;
 mod device_keys;
 mod device_record;
 mod encode;
 mod listed_devices;
 mod mailbox;
+mod packing;
 mod queued_message;
 mod totals;
 mod user_record;
@@ -18,6 +20,7 @@ pub(crate) use encode::{
     encode_user_count, put_location,
 };
 pub(crate) use mailbox::{Mailbox, MailboxUsage, MessageQueue};
+pub(crate) use packing::{put_bytes, take_bytes};
 pub(crate) use queued_message::{MessageLocation, QueuedMessage};
 pub(crate) use totals::UserTotals;
 pub(crate) use user_record::{StoredDeviceList, UserRecord};

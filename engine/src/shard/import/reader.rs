@@ -8,6 +8,7 @@ use super::super::{CheckpointError, ImportError, export};
 use crate::{
     BodyError, DecodeError, GroupId,
     codec::ByteReader,
+    limits::USERS_SECTION_BYTES,
     state::{
         GroupHeader, MessageLocation, QueuedMessage, ReplicatedState, UserDecodeContext,
         UserRecord, decode_users,
@@ -28,15 +29,14 @@ pub(super) fn read_state(
 ) -> Result<ReplicatedState, ImportError> {
     let mut sections = SectionReader::new(input, export::FILE_KIND)?;
     let mut loader = StateLoader::default();
-    let mut users = UsersOfSection::default();
+    let mut users = PendingUsers::default();
     loop {
         let at = sections.offset();
         let Some((kind, payload)) = sections.next()? else { break };
         match kind {
             USERS => {
                 let state = loader.state(at)?;
-                users.add_to(state, at)?;
-                users = UsersOfSection::decode(at, &payload, &state.header())?;
+                users.begin_section(at, &payload, state)?;
             }
             export::RECORDS => {
                 let mut reader = ByteReader::new(payload);
@@ -69,16 +69,18 @@ fn read_message_record(reader: &mut ByteReader) -> Result<Bytes, DecodeError> {
     reader.bytes(len)
 }
 
-/// The users in the most recent section. Their message records come next in the export, in the same
-/// order.
+/// The users of the current bucket, which are added together. The message records of each section come
+/// next in the export, in the same order.
 #[derive(Default)]
-struct UsersOfSection {
+struct PendingUsers {
     users: Vec<(Bytes, UserRecord)>,
     /// The messages whose record has not been read yet.
     without_location: VecDeque<MessageIndex>,
+    /// The last section was full, so its bucket may continue in the next.
+    may_continue: bool,
 }
 
-/// Identifies a message by three indexes: the user in the section, the device of that user, and the
+/// Identifies a message by three indexes: the pending user, the device of that user, and the
 /// message in that device's `stored_records`.
 struct MessageIndex {
     user: usize,
@@ -86,26 +88,36 @@ struct MessageIndex {
     message: usize,
 }
 
-impl UsersOfSection {
-    fn decode(at: u64, payload: &Bytes, header: &GroupHeader) -> Result<Self, StateLoadError> {
+impl PendingUsers {
+    fn begin_section(
+        &mut self,
+        at: u64,
+        payload: &Bytes,
+        state: &ReplicatedState,
+    ) -> Result<(), StateLoadError> {
+        self.check_locations(at)?;
+        if !self.may_continue {
+            self.add_to(state, at)?;
+        }
+        self.may_continue = payload.len() >= USERS_SECTION_BYTES;
+        let header = state.header();
         let expected =
             UserDecodeContext { has_locations: false, last_position: header.last_position() };
-        let mut users = Vec::new();
+        let (earlier, users) = (self.users.len(), &mut self.users);
         let decoded = decode_users(payload, expected, |name, user| {
             users.push((Bytes::copy_from_slice(name), user.into_record()));
         });
         decoded.map_err(|source| StateLoadError::Decode { at, source })?;
-        let mut without_location = VecDeque::new();
-        for (user, (_, record)) in users.iter().enumerate() {
+        for (user, (_, record)) in users.iter().enumerate().skip(earlier) {
             for (device, device_record) in record.devices().iter().enumerate() {
                 // An export has no records of expired messages.
                 let messages = device_record.stored_records().enumerate();
                 let live = messages.filter(|(_, m)| !m.is_expired(header.log_time_ms));
                 let index = |(message, _)| MessageIndex { user, device, message };
-                without_location.extend(live.map(index));
+                self.without_location.extend(live.map(index));
             }
         }
-        Ok(Self { users, without_location })
+        Ok(())
     }
 
     fn take_next_message(&mut self, at: u64) -> Result<&mut QueuedMessage, StateLoadError> {
@@ -117,17 +129,16 @@ impl UsersOfSection {
         device.and_then(|device| device.stored_records_mut().nth(index.message)).ok_or(surplus)
     }
 
-    /// Adds the users to `state`. Every message must already have been assigned a location.
+    fn check_locations(&self, at: u64) -> Result<(), StateLoadError> {
+        let missing = StateLoadError::Inconsistent { at, reason: "a message without its record" };
+        if self.without_location.is_empty() { Ok(()) } else { Err(missing) }
+    }
+
     fn add_to(&mut self, state: &ReplicatedState, at: u64) -> Result<(), StateLoadError> {
-        let inconsistent = |reason| StateLoadError::Inconsistent { at, reason };
-        if !self.without_location.is_empty() {
-            return Err(inconsistent("a message without its record"));
-        }
-        for (name, user) in std::mem::take(&mut self.users) {
-            if !state.restore_user(&name, user) {
-                return Err(inconsistent("a user occurs twice"));
-            }
-        }
-        Ok(())
+        self.check_locations(at)?;
+        let mut loader = state.bulk_load();
+        self.users.drain(..).for_each(|(name, user)| loader.add_user(&name, user));
+        let duplicate = StateLoadError::Inconsistent { at, reason: "a user occurs twice" };
+        if loader.finish() { Ok(()) } else { Err(duplicate) }
     }
 }

@@ -1,7 +1,7 @@
 //! Session look-ups. Any thread may call them while entries are applied.
 //!
-//! Most users have one device. Their sessions are read from the [session index] without a lock. For
-//! all other users, the look-up takes the lock of the user's bucket.
+//! They read the [session index] without a lock. They take the lock of a bucket only if the user may be
+//! in its overflow, or if writes keep interrupting them.
 //!
 //! [session index]: crate::state::user_map::SessionIndex
 
@@ -13,7 +13,7 @@ use crate::{
     command::NO_PUSH_TOKEN,
     state::{
         ReplicatedState,
-        user_map::SessionLookup,
+        user_map::DeviceSessions,
         users::{SessionRecord, UserRecord},
     },
 };
@@ -30,35 +30,27 @@ pub struct UserPresence {
 }
 
 impl UserPresence {
-    /// Builds the presence from the result of a lock-free look-up. `lookup` must not be
-    /// `NeedsLock`.
-    pub(crate) fn from_lookup(name: &[u8], lookup: SessionLookup) -> Self {
-        debug_assert_ne!(lookup, SessionLookup::NeedsLock);
-        let mut found =
-            Self { sessions: SmallVec::new(), devices: SmallVec::from_slice(&[PRIMARY_DEVICE]) };
-        if let SessionLookup::Online(session) = lookup {
-            let name = Bytes::copy_from_slice(name);
-            found.sessions.push(session.to_session(&name, PRIMARY_DEVICE));
+    pub(crate) fn new(name: &[u8], devices: &DeviceSessions) -> Self {
+        let mut user = None;
+        let sessions = devices.iter().filter_map(|(number, session)| {
+            let session = session.as_ref()?;
+            Some(
+                session
+                    .to_session(user.get_or_insert_with(|| Bytes::copy_from_slice(name)), *number),
+            )
+        });
+        Self {
+            sessions: sessions.collect(),
+            devices: devices.iter().map(|(number, _)| *number).collect(),
         }
-        found
     }
+}
 
-    fn from_record(name: &[u8], user: Option<&UserRecord>) -> Self {
-        let mut found = Self { sessions: SmallVec::new(), devices: SmallVec::new() };
-        let devices = user.map_or(&[][..], UserRecord::devices);
-        let has_primary = user.is_none_or(|user| user.has_device(PRIMARY_DEVICE));
-        if has_primary && devices.first().is_none_or(|device| device.number != PRIMARY_DEVICE) {
-            found.devices.push(PRIMARY_DEVICE);
-        }
-        found.devices.extend(devices.iter().map(|device| device.number));
-        if devices.iter().any(|device| device.session.is_some()) {
-            let name = Bytes::copy_from_slice(name);
-            let sessions = devices
-                .iter()
-                .filter_map(|device| Some(device.session?.to_session(&name, device.number)));
-            found.sessions.extend(sessions);
-        }
-        found
+impl UserRecord {
+    pub(in crate::state) fn device_sessions(&self) -> DeviceSessions {
+        let is_implied = self.has_device(PRIMARY_DEVICE) && self.device(PRIMARY_DEVICE).is_none();
+        let recorded = self.devices().iter().map(|device| (device.number, device.session));
+        is_implied.then_some((PRIMARY_DEVICE, None)).into_iter().chain(recorded).collect()
     }
 }
 
@@ -74,67 +66,54 @@ pub enum CompactUserPresence {
 
 impl ReplicatedState {
     pub(crate) fn locate(&self, name: &[u8]) -> UserPresence {
-        self.resolve_lookup(name, self.users.session_index().look_up(name))
+        UserPresence::new(name, &self.locate_locked(name))
     }
 
-    /// Completes a lock-free look-up. For `NeedsLock`, reads the user under the bucket lock.
-    fn resolve_lookup(&self, name: &[u8], lookup: SessionLookup) -> UserPresence {
-        match lookup {
-            SessionLookup::NeedsLock => {
-                self.users.read(name, |user| UserPresence::from_record(name, user))
-            }
-            lookup => UserPresence::from_lookup(name, lookup),
-        }
+    fn locate_locked(&self, name: &[u8]) -> DeviceSessions {
+        self.users.read(name, |user| user.unwrap_or(&UserRecord::default()).device_sessions())
     }
 
-    /// Returns the sessions of several users, in the order of `names`.
+    pub(crate) fn session_locked(&self, name: &[u8], device: u16) -> Option<SessionRecord> {
+        self.users.read(name, |user| user?.device(device)?.session)
+    }
+
+    /// Calls `on_located` with the name and the devices of each user, in the order of `names`.
+    pub(crate) fn locate_devices(
+        &self,
+        names: &[&[u8]],
+        mut on_located: impl FnMut(&[u8], DeviceSessions),
+    ) {
+        let index = self.users.session_index();
+        index.for_each_key(names, |name, key| {
+            on_located(name, index.devices(key).unwrap_or_else(|_| self.locate_locked(name)));
+        });
+    }
+
     pub(crate) fn locate_batch(&self, names: &[&[u8]]) -> Vec<UserPresence> {
         let mut all = Vec::with_capacity(names.len());
-        let index = self.users.session_index();
-        index.look_up_batch(names, |name, lookup| all.push(self.resolve_lookup(name, lookup)));
+        self.locate_devices(names, |name, devices| all.push(UserPresence::new(name, &devices)));
         all
     }
 
-    /// Calls `on_located` with the sessions of each user, in the order of `names`.
     pub(crate) fn locate_each(
         &self,
         names: &[&[u8]],
         mut on_located: impl FnMut(CompactUserPresence),
     ) {
-        self.users.session_index().look_up_batch(names, |name, lookup| {
-            on_located(match lookup {
-                SessionLookup::Offline => CompactUserPresence::Primary(None),
-                SessionLookup::Online(session) => CompactUserPresence::Primary(Some(session)),
-                SessionLookup::NeedsLock => {
-                    CompactUserPresence::Several(self.resolve_lookup(name, lookup))
-                }
+        self.locate_devices(names, |name, devices| {
+            on_located(match *devices {
+                [(PRIMARY_DEVICE, session)] => CompactUserPresence::Primary(session),
+                _ => CompactUserPresence::Several(UserPresence::new(name, &devices)),
             });
         });
     }
 
-    pub(crate) fn session(&self, name: &[u8], device: u16) -> Option<SessionRecord> {
-        self.resolve_session(name, device, self.users.session_index().look_up(name))
-    }
-
-    /// Completes a lock-free look-up. For `NeedsLock`, reads the user under the bucket lock.
-    #[inline]
-    pub(crate) fn resolve_session(
-        &self,
-        name: &[u8],
-        device: u16,
-        lookup: SessionLookup,
-    ) -> Option<SessionRecord> {
-        match lookup {
-            SessionLookup::Offline => None,
-            SessionLookup::Online(session) => (device == PRIMARY_DEVICE).then_some(session),
-            SessionLookup::NeedsLock => self.users.read(name, |user| user?.device(device)?.session),
-        }
-    }
-
     /// Appends the session of each user's primary device.
     pub(crate) fn sessions_batch(&self, names: &[&[u8]], out: &mut Vec<Option<SessionRecord>>) {
-        self.users.session_index().look_up_batch(names, |name, lookup| {
-            out.push(self.resolve_session(name, PRIMARY_DEVICE, lookup));
+        let index = self.users.session_index();
+        index.for_each_key(names, |name, key| {
+            let session = index.session(key, PRIMARY_DEVICE);
+            out.push(session.unwrap_or_else(|_| self.session_locked(name, PRIMARY_DEVICE)));
         });
     }
 

@@ -1,26 +1,28 @@
 //! One bucket: its slots, and everything that the bucket's lock guards.
 //!
 //! ```text
-//!   slot   name up to 16 bytes, session of the primary device   most users
-//!     └──▶ side table: mailbox, or long name and mailbox        messages, or a long name
-//!   overflow: whole records by name                             several devices, push token, keys,
-//!                                                               or if the table is full
+//!   a slot for each device   name up to 16 bytes, device number, session
+//!     └──▶ side tables       mailboxes; details: push tokens, keys, device list, a long name
+//!   overflow                 whole records by name, if the table is full or a value fits no slot
 //! ```
-//! To read or change a user, the bucket builds a [`UserRecord`] from the slot, and stores it again
-//! afterwards. Readers without the lock see the slot either as it was before the change, or as it
-//! is afterwards.
+//! To read or change a user, the bucket builds a [`UserRecord`] from the slots, and stores it again
+//! afterwards. Readers without the lock see all slots of the user either as they were before the
+//! change, or as they are afterwards.
 
 mod slot_conversion;
 
-use std::{collections::HashMap, ops::Deref};
+use std::collections::HashMap;
 
 use bytes::Bytes;
 use foldhash::fast::FixedState;
 
+use self::slot_conversion::UserSlots;
 use super::{
+    packed_details::PackedDetails,
+    seqlock,
     session_index::SessionIndex,
-    side_table::{LongNameRecords, MailboxTable},
-    slot::{SlotKey, SlotWords, UserSlot, load_words},
+    side_table::{DetailsTable, MailboxTable},
+    slot::{DeviceSlot, SlotKey, load_words},
     slot_table::{SlotPosition, SlotTable},
 };
 use crate::state::users::{UserRecord, UserTotals};
@@ -30,7 +32,7 @@ use crate::state::users::{UserRecord, UserTotals};
 pub(super) struct BucketContents {
     pub(super) occupied_slots: usize,
     pub(super) mailboxes: MailboxTable,
-    long_names: LongNameRecords,
+    pub(super) details: DetailsTable,
     /// Users who do not fit a slot.
     pub(super) overflow: HashMap<Bytes, UserRecord, FixedState>,
     pub(super) totals: UserTotals,
@@ -43,7 +45,7 @@ impl BucketContents {
         Self {
             occupied_slots: 0,
             mailboxes: MailboxTable::default(),
-            long_names: LongNameRecords::default(),
+            details: DetailsTable::default(),
             overflow: HashMap::with_hasher(FixedState::with_seed(seed)),
             totals: UserTotals::default(),
             next_expiry_ms: u64::MAX,
@@ -63,23 +65,6 @@ pub(crate) struct LockedBucket<'a> {
     pub(super) contents: &'a mut BucketContents,
 }
 
-/// The name of a user in a slot.
-enum SlotName {
-    Short([u8; 16], usize),
-    Long(Box<[u8]>),
-}
-
-impl Deref for SlotName {
-    type Target = [u8];
-
-    fn deref(&self) -> &[u8] {
-        match self {
-            Self::Short(bytes, length) => &bytes[..*length],
-            Self::Long(name) => name,
-        }
-    }
-}
-
 impl LockedBucket<'_> {
     pub(crate) fn totals(&self) -> UserTotals {
         self.contents.totals
@@ -91,24 +76,32 @@ impl LockedBucket<'_> {
         name: &[u8],
         read: impl FnOnce(Option<&UserRecord>) -> R,
     ) -> R {
-        let Some((_, words)) = self.find_slot(&self.index.key(name)) else {
+        let slots = self.find_slots(&self.index.key(name));
+        if slots.is_empty() {
             return read(self.contents.overflow.get(name));
-        };
-        let slot = UserSlot::unpack(load_words(words));
-        let user = self.take_user(&slot);
+        }
+        let mut user = self.take_user(&slots);
         let result = read(Some(&user));
-        self.put_mailbox_back(&slot, user);
+        self.put_mailboxes_back(&slots, &mut user);
         result
     }
 
     /// Calls `visit` with every user, in no defined order.
     pub(crate) fn for_each(&mut self, mut visit: impl FnMut(&[u8], &UserRecord)) {
         for (_, words) in self.table.occupied_slots() {
-            let slot = UserSlot::unpack(load_words(words));
-            let (name, user) = (self.take_name(&slot), self.take_user(&slot));
-            visit(&name, &user);
-            self.put_name_back(&slot, name);
-            self.put_mailbox_back(&slot, user);
+            let first = DeviceSlot::unpack(load_words(words));
+            if first.is_further {
+                continue;
+            }
+            let DeviceSlot { hash_and_length, name, .. } = first;
+            let key = SlotKey { hash_and_length, name, ..SlotKey::NONE };
+            let slots: &[_] = if first.has_next { &self.find_slots(&key) } else { &[first] };
+            let mut user = self.take_user(slots);
+            match first.short_name() {
+                Some((name, length)) => visit(&name[..length], &user),
+                None => visit(self.details_of(&first).map_or(&[], PackedDetails::long_name), &user),
+            }
+            self.put_mailboxes_back(slots, &mut user);
         }
         self.contents.overflow.iter().for_each(|(name, user)| visit(name, user));
     }
@@ -122,24 +115,18 @@ impl LockedBucket<'_> {
         change: impl FnOnce(&mut UserRecord) -> R,
     ) -> R {
         let key = self.index.key(name);
-        let old_slot =
-            self.find_slot(&key).map(|(index, words)| (index, UserSlot::unpack(load_words(words))));
-        let old_user = match &old_slot {
-            Some((_, slot)) => Some(self.take_user(slot)),
-            None => self.contents.overflow.remove(name),
+        let old = self.find_slots(&key);
+        let mut user = if old.is_empty() {
+            self.contents.overflow.remove(name).unwrap_or_default()
+        } else {
+            self.take_user(&old)
         };
-        before_change(old_user.as_ref());
-        let old_totals = old_user.as_ref().map_or_else(UserTotals::default, UserRecord::totals);
-        let mut user = old_user.unwrap_or_default();
+        before_change(Some(&user).filter(|user| !user.devices().is_empty()));
+        let old_totals = user.totals();
         let result = change(&mut user);
-        let is_empty = user.prune();
+        user.prune();
         self.update_totals(old_totals, &user);
-        match old_slot {
-            Some((index, slot)) if is_empty => self.remove_slot(index, &slot),
-            Some((index, slot)) => self.replace_slot(index, &slot, name, &key, user),
-            None if is_empty => {}
-            None => self.insert(name, &key, user),
-        }
+        self.store(name, &key, &old, user);
         self.table.set_has_overflow(!self.contents.overflow.is_empty());
         result
     }
@@ -157,72 +144,91 @@ impl LockedBucket<'_> {
         mut before_change: impl FnMut(&[u8], &UserRecord),
         mut change: impl FnMut(&[u8], &mut UserRecord),
     ) {
-        let mut names = Vec::new();
+        let (mut names, mut next_expiry_ms) = (Vec::new(), u64::MAX);
         self.for_each(|name, user| {
             if is_affected(user) {
                 names.push(Bytes::copy_from_slice(name));
+            } else {
+                next_expiry_ms = next_expiry_ms.min(user.next_expiry_ms());
             }
         });
+        // Each change lowers this to the next expiry of its user.
+        self.contents.next_expiry_ms = next_expiry_ms;
         for name in names {
             let before_change = |user: Option<&UserRecord>| {
                 user.into_iter().for_each(|user| before_change(&name, user));
             };
             self.change(&name, before_change, |user| change(&name, user));
         }
-        let mut next_expiry_ms = u64::MAX;
-        self.for_each(|_, user| next_expiry_ms = next_expiry_ms.min(user.next_expiry_ms()));
-        self.contents.next_expiry_ms = next_expiry_ms;
     }
 
-    fn find_slot(&self, key: &SlotKey) -> Option<(usize, &SlotWords)> {
-        let SlotPosition::Occupied(index) = self.table.find(key) else { return None };
-        Some((index, self.table.slot(index)?))
+    #[inline]
+    fn find_slots(&self, key: &SlotKey) -> UserSlots {
+        let mut slots = UserSlots::new();
+        self.table.slots_of(key).for_each(|slot| slots.push(slot));
+        slots
     }
 
-    fn remove_slot(&mut self, index: usize, slot: &UserSlot) {
-        self.contents.occupied_slots -= 1;
-        self.table.remove(index, self.contents.occupied_slots);
-        self.free_references(slot);
-    }
-
-    /// Writes a user back to their slot, or moves the user to `overflow` if the record no longer
-    /// fits.
-    fn replace_slot(
-        &mut self,
-        index: usize,
-        old: &UserSlot,
-        name: &[u8],
-        key: &SlotKey,
-        user: UserRecord,
-    ) {
-        match self.pack_user(Some(old), name, key, user) {
-            Ok(slot) => self.table.replace(index, slot.pack()),
-            Err(user) => {
-                // This sets the overflow flag before the slot is freed. A lock-free reader that
-                // misses the slot then sees the flag, and retries under the lock.
-                self.insert_overflow(name, user);
-                self.remove_slot(index, old);
-            }
-        }
-    }
-
-    /// Stores a user who does not have a slot yet.
-    fn insert(&mut self, name: &[u8], key: &SlotKey, user: UserRecord) {
-        let slot = match self.pack_user(None, name, key, user) {
-            Ok(slot) => slot,
-            Err(user) => return self.insert_overflow(name, user),
+    /// Stores a user who was taken out of the `old` slots.
+    fn store(&mut self, name: &[u8], key: &SlotKey, old: &[DeviceSlot], mut user: UserRecord) {
+        let Some(mut new) = self.build_slots(key, old, &user) else {
+            return self.move_to_overflow(name, key, old, user);
         };
-        if self.table.insert(key, slot.pack(), self.contents.occupied_slots).is_ok() {
-            self.contents.occupied_slots += 1;
+        self.store_side_entries(name, old, &mut new, &mut user);
+        if *new == *old {
             return;
         }
-        let user = self.take_user(&slot);
-        self.free_references(&slot);
-        self.insert_overflow(name, user);
+        if new.len() > old.len() {
+            // Growing takes long, so it happens while readers can go on.
+            let occupied = self.contents.occupied_slots + new.len() - old.len();
+            self.table.reserve(occupied, self.contents.totals.users as usize);
+        }
+        seqlock::write(self.table.version(), || {
+            if !self.write_slots(key, old.len(), &new) {
+                let user = self.take_user(&new);
+                self.move_to_overflow(name, key, &new, user);
+            }
+        });
+        self.release_gateways(old, &new);
     }
 
-    fn insert_overflow(&mut self, name: &[u8], user: UserRecord) {
+    /// Returns false if the table had no room for one of the slots.
+    fn write_slots(&mut self, key: &SlotKey, old_count: usize, new: &[DeviceSlot]) -> bool {
+        (new.len()..old_count).for_each(|rank| self.remove_slot(&key.at_rank(rank)));
+        for (rank, slot) in new.iter().enumerate() {
+            let (key, words) = (key.at_rank(rank), slot.pack());
+            if rank < old_count {
+                self.table.replace(&key, words);
+            } else if self.table.insert(&key, words, self.contents.occupied_slots).is_ok() {
+                self.contents.occupied_slots += 1;
+            } else {
+                return false;
+            }
+        }
+        true
+    }
+
+    fn remove_slot(&mut self, key: &SlotKey) {
+        if let SlotPosition::Occupied(index) = self.table.find(key) {
+            self.contents.occupied_slots -= 1;
+            self.table.remove(index, self.contents.occupied_slots);
+        }
+    }
+
+    #[cold]
+    fn move_to_overflow(
+        &mut self,
+        name: &[u8],
+        key: &SlotKey,
+        slots: &[DeviceSlot],
+        user: UserRecord,
+    ) {
         self.contents.overflow.insert(Bytes::copy_from_slice(name), user);
+        // The flag comes first, and then rank 0. A reader that misses this slot sees the flag, and
+        // takes the lock.
         self.table.set_has_overflow(true);
+        (0..slots.len()).for_each(|rank| self.remove_slot(&key.at_rank(rank)));
+        self.free_side_entries(slots);
+        self.release_gateways(slots, &[]);
     }
 }

@@ -15,8 +15,7 @@ use super::{
     bucket::LockedBucket,
     gateway_table::GatewayIncarnation,
     slot::{
-        HASH_AND_LENGTH_MASK, LAST_SEEN_MS_MAX, SLOT_WORDS, SlotKey, SlotSession, UserSlot,
-        sort_hash_of,
+        DeviceSlot, HASH_AND_LENGTH_MASK, LAST_SEEN_MS_MAX, SLOT_WORDS, SlotSession, sort_hash_of,
     },
 };
 use crate::{
@@ -70,9 +69,7 @@ impl BulkLoader<'_> {
         };
         let SessionRecord { epoch, connection_id, .. } = record;
         let session = Some(SlotSession { gateway_number, epoch, connection_id });
-        let SlotKey { hash_and_length, name, .. } = key;
-        let slot = UserSlot { hash_and_length, name, session, last_seen_ms, side_index: None };
-        self.slots.push(slot.pack());
+        self.slots.push(DeviceSlot::new(&key, session, last_seen_ms).pack());
     }
 
     pub(crate) fn add_user(&mut self, name: &[u8], user: UserRecord) {
@@ -117,12 +114,21 @@ impl BulkLoader<'_> {
         if !slots.is_empty() {
             let key = |slot: &[u64; SLOT_WORDS]| (slot[0] & HASH_AND_LENGTH_MASK, slot[1], slot[2]);
             if !slots.is_sorted_by_key(key) {
-                slots.sort_unstable_by_key(key);
+                slots.sort_by_key(key);
             }
             self.has_duplicate |= slots.windows(2).any(|pair| key(&pair[0]) == key(&pair[1]));
             self.has_duplicate |=
                 !self.map.with_bucket(self.bucket, |bucket| bucket.insert_slots(slots));
             slots.clear();
+        }
+        if !self.others.is_empty() {
+            // These users come in the order of their hashes. In a table that grows with them, all would
+            // have their homes at its beginning, and most would overflow.
+            let added: usize = self.others.iter().map(|(_, user)| user.devices().len()).sum();
+            self.map.with_bucket(self.bucket, |bucket| {
+                let users = bucket.totals().users as usize + self.others.len();
+                bucket.table.reserve(bucket.contents.occupied_slots + added, users);
+            });
         }
         for (name, user) in self.others.drain(..) {
             self.has_duplicate |= !self.map.insert(&name, user);
@@ -141,19 +147,19 @@ impl LockedBucket<'_> {
             self.contents.totals = self.contents.totals.plus(added);
             return slots.iter().all(|slot| !self.is_in_overflow(slot));
         }
-        slots.iter().all(|slot| self.insert_slot(&UserSlot::unpack(*slot)))
+        slots.iter().all(|slot| self.insert_slot(&DeviceSlot::unpack(*slot)))
     }
 
     fn is_in_overflow(&self, words: &[u64; SLOT_WORDS]) -> bool {
-        let name = UserSlot::unpack(*words).short_name();
+        let name = DeviceSlot::unpack(*words).short_name();
         let is_in_overflow = |(name, length): ([u8; 16], usize)| {
             self.contents.overflow.contains_key(name.get(..length).unwrap_or(&[]))
         };
         !self.contents.overflow.is_empty() && name.is_some_and(is_in_overflow)
     }
 
-    fn insert_slot(&mut self, slot: &UserSlot) -> bool {
-        let user = self.take_user(slot);
+    fn insert_slot(&mut self, slot: &DeviceSlot) -> bool {
+        let user = self.take_user(&[*slot]);
         let Some((name, length)) = slot.short_name() else { return false };
         let name = name.get(..length).unwrap_or(&[]);
         let insert = |record: &mut UserRecord| {
@@ -165,7 +171,7 @@ impl LockedBucket<'_> {
         };
         let is_new = self.change(name, |_| (), insert);
         // `change` has acquired its own references for the stored slot.
-        self.free_references(slot);
+        self.release_gateways(&[*slot], &[]);
         is_new
     }
 }

@@ -1,6 +1,6 @@
 //! Interns gateway incarnations as short, reference-counted *gateway numbers*.
 //!
-//! A slot stores a number of 24 bits instead of a gateway id and an incarnation, which take 12
+//! A slot stores a number of 20 bits instead of a gateway id and an incarnation, which take 12
 //! bytes. A number without sessions is reused for another incarnation. A reader that has just read
 //! this number from a slot may then find the wrong incarnation. But the version of the slot's table
 //! has changed as well (see `seqlock`), so the reader tries again.
@@ -99,6 +99,11 @@ impl GatewayTable {
             numbers.by_incarnation.remove(&incarnation);
             numbers.free.push(number);
         }
+    }
+
+    #[cfg(test)]
+    pub(super) fn is_empty(&self) -> bool {
+        self.numbers.lock().by_incarnation.is_empty()
     }
 
     pub(super) fn discard(&self) {

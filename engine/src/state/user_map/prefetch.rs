@@ -14,7 +14,7 @@ use smallvec::SmallVec;
 
 use super::{
     UserMap,
-    slot::{UserSlot, load_words},
+    slot::{DeviceSlot, load_words},
 };
 use crate::limits::PREFETCH_COMMANDS;
 
@@ -30,14 +30,21 @@ impl UserMap {
         // Taking a lock waits for all earlier loads, so the locks are taken before the next loads.
         // A bucket that is locked already is skipped, which rules out a deadlock.
         let locked = keys.iter().filter_map(|key| {
-            let slot = UserSlot::unpack(load_words(index.table(key.bucket).find_for_reader(key)?));
-            let side_index = slot.side_index.filter(|_| !slot.has_long_name())?;
-            Some((self.buckets[key.bucket].try_lock()?, side_index))
+            let slot = DeviceSlot::unpack(load_words(
+                index.table(key.bucket).find_for_reader(key).first()?,
+            ));
+            let side_index = slot.side_index?;
+            Some((self.buckets[key.bucket].try_lock()?, side_index, slot.has_details))
         });
         let locked: PerUser<_> = locked.collect();
-        let newest_seqs = locked.iter().filter_map(|(contents, side_index)| {
-            contents.as_ref()?.mailboxes.newest_seq(*side_index)
+        let loaded = locked.iter().filter_map(|(contents, side_index, has_details)| {
+            let contents = contents.as_ref()?;
+            if *has_details {
+                Some(contents.details.get(*side_index)?.prefetch())
+            } else {
+                contents.mailboxes.newest_seq(*side_index)
+            }
         });
-        black_box(newest_seqs.fold(0, |sum, seq| sum ^ seq));
+        black_box(loaded.fold(0, |sum, word| sum ^ word));
     }
 }

@@ -21,7 +21,7 @@
 //! A write may detach memory from the structure that the version guards, for example when a table
 //! moves to larger blocks. A reader that began before this write may still read the detached words.
 //! These words may be reused for any purpose, but only after a release fence. The fence must come
-//! after the write has ended and before the first new value is stored. If that reader reads a new
+//! after the write has begun and before the first new value is stored. If that reader reads a new
 //! value, it also reads the changed version, for the same reason as above. `Arena::take` and
 //! `GatewayTable::acquire` have this fence.
 
@@ -64,9 +64,12 @@ pub(super) fn try_read<W: AtomicWord, R>(version: &W, read: impl FnOnce() -> R) 
 }
 
 /// Calls `write_words` while `version` is odd, so that concurrent readers retry. The caller must
-/// exclude other writers.
+/// exclude other writers. A write within another write becomes a part of it.
 pub(super) fn write<W: AtomicWord>(version: &W, write_words: impl FnOnce()) {
     let before = version.load(Ordering::Relaxed);
+    if before % 2 == 1 {
+        return write_words();
+    }
     version.store(before.wrapping_add(1), Ordering::Relaxed);
     W::fence(Ordering::Release);
     write_words();

@@ -14,15 +14,17 @@ use std::{
     sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
+use smallvec::SmallVec;
+
 use super::{
     arena::Arena,
     gateway_table::GatewayTable,
     mapped_words::MappedWords,
     seqlock::try_read,
-    slot::{SlotKey, UserSlot, load_words},
+    slot::{DeviceSlot, SlotKey},
     slot_table::{HEAD_WORDS, SlotTable},
 };
-use crate::{SessionRecord, limits::USER_BUCKETS};
+use crate::{PRIMARY_DEVICE, SessionRecord, limits::USER_BUCKETS};
 
 /// Number of lock-free attempts before a reader falls back to the bucket lock.
 const ATTEMPTS_MAX: usize = 64;
@@ -31,16 +33,12 @@ const PREFETCH_USERS: usize = 16;
 /// Index in `heads` at which the key for hashing long names starts.
 const SECRET_INDEX: usize = USER_BUCKETS * HEAD_WORDS;
 
-/// The result of a look-up without a lock.
+/// The numbers of a user's devices, ascending, each with its session if it is connected.
+pub type DeviceSessions = SmallVec<[(u16, Option<SessionRecord>); 2]>;
+
+/// The answer requires the lock of the user's bucket.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum SessionLookup {
-    /// The user has no session and only the primary device.
-    Offline,
-    /// The primary device is connected. The user has no other device.
-    Online(SessionRecord),
-    /// The answer requires the lock of the user's bucket.
-    NeedsLock,
-}
+pub(crate) struct NeedsLock;
 
 /// The memory that readers access without a lock.
 #[derive(Debug)]
@@ -71,7 +69,7 @@ impl SessionIndex {
     }
 
     #[inline]
-    pub(super) fn key(&self, name: &[u8]) -> SlotKey {
+    pub(crate) fn key(&self, name: &[u8]) -> SlotKey {
         SlotKey::new(name, || self.secret())
     }
 
@@ -81,57 +79,81 @@ impl SessionIndex {
         SlotTable { head: &heads[bucket], arena: &self.arena }
     }
 
-    /// Finds the session of a user. Any thread may call this at any time. It writes no shared
+    /// Finds the session of a device. Any thread may call this at any time. It writes no shared
     /// memory.
     #[inline]
-    pub(crate) fn look_up(&self, name: &[u8]) -> SessionLookup {
-        let key = self.key(name);
-        self.look_up_key(&key)
+    pub(crate) fn session(
+        &self,
+        key: &SlotKey,
+        device: u16,
+    ) -> Result<Option<SessionRecord>, NeedsLock> {
+        self.read_table(key, |table| {
+            for slot in table.slots_of(key) {
+                if slot.device == device {
+                    return Ok(self.session_in(&slot));
+                } else if !slot.has_next {
+                    return Ok(None);
+                }
+            }
+            if table.has_overflow() { Err(NeedsLock) } else { Ok(None) }
+        })
     }
 
+    /// Like [`Self::session`], for all devices of a user.
     #[inline]
-    fn look_up_key(&self, key: &SlotKey) -> SessionLookup {
+    pub(crate) fn devices(&self, key: &SlotKey) -> Result<DeviceSessions, NeedsLock> {
+        self.read_table(key, |table| {
+            let mut devices = DeviceSessions::new();
+            for slot in table.slots_of(key) {
+                if slot.implies_primary {
+                    devices.push((PRIMARY_DEVICE, None));
+                }
+                devices.push((slot.device, self.session_in(&slot)));
+            }
+            if devices.is_empty() {
+                if table.has_overflow() {
+                    return Err(NeedsLock);
+                }
+                devices.push((PRIMARY_DEVICE, None));
+            }
+            Ok(devices)
+        })
+    }
+
+    /// Repeats `read` until no write has overlapped with it.
+    #[inline]
+    fn read_table<R>(
+        &self,
+        key: &SlotKey,
+        read: impl Fn(SlotTable<'_>) -> Result<R, NeedsLock>,
+    ) -> Result<R, NeedsLock> {
         let table = self.table(key.bucket);
         for _ in 0..ATTEMPTS_MAX {
-            if let Some(result) = try_read(table.version(), || self.read_session(table, key)) {
+            if let Some(result) = try_read(table.version(), || read(table)) {
                 return result;
             }
             std::hint::spin_loop();
         }
-        SessionLookup::NeedsLock
+        Err(NeedsLock)
     }
 
-    /// Reads a user's session from `table` without a lock. The result is valid only if the table's
-    /// version is unchanged afterwards.
     #[inline]
-    fn read_session(&self, table: SlotTable<'_>, key: &SlotKey) -> SessionLookup {
-        let Some(words) = table.find_for_reader(key) else {
-            // The user may be in the overflow, which only the holder of the lock can read.
-            let needs_lock = table.has_overflow();
-            return if needs_lock { SessionLookup::NeedsLock } else { SessionLookup::Offline };
-        };
-        let slot = UserSlot::unpack(load_words(words));
-        let Some(session) = slot.session else { return SessionLookup::Offline };
-        let Some((gateway_id, incarnation)) = self.gateways.get(session.gateway_number) else {
-            return SessionLookup::NeedsLock;
-        };
-        SessionLookup::Online(SessionRecord {
+    pub(super) fn session_in(&self, slot: &DeviceSlot) -> Option<SessionRecord> {
+        let session = slot.session?;
+        let (gateway_id, incarnation) = self.gateways.get(session.gateway_number)?;
+        Some(SessionRecord {
             gateway_id,
             incarnation,
             connection_id: session.connection_id,
             epoch: session.epoch,
-            // A connected user is stored in a slot only if these two timestamps are equal.
+            // A connected device is stored in a slot only if these two timestamps are equal.
             connected_at_ms: slot.last_seen_ms,
         })
     }
 
-    /// Calls `on_result` with the session of each user, in the order of `names`. Prefetches the
-    /// memory of several users at a time, so that their cache misses overlap.
-    pub(crate) fn look_up_batch(
-        &self,
-        names: &[&[u8]],
-        mut on_result: impl FnMut(&[u8], SessionLookup),
-    ) {
+    /// Calls `look_up` with each name and its key, in order. Prefetches the memory of several users
+    /// at a time, so that their cache misses overlap.
+    pub(crate) fn for_each_key(&self, names: &[&[u8]], mut look_up: impl FnMut(&[u8], &SlotKey)) {
         for names in names.chunks(PREFETCH_USERS) {
             let mut keys = [SlotKey::NONE; PREFETCH_USERS];
             for (key, name) in keys.iter_mut().zip(names) {
@@ -142,7 +164,7 @@ impl SessionIndex {
             // If the loaded values were not used, the compiler would remove the loads.
             std::hint::black_box(keys.iter().fold(0, prefetch));
             for (key, name) in keys.iter().zip(names) {
-                on_result(name, self.look_up_key(key));
+                look_up(name, key);
             }
         }
     }

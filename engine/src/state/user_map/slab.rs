@@ -34,16 +34,12 @@ impl<T, const N: usize> Default for Slab<T, N> {
 impl<T: Default, const N: usize> Slab<T, N> {
     const ALL_OCCUPIED: u32 = u32::MAX >> (u32::BITS - N as u32);
 
-    /// Stores `item` and returns its number, which is below `limit`. Returns `Err(item)` if no such
-    /// number is free.
-    pub(super) fn insert(&mut self, item: T, limit: usize) -> Result<usize, T> {
+    /// Stores `item` and returns its number.
+    pub(super) fn insert(&mut self, item: T) -> usize {
         let index = match self.with_free_items.first() {
             Some(index) => *index as usize,
             None => self.chunks.len(),
         };
-        if (index + 1) * N > limit {
-            return Err(item);
-        }
         if index == self.chunks.len() {
             self.chunks.push(None);
             self.with_free_items.insert(index as u32);
@@ -57,7 +53,7 @@ impl<T: Default, const N: usize> Slab<T, N> {
         if chunk.occupied == Self::ALL_OCCUPIED {
             self.with_free_items.remove(&(index as u32));
         }
-        Ok(index * N + free)
+        index * N + free
     }
 
     /// Returns `None` or a default item if there is no item with this number.
@@ -109,11 +105,10 @@ mod tests {
     #[test]
     fn insert_uses_the_lowest_free_number() {
         let mut slab = Slab::<_, 2>::default();
-        let numbers: Vec<_> = (1..=3).map(|item| slab.insert(item, 4)).collect();
-        assert_eq!(numbers, [Ok(0), Ok(1), Ok(2)]);
+        let numbers: Vec<_> = (1..=3).map(|item| slab.insert(item)).collect();
+        assert_eq!(numbers, [0, 1, 2]);
         assert_eq!(slab.remove(1), 2);
-        assert_eq!((slab.insert(4, 4), slab.insert(5, 4)), (Ok(1), Ok(3)));
-        assert_eq!(slab.insert(6, 4), Err(6));
+        assert_eq!((slab.insert(4), slab.insert(5)), (1, 3));
         assert_eq!((*slab.get_mut(0), *slab.get_mut(1)), (1, 4));
     }
 
@@ -130,7 +125,7 @@ mod tests {
                         prop_assert_eq!(Some(slab.remove(number)), model.remove(&number));
                     }
                     _ => {
-                        let number = slab.insert(item + 1, usize::MAX).expect("room");
+                        let number = slab.insert(item + 1);
                         prop_assert_eq!(number, (0..).find(|number| !model.contains_key(number)).expect("a free number"));
                         model.insert(number, item + 1);
                     }

@@ -10,14 +10,15 @@
 //! the user (linear probing). Because the slots are sorted, the search for a missing user ends at
 //! the first higher hash, and growing the table is one sequential copy.
 //!
-//! The table grows by a twelfth at a time, so it is between four fifths and seven eighths full. To
-//! grow, it is rebuilt in new blocks. Then its *head*, which lists the blocks, is changed. Until
-//! the head changes, readers use the old blocks.
+//! The table grows by a twelfth at a time, so it is between four fifths and seven eighths full,
+//! and less if users have several slots. To grow, it is rebuilt in new blocks. Then its *head*,
+//! which lists the blocks, is changed. Until the head changes, readers use the old blocks.
 //!
 //! Only the holder of the bucket's lock changes the table. Readers without the lock check the
 //! version (see `seqlock`).
 
 mod layout;
+mod user_slots;
 mod write;
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -101,9 +102,8 @@ impl<'a> SlotTable<'a> {
         self.words_from(layout, index)?.first_chunk()
     }
 
-    /// The words of a slot. `None` if there is no such slot.
-    #[inline]
-    pub(super) fn slot(self, index: usize) -> Option<&'a SlotWords> {
+    #[cfg(test)]
+    fn slot(self, index: usize) -> Option<&'a SlotWords> {
         self.slot_in(self.layout(), index)
     }
 
@@ -135,14 +135,14 @@ impl<'a> SlotTable<'a> {
         window.fold(0, |sum, word| sum ^ word.load(Relaxed))
     }
 
-    /// Finds a user without the bucket's lock. The result is valid only if the version has not
-    /// changed.
+    /// Returns the slot with this key and the rest of its block, or nothing. Without the bucket's lock,
+    /// the result is valid only if the version has not changed.
     ///
     /// Nearly every user is within a few slots after its home. So these slots are compared first,
     /// without a branch. With no branch to mispredict, the processor can begin a batch's next
     /// look-up while the current one still waits for memory.
-    #[inline]
-    pub(super) fn find_for_reader(self, key: &SlotKey) -> Option<&'a SlotWords> {
+    #[inline(always)]
+    pub(super) fn find_for_reader(self, key: &SlotKey) -> &'a [SlotWords] {
         let layout = self.layout();
         let home = layout.home_of(key.sort_hash());
         if let Some(words) = self.words_from(layout, home)
@@ -156,38 +156,25 @@ impl<'a> SlotTable<'a> {
                 let first = window[index * SLOT_WORDS].load(Relaxed);
                 lower += usize::from(first.wrapping_sub(1) < lowest);
             }
-            let slot = window.get(lower * SLOT_WORDS..).and_then(<[_]>::first_chunk::<SLOT_WORDS>);
-            if let Some(slot) = slot
-                && is_slot_of(slot, key)
-            {
-                return Some(slot);
+            let (slots, _) = words[lower * SLOT_WORDS..].as_chunks();
+            if slots.first().is_some_and(|slot| is_slot_of(slot, key)) {
+                return slots;
             }
         }
-        self.find_beyond_window(layout, home, key)
+        self.find_beyond_window(*key)
     }
 
     /// Handles the rare cases: the user is beyond the first `WINDOW_SLOTS` slots, in the next
     /// block, or missing.
     #[inline(never)]
-    fn find_beyond_window(
-        self,
-        layout: TableLayout,
-        home: usize,
-        key: &SlotKey,
-    ) -> Option<&'a SlotWords> {
-        match self.find_from(layout, home, key) {
-            SlotPosition::Occupied(index) => self.slot_in(layout, index),
-            SlotPosition::Vacant(_) => None,
-        }
+    fn find_beyond_window(self, key: SlotKey) -> &'a [SlotWords] {
+        let SlotPosition::Occupied(index) = self.find(&key) else { return &[] };
+        self.words_from(self.layout(), index).unwrap_or_default().as_chunks().0
     }
 
     pub(super) fn find(self, key: &SlotKey) -> SlotPosition {
         let layout = self.layout();
-        self.find_from(layout, layout.home_of(key.sort_hash()), key)
-    }
-
-    fn find_from(self, layout: TableLayout, home: usize, key: &SlotKey) -> SlotPosition {
-        let mut index = home;
+        let mut index = layout.home_of(key.sort_hash());
         while let Some(words) = self.slot_in(layout, index) {
             let first = words[0].load(Relaxed);
             if first == 0 || sort_hash_of(first) > key.sort_hash() {

@@ -1,18 +1,19 @@
 //! Tests `UserMap` against a standard map as the model, and checks that concurrent readers never
 //! see a torn session.
 
+mod several_devices;
+
 use std::{
     collections::BTreeMap,
     sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 
-use bytes::BytesMut;
 use proptest::prelude::*;
 
 use super::*;
 use crate::{
-    SessionRecord,
-    state::users::{QueuedMessage, encode_user},
+    ClaimKey, DeviceId, SessionRecord,
+    state::users::{DeviceKeys, KeyClaim, MessageLocation, QueuedMessage, StoredDeviceList},
 };
 
 fn session(gateway_id: u32, number: u64) -> SessionRecord {
@@ -25,10 +26,8 @@ fn session(gateway_id: u32, number: u64) -> SessionRecord {
     }
 }
 
-fn encode_to_bytes(user: &UserRecord) -> Vec<u8> {
-    let mut bytes = BytesMut::new();
-    encode_user(&mut bytes, b"", user, None);
-    bytes.to_vec()
+fn describe(user: &UserRecord) -> String {
+    format!("{user:?}")
 }
 
 /// Generates short names, names of the maximum short length, and long names. The set is small, so
@@ -41,72 +40,102 @@ fn user_name(number: u16) -> Vec<u8> {
 }
 
 #[derive(Clone, Debug)]
-enum UserStep {
-    Claim(u16, u16, u32),
-    EndSessions(u16),
-    Push(u16),
-    ClearMailboxes(u16),
-    SetPushToken(u16),
-    SetLastSeen(u16, u64),
-    Remove(u16),
+enum DeviceStep {
+    Claim(u32),
+    EndSession,
+    Push,
+    ClearMailbox,
+    SetPushToken(Option<usize>),
+    SetLastSeen(u64),
+    PublishKeys([u64; 2]),
+    SetList(Option<Vec<u16>>),
+    MarkErased,
+    RemoveDevice,
+    RemoveUser,
 }
 
-fn any_step() -> impl Strategy<Value = UserStep> {
-    let user = 0_u16..400;
+fn any_device() -> impl Strategy<Value = u16> {
+    proptest::sample::select(&[1, 1, 1, 2, 300, u16::MAX][..])
+}
+
+fn any_step() -> impl Strategy<Value = DeviceStep> {
+    let listed = proptest::option::of(proptest::collection::vec(any_device(), 0..3));
     prop_oneof![
-        9 => (user.clone(), 1_u16..3, 1_u32..5).prop_map(|(u, d, g)| UserStep::Claim(u, 1 + d / 2, g)),
-        2 => user.clone().prop_map(UserStep::EndSessions),
-        4 => user.clone().prop_map(UserStep::Push),
-        3 => user.clone().prop_map(UserStep::ClearMailboxes),
-        1 => user.clone().prop_map(UserStep::SetPushToken),
-        1 => (user.clone(), any::<u64>()).prop_map(|(user, ms)| UserStep::SetLastSeen(user, ms)),
-        4 => user.prop_map(UserStep::Remove),
+        9 => (1_u32..5).prop_map(DeviceStep::Claim),
+        2 => Just(DeviceStep::EndSession),
+        6 => Just(DeviceStep::Push),
+        3 => Just(DeviceStep::ClearMailbox),
+        2 => proptest::option::of(0_usize..200).prop_map(DeviceStep::SetPushToken),
+        1 => any::<u64>().prop_map(DeviceStep::SetLastSeen),
+        3 => any::<[u64; 2]>().prop_map(DeviceStep::PublishKeys),
+        3 => listed.prop_map(DeviceStep::SetList),
+        1 => Just(DeviceStep::MarkErased),
+        4 => Just(DeviceStep::RemoveDevice),
+        3 => Just(DeviceStep::RemoveUser),
     ]
 }
 
-fn apply_step(user: &mut UserRecord, step: &UserStep, number: u64) {
-    match *step {
-        UserStep::Claim(_, device, gateway) => {
-            let device = user.device_or_insert(device);
-            device.session = Some(session(gateway, number));
-            device.last_seen_ms = number;
-        }
-        UserStep::EndSessions(_) => user.devices_mut().iter_mut().for_each(|d| {
-            d.end_session(number + 7);
-        }),
-        UserStep::Push(_) => {
-            let mailbox = &mut user.device_or_insert(1).mailbox;
-            let tail = mailbox.tail();
-            mailbox.push(QueuedMessage::for_test(tail + 1, tail));
-        }
-        UserStep::ClearMailboxes(_) => {
-            user.devices_mut().iter_mut().for_each(|d| {
-                d.mailbox.clear();
-            });
-        }
-        UserStep::SetPushToken(_) => user.device_or_insert(1).push_token = Some([1, 2, 3].into()),
-        UserStep::SetLastSeen(_, ms) => user.device_or_insert(1).last_seen_ms = ms,
-        UserStep::Remove(_) => *user = UserRecord::default(),
+fn build_keys([a, b]: [u64; 2]) -> Box<DeviceKeys> {
+    let mut keys = DeviceKeys::new(QueuedMessage::for_test(a % 999 + 2, b % 2), 100);
+    keys.record.set_location(MessageLocation::InBodyFile { file: a as u32, offset: b as u32 });
+    keys.record.crc = !a as u32;
+    let history = &mut keys.history;
+    (history.losses, history.acknowledged_epoch, history.acknowledged_seq) = (!b as u32, a, b);
+    for request in 0..a as u8 % 4 {
+        let (device, claimer) = (DeviceId::new("ann", 1), DeviceId::new("bob", 1));
+        let claim = ClaimKey { device, claimer, request_id: [request; 16] };
+        keys.claim(KeyClaim::new(&[1; 16], &claim), false);
     }
+    Box::new(keys)
 }
 
-impl UserStep {
-    fn user(&self) -> u16 {
-        match *self {
-            Self::Claim(user, ..) | Self::SetLastSeen(user, _) => user,
-            Self::EndSessions(user) | Self::Push(user) | Self::ClearMailboxes(user) => user,
-            Self::SetPushToken(user) | Self::Remove(user) => user,
+fn apply_step(user: &mut UserRecord, device_number: u16, step: &DeviceStep, number: u64) {
+    let device = user.device_or_insert(device_number);
+    match step.clone() {
+        DeviceStep::Claim(gateway) => {
+            (device.session, device.last_seen_ms) = (Some(session(gateway, number)), number);
         }
+        DeviceStep::EndSession => drop(device.end_session(number + 7)),
+        DeviceStep::Push => {
+            device.mailbox.push(QueuedMessage::for_test(number, device.mailbox.tail()));
+        }
+        DeviceStep::ClearMailbox => drop(device.mailbox.clear()),
+        DeviceStep::SetPushToken(length) => {
+            device.push_token = length.map(|length| vec![number as u8; length].into());
+        }
+        DeviceStep::SetLastSeen(ms) => device.last_seen_ms = ms,
+        DeviceStep::PublishKeys(values) => device.keys = Some(build_keys(values)),
+        DeviceStep::SetList(listed) => user.set_device_list(StoredDeviceList {
+            version: number,
+            signed: number.to_le_bytes().into(),
+            devices: listed.map(Vec::into),
+        }),
+        DeviceStep::MarkErased => device.is_erased = true,
+        DeviceStep::RemoveDevice => drop(user.remove(device_number)),
+        DeviceStep::RemoveUser => *user = UserRecord::default(),
     }
 }
 
 /// Looks up the session of the primary device, with the lock if necessary.
 fn primary_session(map: &UserMap, name: &[u8]) -> Option<SessionRecord> {
-    match map.session_index().look_up(name) {
-        SessionLookup::Online(session) => Some(session),
-        SessionLookup::Offline => None,
-        SessionLookup::NeedsLock => map.read(name, |user| user?.device(1)?.session),
+    let found = map.session_index.session(&map.session_index.key(name), 1);
+    found.unwrap_or_else(|_| map.read(name, |user| user?.device(1)?.session))
+}
+
+/// Removes all users, and checks that they leave no side entry and no gateway number behind.
+fn assert_nothing_leaks<'a>(map: &UserMap, names: impl Iterator<Item = &'a Vec<u8>>) {
+    for name in names {
+        map.with_bucket(map.session_index.key(name).bucket, |bucket| {
+            bucket.change(name, |_| (), |user| *user = UserRecord::default());
+            let contents = &bucket.contents;
+            assert!(
+                !contents.is_empty()
+                    || (contents.mailboxes.is_empty() && contents.details.is_empty())
+            );
+        });
     }
+    assert!(map.buckets.iter().all(|bucket| bucket.lock().is_none()));
+    assert!(map.session_index.gateways.is_empty());
 }
 
 fn assert_equals_model(map: &UserMap, model: &BTreeMap<Vec<u8>, UserRecord>) {
@@ -115,13 +144,13 @@ fn assert_equals_model(map: &UserMap, model: &BTreeMap<Vec<u8>, UserRecord>) {
     for index in 0..USER_BUCKETS {
         map.read_bucket(index, |bucket| {
             let Some(bucket) = bucket else { return };
-            bucket.for_each(|name, user| drop(seen.insert(name.to_vec(), encode_to_bytes(user))));
+            bucket.for_each(|name, user| drop(seen.insert(name.to_vec(), describe(user))));
             totals = UserTotals::plus(totals, bucket.totals());
         });
         assert!(map.session_index().table(index).is_consistent());
     }
     let expected_users: BTreeMap<_, _> =
-        model.iter().map(|(name, user)| (name.clone(), encode_to_bytes(user))).collect();
+        model.iter().map(|(name, user)| (name.clone(), describe(user))).collect();
     assert_eq!(seen, expected_users);
     model.values().for_each(|user| {
         expected = UserTotals::plus(expected, user.totals());
@@ -134,33 +163,43 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
     #[test]
     fn user_map_behaves_as_an_ordinary_map(
-        steps in proptest::collection::vec(any_step(), 0..1_200),
+        steps in proptest::collection::vec((prop_oneof![0_u16..10, 0_u16..400], any_device(), any_step()), 0..1_200),
     ) {
         let (map, mut model) = (UserMap::new(&[3; 16]), BTreeMap::<Vec<u8>, UserRecord>::new());
-        for (number, step) in steps.iter().enumerate() {
-            let (name, number) = (user_name(step.user()), number as u64 + 1);
+        for (number, (user, device, step)) in steps.iter().enumerate() {
+            let (name, number) = (user_name(*user), number as u64 + 1);
             let mut user = model.remove(&name).unwrap_or_default();
-            apply_step(&mut user, step, number);
+            apply_step(&mut user, *device, step, number);
             if !user.prune() {
                 model.insert(name.clone(), user);
             }
-            map.write(&name, |user| apply_step(user, step, number));
+            map.write(&name, |user| apply_step(user, *device, step, number));
             let kept = model.get(&name);
             prop_assert_eq!(
-                map.read(&name, |user| user.map(encode_to_bytes)),
-                kept.map(encode_to_bytes)
+                map.read(&name, |user| user.map(describe)),
+                kept.map(describe)
             );
             let connected = kept.and_then(|user| user.device(1)?.session);
             prop_assert_eq!(primary_session(&map, &name), connected);
+            let (index, user) = (map.session_index(), kept.cloned().unwrap_or_default());
+            let key = index.key(&name);
+            if let Ok(devices) = index.devices(&key) {
+                prop_assert_eq!(devices, user.device_sessions());
+                for device in [0, 1, 2, 3, 300, u16::MAX] {
+                    let expected = user.device(device).and_then(|it| it.session);
+                    prop_assert_eq!(index.session(&key, device), Ok(expected));
+                }
+            } else {
+                let mut devices = model.values().flat_map(UserRecord::devices);
+                prop_assert!(devices.any(|it| it.last_seen_ms > slot::LAST_SEEN_MS_MAX));
+            }
         }
         assert_equals_model(&map, &model);
-        let names: Vec<Vec<u8>> = (0..400).map(user_name).collect();
-        let names: Vec<&[u8]> = names.iter().map(Vec::as_slice).collect();
-        let mut batch = Vec::new();
-        map.session_index().look_up_batch(&names, |name, answer| batch.push((name.to_vec(), answer)));
-        for (name, answer) in batch {
-            prop_assert_eq!(answer, map.session_index().look_up(&name));
-        }
+        let names: Vec<&[u8]> = model.keys().map(Vec::as_slice).collect();
+        let mut keys = Vec::new();
+        map.session_index().for_each_key(&names, |_, key| keys.push(*key));
+        prop_assert!(keys.into_iter().eq(names.iter().map(|name| map.session_index().key(name))));
+        assert_nothing_leaks(&map, model.keys());
     }
 }
 

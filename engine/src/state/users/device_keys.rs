@@ -8,11 +8,15 @@ use std::hash::Hasher as _;
 use bytes::{BufMut, BytesMut};
 use siphasher::sip::SipHasher13;
 
-use super::QueuedMessage;
+use super::{
+    QueuedMessage,
+    packing::{put_number, take_number},
+};
 use crate::{
+    MessageKind, Position,
     codec::{ByteReader, DecodeError},
-    command::ClaimKey,
-    limits::{KEYS_FOR_ANYBODY, KEYS_PER_CLAIMER_MAX, ONE_TIME_KEYS_MAX},
+    command::{ClaimKey, RecordRef},
+    limits::{EXPIRY_MS_MAX, KEYS_FOR_ANYBODY, KEYS_PER_CLAIMER_MAX, ONE_TIME_KEYS_MAX},
 };
 
 /// The published keys of one device.
@@ -65,6 +69,18 @@ impl DeviceKeys {
         Self { record, one_time_keys, claims: Vec::new(), history: MailboxHistory::default() }
     }
 
+    pub(crate) fn build_record(seq: Position, record: RecordRef, keys_len: usize) -> QueuedMessage {
+        QueuedMessage::in_log(
+            seq,
+            0,
+            EXPIRY_MS_MAX,
+            u32::MAX,
+            MessageKind::Content,
+            record,
+            keys_len,
+        )
+    }
+
     /// Whether `record` holds the same keys as the stored record, judged by CRC and length.
     pub(crate) fn has_same_crc_and_length(&self, record: &QueuedMessage) -> bool {
         let fields = |it: &QueuedMessage| (it.crc, it.record_len());
@@ -91,6 +107,38 @@ impl DeviceKeys {
             self.claims.push(claim);
         }
         u16::try_from(number).ok()
+    }
+
+    pub(super) fn pack(&self, out: &mut Vec<u8>) {
+        let Self { record, one_time_keys, claims, history } = self;
+        let MailboxHistory { losses, acknowledged_epoch, acknowledged_seq } = *history;
+        record.pack_varints(out);
+        put_number(out, *one_time_keys);
+        for number in [losses.into(), acknowledged_epoch, acknowledged_seq, claims.len() as u64] {
+            put_number(out, number);
+        }
+        for claim in claims {
+            out.extend(
+                (u64::from(claim.user) << u32::BITS | u64::from(claim.request)).to_le_bytes(),
+            );
+        }
+    }
+
+    pub(super) fn unpack(packed: &mut &[u8]) -> Self {
+        let record = QueuedMessage::unpack_varints(packed);
+        let one_time_keys = take_number(packed) as u16;
+        let history = MailboxHistory {
+            losses: take_number(packed) as u32,
+            acknowledged_epoch: take_number(packed),
+            acknowledged_seq: take_number(packed),
+        };
+        let length = take_number(packed) as usize * size_of::<u64>();
+        let (claims, _) = packed.split_off(..length).unwrap_or_default().as_chunks();
+        let claim = |bytes: &[u8; 8]| {
+            let word = u64::from_le_bytes(*bytes);
+            KeyClaim { user: (word >> u32::BITS) as u32, request: word as u32 }
+        };
+        Self { record, one_time_keys, claims: claims.iter().map(claim).collect(), history }
     }
 
     /// Encodes `one_time_keys` and `claims` into `out`, but not `record`.

@@ -7,6 +7,7 @@
 //!   ttl 32 │ CRC of the record 32 │ file 32 │ offset 32
 //! ```
 
+use super::packing::{put_number, take_number};
 use crate::{
     MessageKind, Position,
     command::RecordRef,
@@ -25,6 +26,7 @@ const HEAD_LEN_MASK: u32 = (1 << HEAD_LEN_BITS) - 1;
 const KIND_SHIFT: u32 = BODY_LEN_BITS + HEAD_LEN_BITS;
 const DISTANCE_BITS: u32 = 56;
 const DISTANCE_MAX: u64 = (1 << DISTANCE_BITS) - 1;
+const NEVER_EXPIRES: u64 = EXPIRY_MS_MAX << BODY_LEN_BITS;
 
 const _: () = {
     assert!(BODY_BYTES_MAX < 1 << BODY_LEN_BITS);
@@ -126,6 +128,30 @@ impl QueuedMessage {
             crc: fields.crc,
             file,
             offset,
+        }
+    }
+
+    /// Appends all fields. They are shortest for the record of published keys, which has no
+    /// predecessor and never expires.
+    pub(super) fn pack_varints(&self, out: &mut Vec<u8>) {
+        let Self { seq, link, expiry, ttl_ms, crc, file, offset } = *self;
+        for number in [seq, link.rotate_right(DISTANCE_BITS), expiry ^ NEVER_EXPIRES] {
+            put_number(out, number);
+        }
+        for number in [!ttl_ms, crc, file, offset] {
+            put_number(out, number);
+        }
+    }
+
+    pub(super) fn unpack_varints(packed: &mut &[u8]) -> Self {
+        Self {
+            seq: take_number(packed),
+            link: take_number(packed).rotate_left(DISTANCE_BITS),
+            expiry: take_number(packed) ^ NEVER_EXPIRES,
+            ttl_ms: !(take_number(packed) as u32),
+            crc: take_number(packed) as u32,
+            file: take_number(packed) as u32,
+            offset: take_number(packed) as u32,
         }
     }
 

@@ -47,16 +47,18 @@ impl UserRecord {
         let mut device = DeviceRecord::new(PRIMARY_DEVICE);
         device.last_seen_ms = session.connected_at_ms;
         device.session = Some(session);
-        Self::from_device(device)
-    }
-
-    pub(crate) fn from_device(device: DeviceRecord) -> Self {
         Self { devices: SmallVec::from_buf([device]), device_list: None }
     }
 
-    /// Returns the device record if the user has exactly one. Discards the signed device list.
-    pub(crate) fn into_only_device(mut self) -> Option<DeviceRecord> {
-        self.devices.pop().filter(|_| self.devices.is_empty())
+    #[inline]
+    pub(crate) fn with_capacity(devices: usize) -> Self {
+        Self { devices: SmallVec::with_capacity(devices), device_list: None }
+    }
+
+    /// Adds a device, whose number must be above all others.
+    #[inline]
+    pub(crate) fn push_device(&mut self, device: DeviceRecord) {
+        self.devices.push(device);
     }
 
     pub(crate) fn devices(&self) -> &[DeviceRecord] {

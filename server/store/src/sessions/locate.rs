@@ -11,14 +11,14 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use switchboard_api::{
-    v1::{self, ItemStatus, Read},
+    v1::{self, Read},
     validate,
 };
-use switchboard_engine::{CompactUserPresence, MetaState, UserPresence};
+use switchboard_engine::{DeviceSessions, MetaState};
 use switchboard_raft::{Consistency, Group, NodeId, shard_of};
 
 use super::located_users::{LocateResults, UserSessions};
-use crate::{convert, store_node::StoreNode};
+use crate::store_node::StoreNode;
 
 /// For each shard, the positions of its users in the request.
 type PositionsByShard = BTreeMap<u32, Vec<usize>>;
@@ -86,7 +86,7 @@ impl StoreNode {
                 let users: Vec<&[u8]> =
                     positions.iter().map(|position| request.users[*position].as_ref()).collect();
                 let mut positions = positions.iter();
-                group.shard().locate_each(&users, |found| {
+                group.shard().locate_devices(&users, |found| {
                     if let Some(position) = positions.next() {
                         located[*position] = without_ended_sessions(meta, found);
                     }
@@ -160,19 +160,9 @@ async fn check_freshness(parts: Vec<LocalPart>, consistency: Consistency) -> (Ve
     (readable, staleness_ms)
 }
 
-fn without_ended_sessions(meta: &MetaState, located: CompactUserPresence) -> UserSessions {
-    let is_live = |gateway_id: u32, incarnation: u64| !meta.has_ended(gateway_id, incarnation);
-    match located {
-        CompactUserPresence::Primary(session) => {
-            UserSessions::PrimaryOnly(session.filter(|s| is_live(s.gateway_id, s.incarnation)))
-        }
-        CompactUserPresence::Several(UserPresence { sessions, devices }) => {
-            let live = sessions.into_iter().filter(|s| is_live(s.gateway_id, s.incarnation));
-            UserSessions::Response(v1::locate_response::Result {
-                status: ItemStatus::Ok.into(),
-                sessions: live.map(convert::session_info).collect(),
-                devices: devices.into_iter().map(u32::from).collect(),
-            })
-        }
+fn without_ended_sessions(meta: &MetaState, mut devices: DeviceSessions) -> UserSessions {
+    for (_, session) in &mut devices {
+        session.take_if(|it| meta.has_ended(it.gateway_id, it.incarnation));
     }
+    UserSessions::Devices(devices)
 }

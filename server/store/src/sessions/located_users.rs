@@ -1,6 +1,6 @@
 //! The result of locating many users, and a fast encoder for it.
 //!
-//! Most users have one device. Their sessions are copied from the shard's map, 40 bytes each, and
+//! Sessions are copied from the shard's map, 40 bytes each, and
 //! encoded directly. This avoids the lists and strings of the generated message types. A test
 //! checks that the bytes equal those of the generated code.
 
@@ -10,7 +10,7 @@ use prost::{
     encoding::{WireType, encode_key, encode_varint, encoded_len_varint},
 };
 use switchboard_api::v1::{ItemStatus, LocateResponse, locate_response};
-use switchboard_engine::{PRIMARY_DEVICE, SessionRecord};
+use switchboard_engine::{DeviceSessions, SessionRecord};
 
 use crate::convert;
 
@@ -19,9 +19,9 @@ use crate::convert;
 pub(super) enum UserSessions {
     /// The user was not looked up.
     Refused(ItemStatus),
-    /// The user has only the primary device. Contains its session, if it is connected.
-    PrimaryOnly(Option<SessionRecord>),
-    /// The user has several devices, or another node looked the user up.
+    /// This node looked the user up.
+    Devices(DeviceSessions),
+    /// Another node did.
     Response(locate_response::Result),
 }
 
@@ -37,13 +37,12 @@ impl UserSessions {
             Self::Refused(status) => {
                 locate_response::Result { status: status.into(), ..Default::default() }
             }
-            Self::PrimaryOnly(session) => {
-                let info =
-                    |s: SessionRecord| convert::session_info(s.to_session(user, PRIMARY_DEVICE));
+            Self::Devices(devices) => {
+                let sessions = connected(&devices).map(|(device, it)| it.to_session(user, device));
                 locate_response::Result {
                     status: ItemStatus::Ok.into(),
-                    sessions: session.map(info).into_iter().collect(),
-                    devices: vec![u32::from(PRIMARY_DEVICE)],
+                    sessions: sessions.map(convert::session_info).collect(),
+                    devices: devices.iter().map(|(device, _)| u32::from(*device)).collect(),
                 }
             }
             Self::Response(result) => result,
@@ -53,12 +52,11 @@ impl UserSessions {
     fn encoded_len(&self, user: &Bytes) -> usize {
         match self {
             Self::Refused(status) => varint_field_len(*status as u64),
-            Self::PrimaryOnly(session) => {
-                let session =
-                    session.map_or(0, |session| nested_field_len(session_len(&session, user)));
+            Self::Devices(devices) => {
+                let sessions = connected(devices).map(|(device, it)| session_len(it, user, device));
                 varint_field_len(ItemStatus::Ok as u64)
-                    + session
-                    + nested_field_len(encoded_len_varint(u64::from(PRIMARY_DEVICE)))
+                    + sessions.map(nested_field_len).sum::<usize>()
+                    + nested_field_len(numbers_len(devices))
             }
             Self::Response(result) => result.encoded_len(),
         }
@@ -67,14 +65,15 @@ impl UserSessions {
     fn encode(&self, user: &Bytes, out: &mut BytesMut) {
         match self {
             Self::Refused(status) => put_varint(STATUS, *status as u64, out),
-            Self::PrimaryOnly(session) => {
+            Self::Devices(devices) => {
                 put_varint(STATUS, ItemStatus::Ok as u64, out);
-                if let Some(session) = session {
-                    put_nested_header(SESSIONS, session_len(session, user), out);
-                    put_session(session, user, out);
+                for (device, session) in connected(devices) {
+                    put_nested_header(SESSIONS, session_len(session, user, device), out);
+                    put_session(session, user, device, out);
                 }
-                put_nested_header(DEVICES, encoded_len_varint(u64::from(PRIMARY_DEVICE)), out);
-                encode_varint(u64::from(PRIMARY_DEVICE), out);
+                // Protobuf would omit an empty list, but every user has a device.
+                put_nested_header(DEVICES, numbers_len(devices), out);
+                devices.iter().for_each(|(device, _)| encode_varint(u64::from(*device), out));
             }
             Self::Response(result) => result.encode_raw(out),
         }
@@ -139,21 +138,29 @@ fn session_integers(session: &SessionRecord) -> [(u32, u64); 5] {
     ]
 }
 
-fn device_len(user: &Bytes) -> usize {
-    nested_field_len(user.len()) + varint_field_len(u64::from(PRIMARY_DEVICE))
+fn connected(devices: &DeviceSessions) -> impl Iterator<Item = (u16, &SessionRecord)> {
+    devices.iter().filter_map(|(device, session)| Some((*device, session.as_ref()?)))
 }
 
-fn session_len(session: &SessionRecord, user: &Bytes) -> usize {
+fn numbers_len(devices: &DeviceSessions) -> usize {
+    devices.iter().map(|(device, _)| encoded_len_varint(u64::from(*device))).sum()
+}
+
+fn device_len(user: &Bytes, device: u16) -> usize {
+    nested_field_len(user.len()) + varint_field_len(u64::from(device))
+}
+
+fn session_len(session: &SessionRecord, user: &Bytes, device: u16) -> usize {
     let integers = session_integers(session).into_iter().map(|(_, value)| varint_field_len(value));
-    nested_field_len(device_len(user)) + integers.sum::<usize>()
+    nested_field_len(device_len(user, device)) + integers.sum::<usize>()
 }
 
-fn put_session(session: &SessionRecord, user: &Bytes, out: &mut BytesMut) {
-    put_nested_header(SESSION_DEVICE, device_len(user), out);
+fn put_session(session: &SessionRecord, user: &Bytes, device: u16, out: &mut BytesMut) {
+    put_nested_header(SESSION_DEVICE, device_len(user, device), out);
     // Protobuf would omit an empty user, but validation has refused empty users.
     put_nested_header(DEVICE_USER, user.len(), out);
     out.put_slice(user);
-    put_varint(DEVICE_NUMBER, u64::from(PRIMARY_DEVICE), out);
+    put_varint(DEVICE_NUMBER, u64::from(device), out);
     for (field, value) in session_integers(session) {
         put_varint(field, value, out);
     }
@@ -198,6 +205,10 @@ mod tests {
         }
     }
 
+    fn primary_only(session: Option<SessionRecord>) -> UserSessions {
+        UserSessions::Devices([(1, session)][..].into())
+    }
+
     fn several_devices() -> locate_response::Result {
         let device = Some(DeviceRef { user: "carol".into(), device: 7 });
         let sessions = vec![SessionInfo { device, epoch: 9, ..Default::default() }; 2];
@@ -207,14 +218,16 @@ mod tests {
     fn located_users(staleness_ms: u64) -> LocateResults {
         let numbers = [0, 1, 127, 128, 16_383, 16_384, u64::from(u32::MAX), u64::MAX];
         let mut located: Vec<UserSessions> =
-            numbers.map(|number| UserSessions::PrimaryOnly(Some(session(number)))).to_vec();
-        located.push(UserSessions::PrimaryOnly(None));
+            numbers.map(|number| primary_only(Some(session(number)))).to_vec();
+        located.push(primary_only(None));
+        let devices = [(1, None), (128, Some(session(5))), (u16::MAX, Some(session(6)))];
+        located.push(UserSessions::Devices(devices[..].into()));
         located.push(UserSessions::Response(several_devices()));
         for status in [ItemStatus::Ok, ItemStatus::Unavailable, ItemStatus::Invalid] {
             located.push(UserSessions::Refused(status));
         }
         // User ids range from 1 byte to the maximum length, to cover many sizes of nested messages.
-        let users = (0..located.len()).map(|n| Bytes::from(vec![b'u'; 1 + n * 63 / 12])).collect();
+        let users = (0..located.len()).map(|n| Bytes::from(vec![b'u'; 1 + n * 63 / 13])).collect();
         LocateResults { users, located, staleness_ms }
     }
 
@@ -231,7 +244,7 @@ mod tests {
     #[test]
     fn a_thousand_sessions_are_decoded_as_they_were_encoded() {
         let users: Vec<Bytes> = (0..1_024).map(|n| Bytes::from(format!("user-{n}"))).collect();
-        let located = (0..1_024).map(|n| UserSessions::PrimaryOnly(Some(session(n)))).collect();
+        let located = (0..1_024).map(|n| primary_only(Some(session(n)))).collect();
         let located_users = LocateResults { users, located, staleness_ms: 3 };
         let read = LocateResponse::decode(located_users.encode()).unwrap();
         assert_eq!(read, located_users.into_response());

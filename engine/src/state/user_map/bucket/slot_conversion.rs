@@ -1,197 +1,171 @@
-//! Converts users between [`UserRecord`] and [`UserSlot`].
+//! Converts between a [`UserRecord`] and the slots of its devices.
 //!
-//! A slot refers to a gateway number and to an entry of the side table. While a user is taken out
-//! of its slot, both references stay reserved, so that storing the user again needs no allocation.
+//! A slot refers to a gateway number and to an entry of a side table. While a user is taken out, these
+//! references stay reserved, so that storing the user again can reuse them.
 
-use super::{LockedBucket, SlotName};
+use smallvec::SmallVec;
+
+use super::LockedBucket;
 use crate::{
     PRIMARY_DEVICE, SessionRecord,
     state::{
         user_map::{
-            side_table::LongNameRecord,
-            slot::{LAST_SEEN_MS_MAX, SIDE_INDEX_MAX, SlotKey, SlotSession, UserSlot},
+            packed_details::PackedDetails,
+            slot::{DeviceSlot, LAST_SEEN_MS_MAX, SlotKey, SlotSession, USER_SLOTS_MAX},
         },
         users::{DeviceRecord, UserRecord},
     },
 };
 
-/// Whether all of `user` fits into a slot plus its side table entry (mailbox and long name).
-fn fits_slot(user: &UserRecord) -> bool {
-    let [device] = user.devices() else { return false };
+/// The slots of one user, in the order of the device records.
+pub(super) type UserSlots = SmallVec<[DeviceSlot; 2]>;
+
+fn fits_slot(device: &DeviceRecord) -> bool {
     // A slot has a single timestamp, so `connected_at_ms` and `last_seen_ms` must be equal.
-    let is_seen_at_claim =
-        device.session.is_none_or(|session| session.connected_at_ms == device.last_seen_ms);
-    device.number == PRIMARY_DEVICE
-        && device.push_token.is_none()
-        && device.keys.is_none()
-        && is_seen_at_claim
+    device.session.is_none_or(|session| session.connected_at_ms == device.last_seen_ms)
         && device.last_seen_ms <= LAST_SEEN_MS_MAX
 }
 
+fn gateway_number_at(slots: &[DeviceSlot], rank: usize) -> Option<u32> {
+    Some(slots.get(rank)?.session?.gateway_number)
+}
+
 impl LockedBucket<'_> {
-    /// Builds a `UserRecord` from `slot`, moving the mailbox out of the side table.
-    pub(in crate::state::user_map) fn take_user(&mut self, slot: &UserSlot) -> UserRecord {
-        let mut device = DeviceRecord::new(PRIMARY_DEVICE);
-        device.last_seen_ms = slot.last_seen_ms;
-        device.session = slot.session.and_then(|session| {
-            let (gateway_id, incarnation) = self.index.gateways.get(session.gateway_number)?;
-            Some(SessionRecord {
-                gateway_id,
-                incarnation,
-                connection_id: session.connection_id,
-                epoch: session.epoch,
-                connected_at_ms: slot.last_seen_ms,
-            })
-        });
-        if let Some(side_index) = slot.side_index {
-            device.mailbox = if slot.has_long_name() {
-                std::mem::take(&mut self.contents.long_names.get_mut(side_index).mailbox)
-            } else {
-                self.contents.mailboxes.take(side_index)
-            };
+    pub(super) fn details_of(&self, slot: &DeviceSlot) -> Option<&PackedDetails> {
+        self.contents.details.get(slot.details_index()?)
+    }
+
+    fn mailbox_index(&self, slot: &DeviceSlot) -> Option<usize> {
+        self.details_of(slot).map_or(slot.side_index, PackedDetails::mailbox_index)
+    }
+
+    /// Builds a `UserRecord`, and moves its mailboxes out of the side table.
+    pub(in crate::state::user_map) fn take_user(&mut self, slots: &[DeviceSlot]) -> UserRecord {
+        let mut user = UserRecord::with_capacity(slots.len());
+        for slot in slots {
+            let mailbox = self.mailbox_index(slot).map(|index| self.contents.mailboxes.take(index));
+            user.push_device(DeviceRecord {
+                session: self.index.session_in(slot),
+                last_seen_ms: slot.last_seen_ms,
+                mailbox: mailbox.unwrap_or_default(),
+                ..DeviceRecord::new(slot.device)
+            });
         }
-        UserRecord::from_device(device)
+        if let Some(details) = slots.first().and_then(|first| self.details_of(first)) {
+            details.add_to(&mut user);
+        }
+        user
     }
 
     /// Reverts [`take_user`](Self::take_user) for a user who has not changed.
-    pub(super) fn put_mailbox_back(&mut self, slot: &UserSlot, user: UserRecord) {
-        let (Some(side_index), Some(device)) = (slot.side_index, user.into_only_device()) else {
-            return;
-        };
-        if slot.has_long_name() {
-            self.contents.long_names.get_mut(side_index).mailbox = device.mailbox;
-        } else {
-            let result = self.contents.mailboxes.put_back(side_index, device.mailbox);
-            debug_assert!(result.is_ok_and(|index| index == Some(side_index)), "user has changed");
+    pub(super) fn put_mailboxes_back(&mut self, slots: &[DeviceSlot], user: &mut UserRecord) {
+        for (slot, device) in slots.iter().zip(user.devices_mut()) {
+            let index = self.mailbox_index(slot);
+            let stored = self.contents.mailboxes.store(index, std::mem::take(&mut device.mailbox));
+            debug_assert_eq!(stored, index, "user has changed");
         }
     }
 
-    /// Takes a long name out of the side table.
-    pub(super) fn take_name(&mut self, slot: &UserSlot) -> SlotName {
-        if let Some((bytes, length)) = slot.short_name() {
-            return SlotName::Short(bytes, length);
-        }
-        let name = slot.side_index.map_or_else(Box::default, |side_index| {
-            std::mem::take(&mut self.contents.long_names.get_mut(side_index).name)
-        });
-        SlotName::Long(name)
-    }
-
-    /// Reverts [`take_name`](Self::take_name).
-    pub(super) fn put_name_back(&mut self, slot: &UserSlot, name: SlotName) {
-        if let (SlotName::Long(name), Some(side_index)) = (name, slot.side_index) {
-            self.contents.long_names.get_mut(side_index).name = name;
-        }
-    }
-
-    /// Frees the gateway number and the side table entry of a slot that is no longer used.
-    pub(in crate::state::user_map) fn free_references(&mut self, slot: &UserSlot) {
-        if let Some(session) = slot.session {
-            self.index.gateways.release(session.gateway_number);
-        }
-        match slot.side_index {
-            Some(side_index) if slot.has_long_name() => {
-                drop(self.contents.long_names.remove(side_index));
-            }
-            Some(side_index) => self.contents.mailboxes.remove(side_index),
-            None => {}
-        }
-    }
-
-    /// Converts a user into a slot. Reuses or frees the gateway number and the side table entry of
-    /// the user's `old` slot. If the user does not fit a slot, returns the record as the error and
-    /// frees nothing.
-    #[allow(clippy::result_large_err)] // The caller has the record on its stack already.
-    pub(super) fn pack_user(
-        &mut self,
-        old: Option<&UserSlot>,
-        name: &[u8],
+    /// Builds the slots of a user, still without side indexes. Keeps the gateway numbers of the `old`
+    /// slots where it can, and acquires the others. `None` if the user does not fit.
+    pub(super) fn build_slots(
+        &self,
         key: &SlotKey,
-        user: UserRecord,
-    ) -> Result<UserSlot, UserRecord> {
-        if !fits_slot(&user) {
-            return Err(user);
+        old: &[DeviceSlot],
+        user: &UserRecord,
+    ) -> Option<UserSlots> {
+        let devices = user.devices();
+        if devices.len() > USER_SLOTS_MAX || !devices.iter().all(fits_slot) {
+            return None;
         }
-        let Some(device) = user.devices().first() else { return Err(user) };
-        let last_seen_ms = device.last_seen_ms;
-        let old_number = old.and_then(|slot| slot.session).map(|session| session.gateway_number);
-        let session = match device.session {
-            Some(record) => match self.acquire_gateway_number(old_number, &record) {
-                Some(gateway_number) => Some(SlotSession {
-                    gateway_number,
-                    epoch: record.epoch,
-                    connection_id: record.connection_id,
-                }),
-                None => return Err(user),
-            },
-            None => None,
-        };
-        let number = session.map(|session| session.gateway_number);
-        let old_side_index = old.and_then(|slot| slot.side_index);
-        let side_index = match self.store_side_entry(old_side_index, name, key, user) {
-            Ok(side_index) => side_index,
-            Err(user) => {
-                if old_number != number {
-                    number.into_iter().for_each(|number| self.index.gateways.release(number));
-                }
-                return Err(user);
+        let mut slots = UserSlots::new();
+        for (rank, device) in devices.iter().enumerate() {
+            let old_number = gateway_number_at(old, rank);
+            let session = device.session.and_then(|it| self.build_session(old_number, &it));
+            if session.is_none() && device.session.is_some() {
+                self.release_gateways(&slots, old);
+                return None;
             }
-        };
-        if old_number != number {
-            old_number.into_iter().for_each(|number| self.index.gateways.release(number));
+            slots.push(DeviceSlot {
+                device: device.number,
+                is_further: rank > 0,
+                has_next: rank + 1 < devices.len(),
+                implies_primary: rank == 0
+                    && device.number != PRIMARY_DEVICE
+                    && user.has_device(PRIMARY_DEVICE),
+                ..DeviceSlot::new(&key.at_rank(rank), session, device.last_seen_ms)
+            });
         }
-        Ok(UserSlot {
-            hash_and_length: key.hash_and_length,
-            name: key.name,
-            session,
-            last_seen_ms,
-            side_index,
-        })
+        Some(slots)
     }
 
-    /// Returns the gateway number for a session: `old_number` if it already refers to the session's
-    /// incarnation, or else a newly acquired number.
-    fn acquire_gateway_number(
+    fn build_session(
         &self,
         old_number: Option<u32>,
         record: &SessionRecord,
-    ) -> Option<u32> {
-        let incarnation = (record.gateway_id, record.incarnation);
-        let is_current = |number: &u32| self.index.gateways.get(*number) == Some(incarnation);
-        old_number.filter(is_current).or_else(|| self.index.gateways.acquire(incarnation))
+    ) -> Option<SlotSession> {
+        let (gateways, incarnation) =
+            (&self.index.gateways, (record.gateway_id, record.incarnation));
+        let kept = old_number.filter(|number| gateways.get(*number) == Some(incarnation));
+        let gateway_number = kept.or_else(|| gateways.acquire(incarnation))?;
+        Some(SlotSession {
+            gateway_number,
+            epoch: record.epoch,
+            connection_id: record.connection_id,
+        })
     }
 
-    /// Stores the mailbox, and the name if it is long, in the side table. Returns the side index,
-    /// or `Err(user)` if the side table is full.
-    #[allow(clippy::result_large_err)] // The caller has the record on its stack already.
-    fn store_side_entry(
+    /// Releases the gateway numbers of `slots`, except those that `kept` has at the same rank.
+    pub(in crate::state::user_map) fn release_gateways(
+        &self,
+        slots: &[DeviceSlot],
+        kept: &[DeviceSlot],
+    ) {
+        for rank in 0..slots.len() {
+            if let Some(number) = gateway_number_at(slots, rank)
+                && gateway_number_at(kept, rank) != Some(number)
+            {
+                self.index.gateways.release(number);
+            }
+        }
+    }
+
+    /// Moves mailboxes and details into the side tables, and points the `new` slots to them. Reuses
+    /// or frees the entries of the `old` slots.
+    pub(super) fn store_side_entries(
         &mut self,
-        old_side_index: Option<usize>,
         name: &[u8],
-        key: &SlotKey,
-        user: UserRecord,
-    ) -> Result<Option<usize>, UserRecord> {
-        let Some(mut device) = user.into_only_device() else { return Ok(None) };
-        let mailbox = std::mem::take(&mut device.mailbox);
-        let result = if key.has_long_name() {
-            match old_side_index {
-                Some(side_index) => {
-                    self.contents.long_names.get_mut(side_index).mailbox = mailbox;
-                    Ok(old_side_index)
-                }
-                None => {
-                    let record = LongNameRecord { name: name.into(), mailbox };
-                    let inserted = self.contents.long_names.insert(record, SIDE_INDEX_MAX);
-                    inserted.map(Some).map_err(|record| record.mailbox)
-                }
+        old: &[DeviceSlot],
+        new: &mut [DeviceSlot],
+        user: &mut UserRecord,
+    ) {
+        self.free_side_entries(old.get(new.len()..).unwrap_or_default());
+        for (rank, (slot, device)) in new.iter_mut().zip(user.devices_mut()).enumerate() {
+            let index = old.get(rank).and_then(|old| self.mailbox_index(old));
+            slot.side_index =
+                self.contents.mailboxes.store(index, std::mem::take(&mut device.mailbox));
+        }
+        let Some(first) = new.first_mut() else { return };
+        let details = &mut self.contents.details;
+        let old_index = old.first().and_then(DeviceSlot::details_index);
+        if first.has_long_name() || user.has_details() {
+            let index = old_index.unwrap_or_else(|| details.insert(PackedDetails::default()));
+            let long_name = if first.has_long_name() { name } else { &[] };
+            details.get_mut(index).set(first.side_index, long_name, user);
+            (first.side_index, first.has_details) = (Some(index), true);
+        } else if let Some(index) = old_index {
+            details.remove(index);
+        }
+    }
+
+    pub(super) fn free_side_entries(&mut self, slots: &[DeviceSlot]) {
+        for slot in slots {
+            if let Some(index) = self.mailbox_index(slot) {
+                self.contents.mailboxes.remove(index);
             }
-        } else {
-            match old_side_index {
-                Some(side_index) => self.contents.mailboxes.put_back(side_index, mailbox),
-                None if mailbox.is_empty() => Ok(None),
-                None => self.contents.mailboxes.insert(mailbox).map(Some),
+            if let Some(index) = slot.details_index() {
+                self.contents.details.remove(index);
             }
-        };
-        result.map_err(|mailbox| UserRecord::from_device(DeviceRecord { mailbox, ..device }))
+        }
     }
 }

@@ -1,6 +1,9 @@
 //! The layout of a slot table: the number and size of its blocks, and the home slot of each hash.
 
-use crate::state::user_map::arena::{BlockSize, LARGE_BLOCK_SLOTS, SMALL_BLOCK_SLOTS};
+use crate::state::user_map::{
+    arena::{BlockSize, LARGE_BLOCK_SLOTS, SMALL_BLOCK_SLOTS},
+    slot::{SIDE_INDEX_MAX, USER_SLOTS_MAX},
+};
 
 /// Size of a table's head in words. The head holds the version, the layout and the block numbers.
 pub(in crate::state::user_map) const HEAD_WORDS: usize = 64;
@@ -18,6 +21,8 @@ const LOAD_FACTOR_MAX: (usize, usize) = (7, 8);
 const LARGE_BIT: u64 = 1 << 8;
 
 const _: () = {
+    // Side indexes never run out: a slot has one mailbox, and each of two kinds gets half of them.
+    assert!(2 * (BLOCKS_MAX * LARGE_BLOCK_SLOTS + USER_SLOTS_MAX) < SIDE_INDEX_MAX);
     assert!(BLOCKS_MAX < LARGE_BIT as usize);
     assert!(SMALL_BLOCKS_MAX * SMALL_BLOCK_SLOTS < BLOCKS_MAX * LARGE_BLOCK_SLOTS);
 };

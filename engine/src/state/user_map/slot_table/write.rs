@@ -20,6 +20,10 @@ const GROWTHS_MAX: usize = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::state::user_map) struct TableFull;
 
+fn with_room_to_grow(occupied: usize) -> usize {
+    occupied + occupied / 5 + 1
+}
+
 impl SlotTable<'_> {
     pub(in crate::state::user_map) fn set_has_overflow(self, has_overflow: bool) {
         if has_overflow != self.has_overflow() {
@@ -28,11 +32,21 @@ impl SlotTable<'_> {
         }
     }
 
-    /// Overwrites an occupied slot.
-    pub(in crate::state::user_map) fn replace(self, index: usize, values: [u64; SLOT_WORDS]) {
-        let Some(words) = self.slot(index) else { return };
-        if load_words(words) != values {
-            seqlock::write(self.version(), || store_words(words, values));
+    /// Overwrites the slot with this key.
+    pub(in crate::state::user_map) fn replace(self, key: &SlotKey, values: [u64; SLOT_WORDS]) {
+        let Some(words) = self.find_for_reader(key).first() else { return };
+        seqlock::write(self.version(), || store_words(words, values));
+    }
+
+    /// Grows the table, if it has no room for `occupied` slots of this many `users`.
+    pub(in crate::state::user_map) fn reserve(self, occupied: usize, users: usize) {
+        // Slots that share a home push others further from theirs, so they get extra room.
+        let occupied = occupied + occupied.saturating_sub(users) / 2;
+        let layout = self.layout();
+        if !layout.has_room_for(occupied) {
+            let grown = layout.slots() + layout.slots() / GROWTH_DIVISOR;
+            // If this fails, `insert` tries again and reports it.
+            let _ = self.resize(grown.max(with_room_to_grow(occupied)));
         }
     }
 
@@ -120,7 +134,7 @@ impl SlotTable<'_> {
         self,
         slots: &[[u64; SLOT_WORDS]],
     ) -> Result<(), TableFull> {
-        let layout = TableLayout::with_slots(slots.len() + slots.len() / 5 + 1).ok_or(TableFull)?;
+        let layout = TableLayout::with_slots(with_room_to_grow(slots.len())).ok_or(TableFull)?;
         self.rebuild(layout, slots.iter().copied())
     }
 

@@ -1,0 +1,46 @@
+//! The user map without a shard around it, so that benchmarks can time an insert alone.
+
+use super::{
+    user_map::UserMap,
+    users::{DeviceKeys, DeviceRecord, SessionRecord, StoredDeviceList, UserRecord},
+};
+use crate::{Position, command::RecordRef};
+
+/// Not part of the API.
+#[derive(Debug)]
+pub struct BareUserMap(UserMap);
+
+impl Default for BareUserMap {
+    fn default() -> Self {
+        Self(UserMap::new(&[0; 16]))
+    }
+}
+
+impl BareUserMap {
+    /// Adds a user with these connected devices, which must be ascending. Each has keys, and the first
+    /// has the push token. Returns false if the user exists.
+    pub fn insert(
+        &self,
+        name: &[u8],
+        sessions: &[(u16, SessionRecord)],
+        push_token: &[u8],
+        device_list: &[u8],
+    ) -> bool {
+        let mut user = UserRecord::with_capacity(sessions.len());
+        let mut push_token = Some(push_token.into());
+        for (number, session) in sessions {
+            let record = RecordRef { offset: 0, len: 0, crc: u32::MAX };
+            let record = DeviceKeys::build_record(Position::clamped(session.epoch), record, 0);
+            user.push_device(DeviceRecord {
+                session: Some(*session),
+                last_seen_ms: session.connected_at_ms,
+                push_token: push_token.take(),
+                keys: Some(Box::new(DeviceKeys::new(record, 0))),
+                ..DeviceRecord::new(*number)
+            });
+        }
+        let devices = Some(sessions.iter().map(|(number, _)| *number).collect());
+        user.set_device_list(StoredDeviceList { version: 1, signed: device_list.into(), devices });
+        self.0.insert(name, user)
+    }
+}
