@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use foldhash::fast::FixedState;
-use switchboard_benches::peers::session_tables::{LockedMaps, SessionTable, SessionValue};
+use switchboard_benches::peers::session_tables::{LockedMaps, SessionTable, UserValue};
 use switchboard_benches::workload::{
     BODY_BYTES, ShardDriver, UserName, claim, device, message, user,
 };
@@ -42,7 +42,7 @@ fn bench_claims(criterion: &mut Criterion) {
     group.bench_function("64 locks around hashbrown", |bencher| {
         bencher.iter(|| {
             for n in next..next + COMMANDS {
-                table.insert(user(n % USERS), SessionValue::of_user(n));
+                table.insert(user(n % USERS), UserValue::without_details(n));
             }
             next += COMMANDS;
         });

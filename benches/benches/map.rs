@@ -1,20 +1,24 @@
 //! The session map, compared with hash maps that could replace it: random look-ups among a million
-//! sessions of users with 16-byte names, and inserts. All of them run on one thread.
+//! users with two devices, and inserts. All of them run on one thread.
 
 use std::time::{Duration, Instant};
 
 use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
 use switchboard_benches::peers::session_tables::{DashMap, LockedMaps, Papaya, Scc, SessionTable};
-use switchboard_benches::workload::{ShardDriver, UserName, claim, mix, user};
-use switchboard_engine::{PRIMARY_DEVICE, Rules};
+use switchboard_benches::workload::{
+    ShardDriver, UserName,
+    messenger_users::{device_number, fill_bare_map, sign_up_all},
+    mix, user,
+};
+use switchboard_engine::Rules;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// Sessions in the map during look-ups.
-const SESSIONS: u64 = 1_000_000;
-/// Sessions inserted in each iteration of the insert benchmark.
+/// Users in the map during look-ups.
+const USERS: u64 = 1_000_000;
+/// Users inserted in each iteration of the insert benchmark.
 const INSERTS: u64 = 100_000;
 
 fn new_filled_table<T: SessionTable>(sessions: u64) -> T {
@@ -32,13 +36,14 @@ fn new_driver() -> (tempfile::TempDir, ShardDriver) {
 fn bench_lookup(
     group: &mut BenchmarkGroup<'_, WallTime>,
     name: &str,
-    connection_of: impl Fn(&UserName) -> Option<u64>,
+    connection_of: impl Fn(&UserName, u16) -> Option<u64>,
 ) {
     let mut step = 0;
     group.bench_function(name, |bencher| {
         bencher.iter(|| {
             step += 1;
-            let connection = connection_of(&user(mix(step) % SESSIONS));
+            let n = mix(step) % USERS;
+            let connection = connection_of(&user(n), device_number(n, n % 2));
             assert!(connection.is_some(), "a session is missing");
             connection
         });
@@ -46,17 +51,17 @@ fn bench_lookup(
 }
 
 fn bench_table_lookup<T: SessionTable>(group: &mut BenchmarkGroup<'_, WallTime>, name: &str) {
-    let table: T = new_filled_table(SESSIONS);
-    bench_lookup(group, name, |user| table.connection_of(user));
+    let table: T = new_filled_table(USERS);
+    bench_lookup(group, name, |user, device| table.connection_of(user, device));
 }
 
 fn bench_lookups(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("map/look-up");
     group.throughput(Throughput::Elements(1));
     let (_dir, mut driver) = new_driver();
-    driver.apply((0..SESSIONS).map(claim)).expect("claims");
+    driver.apply(sign_up_all(USERS)).expect("users");
     let connection_of =
-        |user: &UserName| Some(driver.shard().session(user, PRIMARY_DEVICE)?.connection_id);
+        |user: &UserName, device| Some(driver.shard().session(user, device)?.connection_id);
     bench_lookup(&mut group, "switchboard", connection_of);
     drop(driver);
     bench_table_lookup::<LockedMaps>(&mut group, "64 locks around hashbrown");
@@ -84,13 +89,12 @@ fn bench_table_inserts<T: SessionTable>(group: &mut BenchmarkGroup<'_, WallTime>
 fn bench_inserts(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("map/insert");
     group.throughput(Throughput::Elements(INSERTS)).sample_size(10);
-    group.bench_function("switchboard, by claims", |bencher| {
+    group.bench_function("switchboard", |bencher| {
         bencher.iter_custom(|iterations| {
             let mut total = Duration::ZERO;
             for _ in 0..iterations {
-                let (_dir, mut driver) = new_driver();
                 let started = Instant::now();
-                driver.apply((0..INSERTS).map(claim)).expect("claims");
+                let _map = fill_bare_map(INSERTS);
                 total += started.elapsed();
             }
             total

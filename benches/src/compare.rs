@@ -5,26 +5,20 @@
 //! equally.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
-use anyhow::{Result, ensure};
-use bytes::Bytes;
+use anyhow::Result;
 use clap::ValueEnum;
 use comfy_table::{Table, presets};
-use futures::{StreamExt as _, TryStreamExt as _, stream};
 use serde::{Deserialize, Serialize};
-use switchboard_api::v1::{DeviceKeys, DeviceList, DeviceRef, ItemStatus, PublishKeysRequest};
-use switchboard_loadgen::load::user_name;
-use switchboard_sdk::{Client, ClientOptions};
 
 use crate::deployment::{
-    BINARY_VARIABLE, DeploymentSecurity, FullDeployment, StoreCluster, warn_if_unoptimized,
+    BINARY_VARIABLE, DeploymentSecurity, FullDeployment, StoreCluster, bench_users::add_keys,
+    warn_if_unoptimized,
 };
 use crate::entry::format_number;
 use crate::measure::{Throughput, median};
 use crate::probe;
 use crate::run::BenchRun;
-use crate::workload::{DEVICE_LIST_BYTES, ONE_TIME_KEYS, PUBLIC_KEY_BYTES};
 
 /// The name of the probe that runs one load.
 pub const PROBE: &str = "compared-load";
@@ -32,8 +26,6 @@ const SHARDS: u32 = 16;
 const USERS: u64 = 10_000;
 const DEVICES: u64 = 2_000;
 const TIMES: [&str; 4] = ["--warmup", "3", "--seconds", "4"];
-const PUBLISHES_IN_FLIGHT: usize = 256;
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Arguments of `switchboard-benches compare`.
 #[derive(Debug, clap::Args)]
@@ -133,7 +125,7 @@ fn format_figure(
 pub fn run_load(load: &ComparedLoad) -> Result<Throughput> {
     let run = BenchRun::new(load.dir.clone(), false)?;
     let prepare = |addresses: &str, users: u64| match load.has_keys {
-        true => tokio::runtime::Runtime::new()?.block_on(publish_keys(addresses, users)),
+        true => tokio::runtime::Runtime::new()?.block_on(add_keys(addresses, users)),
         false => Ok(()),
     };
     let bench_store = |cluster: StoreCluster, arguments: &[&str]| {
@@ -154,29 +146,6 @@ pub fn run_load(load: &ComparedLoad) -> Result<Throughput> {
         }
     };
     Ok(report.throughput())
-}
-
-/// Publishes keys and a list of devices for the users of `switchboard bench`.
-async fn publish_keys(addresses: &str, users: u64) -> Result<()> {
-    let addresses: Vec<String> = addresses.split(',').map(str::to_owned).collect();
-    let client = Client::connect(&addresses, ClientOptions::default())?;
-    client.ready(CONNECT_TIMEOUT).await?;
-    let publish = async |number: u64| {
-        let fallback_key = Bytes::from_static(&[7; PUBLIC_KEY_BYTES]);
-        let one_time_keys = vec![fallback_key.clone(); ONE_TIME_KEYS.into()];
-        let signed = Bytes::from_static(&[7; DEVICE_LIST_BYTES]);
-        let request = PublishKeysRequest {
-            device: Some(DeviceRef { user: user_name(number), device: 1 }),
-            keys: Some(DeviceKeys { one_time_keys, fallback_key }),
-            device_list: Some(DeviceList { version: 1, signed, previous_version: 0 }),
-            ..PublishKeysRequest::default()
-        };
-        let status = client.publish_keys(request).await?.status();
-        ensure!(status == ItemStatus::Ok, "the keys of user {number} were refused: {status:?}");
-        Ok(())
-    };
-    let publishes = stream::iter(0..users).map(publish);
-    publishes.buffer_unordered(PUBLISHES_IN_FLIGHT).try_collect().await
 }
 
 #[cfg(test)]

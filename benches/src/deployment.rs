@@ -1,5 +1,6 @@
 //! Starts the processes of Switchboard on this machine, and runs its load generator.
 
+pub(crate) mod bench_users;
 mod dev;
 mod full;
 mod security;

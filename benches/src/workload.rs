@@ -1,5 +1,7 @@
 //! Users, messages and entries that all rows and peers use.
 
+pub mod messenger_users;
+
 use std::{path::Path, sync::Arc};
 
 use anyhow::{Context, Result, ensure};

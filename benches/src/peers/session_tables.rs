@@ -1,38 +1,49 @@
 //! Hash maps that could store sessions: a map with locks, and concurrent maps of other crates.
 //!
-//! All maps store a name of 16 bytes and a session of 40 bytes inline, and hash with foldhash, as
-//! Switchboard does. Inline names favour the peers, because they save one heap allocation per name.
+//! All maps store a name of 16 bytes and the sessions of two devices inline, and the rest of a user in
+//! one allocation. This favours the peers, because it fits only users with such a name and two devices.
 
 use foldhash::fast::FixedState;
 use parking_lot::RwLock;
+use switchboard_engine::SessionRecord;
 
-use crate::workload::{STAMP_MS, UserName, mix, user};
+use crate::workload::messenger_users::{LIST_OF_TWO, PUSH_TOKEN, sessions};
+use crate::workload::{UserName, user};
 
-/// A session as a peer stores it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SessionValue {
-    /// Id of the gateway.
-    pub gateway_id: u32,
-    /// Incarnation of the gateway.
-    pub incarnation: u64,
-    /// Id of the connection.
-    pub connection_id: u64,
-    /// Epoch of the claim.
-    pub epoch: u64,
-    /// Time of the claim.
-    pub connected_at_ms: u64,
+/// What a shard knows about a device's keys, in fields of fixed size: their record on disk, two counts,
+/// and the history of the mailbox.
+const KEY_FIELDS: &[u8] = &[7; 40 + 4 + 20];
+/// The version of a list, its two device numbers, and the lengths of list and push token.
+const LIST_FIELDS: &[u8] = &[7; 8 + 4 + 4];
+
+/// A user as a peer stores it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UserValue {
+    devices: [u16; 2],
+    sessions: [SessionRecord; 2],
+    details: Box<[u8]>,
 }
 
-impl SessionValue {
-    /// The session of user `n`.
+impl UserValue {
+    /// User `n` of [`crate::workload::messenger_users`].
     pub fn of_user(n: u64) -> Self {
+        let details =
+            [PUSH_TOKEN, KEY_FIELDS, KEY_FIELDS, LIST_FIELDS, LIST_OF_TWO].concat().into();
+        Self { details, ..Self::without_details(n) }
+    }
+
+    /// Only the sessions of that user.
+    pub fn without_details(n: u64) -> Self {
+        let both = sessions(n);
         Self {
-            gateway_id: 1 + (n % 64) as u32,
-            incarnation: 1,
-            connection_id: mix(n ^ 1),
-            epoch: n,
-            connected_at_ms: STAMP_MS,
+            devices: both.map(|it| it.0),
+            sessions: both.map(|it| it.1),
+            details: Box::default(),
         }
+    }
+
+    fn connection_of(&self, device: u16) -> Option<u64> {
+        Some(self.sessions[self.devices.iter().position(|it| *it == device)?].connection_id)
     }
 }
 
@@ -40,21 +51,21 @@ impl SessionValue {
 pub trait SessionTable: Send + Sync {
     /// Creates an empty map.
     fn new_empty() -> Self;
-    /// Adds or replaces a session.
-    fn insert(&self, name: UserName, session: SessionValue);
-    /// Looks up the session of user `name`, and returns its connection id.
-    fn connection_of(&self, name: &UserName) -> Option<u64>;
+    /// Adds or replaces a user.
+    fn insert(&self, name: UserName, user: UserValue);
+    /// Looks up the session of a device, and returns its connection id.
+    fn connection_of(&self, name: &UserName, device: u16) -> Option<u64>;
 
-    /// Adds sessions of the first `count` users.
+    /// Adds the first `count` users.
     fn fill(&self, count: u64) {
-        (0..count).for_each(|n| self.insert(user(n), SessionValue::of_user(n)));
+        (0..count).for_each(|n| self.insert(user(n), UserValue::of_user(n)));
     }
 }
 
 /// Number of locks, each around a hash table.
 const LOCKS: usize = 64;
 
-type LockedMap = RwLock<hashbrown::HashMap<UserName, SessionValue, FixedState>>;
+type LockedMap = RwLock<hashbrown::HashMap<UserName, UserValue, FixedState>>;
 
 /// Hash tables of `hashbrown`, each with a lock. The hash of a name selects the table.
 pub struct LockedMaps {
@@ -79,67 +90,67 @@ impl SessionTable for LockedMaps {
         Self { hasher, maps: (0..LOCKS).map(map).collect() }
     }
 
-    fn insert(&self, name: UserName, session: SessionValue) {
-        self.map_of(&name).write().insert(name, session);
+    fn insert(&self, name: UserName, user: UserValue) {
+        self.map_of(&name).write().insert(name, user);
     }
 
-    fn connection_of(&self, name: &UserName) -> Option<u64> {
-        self.map_of(name).read().get(name).map(|session| session.connection_id)
+    fn connection_of(&self, name: &UserName, device: u16) -> Option<u64> {
+        self.map_of(name).read().get(name)?.connection_of(device)
     }
 }
 
 #[cfg(feature = "peers")]
 mod concurrent {
-    use super::{FixedState, SessionTable, SessionValue, UserName};
+    use super::{FixedState, SessionTable, UserName, UserValue};
 
     /// `dashmap`: a lock for each shard.
-    pub type DashMap = dashmap::DashMap<UserName, SessionValue, FixedState>;
+    pub type DashMap = dashmap::DashMap<UserName, UserValue, FixedState>;
 
     impl SessionTable for DashMap {
         fn new_empty() -> Self {
             Self::with_hasher(FixedState::with_seed(1))
         }
 
-        fn insert(&self, name: UserName, session: SessionValue) {
-            Self::insert(self, name, session);
+        fn insert(&self, name: UserName, user: UserValue) {
+            Self::insert(self, name, user);
         }
 
-        fn connection_of(&self, name: &UserName) -> Option<u64> {
-            self.get(name).map(|session| session.connection_id)
+        fn connection_of(&self, name: &UserName, device: u16) -> Option<u64> {
+            self.get(name)?.connection_of(device)
         }
     }
 
     /// `papaya`: lock-free reads.
-    pub type Papaya = papaya::HashMap<UserName, SessionValue, FixedState>;
+    pub type Papaya = papaya::HashMap<UserName, UserValue, FixedState>;
 
     impl SessionTable for Papaya {
         fn new_empty() -> Self {
             Self::with_hasher(FixedState::with_seed(1))
         }
 
-        fn insert(&self, name: UserName, session: SessionValue) {
-            self.pin().insert(name, session);
+        fn insert(&self, name: UserName, user: UserValue) {
+            self.pin().insert(name, user);
         }
 
-        fn connection_of(&self, name: &UserName) -> Option<u64> {
-            self.pin().get(name).map(|session| session.connection_id)
+        fn connection_of(&self, name: &UserName, device: u16) -> Option<u64> {
+            self.pin().get(name)?.connection_of(device)
         }
     }
 
     /// `scc`: a lock for each bucket, with optimistic reads.
-    pub type Scc = scc::HashMap<UserName, SessionValue, FixedState>;
+    pub type Scc = scc::HashMap<UserName, UserValue, FixedState>;
 
     impl SessionTable for Scc {
         fn new_empty() -> Self {
             Self::with_hasher(FixedState::with_seed(1))
         }
 
-        fn insert(&self, name: UserName, session: SessionValue) {
-            self.upsert_sync(name, session);
+        fn insert(&self, name: UserName, user: UserValue) {
+            self.upsert_sync(name, user);
         }
 
-        fn connection_of(&self, name: &UserName) -> Option<u64> {
-            self.read_sync(name, |_, session| session.connection_id)
+        fn connection_of(&self, name: &UserName, device: u16) -> Option<u64> {
+            self.read_sync(name, |_, user| user.connection_of(device))?
         }
     }
 }

@@ -14,15 +14,15 @@
 //! entries exclude it. *idle* counts the records left for users who have neither a session nor
 //! messages. The peer is Redis with a stream per user, in memory.
 //!
-//! *keys* is measured in the same way, for users who have published public keys and a device list
-//! with one device.
+//! *keys* is measured in the same way, for offline users with one device, its public keys, a push token
+//! and a signed device list. *unlisted* is the same without the list.
 
 use std::{ops::Range, path::PathBuf, time::Duration};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use switchboard_engine::{Ack, Command, PublishKeys, Rules, SetDeviceList, limits::DEDUP_SLICES};
+use switchboard_engine::{Ack, Command, Release, Rules, Shard, limits::DEDUP_SLICES};
 
 use crate::entry::{ReportEntry, cost};
 use crate::measure::{anonymous_bytes, own_anonymous_bytes};
@@ -31,7 +31,9 @@ use crate::peers::redis::{IN_MEMORY, RedisServer};
 use crate::probe;
 use crate::run::{BenchRun, create_scratch_dir};
 use crate::workload::{
-    BODY_BYTES, DEVICE_LIST_BYTES, ONE_TIME_KEYS, PUBLIC_KEY_BYTES, ShardDriver, device, message,
+    BODY_BYTES, ShardDriver, device, message,
+    messenger_users::{LIST_OF_ONE, sign_up},
+    user,
 };
 
 const MESSAGES: u64 = 1_000_000;
@@ -86,7 +88,10 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let with_ids = measure(messages, 10, true)?;
     run.print_progress("C4: public keys");
     let users = run.scaled(USERS_WITH_KEYS);
-    let key_bytes = probe::run("key-memory", &KeyArguments { dir: run.dir().to_owned(), users })?;
+    let measure_keys = |has_list| {
+        probe::run("key-memory", &KeyArguments { dir: run.dir().to_owned(), users, has_list })
+    };
+    let (key_bytes, unlisted_bytes) = (measure_keys(true)?, measure_keys(false)?);
     run.print_progress("C4: Redis");
     let redis = PeerOutcome::new("Redis streams, bodies in memory", measure_redis(run, messages));
     let sizes = [quarter, ten, fourfold].map(|figures| figures.bytes_per_message);
@@ -105,8 +110,9 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
         cost("C4.fixed", "memory of a process with an emptied shard", ten.fixed_bytes as f64, "B"),
         cost("C4.idle", "records of users without data", records_left, "").target(0.0),
         cost("C4.dedup", "memory per remembered message id", id_bytes, "B"),
-        cost("C4.keys", format!("memory per user with public keys, {users} users"), key_bytes, "B")
+        cost("C4.keys", "offline user with keys, a push token and a device list", key_bytes, "B")
             .target(200.0),
+        cost("C4.unlisted", "the same without the list", unlisted_bytes, "B"),
         ReportEntry::growth("C4.growth", growth, sizes),
     ])
 }
@@ -143,24 +149,22 @@ pub(super) fn measure_shard(arguments: &MailboxArguments) -> Result<MailboxFigur
 pub(super) struct KeyArguments {
     dir: PathBuf,
     users: u64,
+    has_list: bool,
 }
 
 /// Returns the memory per user.
 pub(super) fn measure_keys(arguments: &KeyArguments) -> Result<f64> {
     let scratch = create_scratch_dir(&arguments.dir)?;
     let mut driver = ShardDriver::new(scratch.path(), Rules::default(), true)?;
-    let keys = Bytes::from(vec![7; usize::from(ONE_TIME_KEYS + 1) * PUBLIC_KEY_BYTES]);
-    let list = Bytes::from(vec![7; DEVICE_LIST_BYTES]);
-    let publish = |n: u64| {
-        let (device, keys, list) = (device(n), keys.clone(), list.clone());
-        let user = device.user.clone();
-        [
-            Command::PublishKeys(PublishKeys { device, one_time_keys: ONE_TIME_KEYS, keys }),
-            Command::SetDeviceList(SetDeviceList { user, previous_version: 0, version: 1, list }),
-        ]
-    };
+    let list = arguments.has_list.then_some(LIST_OF_ONE);
     let mut memory_after = |users: Range<u64>| {
-        driver.apply(users.flat_map(publish))?;
+        for first in users.clone().step_by(BATCH_MESSAGES as usize) {
+            let batch = (first..users.end).take(BATCH_MESSAGES as usize);
+            driver.apply(batch.clone().flat_map(|n| sign_up(n, 1, list)))?;
+            let releases: Option<Vec<_>> =
+                batch.map(|n| build_release(driver.shard(), n)).collect();
+            driver.apply(releases.context("a session is missing")?)?;
+        }
         driver.checkpoint()?;
         run_light_load(&mut driver)?;
         own_anonymous_bytes()
@@ -168,6 +172,11 @@ pub(super) fn measure_keys(arguments: &KeyArguments) -> Result<f64> {
     let fixed_bytes = memory_after(arguments.users..arguments.users + WARM_UP_MESSAGES)?;
     let bytes = memory_after(0..arguments.users)?.saturating_sub(fixed_bytes);
     Ok(bytes as f64 / arguments.users as f64)
+}
+
+fn build_release(shard: &Shard, n: u64) -> Option<Command> {
+    let session = shard.locate(&user(n)).sessions.pop()?;
+    Some(Command::Release(Release { device: session.device, epoch: session.epoch }))
 }
 
 /// Enqueues messages to the mailboxes round-robin, so that the messages of a mailbox are not

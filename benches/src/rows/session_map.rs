@@ -1,26 +1,25 @@
 //! C1: the session map, compared with hash maps that could replace it.
 //!
-//! A probe fills each map with sessions of users with 16-byte names: Switchboard's by
-//! `Shard::apply` with claims, the peers by `insert`. It measures:
-//! - *bytes*: the growth of anonymous memory per session. This includes free slots, and memory that
+//! A probe fills each map with users who have a name of 16 bytes, two connected devices with keys, a
+//! device list and a push token: Switchboard's by `Shard::apply`, the peers by `insert`. A look-up
+//! finds the session of either device. The probe measures:
+//! - *bytes*: the growth of anonymous memory per user. This includes free slots, and memory that
 //!   the allocator keeps after the map has grown.
 //! - *look-up*: one thread. Each name is derived from the result of the previous look-up, so that
 //!   look-ups do not overlap. The figure includes about 3 ns for computing the name.
 //! - *throughput*: two threads that look up random names.
-//! - *batch*: like *throughput*, but with 64 names per call, which lets Switchboard prefetch. Peers
-//!   have no such call and look up one name at a time.
-//! - *insert*: one thread. For Switchboard this is a claim, including encoding and decoding its
-//!   entry.
-//! - *growth*: with 0.25 and 4 times as many sessions.
+//! - *batch*: like *throughput*, but with 64 names per call and both sessions of each. Peers have no
+//!   such call and look up one session at a time.
+//! - *insert*: one thread builds whole users and inserts them into a bare map, without commands.
+//! - *growth*: with a quarter and a sixteenth of the users.
 //!
-//! Each user has one session, and neither keys nor a push token. The targets refer to the best peer
-//! for each figure.
+//! The targets refer to the best peer for each figure.
 
 use std::path::PathBuf;
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, ensure};
 use serde::{Deserialize, Serialize};
-use switchboard_engine::{PRIMARY_DEVICE, Rules, Shard};
+use switchboard_engine::{Rules, Shard};
 
 use crate::entry::{ReportEntry, cost, rate};
 use crate::measure::{own_anonymous_bytes, timed};
@@ -28,9 +27,10 @@ use crate::peers::session_tables::{LockedMaps, SessionTable};
 use crate::peers::{NotInstalled, PeerOutcome};
 use crate::probe;
 use crate::run::{BenchRun, create_scratch_dir};
-use crate::workload::{ShardDriver, UserName, claim, mix, user};
+use crate::workload::messenger_users::{device_number, fill_bare_map, sign_up_all};
+use crate::workload::{ShardDriver, UserName, mix, user};
 
-const SESSIONS: u64 = 10_000_000;
+const USERS: u64 = 10_000_000;
 const LOOKUPS: u64 = 4_000_000;
 const THREADS: u64 = 2;
 const BATCH_LOOKUPS: usize = 64;
@@ -43,7 +43,7 @@ const PEERS: [&str; 4] = [LOCKED_MAPS, "papaya", "dashmap", "scc"];
 #[derive(Serialize, Deserialize)]
 pub(super) struct MapArguments {
     map: String,
-    sessions: u64,
+    users: u64,
     lookups: u64,
     dir: PathBuf,
 }
@@ -58,41 +58,41 @@ pub(super) struct MapFigures {
 }
 
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
-    let sessions = run.scaled(SESSIONS);
-    let measure = |map: &str, sessions: u64| -> Result<MapFigures> {
-        run.print_progress(format_args!("C1: {map}, {sessions} sessions"));
+    let users = run.scaled(USERS);
+    let measure = |map: &str, users: u64| -> Result<MapFigures> {
+        run.print_progress(format_args!("C1: {map}, {users} users"));
         let (map, lookups, dir) = (map.to_owned(), run.scaled(LOOKUPS), run.dir().to_owned());
-        probe::run("session-map", &MapArguments { map, sessions, lookups, dir })
+        probe::run("session-map", &MapArguments { map, users, lookups, dir })
     };
     let sizes = [
-        measure(SWITCHBOARD, sessions / 4)?,
-        measure(SWITCHBOARD, sessions)?,
-        measure(SWITCHBOARD, sessions * 4)?,
+        measure(SWITCHBOARD, users / 16)?,
+        measure(SWITCHBOARD, users / 4)?,
+        measure(SWITCHBOARD, users)?,
     ];
     let peers = PEERS.map(|map| {
         let is_built = cfg!(feature = "peers") || map == LOCKED_MAPS;
-        let figures = if is_built { measure(map, sessions) } else { Err(NotInstalled.into()) };
+        let figures = if is_built { measure(map, users) } else { Err(NotInstalled.into()) };
         PeerOutcome::new(map, figures)
     });
-    let mut entries = build_compared_entries(sessions, sizes[1], &peers);
-    entries.extend(build_growth_entries(sessions, sizes));
+    let mut entries = build_compared_entries(users, sizes[2], &peers);
+    entries.extend(build_growth_entries(users, sizes));
     Ok(entries)
 }
 
 fn build_compared_entries(
-    sessions: u64,
+    users: u64,
     own: MapFigures,
     peers: &[PeerOutcome<MapFigures>],
 ) -> Vec<ReportEntry> {
-    let bytes = format!("memory per session, {sessions} sessions");
+    let bytes = format!("memory per user, {users} users");
     let bytes = cost("C1.bytes", bytes, own.bytes, "B");
-    let bytes = bytes.limit("48 B: slots of 32 B, filled to two thirds");
+    let bytes = bytes.limit("353 B: name, push token and signed list");
     let lookup = cost("C1.lookup", "latency of a look-up", own.lookup_ns, "ns");
     let lookup = lookup.limit("195 ns: one dependent read of DRAM");
     let threads = format!("look-ups on {THREADS} threads");
     let batch = rate("C1.batch", format!("{threads}, 64 per call"), own.batched_per_second);
     let throughput = rate("C1.throughput", threads, own.lookups_per_second);
-    let insert = cost("C1.insert", "new session", own.insert_ns, "ns");
+    let insert = cost("C1.insert", "bare insert of a user", own.insert_ns, "ns");
     [
         compare(&bytes, peers, |map| map.bytes, |best| best.target_times_peer(0.6)),
         compare(&lookup, peers, |map| map.lookup_ns, |best| best.target_peer_divided_by(1.2)),
@@ -126,11 +126,11 @@ fn compare(
     best.into_iter().chain(each).collect()
 }
 
-fn build_growth_entries(sessions: u64, sizes: [MapFigures; 3]) -> [ReportEntry; 2] {
+fn build_growth_entries(users: u64, sizes: [MapFigures; 3]) -> [ReportEntry; 2] {
     let entry = |id: &str, name: &str, costs: [f64; 3]| {
         let [small, base, large] = costs;
         let costs_text = format!("{small:.0}, {base:.0}, {large:.0}");
-        let description = format!("{name} with 1/4, 1, 4 x {sessions} sessions: {costs_text}");
+        let description = format!("{name} with 1/16, 1/4, 1 x {users} users: {costs_text}");
         ReportEntry::growth(id, description, costs)
     };
     [
@@ -157,28 +157,37 @@ pub(super) fn measure_map(arguments: &MapArguments) -> Result<MapFigures> {
 }
 
 fn measure_shard(arguments: &MapArguments) -> Result<MapFigures> {
-    let MapArguments { sessions, lookups, .. } = *arguments;
+    let MapArguments { users, lookups, .. } = *arguments;
+    // In a process of its own, the bare map gets fresh memory like a peer, and leaves none behind.
+    let insert_seconds = probe::run("bare-inserts", &users)?;
     let scratch = create_scratch_dir(&arguments.dir)?;
     let mut driver = ShardDriver::new(scratch.path(), Rules::default(), false)?;
     let before = own_anonymous_bytes()?;
-    let ((), insert_seconds) = timed(|| driver.apply((0..sessions).map(claim)))?;
+    driver.apply(sign_up_all(users))?;
     let bytes = own_anonymous_bytes()?.saturating_sub(before);
     let shard: &Shard = driver.shard();
-    let connection_of = |name: &UserName| Some(shard.session(name, PRIMARY_DEVICE)?.connection_id);
+    let connection_of = |name: &UserName, device| Some(shard.session(name, device)?.connection_id);
     let figures = measure_lookups(arguments, bytes, insert_seconds, &connection_of)?;
-    let seconds = run_threads(|thread| look_up_batches(thread, sessions, lookups, shard))?;
+    let seconds = run_threads(|thread| look_up_batches(thread, users, lookups, shard))?;
     Ok(MapFigures { batched_per_second: (THREADS * lookups) as f64 / seconds, ..figures })
+}
+
+/// Returns the seconds for all inserts.
+pub(super) fn measure_bare_inserts(users: &u64) -> Result<f64> {
+    Ok(timed(|| Ok(fill_bare_map(*users)))?.1)
 }
 
 fn measure_table<T: SessionTable>(arguments: &MapArguments) -> Result<MapFigures> {
     let before = own_anonymous_bytes()?;
     let table = T::new_empty();
     let ((), insert_seconds) = timed(|| {
-        table.fill(arguments.sessions);
+        table.fill(arguments.users);
         Ok(())
     })?;
     let bytes = own_anonymous_bytes()?.saturating_sub(before);
-    measure_lookups(arguments, bytes, insert_seconds, &|name| table.connection_of(name))
+    measure_lookups(arguments, bytes, insert_seconds, &|name, device| {
+        table.connection_of(name, device)
+    })
 }
 
 /// Measures look-ups in a filled map. `batched_per_second` is set to the rate of single look-ups.
@@ -189,18 +198,18 @@ fn measure_lookups<L>(
     connection_of: &L,
 ) -> Result<MapFigures>
 where
-    L: Fn(&UserName) -> Option<u64> + Sync,
+    L: Fn(&UserName, u16) -> Option<u64> + Sync,
 {
-    let MapArguments { sessions, lookups, .. } = *arguments;
-    let (_, lookup_seconds) = timed(|| look_up_dependent(sessions, lookups, connection_of))?;
-    let seconds = run_threads(|thread| look_up_random(thread, sessions, lookups, connection_of))?;
+    let MapArguments { users, lookups, .. } = *arguments;
+    let (_, lookup_seconds) = timed(|| look_up_dependent(users, lookups, connection_of))?;
+    let seconds = run_threads(|thread| look_up_random(thread, users, lookups, connection_of))?;
     let lookups_per_second = (THREADS * lookups) as f64 / seconds;
     Ok(MapFigures {
-        bytes: bytes as f64 / sessions as f64,
+        bytes: bytes as f64 / users as f64,
         lookup_ns: lookup_seconds * 1e9 / lookups as f64,
         lookups_per_second,
         batched_per_second: lookups_per_second,
-        insert_ns: insert_seconds * 1e9 / sessions as f64,
+        insert_ns: insert_seconds * 1e9 / users as f64,
     })
 }
 
@@ -222,51 +231,54 @@ fn run_threads(work: impl Fn(u64) -> Result<u64> + Sync) -> Result<f64> {
 
 /// Looks up users one after the other. Each found session determines the next user, so that
 /// look-ups do not overlap.
-fn look_up_dependent<L: Fn(&UserName) -> Option<u64>>(
-    sessions: u64,
+fn look_up_dependent<L: Fn(&UserName, u16) -> Option<u64>>(
+    users: u64,
     lookups: u64,
     connection_of: &L,
 ) -> Result<u64> {
     let mut n = 0;
     for step in 0..lookups {
-        let connection = connection_of(&user(n)).context("a session is missing")?;
-        n = (connection ^ step) % sessions;
+        let connection =
+            connection_of(&user(n), device_number(n, n % 2)).context("a session is missing")?;
+        n = (connection ^ step) % users;
     }
     Ok(n)
 }
 
 /// Looks up random users. Returns a sum, so that the compiler cannot remove the look-ups.
-fn look_up_random<L: Fn(&UserName) -> Option<u64>>(
+fn look_up_random<L: Fn(&UserName, u16) -> Option<u64>>(
     thread: u64,
-    sessions: u64,
+    users: u64,
     lookups: u64,
     connection_of: &L,
 ) -> Result<u64> {
     let mut sum = 0_u64;
     for step in 0..lookups {
-        let n = random_user(thread, step, sessions);
-        let connection = connection_of(&user(n)).context("a session is missing")?;
+        let n = random_user(thread, step, users);
+        let connection =
+            connection_of(&user(n), device_number(n, n % 2)).context("a session is missing")?;
         sum = sum.wrapping_add(connection);
     }
     Ok(sum)
 }
 
 /// Like [`look_up_random`], with several users per call.
-fn look_up_batches(thread: u64, sessions: u64, lookups: u64, shard: &Shard) -> Result<u64> {
-    let (mut sum, mut found) = (0_u64, Vec::new());
+fn look_up_batches(thread: u64, users: u64, lookups: u64, shard: &Shard) -> Result<u64> {
+    let (mut sum, mut found) = (0_u64, 0);
     for first in (0..lookups).step_by(BATCH_LOOKUPS) {
-        let name = |index| user(random_user(thread, first + index as u64, sessions));
+        let name = |index| user(random_user(thread, first + index as u64, users));
         let names: [UserName; BATCH_LOOKUPS] = std::array::from_fn(name);
         let names = names.each_ref().map(|name| name.as_slice());
-        found.clear();
-        shard.sessions_batch(&names, &mut found);
-        for session in &found {
-            sum = sum.wrapping_add(session.context("a session is missing")?.connection_id);
-        }
+        shard.locate_devices(&names, |devices| {
+            for session in devices.iter().filter_map(|(_, session)| *session) {
+                (sum, found) = (sum.wrapping_add(session.connection_id), found + 1);
+            }
+        });
     }
+    ensure!(found >= 2 * lookups, "a session is missing");
     Ok(sum)
 }
 
-fn random_user(thread: u64, step: u64, sessions: u64) -> u64 {
-    mix(thread << 40 | step) % sessions
+fn random_user(thread: u64, step: u64, users: u64) -> u64 {
+    mix(thread << 40 | step) % users
 }
