@@ -26,7 +26,7 @@ pub struct StoreConfig {
     /// Create a one-node cluster at the first start.
     pub single: bool,
     /// The number of shards of a new cluster: a power of two from 1 to 4,096, which cannot be
-    /// changed later.
+    /// changed later. In `dev`, 0 means about one for each core, from 4 to 16.
     pub shards: u32,
     /// The address of the gRPC server. Port 0 selects a free port.
     pub listen: SocketAddr,
@@ -45,7 +45,8 @@ pub struct StoreConfig {
     pub lease_ms: u64,
     /// Logins per second that all gateways together may accept. The node that leads the meta group
     /// divides this budget among the gateways, and reduces it as proposals queue up. 0 means
-    /// 10,000 for each core of that node; at most 1,000,000.
+    /// up to 10,000 for each core of that node, and fewer while logins delay commits; at most
+    /// 1,000,000.
     pub logins_per_second: u32,
     /// Bytes of log that a shard writes between two checkpoints; 1 MiB to 16 GiB.
     pub checkpoint_bytes: u64,

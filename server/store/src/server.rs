@@ -211,6 +211,7 @@ fn build_store_node(
         leases: LeaseTable::new(Duration::from_millis(config.lease_ms)),
         default_policy: config.access_policy.into(),
         logins_per_s: config.logins_per_s(),
+        is_login_budget_adaptive: config.logins_per_second == 0,
         events: SessionEventLog::new(clock.unix_ms()),
         revocation_applied: Notify::new(),
         watch_permits: Arc::new(Semaphore::new(limits::WATCHES_MAX)),

@@ -36,6 +36,8 @@ pub(crate) struct StoreNode {
     /// Logins per second that all gateways together may accept. The budget shrinks as proposals
     /// queue up.
     pub(crate) logins_per_s: u32,
+    /// Whether the budget also follows the delay of commits. One that the operator has set does not.
+    pub(crate) is_login_budget_adaptive: bool,
     /// Who may write to users who have no policy of their own.
     pub(crate) default_policy: AccessPolicy,
     /// The latest shard map, for clients that watch it.

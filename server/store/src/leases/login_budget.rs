@@ -1,21 +1,37 @@
 //! Limits the logins per second of each gateway, so that reconnecting devices do not overload the
 //! store.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use switchboard_api::v1::ActivityResponse;
 use switchboard_engine::{GatewayInfo, GatewayKind};
 
 use crate::store_node::lease_table::Incarnation;
 use crate::{limits, store_node::StoreNode};
 
+/// The budget after a slow second, as a part of its logins: at least, and at most.
+const SHRINK_FACTORS: (f64, f64) = (0.5, 0.9);
+/// The growth of the budget in any other second.
+const GROWTH_FACTOR: f64 = 1.25;
+
 impl StoreNode {
     /// How many logins per second one gateway may accept now.
     pub(super) fn login_budget(&self, now: Duration) -> u32 {
         budget_per_gateway(
-            self.logins_per_s,
+            self.total_login_budget(),
             self.proposal_queue_fullness(),
             self.active_gateways(now),
         )
+    }
+
+    fn total_login_budget(&self) -> u32 {
+        if !self.is_login_budget_adaptive {
+            return self.logins_per_s;
+        }
+        let shards = self.raft_node.shard_table();
+        let led = shards.iter().flatten().filter(|group| group.is_leader()).count();
+        let share = led.max(1) as f64 / shards.len().max(1) as f64;
+        follow_queue_delay(self.logins_per_s, &self.activity.report(Instant::now()), share)
     }
 
     /// The number of gateways that renewed their lease recently. A gateway that missed its last
@@ -43,6 +59,28 @@ impl StoreNode {
     }
 }
 
+/// Derives the budget from the last seconds of a node that commits this `share` of all logins.
+///
+/// The fastest second shows what disks and network take; the rest of a commit's time is waiting. A slow
+/// second cuts from the logins that it really had. So the budget does not keep falling while gateways
+/// still use an older one.
+fn follow_queue_delay(budget_max: u32, seconds: &ActivityResponse, share: f64) -> u32 {
+    let fastest_us = seconds.commit_p50_us.iter().copied().filter(|us| *us > 0).min().unwrap_or(0);
+    let delay_max_us = limits::LOGIN_QUEUE_DELAY_MAX.as_micros() as f64;
+    let mut budget = f64::from(budget_max);
+    for (commit_us, logins) in seconds.commit_p50_us.iter().zip(&seconds.logins) {
+        let (delay_us, logins) =
+            (f64::from(commit_us.saturating_sub(fastest_us)), f64::from(*logins) / share);
+        // A few logins are not the cause of a delay.
+        budget = if delay_us > delay_max_us && logins > f64::from(limits::LOGINS_MIN_PER_S) {
+            budget.min(logins * (delay_max_us / delay_us).clamp(SHRINK_FACTORS.0, SHRINK_FACTORS.1))
+        } else {
+            (budget * GROWTH_FACTOR).min(f64::from(budget_max))
+        };
+    }
+    budget as u32
+}
+
 /// Scales `total` by `1 - fullness`, but not below `LOGINS_MIN_PER_S`, and divides the result
 /// equally among the gateways.
 fn budget_per_gateway(total: u32, fullness: f64, gateways: usize) -> u32 {
@@ -55,6 +93,41 @@ fn budget_per_gateway(total: u32, fullness: f64, gateways: usize) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Each second is `(logins, median commit in ms)`.
+    fn budget_after(seconds: &[(u32, u32)], share: f64) -> u32 {
+        let (logins, commit_p50_us) =
+            seconds.iter().map(|(logins, ms)| (*logins, ms * 1_000)).unzip();
+        follow_queue_delay(
+            20_000,
+            &ActivityResponse { logins, commit_p50_us, ..Default::default() },
+            share,
+        )
+    }
+
+    #[test]
+    fn only_waiting_behind_logins_lowers_the_budget() {
+        assert_eq!(budget_after(&[], 1.0), 20_000);
+        assert_eq!(budget_after(&[(0, 0), (9, 80), (8_000, 85)], 1.0), 20_000, "a slow link");
+        assert_eq!(budget_after(&[(9, 1), (9, 500)], 1.0), 20_000, "a flood of messages");
+        let mut storm = vec![(9, 1), (8_000, 90), (8_000, 90)];
+        assert_eq!([1.0, 0.25].map(|share| budget_after(&storm, share)), [4_000, 16_000]);
+        storm.extend([(0, 0); 8]);
+        assert_eq!(budget_after(&storm, 1.0), 20_000);
+    }
+
+    #[test]
+    fn a_long_storm_uses_most_of_the_capacity_and_seldom_more() {
+        const CAPACITY: u32 = 6_000;
+        let mut seconds = vec![(9, 1)];
+        for _ in 0..50 {
+            let budget = budget_after(&seconds, 1.0);
+            // Gateways learn the budget every two seconds.
+            seconds.extend([(budget.min(CAPACITY), if budget > CAPACITY { 200 } else { 3 }); 2]);
+        }
+        assert!(seconds.iter().map(|it| it.0).sum::<u32>() > 70 * CAPACITY);
+        assert!(seconds.iter().filter(|it| it.1 == 200).count() < 40);
+    }
 
     #[test]
     fn gateways_share_the_free_capacity_and_each_gets_something() {

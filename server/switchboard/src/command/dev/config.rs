@@ -156,6 +156,7 @@ impl DevConfig {
         StoreConfig {
             data: data.to_owned(),
             single: true,
+            shards: self.servers.shards(),
             insecure: self.insecure,
             credentials: self.credentials.clone(),
             ..self.servers.store.clone()

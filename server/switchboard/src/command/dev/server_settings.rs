@@ -9,8 +9,8 @@ use switchboard_chat::ChatConfig;
 use switchboard_gateway::GatewayConfig;
 use switchboard_store::StoreConfig;
 
-/// More shards have no benefit on a single machine, and each shard has a cost.
-const SHARDS: u32 = 4;
+/// The value of `shards` that stands for [`shards_for_cores`].
+const SHARDS_BY_CORES: u32 = 0;
 
 /// The keys that say how separate processes find each other.
 const WIRING_KEYS: &[&str] = &["store", "name", "listen", "advertise", "http", "node_id", "single"];
@@ -42,9 +42,25 @@ pub(crate) struct ServerSettings {
     pub(super) store: StoreConfig,
 }
 
+impl ServerSettings {
+    pub(super) fn shards(&self) -> u32 {
+        match self.store.shards {
+            SHARDS_BY_CORES => {
+                shards_for_cores(std::thread::available_parallelism().map_or(1, usize::from))
+            }
+            shards => shards,
+        }
+    }
+}
+
+/// A shard can use one core. More shards than cores only make the entries of each smaller.
+fn shards_for_cores(cores: usize) -> u32 {
+    cores.clamp(4, 16).next_power_of_two() as u32
+}
+
 impl Default for ServerSettings {
     fn default() -> Self {
-        let store = StoreConfig { shards: SHARDS, ..StoreConfig::default() };
+        let store = StoreConfig { shards: SHARDS_BY_CORES, ..StoreConfig::default() };
         Self { gateway: GatewayConfig::default(), chat: ChatConfig::default(), store }
     }
 }
@@ -96,7 +112,9 @@ mod tests {
         .unwrap();
         let (chat, store) = (config.chat(), config.store("data".as_ref()));
         assert_eq!((config.gateway().sends_burst, chat.receipt_merge_ms), (7, 8));
-        assert_eq!((store.limits.devices_max, store.shards), (9, SHARDS));
+        assert_eq!(store.limits.devices_max, 9);
+        assert!([4, 8, 16].contains(&store.shards));
+        assert_eq!([1, 4, 6, 96].map(shards_for_cores), [4, 4, 8, 16]);
         assert_eq!(chat.events.webhook.as_deref(), Some("http://localhost/"));
         for (name, value, key) in [("SHARDS", "3", "`shards`"), ("LEASE_MS", "long", "`lease_ms`")]
         {
