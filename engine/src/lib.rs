@@ -44,6 +44,8 @@ mod value;
 #[doc(inline)]
 pub use command::{Enqueue, MessageKind};
 pub use device::DeviceId;
+#[doc(hidden)]
+pub use state::BareUserMap;
 pub use store::{
     AsyncStore, Durability, Options, Store, StoreError, StoreOpenError, ValueError, Values,
 };
@@ -107,9 +109,9 @@ pub mod replication {
         },
         state::{
             AccessMarks, AccessStatus, ActiveMove, ApiKeyInfo, ApplyError, ClusterInfo,
-            CompactUserPresence, GatewayInfo, MailboxHistory, MetaState, NodeInfo, NodeRole,
-            Placement, PublishedKeyStatus, RevokedSessions, SenderAccess, StoredReport, ValuePage,
-            ValueSubscription, parse_integer,
+            CompactUserPresence, DeviceSessions, GatewayInfo, MailboxHistory, MetaState, NodeInfo,
+            NodeRole, Placement, PublishedKeyStatus, RevokedSessions, SenderAccess, StoredReport,
+            ValuePage, ValueSubscription, parse_integer,
         },
         storage::{
             backup, body_files::BodyError, checkpoint::CheckpointMeta, scrub,

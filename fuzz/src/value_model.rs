@@ -208,11 +208,11 @@ fn holds(condition: ValueCondition, old_ms: Option<u64>, new_ms: u64) -> bool {
     match (condition, old_ms) {
         (ValueCondition::Always, _)
         | (ValueCondition::Exists, Some(_))
-        | (ValueCondition::Expires, Some(0..NEVER))
         | (ValueCondition::NeverExpires, Some(NEVER)) => true,
         (ValueCondition::ExpiresEarlier, Some(old_ms)) => old_ms < new_ms,
-        (ValueCondition::ExpiresLater, Some(old_ms @ 0..NEVER))
-        | (ValueCondition::LivesLonger, Some(old_ms)) => old_ms > new_ms,
+        (ValueCondition::Expires, Some(old_ms)) => old_ms != NEVER,
+        (ValueCondition::ExpiresLater, Some(old_ms)) => old_ms > new_ms && old_ms != NEVER,
+        (ValueCondition::LivesLonger, Some(old_ms)) => old_ms > new_ms,
         _ => false,
     }
 }

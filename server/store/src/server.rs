@@ -224,6 +224,7 @@ fn build_store_node(
         leases: LeaseTable::new(Duration::from_millis(config.lease_ms)),
         default_policy: config.access_policy.into(),
         logins_per_s: config.logins_per_s(),
+        is_login_budget_adaptive: config.logins_per_second == 0,
         events: SessionEventLog::new(clock.unix_ms()),
         value_memory_bytes_max: config.limits.value_memory_bytes_max,
         request_ids: RequestIdPool::default(),
