@@ -67,6 +67,23 @@ wait_for() {
   fail "$1 did not print \`$2\` within two minutes"
 }
 
+# retry COMMAND…: repeats a command until it succeeds, for up to two minutes.
+retry() {
+  local deadline=$((SECONDS + 120))
+  until "$@" >"$work/retry.out" 2>&1; do
+    [ $SECONDS -lt $deadline ] || fail "\`$*\` keeps failing: $(cat "$work/retry.out")"
+    sleep 0.2
+  done
+}
+
+# Gives all later processes one certificate with all roles. Its CA is in "$work/certs".
+use_certificates() {
+  "$binary" cert init --dir "$work/certs" >/dev/null
+  "$binary" cert issue all --dir "$work/certs" --role node,gateway,chat,operator >/dev/null
+  export SWITCHBOARD_CLUSTER_CA=$work/certs/ca.pem SWITCHBOARD_CLUSTER_CERT=$work/certs/all.pem \
+    SWITCHBOARD_CLUSTER_KEY=$work/certs/all.key
+}
+
 # stop NAME: stops a process cleanly, as a supervisor does.
 stop() {
   kill "${pid_of[$1]}"
@@ -86,14 +103,18 @@ start_store() {
   wait_for "store-$1" "listening store-http"
 }
 
-# start_cluster SHARDS: starts nodes 1, 2 and 3, a chat and a gateway. Sets `stores`, the value of
-# --store.
-start_cluster() {
+# start_stores SHARDS: starts a cluster of nodes 1, 2 and 3. Sets `stores`, the value of --store.
+start_stores() {
   for node in 1 2 3; do start_store "$node"; done
   stores=$(address 1),$(address 2),$(address 3)
   "$binary" cluster init --store "$(address 1)" --shards "$1" \
     --peers "1=$(address 1),2=$(address 2),3=$(address 3)"
   for node in 1 2 3; do wait_for "store-$node" '^ready'; done
+}
+
+# start_cluster SHARDS: also starts a chat and a gateway.
+start_cluster() {
+  start_stores "$1"
   start_chat_and_gateway
 }
 

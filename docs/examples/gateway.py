@@ -1,0 +1,170 @@
+"""A gateway for devices that speak lines of JSON over TCP. See docs/own-gateway.md."""
+
+# mypy: disable-error-code="import-not-found,import-untyped"
+import asyncio
+import itertools
+import json
+import os
+import sys
+import time
+from collections.abc import Awaitable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+from uuid import UUID
+
+import grpc
+import jwt
+from google.protobuf.descriptor_pool import DescriptorPool
+from google.protobuf.message_factory import GetMessageClass
+from grpc_reflection.v1alpha import proto_reflection_descriptor_database as reflection
+
+NAME, STORE, SECRET_FILE, PORT = sys.argv[1:]
+SECRET = Path(SECRET_FILE).read_bytes().strip()
+
+
+def connect(api: Any) -> Any:
+    options = [("grpc.max_reconnect_backoff_ms", 1000), ("grpc.keepalive_time_ms", 2000)]
+    if "SWITCHBOARD_CLUSTER_CA" not in os.environ:
+        return api.insecure_channel(STORE, options)
+    files = [Path(os.environ[f"SWITCHBOARD_CLUSTER_{it}"]) for it in ("CA", "KEY", "CERT")]
+    credentials = grpc.ssl_channel_credentials(*map(Path.read_bytes, files))
+    return api.secure_channel(STORE, credentials, options)
+
+
+def enum_name(message: Any, field: str) -> Any:
+    values = message.DESCRIPTOR.fields_by_name[field].enum_type.values_by_number
+    return values[getattr(message, field)].name
+
+
+class Gateway:
+    def __init__(self) -> None:
+        self.types = DescriptorPool(reflection.ProtoReflectionDescriptorDatabase(connect(grpc)))
+        self.channel = connect(grpc.aio)
+        self.connections: dict[int, Connection] = {}
+        self.ids = itertools.count(1)
+
+    def call(self, service: str, method: str, timeout: int | None = 10, **fields: Any) -> Any:
+        service = f"switchboard.v1.{service}Service"
+        rpc = self.types.FindServiceByName(service).methods_by_name[method]
+        request, response = GetMessageClass(rpc.input_type), GetMessageClass(rpc.output_type)
+        kind = self.channel.unary_stream if rpc.server_streaming else self.channel.unary_unary
+        send = kind(f"/{service}/{method}", request.SerializeToString, response.FromString)
+        return send(request(**fields), timeout=timeout, wait_for_ready=True)
+
+    async def write(self, service: str, method: str, item: Any, **fields: Any) -> Any:
+        return (await self.call(service, method, items=[item], **fields)).results[0]
+
+    async def run(self) -> None:
+        sent_at = time.monotonic()
+        me = await self.call("Gateway", "Register", name=NAME, address="none")
+        self.me = {"gateway_id": me.gateway_id, "incarnation": me.incarnation}
+        server = await asyncio.start_server(self.accept, "127.0.0.1", PORT)
+        print("listening", *server.sockets[0].getsockname(), flush=True)
+        await asyncio.gather(self.keep_lease(sent_at, me.lease_ms), self.follow_events())
+
+    async def accept(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        connection = Connection(self, writer)
+        await connection.close_after(connection.serve(reader))
+
+    async def keep_lease(self, renewed_at: float, lease_ms: int) -> None:
+        while (sent_at := time.monotonic()) < renewed_at + lease_ms / 1000 * 2 / 3:
+            with suppress(grpc.RpcError):
+                async for lease in self.call("Gateway", "KeepAlive", timeout=2, **self.me):
+                    renewed_at, lease_ms = sent_at, lease.lease_ms_left
+            await asyncio.sleep(0.5)
+        print("the lease has ended: start the gateway again", file=sys.stderr, flush=True)
+        os._exit(1)  # Closes all connections at once.
+
+    async def follow_events(self) -> None:
+        while True:
+            with suppress(grpc.RpcError):
+                async for event in self.call("GatewayEvent", "Watch", timeout=None, **self.me):
+                    if (kind := enum_name(event, "kind")) == "STARTED":
+                        for each in self.connections.values():
+                            each.may_have_ended = True
+                            each.has_mail.set()
+                    elif connection := self.connections.get(event.session.connection_id):
+                        connection.has_mail.set() if kind == "MESSAGE" else connection.close(kind)
+            await asyncio.sleep(0.5)
+
+
+class Connection:
+    def __init__(self, gateway: Gateway, writer: asyncio.StreamWriter) -> None:
+        self.gateway, self.writer, self.id = gateway, writer, next(gateway.ids)
+        self.has_mail, self.may_have_ended = asyncio.Event(), False
+        # An event can arrive before the answer to the claim.
+        gateway.connections[self.id] = self
+
+    async def send(self, **frame: Any) -> None:
+        self.writer.write(json.dumps(frame).encode() + b"\n")
+        await asyncio.wait_for(self.writer.drain(), 10)
+
+    def close(self, reason: str) -> None:
+        if self.gateway.connections.pop(self.id, None):
+            self.writer.write(json.dumps({"closed": reason}).encode() + b"\n")
+            self.writer.transport.abort()
+
+    async def close_after(self, work: Awaitable[None]) -> None:
+        try:
+            await work
+        except Exception as error:
+            print(f"connection {self.id}: {error!r}", file=sys.stderr)
+            self.close("ERROR")
+        self.close("RELEASED")
+
+    async def serve(self, reader: asyncio.StreamReader) -> None:
+        login = json.loads(await asyncio.wait_for(reader.readline(), 10))
+        token = jwt.decode(login["token"], SECRET, ["HS256"], {"require": ["exp", "iat"]})
+        self.device = {"user": token["sub"].encode(), "device": token.get("device") or 1}
+        item = {"device": self.device, "connection_id": self.id}
+        item["token_issued_at_ms"] = max(1, int(token["iat"] * 1000))
+        claim = await self.gateway.write("Session", "Claim", item, **self.gateway.me)
+        if (status := enum_name(claim, "status")) != "OK":
+            self.close(status)
+            return
+        self.session = {"device": self.device, "epoch": claim.epoch}
+        delivery = asyncio.create_task(self.close_after(self.deliver()))
+        await self.close_after(self.receive(reader))
+        delivery.cancel()
+        await self.gateway.write("Session", "Release", self.session)
+
+    async def receive(self, reader: asyncio.StreamReader) -> None:
+        while (line := await reader.readline()) and not self.writer.is_closing():
+            await self.handle(json.loads(line))
+
+    async def handle(self, frame: Any) -> None:
+        if "ack" in frame:
+            ack = {**self.session, "up_to_seq": int(frame["ack"])}
+            await self.gateway.write("Mailbox", "Ack", ack)
+            return
+        item = {"from": self.device, "to": {"user": frame["to"].encode()}, "is_from_user": True}
+        item |= {"message_id": UUID(frame["id"]).bytes, "body": frame["text"].encode()}
+        result = await self.gateway.write("Mailbox", "Enqueue", item)
+        await self.send(sent=frame["id"], status=enum_name(result, "status"))
+
+    async def deliver(self) -> None:
+        await self.send(ready=True)
+        call, seq = self.gateway.call, 0
+        while True:
+            self.has_mail.clear()
+            if self.may_have_ended:
+                self.may_have_ended = False
+                found = await call("Session", "Locate", users=[self.device["user"]], read="LEASE")
+                if all(it.epoch != self.session["epoch"] for it in found.results[0].sessions):
+                    return
+            page = await call("Mailbox", "Fetch", device=self.device, after_seq=seq)
+            for message in page.messages:
+                seq, kind = message.seq, enum_name(message, "kind")
+                sender = getattr(message, "from").user.decode(errors="replace")
+                text = message.body.decode(errors="replace") if kind == "CONTENT" else None
+                await self.send(seq=str(seq), kind=kind, sender=sender, text=text)
+            if not page.more:
+                await self.has_mail.wait()
+
+
+async def main() -> None:
+    await Gateway().run()
+
+
+asyncio.run(main())
