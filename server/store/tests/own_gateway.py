@@ -131,6 +131,8 @@ erin.expect_end("REPLACED")
 newer.expect(text="69")
 run("device", "--as", "erin", "recv")
 newer.expect_end("REPLACED")
+Device(mint("carol"))
+assert carol.wait(TIMEOUT_S) not in (0, 124), "the normal gateway closes its connection"
 
 print("a revocation closes the session and refuses its token; bad input closes one connection")
 token = mint("frank")

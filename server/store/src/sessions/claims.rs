@@ -2,7 +2,7 @@
 //! their push tokens.
 
 use switchboard_api::{
-    NO_PUSH_TOKEN,
+    NO_ADDRESS, NO_PUSH_TOKEN,
     v1::{self, ItemStatus},
     validate,
 };
@@ -13,6 +13,7 @@ use switchboard_engine::{
 };
 use tonic::Status;
 
+use super::gateway_notice::notify_replaced;
 use crate::{
     batch_proposal::{propose_items, status_of},
     convert, errors,
@@ -80,6 +81,9 @@ impl StoreNode {
                     access.budget_factor > 1 || access.debts_ns.iter().any(|it| *it > 0);
                 result.budgets = has_record.then(|| convert::budgets(&access));
             }
+        }
+        if self.gateway_address(gateway_id, incarnation).is_some_and(|it| it == NO_ADDRESS) {
+            notify_replaced(self, results.iter().filter_map(|result| result.replaced.clone()));
         }
         Ok(v1::ClaimResponse { results })
     }

@@ -8,8 +8,8 @@ use std::{
 use bytes::Bytes;
 use futures::future::join_all;
 use switchboard_api::v1::{
-    DeliverRequest,
-    deliver_request::{AccessChanged, KeysLow},
+    DeliverRequest, SessionInfo,
+    deliver_request::{AccessChanged, KeysLow, Replaced},
     delivery_service_client::DeliveryServiceClient,
 };
 use switchboard_engine::DeviceId;
@@ -59,10 +59,30 @@ pub(crate) fn notify_keys_low(store: &StoreNode, device: &DeviceId, one_time_key
         one_time_keys: one_time_keys.into(),
     };
     let request = DeliverRequest { id: 1, keys_low: vec![notice], ..DeliverRequest::default() };
+    notify_in_background(store, address, request);
+}
+
+/// Tells the gateways of replaced sessions to close their connections. A gateway with an address does
+/// this itself after a claim.
+pub(super) fn notify_replaced(store: &StoreNode, sessions: impl Iterator<Item = SessionInfo>) {
+    let mut by_gateway = BTreeMap::<String, Vec<Replaced>>::new();
+    for SessionInfo { device, gateway_id, incarnation, connection_id, epoch, .. } in sessions {
+        if let Some(address) = store.gateway_address(gateway_id, incarnation) {
+            let notice = Replaced { device, connection_id, epoch, gone: false };
+            by_gateway.entry(address).or_default().push(notice);
+        }
+    }
+    for (address, replaced) in by_gateway {
+        let request = DeliverRequest { id: 1, replaced, ..DeliverRequest::default() };
+        notify_in_background(store, address, request);
+    }
+}
+
+fn notify_in_background(store: &StoreNode, address: String, request: DeliverRequest) {
     let peers = Arc::clone(&store.peers);
     store.shutdown.spawn(async move {
         if let Err(status) = notify_gateway(&address, &peers.credentials, vec![request]).await {
-            tracing::debug!(%status, "notice about one-time keys failed");
+            tracing::debug!(address, %status, "notice to a gateway failed");
         }
     });
 }
