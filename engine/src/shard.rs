@@ -92,6 +92,7 @@ pub struct Shard {
     is_being_removed: AtomicBool,
     imports: AtomicU64,
     checkpoint_meta: RwLock<Option<CheckpointMeta>>,
+    checkpoint_file_bytes: AtomicU64,
 }
 
 impl Shard {

@@ -6,7 +6,7 @@
 //! 4. Remove the files that only the previous checkpoint used. Purge the log if
 //!    `purge_after_checkpoint` is set.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::atomic::Ordering};
 
 use super::{
     CheckpointError, Shard,
@@ -69,6 +69,13 @@ impl Shard {
         self.adopt_checkpoint_files(at.index, written)?;
         self.purge_log_if_configured(at)?;
         Ok(at)
+    }
+
+    /// The size of the newest checkpoint without its body files: about what the next one writes again.
+    /// Waiting for as many bytes of log keeps the cost of checkpoints in proportion to the writes.
+    #[must_use]
+    pub fn checkpoint_file_bytes(&self) -> u64 {
+        self.checkpoint_file_bytes.load(Ordering::Relaxed)
     }
 
     fn purge_log_if_configured(&self, upto: LogId) -> Result<(), CheckpointError> {
@@ -155,6 +162,7 @@ impl Shard {
         // removal fails, a later call must not remove files that this checkpoint uses.
         self.id_files.set_in_use(written.id_files);
         *self.body_file_usage.lock() = written.users.body_file_usage;
+        self.checkpoint_file_bytes.store(self.checkpoint_files.size(index)?, Ordering::Relaxed);
         self.checkpoint_files.remove_below(index)?;
         self.id_files.remove_unused()?;
         Ok(self.body_files.remove_unused(&self.body_file_usage.lock())?)

@@ -66,6 +66,7 @@ impl Shard {
         let checkpoint_at = newest.and(header.applied);
         let checkpoint_meta =
             checkpoint_at.map(|at| CheckpointMeta { at, membership: header.membership });
+        let file_bytes = newest.map_or(Ok(0), |index| checkpoint_files.size(index));
 
         let shard = Self {
             group,
@@ -82,6 +83,7 @@ impl Shard {
             imports: 0.into(),
             is_being_removed: AtomicBool::new(false),
             checkpoint_meta: RwLock::new(checkpoint_meta),
+            checkpoint_file_bytes: file_bytes.map_err(directory)?.into(),
         };
         shard.remove_leftover_files(newest).map_err(directory)?;
         shard.replay_log()?;

@@ -141,6 +141,10 @@ impl CheckpointFiles {
         load::load(&SectionIndex::new(map, FILE_KIND)?, self.group, id_files)
     }
 
+    pub(crate) fn size(&self, index: u64) -> io::Result<u64> {
+        self.files.open(&self.path(index), OpenMode::Read)?.size()
+    }
+
     /// Makes the directory entries of checkpoints durable.
     pub(crate) fn sync_dir(&self) -> io::Result<()> {
         self.files.sync_dir(&self.dir)

@@ -19,6 +19,8 @@ use crate::{
 
 /// When disk space is low, the checkpoint threshold is `checkpoint_bytes` divided by this number.
 const LOW_SPACE_DIVISOR: u64 = 8;
+/// A checkpoint of less log is short enough for the thread of a caller that waits for syncs anyway.
+const BACKGROUND_LOG_BYTES_MIN: u64 = 16 << 20;
 /// Pause after a failed checkpoint. The cause may be temporary.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
 
@@ -77,15 +79,16 @@ impl StoreCheckpointer {
     /// work, because the log may stop growing while space is low.
     pub(super) fn checkpoint_if_due(&self) {
         let log_bytes = self.log.retained_bytes(GROUP);
-        // A checkpoint writes all small values again, so it waits for as many bytes of log.
-        let due_bytes = || self.checkpoint_bytes.max(self.job.shard.value_stats().memory_bytes);
+        let due_bytes = self.checkpoint_bytes.max(self.job.shard.checkpoint_file_bytes());
         let is_due = log_bytes >= self.checkpoint_bytes / LOW_SPACE_DIVISOR
             && !self.job.is_paused()
-            && (log_bytes >= due_bytes() || self.check_reserve().is_err());
+            && (log_bytes >= due_bytes || self.check_reserve().is_err());
         if !is_due || self.job.is_running.swap(true, Ordering::AcqRel) {
             return;
         }
-        if !self.runs_in_background || !self.start_thread() {
+        // Under low space the caller waits, because its next write needs what the checkpoint frees.
+        let is_long = log_bytes >= BACKGROUND_LOG_BYTES_MIN && self.check_reserve().is_ok();
+        if !((self.runs_in_background || is_long) && self.start_thread()) {
             self.job.run();
         }
     }

@@ -55,7 +55,8 @@ pub struct StoreConfig {
     /// up to 10,000 for each core of that node, and fewer while logins delay commits; at most
     /// 1,000,000.
     pub logins_per_second: u32,
-    /// Bytes of log that a shard writes between two checkpoints; 1 MiB to 16 GiB.
+    /// Bytes of log that a shard writes between two checkpoints, or the size of its last checkpoint
+    /// if that is more; 1 MiB to 16 GiB.
     pub checkpoint_bytes: u64,
     /// If the log grows beyond this size, the shard that still needs the oldest segment writes a
     /// checkpoint; 16 MiB to 1 TiB.
