@@ -76,6 +76,8 @@ pub(super) fn report(store: &StoreNode) {
     let leads_meta = leads(store.raft_node.meta());
     if !shards.is_empty() {
         set_leader("meta".to_owned(), leads_meta);
+        let voters = store.raft_node.meta().status().voters.len();
+        gauge!("switchboard_store_voters", "shard" => "meta").set(voters as f64);
     }
     store.raft_node.meta().shard().meta(|meta| {
         let live = meta.gateways().filter(|process| process.live).count();

@@ -4,6 +4,9 @@
 //! survive no more failures than with three. Draining nodes lose their vote. A node must lose its
 //! vote before it is removed, because removed nodes receive no messages and so could not agree to
 //! the change of voters.
+//!
+//! The voters are spread over the zones. All leases end while the group has no leader, so a zone with
+//! a majority would take the connections of the other zones with it.
 
 use std::collections::BTreeSet;
 
@@ -38,22 +41,29 @@ impl StoreNode {
             } else if let Some(removed) = status.learners.iter().find(|node| !is_node(node)) {
                 meta.remove_learner(*removed).await
             } else {
-                let mut candidates = if active.is_empty() { draining } else { active };
-                if choose_voters(&voters, &candidates) == voters {
+                let nodes = if active.is_empty() { draining } else { active };
+                let choose = |unresponsive: &BTreeSet<NodeId>| {
+                    let candidate = |node: &NodeId| Candidate {
+                        node: *node,
+                        zone: meta.shard().meta(|state| state.placement().role(*node).zone),
+                        votes: voters.contains(node),
+                        answers: !unresponsive.contains(node),
+                    };
+                    choose_voters(nodes.iter().map(candidate).collect())
+                };
+                if choose(&BTreeSet::new()) == voters {
                     return;
                 }
-                // Responsive nodes come first, because there can be more candidates than voter
-                // slots.
-                let unresponsive = self.find_unresponsive(candidates.clone()).await;
-                candidates.sort_by_key(|node| unresponsive.contains(node));
-                let chosen = choose_voters(&voters, &candidates);
+                let unresponsive = self.find_unresponsive(nodes.clone()).await;
+                let chosen = choose(&unresponsive);
+                let has_majority = chosen.difference(&unresponsive).count() * 2 > chosen.len();
                 let is_ready = |node: &NodeId| {
                     voters.contains(node)
                         || meta
                             .replication_progress(*node)
                             .is_some_and(|p| p.is_near(CATCH_UP_ENTRIES_MAX))
                 };
-                if chosen.is_empty() || !chosen.iter().all(is_ready) {
+                if chosen == voters || !has_majority || !chosen.iter().all(is_ready) {
                     return;
                 }
                 if !chosen.contains(&self.raft_node.node_id()) {
@@ -107,26 +117,87 @@ impl StoreNode {
     }
 }
 
-/// Chooses the voters of the meta group. Current voters are preferred.
-fn choose_voters(voters: &BTreeSet<NodeId>, candidates: &[NodeId]) -> BTreeSet<NodeId> {
+struct Candidate {
+    node: NodeId,
+    /// Empty if unknown. Such a node counts as a zone of its own.
+    zone: String,
+    votes: bool,
+    answers: bool,
+}
+
+impl Candidate {
+    fn count_in_zone(&self, nodes: &[Self]) -> usize {
+        nodes.iter().filter(|other| !self.zone.is_empty() && other.zone == self.zone).count()
+    }
+}
+
+/// Takes the voters from each zone in turn, and prefers current voters. Three nodes vote instead of
+/// five if only then no zone has a majority.
+fn choose_voters(mut candidates: Vec<Candidate>) -> BTreeSet<NodeId> {
     let count = match candidates.len().min(META_VOTERS_MAX) {
         even @ (4 | 6 | 8) => even - 1,
         count => count,
     };
-    let current = candidates.iter().filter(|node| voters.contains(node));
-    let others = candidates.iter().filter(|node| !voters.contains(node));
-    current.chain(others).take(count).copied().collect()
+    let mut chosen = Vec::with_capacity(count);
+    for _ in 0..count {
+        candidates.sort_by_key(|it| {
+            (!it.votes && !it.answers, it.count_in_zone(&chosen), !it.votes, !it.answers, it.node)
+        });
+        chosen.push(candidates.remove(0));
+    }
+    let is_spread =
+        |voters: &[Candidate]| voters.iter().all(|it| it.count_in_zone(voters) * 2 < voters.len());
+    if !is_spread(&chosen) && chosen.get(..3).is_some_and(is_spread) {
+        chosen.truncate(3);
+    }
+    chosen.iter().map(|voter| voter.node).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn candidate(node: NodeId, zone: &str, voters: &[NodeId]) -> Candidate {
+        Candidate { node, zone: zone.into(), votes: voters.contains(&node), answers: true }
+    }
+
+    #[test]
+    fn none_of_three_zones_has_a_majority_and_the_choice_is_stable() {
+        for count in 3..=8 {
+            for layout in 0..3_usize.pow(count) {
+                let zone = |node: NodeId| {
+                    ["a", "b", "c"][layout / 3_usize.pow(u32::try_from(node).unwrap()) % 3]
+                };
+                let nodes = || 0..NodeId::from(count);
+                let choose = |voters: &[NodeId]| {
+                    Vec::from_iter(choose_voters(
+                        nodes().map(|it| candidate(it, zone(it), voters)).collect(),
+                    ))
+                };
+                let chosen = choose(&[0, 1, 2]);
+                assert_eq!(choose(&chosen), chosen, "layout {layout} of {count}");
+                let zones: BTreeSet<_> = nodes().map(zone).collect();
+                for lost in zones.iter().filter(|_| zones.len() == 3) {
+                    let left = chosen.iter().filter(|it| zone(**it) != *lost).count();
+                    assert!(left * 2 > chosen.len(), "layout {layout} of {count}: {chosen:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_node_that_does_not_answer_gets_no_vote_for_its_zone() {
+        let mut nodes = Vec::from([1, 2, 3].map(|node| candidate(node, "a", &[1, 2, 3])));
+        nodes.push(Candidate { answers: false, ..candidate(4, "b", &[]) });
+        assert_eq!(choose_voters(nodes), [1, 2, 3].into());
+    }
+
     #[test]
     fn up_to_five_nodes_vote_and_voters_keep_their_vote() {
         let choose = |voters: &[NodeId], nodes: &[NodeId]| {
-            let chosen = choose_voters(&voters.iter().copied().collect(), nodes);
-            chosen.into_iter().collect::<Vec<_>>()
+            Vec::from_iter(choose_voters(
+                nodes.iter().map(|it| candidate(*it, "", voters)).collect(),
+            ))
         };
         assert_eq!(choose(&[1], &[1]), [1]);
         assert_eq!(choose(&[1, 2, 3], &[1, 2, 3, 4]), [1, 2, 3]);

@@ -218,6 +218,39 @@ fn a_node_without_a_majority_is_not_ready_and_leads_no_shard() {
 }
 
 #[test]
+fn the_other_zones_serve_when_the_zone_with_most_nodes_and_a_whole_shard_is_lost() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = ChangingCluster::start(dir.path());
+    cluster.add_node(dir.path(), 4);
+    cluster.add_node(dir.path(), 5);
+    let wait_for_metric = |stores: &[TestServer], line: &str| {
+        support::wait_until(line, || stores.iter().all(|store| store.metrics().contains(line)));
+    };
+    wait_for_metric(&cluster.stores, "switchboard_store_voters{shard=\"meta\"} 5\n");
+    for (node, zone) in [(5, "c"), (1, "a"), (2, "a"), (3, "a")] {
+        let address = cluster.node_address(node);
+        cluster.run_json(&["node", "add", &node.to_string(), &address, "--zone", zone]);
+    }
+    wait_for_metric(&cluster.stores, "switchboard_store_voters{shard=\"meta\"} 3\n");
+    for (from, to, replicas) in [("1", "4", [2, 3, 4]), ("2", "5", [3, 4, 5])] {
+        cluster.run_json_lines(&["shard", "move", "0", "--from", from, "--to", to]);
+        cluster.wait_for_replicas(0, replicas);
+    }
+    wait_for_metric(&cluster.stores[3..], "switchboard_store_voters{shard=\"0\"} 3\n");
+
+    // After a restart, no leader and no readiness is left over from before the loss.
+    cluster.stores.iter_mut().for_each(TestServer::kill);
+    let others = &mut cluster.stores[3..];
+    others.iter_mut().for_each(TestServer::restart_store_unready);
+    wait_for_metric(others, "switchboard_ready{server=\"store\"} 1\n");
+    support::wait_until("the meta group has a leader", || {
+        others
+            .iter()
+            .any(|it| it.metrics().contains("switchboard_store_leader{shard=\"meta\"} 1\n"))
+    });
+}
+
+#[test]
 fn invalid_plans_and_moves_are_usage_errors() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("plan.json");

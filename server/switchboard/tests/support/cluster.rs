@@ -89,6 +89,12 @@ impl TestServer {
         self.process.wait_ready();
     }
 
+    /// Starts a store again, and waits only until it listens.
+    pub(crate) fn restart_store_unready(&mut self) {
+        self.process = spawn(self.kind, &self.args, self.namespace.as_ref());
+        self.process.wait_listening(2).expect("the store starts");
+    }
+
     /// Kills the server and restarts it after at most half a second.
     pub(crate) fn kill_and_restart(&mut self, random: &mut StdRng) {
         self.kill();
