@@ -8,6 +8,7 @@ mod switchboard;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
@@ -161,10 +162,13 @@ fn create_runtime() -> Result<Runtime> {
     Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?)
 }
 
-/// Opens a connection for the device with this number.
-pub(crate) async fn connect(server: SocketAddr, device: usize) -> Result<TcpStream> {
+/// Opens a device's connection. Closed connections keep their ports for a minute, so each load gets
+/// other source addresses than the one before.
+pub(crate) async fn connect(server: SocketAddr) -> Result<TcpStream> {
+    static CONNECTIONS: AtomicUsize = AtomicUsize::new(0);
     let socket = TcpSocket::new_v4()?;
-    let address = u8::try_from(device / DEVICES_PER_ADDRESS)?;
+    let address =
+        u8::try_from(CONNECTIONS.fetch_add(1, Ordering::Relaxed) / DEVICES_PER_ADDRESS % 256)?;
     socket.bind(SocketAddr::from((Ipv4Addr::new(127, 2, address, 1), 0)))?;
     let stream = socket.connect(server).await?;
     stream.set_nodelay(true)?;

@@ -21,7 +21,7 @@ pub(crate) struct DeviceProtocol;
 
 impl ChatProtocol for DeviceProtocol {
     async fn log_in(server: SocketAddr, device: usize) -> Result<TcpStream> {
-        let mut stream = connect(server, device).await?;
+        let mut stream = connect(server).await?;
         let user = user_of(device).into();
         let hello = Hello { user, device: 1, accepts_direct_receipts: true, ..Hello::default() };
         let mut bytes = BytesMut::new();

@@ -51,7 +51,7 @@ impl PeerMessenger for Mosquitto {
 
 impl ChatProtocol for Mosquitto {
     async fn log_in(server: SocketAddr, device: usize) -> Result<TcpStream> {
-        let mut stream = connect(server, device).await?;
+        let mut stream = connect(server).await?;
         let id = user_of(device);
         let mut packet = BytesMut::new();
         packet.put_u8(CONNECT);

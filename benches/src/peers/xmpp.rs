@@ -126,7 +126,7 @@ fn find_library_dir() -> Option<PathBuf> {
 
 /// Connects and exchanges stream headers.
 async fn open_stream(server: SocketAddr, client: usize) -> Result<TcpStream> {
-    let mut stream = connect(server, client).await?;
+    let mut stream = connect(server).await?;
     call(&mut stream, STREAM_HEADER, STREAM_FEATURES_END).await?;
     Ok(stream)
 }
