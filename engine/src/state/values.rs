@@ -8,6 +8,7 @@
 //! A write replaces a whole record in all three. An expired record is hidden at once, and each log
 //! entry frees a bounded number of them.
 
+mod bucket;
 mod hash_index;
 mod scan;
 mod snapshot;

@@ -17,6 +17,8 @@ use crate::{
 
 /// Begins the name of a remembered reply. No user is this long.
 const REPLY_MARK: u8 = u8::MAX;
+/// A name of up to this length needs no allocation.
+const INLINE_BYTES: usize = 40;
 
 /// A user, a namespace, a key or a value is too long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -43,7 +45,7 @@ impl ValueLimitError {
 
 /// Names a value, or all values whose keys have a prefix.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct ValueKey(SmallVec<[u8; 40]>);
+pub struct ValueKey(SmallVec<[u8; INLINE_BYTES]>);
 
 impl ValueKey {
     /// Each part may be empty. With an empty `user`, the value belongs to no user.
@@ -56,9 +58,17 @@ impl ValueKey {
     }
 
     #[inline]
-    pub(crate) fn join(parts: &[&[u8]]) -> Self {
-        let mut name = SmallVec::with_capacity(parts.iter().map(|part| part.len()).sum());
-        parts.iter().for_each(|part| name.extend_from_slice(part));
+    pub(crate) fn join<const N: usize>(parts: &[&[u8]; N]) -> Self {
+        let len = parts.iter().map(|part| part.len()).sum();
+        let mut name = match len {
+            ..=INLINE_BYTES => SmallVec::from_buf_and_len([0; INLINE_BYTES], len),
+            _ => SmallVec::from_vec(vec![0; len]),
+        };
+        let mut at = 0;
+        for part in parts {
+            name[at..][..part.len()].copy_from_slice(part);
+            at += part.len();
+        }
         Self(name)
     }
 

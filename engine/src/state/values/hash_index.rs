@@ -12,20 +12,25 @@ use crate::{
 
 /// A shard without values allocates nothing.
 #[derive(Default)]
-pub(super) struct HashIndex(OnceLock<papaya::HashMap<ValueKey, ValueRecord, RandomState>>);
+pub(super) struct HashIndex(OnceLock<papaya::HashMap<ValueKey, (ValueRecord, usize), RandomState>>);
 
 impl HashIndex {
     #[inline]
     pub(super) fn get(&self, key: &ValueKey) -> Option<ValueRecord> {
-        self.0.get()?.pin().get(key).cloned()
+        self.0.get()?.pin().get(key).map(|(record, _)| record.clone())
     }
 
-    pub(super) fn insert(&self, record: ValueRecord) {
+    /// Where the record is in its bucket.
+    pub(super) fn slot_of(&self, key: &ValueKey) -> Option<usize> {
+        self.0.get()?.pin().get(key).map(|(_, slot)| *slot)
+    }
+
+    pub(super) fn insert(&self, record: ValueRecord, slot: usize) {
         let map = self.0.get_or_init(|| {
             let collector = seize::Collector::new().batch_size(RETIRED_VALUES_MAX);
             papaya::HashMap::builder().hasher(RandomState::default()).collector(collector).build()
         });
-        map.pin().insert(record.key(), record);
+        map.pin().insert(record.key(), (record, slot));
     }
 
     pub(super) fn remove(&self, key: &ValueKey) {

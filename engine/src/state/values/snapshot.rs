@@ -30,9 +30,9 @@ impl ValueSnapshot {
         let table = &mut *self.state.table.lock();
         let unvisited = table.snapshots.get_mut(&self.number)?;
         let mut records = unvisited.pop()?;
-        let current = table.buckets[unvisited.len()].values();
-        let unchanged = current.filter(|(_, first_snapshot)| *first_snapshot <= self.number);
-        records.extend(unchanged.map(|(record, _)| record.clone()));
+        let current = table.buckets[unvisited.len()].slots();
+        let unchanged = current.filter(|slot| slot.first_snapshot <= self.number);
+        records.extend(unchanged.map(|slot| slot.record.clone()));
         Some(records)
     }
 }

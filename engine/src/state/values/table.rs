@@ -1,8 +1,12 @@
 //! Keeps the indexes and the totals of a shard's records in step.
 
-use std::{collections::BTreeMap, ops::Bound, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
-use super::{hash_index::HashIndex, watchers::ValueWatchers};
+use super::{
+    bucket::{ValueBucket, ValueSlot},
+    hash_index::HashIndex,
+    watchers::ValueWatchers,
+};
 use crate::{
     limits::VALUE_BUCKETS,
     value::{NEVER, ValueChange, ValueKey, ValueRecord, ValueStats},
@@ -10,8 +14,8 @@ use crate::{
 
 pub(crate) struct ValueTable {
     pub(super) index: Arc<HashIndex>,
-    /// Empty until the first write. Each record comes with the value of `next_snapshot` at its write.
-    pub(super) buckets: Vec<BTreeMap<ValueKey, (ValueRecord, u64)>>,
+    /// Empty until the first write.
+    pub(super) buckets: Vec<ValueBucket>,
     /// See [`expiry_order`].
     expiries: BTreeMap<(u64, u64), ValueRecord>,
     /// The number of records in each [scope](ValueKey::scope).
@@ -44,20 +48,23 @@ impl ValueTable {
 
     /// Adds or replaces a record. Returns whether its name is new.
     pub(crate) fn insert(&mut self, key: &ValueKey, record: ValueRecord) -> bool {
-        self.buckets.resize_with(VALUE_BUCKETS, BTreeMap::new);
-        let slot = (record.clone(), self.next_snapshot);
-        let replaced = self.buckets[key.bucket()].insert(record.key(), slot);
-        let is_new = replaced.is_none();
-        match replaced {
-            Some(slot) => self.retire(key, &slot),
-            None => self.change_count(key, 1),
-        }
+        self.buckets.resize_with(VALUE_BUCKETS, ValueBucket::default);
+        let slot = ValueSlot { record: record.clone(), first_snapshot: self.next_snapshot };
+        let known = self.index.slot_of(key);
+        let number = if let Some(number) = known {
+            let replaced = self.buckets[key.bucket()].replace(number, slot);
+            self.retire(key, &replaced);
+            number
+        } else {
+            self.change_count(key, 1);
+            self.buckets[key.bucket()].add(record.key(), slot)
+        };
         self.stats.memory_bytes += record.memory_bytes();
         if record.expires_at_ms() != NEVER {
             self.expiries.insert(expiry_order(key, &record), record.clone());
         }
-        self.index.insert(record);
-        is_new
+        self.index.insert(record, number);
+        known.is_none()
     }
 
     pub(super) fn remove(&mut self, key: &ValueKey, cause: ValueChange) {
@@ -67,10 +74,10 @@ impl ValueTable {
         self.index.remove(key);
         self.change_count(key, -1);
         self.retire(key, &slot);
-        self.watchers.notify(cause, &slot.0);
+        self.watchers.notify(cause, &slot.record);
     }
 
-    fn retire(&mut self, key: &ValueKey, (record, first_snapshot): &(ValueRecord, u64)) {
+    fn retire(&mut self, key: &ValueKey, ValueSlot { record, first_snapshot }: &ValueSlot) {
         self.stats.memory_bytes -= record.memory_bytes();
         self.expiries.remove(&expiry_order(key, record));
         let snapshots = self.snapshots.range_mut(first_snapshot..);
@@ -97,20 +104,13 @@ impl ValueTable {
         self.counts.get(key.scope()).copied().unwrap_or(0)
     }
 
-    /// The records of a bucket whose names have `prefix` and are above `after`, in order.
     pub(super) fn range<'a>(
         &'a self,
         bucket: usize,
         prefix: &'a ValueKey,
         after: Option<&'a ValueKey>,
     ) -> impl Iterator<Item = &'a ValueRecord> {
-        let start =
-            after.filter(|it| *it >= prefix).map_or(Bound::Included(prefix), Bound::Excluded);
-        let bucket = self.buckets.get(bucket).into_iter();
-        bucket
-            .flat_map(move |bucket| bucket.range::<ValueKey, _>((start, Bound::Unbounded)))
-            .take_while(|(key, _)| key.name().starts_with(prefix.name()))
-            .map(|(_, (record, _))| record)
+        self.buckets.get(bucket).into_iter().flat_map(move |it| it.range(prefix, after))
     }
 
     /// Removes the values under a prefix that has a user. Returns how many of them had not expired.
