@@ -143,7 +143,7 @@ fn embedded_peers_of_benchmarks_are_not_in_the_default_build() {
     assert_eq!(not_default, expected.map(|name| format!("switchboard-{name}")).into());
     let (graph, _) = dependency_graph();
     for (name, dependencies) in graph.iter().filter(|(name, _)| *name != "switchboard-benches") {
-        for peer in ["switchboard-benches", "dashmap", "fjall", "papaya", "redb", "scc"] {
+        for peer in ["switchboard-benches", "dashmap", "fjall", "redb", "scc"] {
             assert!(!dependencies.contains(peer), "{name} must not depend on {peer}");
         }
     }

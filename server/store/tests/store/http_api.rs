@@ -356,7 +356,7 @@ async fn a_key_works_at_every_node_until_it_is_revoked() {
     }
     let mut keys = api_key_client(&nodes.stores[2]);
     let listed = keys.list(v1::ListApiKeysRequest {}).await.unwrap().into_inner().keys;
-    assert_eq!((listed.len(), &listed[0].id, listed[0].scopes.len()), (1, &id, 7));
+    assert_eq!((listed.len(), &listed[0].id, listed[0].scopes.len()), (1, &id, 8));
     keys.revoke(v1::RevokeApiKeyRequest { id: id.clone() }).await.unwrap();
     for back_end in &back_ends {
         wait_until("the key is refused", async || {

@@ -55,7 +55,7 @@ pub(crate) struct UserRevokeArgs {
     store: StoreArgs,
 }
 
-/// Permanently delete the devices, messages and push tokens of a user
+/// Permanently delete the devices, messages, values and push tokens of a user
 ///
 /// Login tokens issued so far are refused, and connections are closed. Messages that the user has
 /// sent stay with their recipients.
