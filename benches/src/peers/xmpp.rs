@@ -63,7 +63,7 @@ impl PeerMessenger for Ejabberd {
 
 impl ChatProtocol for Ejabberd {
     async fn register(server: SocketAddr, client: usize) -> Result<()> {
-        let mut stream = open_stream(server, client).await?;
+        let mut stream = open_stream(server).await?;
         let request = format!(
             "<iq type='set' id='r'><query xmlns='jabber:iq:register'><username>u{client}</username>\
              <password>p</password></query></iq>"
@@ -72,7 +72,7 @@ impl ChatProtocol for Ejabberd {
     }
 
     async fn log_in(server: SocketAddr, client: usize) -> Result<TcpStream> {
-        let mut stream = open_stream(server, client).await?;
+        let mut stream = open_stream(server).await?;
         let credentials = BASE64_STANDARD.encode(format!("\0u{client}\0p"));
         let auth = format!(
             "<auth xmlns='urn:ietf:params:xml:ns:xmpp-sasl' mechanism='PLAIN'>{credentials}</auth>"
@@ -125,7 +125,7 @@ fn find_library_dir() -> Option<PathBuf> {
 }
 
 /// Connects and exchanges stream headers.
-async fn open_stream(server: SocketAddr, client: usize) -> Result<TcpStream> {
+async fn open_stream(server: SocketAddr) -> Result<TcpStream> {
     let mut stream = connect(server).await?;
     call(&mut stream, STREAM_HEADER, STREAM_FEATURES_END).await?;
     Ok(stream)

@@ -46,6 +46,8 @@ pub const REPLICAS_PER_SHARD: usize = 3;
 /// A node stops being ready once a shard has had no leader for this long. An election takes less
 /// time.
 pub const LEADERLESS_MAX: Duration = Duration::from_secs(3);
+/// How long a starting node that serves half of the shards waits for the others, before it is ready.
+pub(crate) const ALL_SHARDS_WAIT_MAX: Duration = Duration::from_secs(10);
 /// How often a running node checks whether its log has failed.
 pub const LOG_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Time for calls in flight to complete during a shutdown.

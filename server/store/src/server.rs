@@ -228,6 +228,7 @@ fn build_store_node(
         events: SessionEventLog::new(clock.unix_ms()),
         value_memory_bytes_max: config.limits.value_memory_bytes_max,
         request_ids: RequestIdPool::default(),
+        lost_shards: Default::default(),
         revocation_applied: Notify::new(),
         watch_permits: Arc::new(Semaphore::new(limits::WATCHES_MAX)),
         backup_permits: Arc::new(Semaphore::new(limits::BACKUPS_MAX)),
@@ -275,7 +276,8 @@ impl StoreServer {
         &self.addresses
     }
 
-    /// Resolves when this node belongs to a cluster in which every shard has a leader.
+    /// Resolves when this node belongs to a cluster in which every shard has a leader, or 10 s after
+    /// half of them have one.
     pub async fn ready(&self) {
         readiness::wait_until_ready(&self.store).await;
     }

@@ -7,8 +7,9 @@ pub(crate) mod leader_table;
 pub(crate) mod lease_table;
 pub(crate) mod move_progress;
 
-use std::{net::SocketAddr, path::PathBuf, sync::Arc};
+use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, sync::Arc};
 
+use parking_lot::Mutex;
 use switchboard_api::v1::{self, DeviceRef};
 use switchboard_engine::{AccessPolicy, Clock, Command, MetaState, Reply, Shard};
 use switchboard_process::Shutdown;
@@ -44,6 +45,8 @@ pub(crate) struct StoreNode {
     /// For all shards together.
     pub(crate) value_memory_bytes_max: u64,
     pub(crate) request_ids: RequestIdPool,
+    /// Shards for which requests for values are not held.
+    pub(crate) lost_shards: Mutex<BTreeSet<u32>>,
     /// The latest shard map, for clients that watch it.
     pub(crate) shard_map: watch::Sender<v1::ShardMapResponse>,
     pub(crate) move_progress: MoveProgressTable,

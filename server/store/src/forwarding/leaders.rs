@@ -61,6 +61,14 @@ impl StoreNode {
         .filter(|leader| *leader != self.raft_node.node_id())
     }
 
+    /// Whether this node leads a shard or is connected to its leader. Without a majority there is no
+    /// election, so a follower keeps naming a leader that is gone.
+    pub(crate) fn serves(&self, shard: u32) -> bool {
+        let is_reached = |node| node == self.raft_node.node_id() || self.peers.is_connected(node);
+        self.leader_of(shard).is_some_and(is_reached)
+            && !self.shard_replica(shard).is_some_and(|group| self.has_lost_majority(&group))
+    }
+
     /// The leader of a shard, which may be this node.
     pub(crate) fn leader_of(&self, shard: u32) -> Option<NodeId> {
         match self.shard_replica(shard) {

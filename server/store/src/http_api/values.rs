@@ -146,9 +146,10 @@ async fn write(
     write.expiry = ttl_ms.map(Expiry::TtlMs);
     validate::value_write(&write).map_err(|fault| ProblemDetails::invalid(&fault))?;
     if let Some(id) = id.filter(|id| !id.is_empty()) {
-        // With the write in the hash, a caller who uses one id for two writes loses neither.
-        write.request_id = id.into();
-        let hash = digest::digest(&digest::SHA256, &write.encode_to_vec());
+        // With the write in the hash, a caller who uses one id for two writes loses neither. The
+        // expiry is left out, because callers compute it again for a repeat.
+        let named = ValueWrite { request_id: id.into(), expiry: None, ..write.clone() };
+        let hash = digest::digest(&digest::SHA256, &named.encode_to_vec());
         write.request_id = hash.as_ref().iter().take(16).copied().collect();
     }
     let result = api.store.write_value(write).await?;

@@ -57,13 +57,17 @@ impl StoreNode {
                 let unresponsive = self.find_unresponsive(nodes.clone()).await;
                 let chosen = choose(&unresponsive);
                 let has_majority = chosen.difference(&unresponsive).count() * 2 > chosen.len();
+                // The group would tolerate fewer failures if a dead voter stayed while a live one left.
+                let is_live = |node: &NodeId| nodes.contains(node) && !unresponsive.contains(node);
+                let weakens =
+                    !chosen.is_disjoint(&unresponsive) && voters.difference(&chosen).any(is_live);
                 let is_ready = |node: &NodeId| {
                     voters.contains(node)
                         || meta
                             .replication_progress(*node)
                             .is_some_and(|p| p.is_near(CATCH_UP_ENTRIES_MAX))
                 };
-                if chosen == voters || !has_majority || !chosen.iter().all(is_ready) {
+                if chosen == voters || !has_majority || weakens || !chosen.iter().all(is_ready) {
                     return;
                 }
                 if !chosen.contains(&self.raft_node.node_id()) {

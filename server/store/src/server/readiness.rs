@@ -3,13 +3,19 @@
 use std::sync::Arc;
 
 use switchboard_process::Readiness;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use crate::{limits, store_node::StoreNode};
 
-/// Waits until this node can answer requests for every user.
+/// Waits until this node can answer requests for every user, or has long done so for half of them.
 pub(super) async fn wait_until_ready(store: &StoreNode) {
+    let mut below_half_at = Instant::now();
     while !is_every_group_led(store) {
+        if !serves_half_of_the_shards(store) {
+            below_half_at = Instant::now();
+        } else if below_half_at.elapsed() >= limits::ALL_SHARDS_WAIT_MAX {
+            return;
+        }
         sleep(limits::READY_CHECK_INTERVAL).await;
     }
 }
@@ -19,15 +25,13 @@ pub(super) async fn wait_until_ready(store: &StoreNode) {
 /// otherwise one lost shard would take every node out of a load balancer.
 pub(super) async fn keep_up_to_date(store: Arc<StoreNode>, readiness: Readiness) {
     let update = async {
-        while !serves_half_of_the_shards(&store) {
-            sleep(limits::READY_CHECK_INTERVAL).await;
-        }
-        let _ = timeout(limits::LEADERLESS_MAX, wait_until_ready(&store)).await;
+        wait_until_ready(&store).await;
         let mut led_at = Instant::now();
         loop {
             if serves_half_of_the_shards(&store) {
                 led_at = Instant::now();
             }
+            store.update_lost_shards();
             readiness.set(led_at.elapsed() < limits::LEADERLESS_MAX);
             sleep(limits::READINESS_INTERVAL).await;
         }
@@ -43,14 +47,7 @@ fn is_every_group_led(store: &StoreNode) -> bool {
         && store.raft_node.groups().iter().all(|group| !store.has_lost_majority(group))
 }
 
-/// A shard is served if this node leads it or is connected to its leader. Without a majority there is
-/// no election, so a follower keeps naming a leader that is gone.
 fn serves_half_of_the_shards(store: &StoreNode) -> bool {
-    let shards = store.raft_node.shard_table();
-    let is_reached = |node| node == store.raft_node.node_id() || store.peers.is_connected(node);
-    let served = (0..).zip(shards.iter()).filter(|(shard, replica)| {
-        store.leader_of(*shard).is_some_and(is_reached)
-            && !replica.as_deref().is_some_and(|group| store.has_lost_majority(group))
-    });
-    !shards.is_empty() && served.count() * 2 >= shards.len()
+    let count = store.raft_node.shard_table().len();
+    count > 0 && (0..).take(count).filter(|shard| store.serves(*shard)).count() * 2 >= count
 }

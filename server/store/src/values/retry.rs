@@ -1,8 +1,12 @@
 //! Holds a request while its shard has no leader, so that the client sees a pause and no error.
+//!
+//! A shard that has none after a whole hold is *lost*. Its items then fail at once, so that they do not
+//! delay those of other shards on the same connection.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use switchboard_api::v1::ItemStatus;
+use switchboard_raft::shard_of;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
@@ -38,6 +42,37 @@ impl StoreNode {
         mut request: R,
         is_temporary: impl Fn(ItemStatus) -> bool,
     ) -> Result<Vec<R::ItemResult>, Status> {
+        let lost = self.update_lost_shards();
+        if lost.is_empty() {
+            return self.hold(request, is_temporary).await;
+        }
+        let is_lost = |item: &R::Item| lost.contains(&self.shard_of_item::<R>(item));
+        let are_lost: Vec<_> = request.items_mut().iter().map(is_lost).collect();
+        request.items_mut().retain(|item| !is_lost(item));
+        let mut answers = Box::pin(self.hold(request, is_temporary)).await?.into_iter();
+        let results =
+            are_lost.into_iter().map(|is_lost| if is_lost { None } else { answers.next() });
+        Ok(results
+            .map(|it| it.unwrap_or_else(|| R::status_only_result(ItemStatus::Unavailable)))
+            .collect())
+    }
+
+    /// Forgets the lost shards that have a leader again, and returns the others.
+    pub(crate) fn update_lost_shards(&self) -> BTreeSet<u32> {
+        let mut lost = self.lost_shards.lock();
+        lost.retain(|shard| !self.serves(*shard));
+        lost.clone()
+    }
+
+    fn shard_of_item<R: BatchRequest>(&self, item: &R::Item) -> u32 {
+        shard_of(R::user(item), self.raft_node.shard_count().unwrap_or(1))
+    }
+
+    async fn hold<R: BatchRequest>(
+        &self,
+        mut request: R,
+        is_temporary: impl Fn(ItemStatus) -> bool,
+    ) -> Result<Vec<R::ItemResult>, Status> {
         let mut schedule = RetrySchedule::start();
         let mut results = self.attempt(request.clone()).await?;
         if !results.iter().map(R::status).any(&is_temporary) {
@@ -48,6 +83,8 @@ impl StoreNode {
             let items = std::mem::take(request.items_mut()).into_iter().zip(open);
             (*request.items_mut(), open) = items.filter(|it| is_temporary(R::status(it.1))).unzip();
             if open.is_empty() || !schedule.wait().await {
+                let shards = request.items_mut().iter().map(|item| self.shard_of_item::<R>(item));
+                self.lost_shards.lock().extend(shards);
                 return Ok(results);
             }
             for (slot, result) in open.iter_mut().zip(self.attempt(request.clone()).await?) {

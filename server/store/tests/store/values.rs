@@ -120,7 +120,8 @@ async fn a_back_end_keeps_logins_and_logs_a_user_out_everywhere() {
     let create = r#"{"text": "x", "if_version": "0", "ttl_ms": 3600000, "id": "1"}"#;
     let created = shop.request("PUT", one, create).await.json;
     assert_valid("WrittenValue", &created);
-    assert_eq!(shop.request("PUT", one, create).await.json, created);
+    let repeat = create.replace("3600000", "3599000");
+    assert_eq!(shop.request("PUT", one, &repeat).await.json, created);
     let largest = json!({ "text": "\0".repeat(VALUE_BYTES_MAX) }).to_string();
     assert_eq!(shop.request("PUT", "/v1/values/z", &largest).await.status, 200);
     let added = shop.request("POST", "/v1/values/n/increment?user=ann+b", r#"{"by": -2}"#).await;

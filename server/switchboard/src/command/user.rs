@@ -139,7 +139,7 @@ async fn is_confirmed(
     let messages = stats.iter().map(|stat| stat.messages).sum::<u64>();
     telemetry::print(&format!(
         "This deletes everything that is stored of {name}: {} devices ({} connected) with their \
-         push tokens, and {messages} waiting messages. It cannot be undone.",
+         push tokens, all values, and {messages} waiting messages. It cannot be undone.",
         located.devices.len(),
         located.sessions.len()
     ));

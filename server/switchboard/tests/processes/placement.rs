@@ -1,12 +1,15 @@
 //! Operator commands that add and remove nodes and move replicas. Commands that would reduce the
 //! number of copies are refused.
 
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpStream;
 use std::path::Path;
 
 use crate::support;
 use crate::support::cluster::{TestServer, start_cluster, store_addresses};
 use crate::support::{TestProcess, run, run_successfully, text};
 use serde_json::Value;
+use switchboard_api::shard_of;
 use switchboard_loadgen::process::Signal;
 
 const SHARDS: u32 = 2;
@@ -27,7 +30,7 @@ impl ChangingCluster {
     fn add_node(&mut self, dir: &Path, node: u64) {
         let (data, id) = (dir.join(format!("store-{node}")), node.to_string());
         let fixed = ["--node-id", &id, "--data", &data.display().to_string()];
-        let store = TestServer::start("store", &fixed, &["--listen", "--http"]);
+        let store = TestServer::start("store", &fixed, &["--listen", "--http", "--listen-resp"]);
         self.stores.push(store);
         let address = self.node_address(node);
         for (zone, state) in [("rack-a", "added"), ("rack-b", "updated")] {
@@ -248,6 +251,19 @@ fn the_other_zones_serve_when_the_zone_with_most_nodes_and_a_whole_shard_is_lost
             .iter()
             .any(|it| it.metrics().contains("switchboard_store_leader{shard=\"meta\"} 1\n"))
     });
+
+    let key_in = |shard| {
+        (0..).map(|n: u32| n.to_string()).find(|key| shard_of(key.as_bytes(), SHARDS) == shard)
+    };
+    let (served, lost) = (key_in(0).unwrap(), key_in(1).unwrap());
+    let socket = TcpStream::connect(others[0].process.wait_ready()["store-resp"]).unwrap();
+    let mut replies = BufReader::new(&socket).lines().map(Result::unwrap);
+    let send = |commands: String| (&socket).write_all(commands.as_bytes()).unwrap();
+    send(format!("GET {lost}\n"));
+    assert!(replies.next().unwrap().starts_with("-TRYAGAIN"));
+    send(format!("GET {lost}\nINCR {served}\n"));
+    assert!(replies.next().unwrap().starts_with("-TRYAGAIN"));
+    assert_eq!(replies.next().unwrap(), ":1");
 }
 
 #[test]
