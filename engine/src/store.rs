@@ -73,8 +73,8 @@ pub struct Options {
     /// Options of the log. An entry takes at most a quarter of a segment, so large batches are
     /// refused if segments are smaller than 8 MiB.
     pub log: LogOptions,
-    /// A checkpoint is taken when the log reaches this many bytes, and the size of the last one.
-    /// Default 64 MiB.
+    /// A checkpoint is taken when the log reaches this many bytes, or the size of the last
+    /// checkpoint if that is more. Default 64 MiB.
     pub checkpoint_bytes: u64,
     /// The clock that timestamps log entries. Default: the system's clock.
     pub clock: Arc<dyn Clock>,

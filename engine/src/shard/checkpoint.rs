@@ -71,8 +71,8 @@ impl Shard {
         Ok(at)
     }
 
-    /// The size of the newest checkpoint without its body files: about what the next one writes again.
-    /// Waiting for as many bytes of log keeps the cost of checkpoints in proportion to the writes.
+    /// The size of the newest checkpoint, without its body files. It is an estimate of how much the
+    /// next checkpoint will write.
     #[must_use]
     pub fn checkpoint_file_bytes(&self) -> u64 {
         self.checkpoint_file_bytes.load(Ordering::Relaxed)

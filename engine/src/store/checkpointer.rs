@@ -19,7 +19,7 @@ use crate::{
 
 /// When disk space is low, the checkpoint threshold is `checkpoint_bytes` divided by this number.
 const LOW_SPACE_DIVISOR: u64 = 8;
-/// A checkpoint of less log is short enough for the thread of a caller that waits for syncs anyway.
+/// From this log size on, a synced store also writes its checkpoints in the background.
 const BACKGROUND_LOG_BYTES_MIN: u64 = 16 << 20;
 /// Pause after a failed checkpoint. The cause may be temporary.
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
@@ -86,7 +86,8 @@ impl StoreCheckpointer {
         if !is_due || self.job.is_running.swap(true, Ordering::AcqRel) {
             return;
         }
-        // Under low space the caller waits, because its next write needs what the checkpoint frees.
+        // If disk space is low, a synced store writes the checkpoint on the caller's thread, so that
+        // the space is free before the next write.
         let is_long = log_bytes >= BACKGROUND_LOG_BYTES_MIN && self.check_reserve().is_ok();
         if !((self.runs_in_background || is_long) && self.start_thread()) {
             self.job.run();

@@ -9,8 +9,8 @@
 //! disk. A failed checkpoint, on a full disk for example, is logged and retried later. The group
 //! continues in any case.
 //!
-//! A group is checkpointed when it has written `group_bytes` since its last checkpoint, and
-//! as much as that checkpoint has. So a larger group spends no more on checkpoints per write. If the
+//! A group is checkpointed when it has written `group_bytes` since its last checkpoint, or the size
+//! of that checkpoint if that is more. So the cost per write does not grow with the group. If the
 //! node's whole log reaches `log_bytes`, a group with entries in the oldest segment is checkpointed
 //! too. Without this rule, a quiet group would keep that segment and all later ones on disk for a
 //! long time. While disk space is short, both bounds are divided by eight, because purges of the
@@ -67,7 +67,7 @@ struct CheckpointCandidate {
     /// Bytes of log that the group has written since its last checkpoint.
     written_bytes: u64,
     /// The size of the last checkpoint, or 0 while disk space is short.
-    checkpoint_bytes: u64,
+    last_checkpoint_bytes: u64,
     /// Whether the group has an entry in the oldest segment.
     pins_oldest_segment: bool,
 }
@@ -100,7 +100,7 @@ fn choose_candidate(
 ) -> Option<CheckpointChoice> {
     let beyond_bound = candidates
         .iter()
-        .filter(|group| group.written_bytes >= policy.group_bytes.max(group.checkpoint_bytes));
+        .filter(|group| group.written_bytes >= policy.group_bytes.max(group.last_checkpoint_bytes));
     if let Some(most) = beyond_bound.max_by_key(|group| group.written_bytes) {
         return Some(CheckpointChoice::Written(most.group));
     }
@@ -164,7 +164,7 @@ impl<F: Fn() -> Vec<Arc<Group>>> Checkpointer<F> {
                 candidates.push(CheckpointCandidate {
                     group: group.id(),
                     written_bytes: retained - *unpurged,
-                    checkpoint_bytes: match stats.space.level {
+                    last_checkpoint_bytes: match stats.space.level {
                         SpaceLevel::Ample => group.shard().checkpoint_file_bytes(),
                         SpaceLevel::Reserve | SpaceLevel::Full => 0,
                     },
@@ -297,7 +297,7 @@ mod tests {
         written_bytes: u64,
         pins_oldest_segment: bool,
     ) -> CheckpointCandidate {
-        CheckpointCandidate { group, written_bytes, checkpoint_bytes: 0, pins_oldest_segment }
+        CheckpointCandidate { group, written_bytes, last_checkpoint_bytes: 0, pins_oldest_segment }
     }
 
     #[test]
@@ -307,9 +307,9 @@ mod tests {
     }
 
     #[test]
-    fn a_large_group_waits_for_as_much_log_as_its_checkpoint_has() {
+    fn a_large_group_is_checkpointed_less_often() {
         let large = |written| {
-            [CheckpointCandidate { checkpoint_bytes: 800, ..candidate(0, written, true) }]
+            [CheckpointCandidate { last_checkpoint_bytes: 800, ..candidate(0, written, true) }]
         };
         assert_eq!(choose_candidate(POLICY, 999, &large(799)), None);
         assert_eq!(choose_candidate(POLICY, 999, &large(800)), Some(CheckpointChoice::Written(0)));

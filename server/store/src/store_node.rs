@@ -45,7 +45,7 @@ pub(crate) struct StoreNode {
     /// For all shards together.
     pub(crate) value_memory_bytes_max: u64,
     pub(crate) request_ids: RequestIdPool,
-    /// Shards for which requests for values are not held.
+    /// Shards that have long had no leader. Requests for their values fail at once.
     pub(crate) lost_shards: Mutex<BTreeSet<u32>>,
     /// The latest shard map, for clients that watch it.
     pub(crate) shard_map: watch::Sender<v1::ShardMapResponse>,

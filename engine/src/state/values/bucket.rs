@@ -38,7 +38,7 @@ impl ValueBucket {
         Some(removed)
     }
 
-    /// In no defined order.
+    /// Iterates over the occupied slots, in no defined order.
     pub(super) fn slots(&self) -> impl Iterator<Item = &ValueSlot> {
         self.slots.iter().map(|(_, slot)| slot)
     }

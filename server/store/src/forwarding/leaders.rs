@@ -63,7 +63,7 @@ impl StoreNode {
 
     /// Whether this node leads a shard or is connected to its leader. Without a majority there is no
     /// election, so a follower keeps naming a leader that is gone.
-    pub(crate) fn serves(&self, shard: u32) -> bool {
+    pub(crate) fn serves_shard(&self, shard: u32) -> bool {
         let is_reached = |node| node == self.raft_node.node_id() || self.peers.is_connected(node);
         self.leader_of(shard).is_some_and(is_reached)
             && !self.shard_replica(shard).is_some_and(|group| self.has_lost_majority(&group))

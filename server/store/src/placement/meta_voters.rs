@@ -5,8 +5,8 @@
 //! vote before it is removed, because removed nodes receive no messages and so could not agree to
 //! the change of voters.
 //!
-//! The voters are spread over the zones. All leases end while the group has no leader, so a zone with
-//! a majority would take the connections of the other zones with it.
+//! The voters are spread over the zones, so that the group survives the loss of one zone. Without
+//! the group, no gateway can renew its lease, and all connections close.
 
 use std::collections::BTreeSet;
 
@@ -43,7 +43,7 @@ impl StoreNode {
             } else {
                 let nodes = if active.is_empty() { draining } else { active };
                 let choose = |unresponsive: &BTreeSet<NodeId>| {
-                    let candidate = |node: &NodeId| Candidate {
+                    let candidate = |node: &NodeId| VoterCandidate {
                         node: *node,
                         zone: meta.shard().meta(|state| state.placement().role(*node).zone),
                         votes: voters.contains(node),
@@ -121,7 +121,7 @@ impl StoreNode {
     }
 }
 
-struct Candidate {
+struct VoterCandidate {
     node: NodeId,
     /// Empty if unknown. Such a node counts as a zone of its own.
     zone: String,
@@ -129,15 +129,15 @@ struct Candidate {
     answers: bool,
 }
 
-impl Candidate {
+impl VoterCandidate {
     fn count_in_zone(&self, nodes: &[Self]) -> usize {
         nodes.iter().filter(|other| !self.zone.is_empty() && other.zone == self.zone).count()
     }
 }
 
-/// Takes the voters from each zone in turn, and prefers current voters. Three nodes vote instead of
-/// five if only then no zone has a majority.
-fn choose_voters(mut candidates: Vec<Candidate>) -> BTreeSet<NodeId> {
+/// Takes the voters from each zone in turn, and prefers current voters. Chooses three voters
+/// instead of five if that keeps a zone from having a majority.
+fn choose_voters(mut candidates: Vec<VoterCandidate>) -> BTreeSet<NodeId> {
     let count = match candidates.len().min(META_VOTERS_MAX) {
         even @ (4 | 6 | 8) => even - 1,
         count => count,
@@ -149,8 +149,9 @@ fn choose_voters(mut candidates: Vec<Candidate>) -> BTreeSet<NodeId> {
         });
         chosen.push(candidates.remove(0));
     }
-    let is_spread =
-        |voters: &[Candidate]| voters.iter().all(|it| it.count_in_zone(voters) * 2 < voters.len());
+    let is_spread = |voters: &[VoterCandidate]| {
+        voters.iter().all(|it| it.count_in_zone(voters) * 2 < voters.len())
+    };
     if !is_spread(&chosen) && chosen.get(..3).is_some_and(is_spread) {
         chosen.truncate(3);
     }
@@ -161,8 +162,8 @@ fn choose_voters(mut candidates: Vec<Candidate>) -> BTreeSet<NodeId> {
 mod tests {
     use super::*;
 
-    fn candidate(node: NodeId, zone: &str, voters: &[NodeId]) -> Candidate {
-        Candidate { node, zone: zone.into(), votes: voters.contains(&node), answers: true }
+    fn candidate(node: NodeId, zone: &str, voters: &[NodeId]) -> VoterCandidate {
+        VoterCandidate { node, zone: zone.into(), votes: voters.contains(&node), answers: true }
     }
 
     #[test]
@@ -192,7 +193,7 @@ mod tests {
     #[test]
     fn a_node_that_does_not_answer_gets_no_vote_for_its_zone() {
         let mut nodes = Vec::from([1, 2, 3].map(|node| candidate(node, "a", &[1, 2, 3])));
-        nodes.push(Candidate { answers: false, ..candidate(4, "b", &[]) });
+        nodes.push(VoterCandidate { answers: false, ..candidate(4, "b", &[]) });
         assert_eq!(choose_voters(nodes), [1, 2, 3].into());
     }
 

@@ -7,7 +7,8 @@ use tokio::time::{Instant, sleep};
 
 use crate::{limits, store_node::StoreNode};
 
-/// Waits until this node can answer requests for every user, or has long done so for half of them.
+/// Waits until this node can answer requests for every shard. Stops waiting once it has served
+/// at least half of them for `ALL_SHARDS_WAIT_MAX`.
 pub(super) async fn wait_until_ready(store: &StoreNode) {
     let mut below_half_at = Instant::now();
     while !is_every_group_led(store) {
@@ -49,5 +50,5 @@ fn is_every_group_led(store: &StoreNode) -> bool {
 
 fn serves_half_of_the_shards(store: &StoreNode) -> bool {
     let count = store.raft_node.shard_table().len();
-    count > 0 && (0..).take(count).filter(|shard| store.serves(*shard)).count() * 2 >= count
+    count > 0 && (0..).take(count).filter(|shard| store.serves_shard(*shard)).count() * 2 >= count
 }

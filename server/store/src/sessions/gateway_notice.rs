@@ -62,8 +62,8 @@ pub(crate) fn notify_keys_low(store: &StoreNode, device: &DeviceId, one_time_key
     notify_in_background(store, address, request);
 }
 
-/// Tells the gateways of replaced sessions to close their connections. A gateway with an address does
-/// this itself after a claim.
+/// Asks gateways to close the connections of replaced sessions. Normally the claiming gateway sends
+/// this notice. The store sends it for gateways that have no gRPC address.
 pub(super) fn notify_replaced(store: &StoreNode, sessions: impl Iterator<Item = SessionInfo>) {
     let mut by_gateway = BTreeMap::<String, Vec<Replaced>>::new();
     for SessionInfo { device, gateway_id, incarnation, connection_id, epoch, .. } in sessions {

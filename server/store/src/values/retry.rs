@@ -1,7 +1,7 @@
 //! Holds a request while its shard has no leader, so that the client sees a pause and no error.
 //!
-//! A shard that has none after a whole hold is *lost*. Its items then fail at once, so that they do not
-//! delay those of other shards on the same connection.
+//! A shard that still has no leader after `VALUE_HOLD_MAX` is *lost*. Its items then fail at once,
+//! so that they do not delay those of other shards on the same connection.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -44,12 +44,13 @@ impl StoreNode {
     ) -> Result<Vec<R::ItemResult>, Status> {
         let lost = self.update_lost_shards();
         if lost.is_empty() {
-            return self.hold(request, is_temporary).await;
+            return self.retry_until_deadline(request, is_temporary).await;
         }
         let is_lost = |item: &R::Item| lost.contains(&self.shard_of_item::<R>(item));
         let are_lost: Vec<_> = request.items_mut().iter().map(is_lost).collect();
         request.items_mut().retain(|item| !is_lost(item));
-        let mut answers = Box::pin(self.hold(request, is_temporary)).await?.into_iter();
+        let mut answers =
+            Box::pin(self.retry_until_deadline(request, is_temporary)).await?.into_iter();
         let results =
             are_lost.into_iter().map(|is_lost| if is_lost { None } else { answers.next() });
         Ok(results
@@ -60,7 +61,7 @@ impl StoreNode {
     /// Forgets the lost shards that have a leader again, and returns the others.
     pub(crate) fn update_lost_shards(&self) -> BTreeSet<u32> {
         let mut lost = self.lost_shards.lock();
-        lost.retain(|shard| !self.serves(*shard));
+        lost.retain(|shard| !self.serves_shard(*shard));
         lost.clone()
     }
 
@@ -68,7 +69,7 @@ impl StoreNode {
         shard_of(R::user(item), self.raft_node.shard_count().unwrap_or(1))
     }
 
-    async fn hold<R: BatchRequest>(
+    async fn retry_until_deadline<R: BatchRequest>(
         &self,
         mut request: R,
         is_temporary: impl Fn(ItemStatus) -> bool,
