@@ -1,6 +1,6 @@
 //! Calls that are repeated until they succeed or the deadline passes.
 
-use std::{future::Future, pin::pin, sync::Arc};
+use std::{future::Future, pin::pin, sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
@@ -74,7 +74,9 @@ impl ClientCore {
         let mut attempt_timeout = self.attempt_timeout();
         // The last error that a node returned, or a connection error if no node has returned one.
         let mut last_error = None;
+        let mut slowest_attempt = Duration::ZERO;
         for attempt in 0.. {
+            let started = Instant::now();
             let (node, response) = call(attempt);
             let mut response = pin!(response);
             let until = deadline.min(Instant::now() + attempt_timeout);
@@ -130,7 +132,13 @@ impl ClientCore {
             if is_sent || last_error.is_none() {
                 last_error = Some(without_unknown_outcome(error, &status));
             }
-            if Instant::now() + wait >= deadline || !self.retry_budget.try_spend_token() {
+            // An attempt that the deadline cuts off would turn a clear refusal into an unknown outcome.
+            slowest_attempt = slowest_attempt.max(started.elapsed());
+            let reserve = match policy {
+                RetryPolicy::IfNotExecuted => (2 * slowest_attempt).max(self.options.deadline / 4),
+                RetryPolicy::WhenSlow | RetryPolicy::AfterFailure => Duration::ZERO,
+            };
+            if Instant::now() + wait + reserve >= deadline || !self.retry_budget.try_spend_token() {
                 break;
             }
             sleep(wait).await;
