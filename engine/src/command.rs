@@ -17,6 +17,7 @@ pub mod placement;
 pub mod revocation;
 pub mod session;
 pub mod shard;
+pub mod split;
 mod table;
 pub mod value;
 
@@ -36,6 +37,7 @@ pub use placement::{
 pub use revocation::{ClaimWithToken, Erase, Revoke};
 pub use session::{Claim, ForgetPushToken, NO_PUSH_TOKEN, Release, Sweep, Unregister};
 pub use shard::{Init, Rules};
+pub use split::{HandOverCommand, SplitCommand};
 pub use value::{ValueCondition, ValueOperation, WriteValue};
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -139,4 +141,8 @@ commands! {
         stores: matches!(c, AccessCommand::AddReport(..));
     /// Changes a value of the key-value store.
     40 WriteValue(c: WriteValue), shard: c.key.routing_key(), stores: c.stores_data();
+    /// Takes a step in handing half of a shard's users over to a new group.
+    4 HandOver(c: HandOverCommand);
+    /// Begins, continues or aborts the doubling of the shards.
+    60 Split(c: SplitCommand);
 }

@@ -15,7 +15,7 @@
 //! | 3 | public keys of devices, `EnqueueForDevices`, compressed body files |
 //! | 4 | `SetListedDevices`, the history of a mailbox, waiting messages for a first device |
 //! | | the recipient in the hash of a message id |
-//! | 5 | `Access`, `EnqueueFromUser`, one-time keys in reserve, `WriteValue` |
+//! | 5 | `Access`, `EnqueueFromUser`, one-time keys in reserve, `WriteValue`, `Split`, `HandOver` |
 
 /// The oldest format that this build reads.
 pub const FORMAT_OLDEST: u32 = 1;
@@ -41,6 +41,8 @@ pub const FORMAT_LISTED_DEVICES: u32 = 4;
 pub const FORMAT_ACCESS: u32 = 5;
 /// The first format with [`WriteValue`](crate::WriteValue).
 pub const FORMAT_VALUES: u32 = 5;
+/// The first format in which shards can be split.
+pub const FORMAT_SPLITS: u32 = 5;
 /// The first format in which body files are compressed.
 pub(crate) const FORMAT_COMPRESSED_BODIES: u32 = 3;
 /// The first format with `AddApiKey` and `RemoveApiKey`.

@@ -36,6 +36,7 @@ pub mod planted;
 mod position;
 mod reply;
 mod shard;
+mod shard_range;
 mod state;
 mod storage;
 mod store;
@@ -86,16 +87,16 @@ pub mod replication {
             AccessChange, AccessCommand, AccessMark, AccessPolicy, AddApiKey, ApiKeyId, BeginMoves,
             BudgetCharge, Claim, ClaimKey, ClaimWithToken, Command, EndIncarnation, EndMove,
             EnqueueForDevices, EnqueueFromUser, EntryBuilder, EntryReader, Erase, ForgetPushToken,
-            GatewayKind, Init, InitCluster, MoveEnd, MoveStep, NO_PUSH_TOKEN, NodeState, NoteMove,
-            PublishKeys, Purge, PushError, RaiseFormat, ReadmitNode, RegisterGateway, Release,
-            RemoveApiKey, ReplicaMove, Revoke, SetDeviceList, SetListedDevices, SetNode,
-            SetNodeState, SetPlacement, Sweep, Unregister, ValueCondition, ValueOperation,
-            WriteValue,
+            GatewayKind, HandOverCommand, Init, InitCluster, MoveEnd, MoveStep, NO_PUSH_TOKEN,
+            NodeState, NoteMove, PublishKeys, Purge, PushError, RaiseFormat, ReadmitNode,
+            RegisterGateway, Release, RemoveApiKey, ReplicaMove, Revoke, SetDeviceList,
+            SetListedDevices, SetNode, SetNodeState, SetPlacement, SplitCommand, Sweep, Unregister,
+            ValueCondition, ValueOperation, WriteValue,
         },
         format::{
             FORMAT_ACCESS, FORMAT_API_KEYS, FORMAT_DEVICE_KEYS, FORMAT_FULL_RECEIPT_LIMITS,
             FORMAT_LISTED_DEVICES, FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_PUSH_TOKENS,
-            FORMAT_REVOCATIONS, FORMAT_VALUES, Formats,
+            FORMAT_REVOCATIONS, FORMAT_SPLITS, FORMAT_VALUES, Formats,
         },
         log_id::{EntryPayload, GroupId, LogId, META_GROUP, group_of_shard},
         position::Position,
@@ -107,11 +108,13 @@ pub mod replication {
             CheckpointLoadError, ExportHeader, ImportError, PublishedKeys, Restoration, Shard,
             ShardOpenError, ShardOptions,
         },
+        shard_range::ShardRange,
         state::{
             AccessMarks, AccessStatus, ActiveMove, ApiKeyInfo, ApplyError, ClusterInfo,
-            CompactUserPresence, DeviceSessions, GatewayInfo, MailboxHistory, MetaState, NodeInfo,
-            NodeRole, Placement, PublishedKeyStatus, RevokedSessions, SenderAccess, StoredReport,
-            ValuePage, ValueSubscription, parse_integer,
+            CompactUserPresence, DeviceSessions, GatewayInfo, HandOver, HandOverPhase,
+            MailboxHistory, MetaState, NodeInfo, NodeRole, Placement, PublishedKeyStatus,
+            RevokedSessions, SenderAccess, ShardSplit, StoredReport, ValuePage, ValueSubscription,
+            parse_integer,
         },
         storage::{
             backup, body_files::BodyError, checkpoint::CheckpointMeta, scrub,

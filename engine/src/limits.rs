@@ -187,6 +187,8 @@ pub const STORE_CHECKPOINT_BYTES: u64 = 64 * 1024 * 1024;
 
 /// Maximum number of shards. The number is always a power of two.
 pub const SHARDS_MAX: u32 = 4_096;
+/// After a split, one command trims buckets until it has visited this many users and values.
+pub(crate) const TRIM_RECORDS_MAX: usize = 4_096;
 /// Maximum number of nodes.
 pub const NODES_MAX: usize = 256;
 /// Maximum length of a zone name.

@@ -4,7 +4,7 @@ use std::fmt;
 
 use bytes::Bytes;
 
-/// The id of a replication group. Group 0 is the meta group, shard `s` is group `s + 1`.
+/// The id of a replication group. Group 0 is the meta group, and `n` shards have the groups 1 to `n`.
 pub type GroupId = u32;
 
 /// The id of a log entry: the term of the leader that proposed it, and its index.
@@ -43,7 +43,8 @@ impl fmt::Display for LogId {
 /// The meta group, which stores nodes, placement and gateways.
 pub const META_GROUP: GroupId = 0;
 
-/// The group that replicates a shard.
+/// The group of a shard in a cluster that was never split. For any cluster, see
+/// [`MetaState::group_of`](crate::MetaState::group_of).
 pub const fn group_of_shard(shard: u32) -> GroupId {
     shard.saturating_add(1)
 }

@@ -92,3 +92,5 @@ pub const CHECKPOINT_NAME_NOT_SYNCED: PlantedBug = PlantedBug("checkpoint-name-n
 pub const EARLY_PURGE: PlantedBug = PlantedBug("early-purge");
 /// An older checkpoint's files are removed before the newer checkpoint's rename is durable.
 pub const EARLY_REMOVAL: PlantedBug = PlantedBug("early-removal");
+/// A shard still applies the commands of users whom it has handed over.
+pub const WRITE_AFTER_SEAL: PlantedBug = PlantedBug("write-after-seal");

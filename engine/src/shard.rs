@@ -23,6 +23,7 @@ mod current_session_index;
 mod error;
 mod export;
 mod fetch;
+mod hand_over;
 mod import;
 mod open;
 mod removal;
@@ -307,8 +308,7 @@ impl Shard {
     /// on disk, so replicas have the same hash at the same log id.
     #[must_use]
     pub fn state_hash(&self) -> (LogId, u128) {
-        let snapshot = self.snapshot();
-        (snapshot.header.applied.unwrap_or_default(), snapshot.hash())
+        self.state_hash_for(self.group)
     }
 
     /// Describes the newest durable checkpoint.

@@ -20,6 +20,7 @@
 //! | `dedup` | recognises repeated message ids |
 //! | `device_keys` | the public keys of devices |
 //! | `values` | the key-value store |
+//! | `hand_over` | gives half of the users to a new group |
 //! | `meta` | nodes, gateways and the placement of replicas |
 //! | `users` | the data of one user: devices, sessions and queued messages |
 //! | `user_map` | all users of a shard; session look-ups without a lock |
@@ -37,6 +38,7 @@ mod bare_map;
 mod dedup;
 mod device_keys;
 mod expiry;
+mod hand_over;
 mod header;
 mod mailboxes;
 mod meta;
@@ -60,9 +62,11 @@ pub(crate) use dedup::{
 };
 pub use device_keys::PublishedKeyStatus;
 pub(crate) use header::GroupHeader;
+pub use header::{HandOver, HandOverPhase};
 pub use mailboxes::MailboxStat;
 pub use meta::{
     ActiveMove, ApiKeyInfo, ClusterInfo, GatewayInfo, MetaState, NodeInfo, NodeRole, Placement,
+    ShardSplit,
 };
 pub(crate) use meta::{decode_meta, encode_meta};
 pub(crate) use revocations::{Revocations, decode_revocations, encode_revocations};
@@ -79,7 +83,10 @@ pub use users::{MailboxHistory, SessionRecord};
 pub(crate) use values::ValueSnapshot;
 pub use values::{ValuePage, ValueSubscription, parse_integer};
 
-use std::sync::{Arc, atomic::AtomicU64};
+use std::sync::{
+    Arc,
+    atomic::{AtomicU32, AtomicU64},
+};
 
 use parking_lot::{Mutex, RwLock};
 
@@ -93,6 +100,8 @@ pub(crate) struct ReplicatedState {
     /// One lock guards the whole header, because readers need several fields as of the same log
     /// entry.
     header: RwLock<GroupHeader>,
+    /// A copy of the header's, which readers get without a lock.
+    range: AtomicU32,
     users: UserMap,
     pub(crate) values: Arc<ValueState>,
     /// Only `apply` and new snapshots take this lock, so look-ups never wait for it.
@@ -114,6 +123,7 @@ impl ReplicatedState {
     /// Creates an empty state with the given header.
     pub(crate) fn new(header: GroupHeader) -> Self {
         Self {
+            range: header.range.0.into(),
             users: UserMap::new(&header.dedup_key),
             values: Arc::new(ValueState::new(header.log_time_ms)),
             dedup: Mutex::new(Dedup::default()),

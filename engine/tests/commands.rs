@@ -5,10 +5,10 @@ use proptest::prelude::*;
 use switchboard_engine::{
     Ack, AddApiKey, BeginMoves, Claim, ClaimKey, ClaimWithToken, Command, DeviceId, EndIncarnation,
     EndMove, Enqueue, EnqueueForDevices, EntryBuilder, EntryReader, Erase, ForgetPushToken,
-    GatewayKind, Init, InitCluster, MessageKind, MoveEnd, MoveStep, NodeState, NoteMove,
-    PublishKeys, Purge, RaiseFormat, ReadmitNode, RegisterGateway, Release, RemoveApiKey,
-    ReplicaMove, Revoke, Rules, SetDeviceList, SetNode, SetNodeState, SetPlacement, Sweep,
-    Unregister,
+    GatewayKind, HandOverCommand, Init, InitCluster, MessageKind, MoveEnd, MoveStep, NodeState,
+    NoteMove, PublishKeys, Purge, RaiseFormat, ReadmitNode, RegisterGateway, Release, RemoveApiKey,
+    ReplicaMove, Revoke, Rules, SetDeviceList, SetNode, SetNodeState, SetPlacement, ShardRange,
+    SplitCommand, Sweep, Unregister,
 };
 
 fn any_device() -> impl Strategy<Value = DeviceId> {
@@ -102,8 +102,28 @@ fn any_command() -> impl Strategy<Value = Command> {
         }),
         any::<[u8; 8]>().prop_map(|id| Command::RemoveApiKey(RemoveApiKey { id })),
         any_placement_command(),
+        any_split_command(),
         any_device_key_command(),
     ]
+}
+
+fn any_split_command() -> impl Strategy<Value = Command> {
+    (0_usize..8, 0_u32..4_096, any::<u64>()).prop_map(|(step, shard, id)| {
+        let range = ShardRange::new(shard, 4_096).unwrap();
+        let of_meta = [
+            SplitCommand::Begin(shard),
+            SplitCommand::Abort,
+            SplitCommand::Double(range),
+            SplitCommand::Advance(range),
+        ];
+        let of_shard = [
+            HandOverCommand::Begin(range),
+            HandOverCommand::Abort(id),
+            HandOverCommand::Seal(id),
+            HandOverCommand::Trim(id),
+        ];
+        [of_meta.map(Command::Split), of_shard.map(Command::HandOver)].concat().swap_remove(step)
+    })
 }
 
 fn any_device_key_command() -> impl Strategy<Value = Command> {

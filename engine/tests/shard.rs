@@ -29,6 +29,8 @@ mod restoring;
 mod revocations;
 #[path = "shard/shard_model.rs"]
 mod shard_model;
+#[path = "shard/splits.rs"]
+mod splits;
 #[path = "shard/support.rs"]
 mod support;
 #[path = "shard/values.rs"]

@@ -24,7 +24,7 @@ use openraft::errors::{Fatal, InitializeError, RaftError};
 use openraft::{Raft, RaftState};
 use parking_lot::Mutex;
 use switchboard_engine::log::Log;
-use switchboard_engine::{Command, GroupId, LogId, Shard};
+use switchboard_engine::{Command, GroupId, HandOverPhase, LogId, Shard};
 use tokio::runtime::Handle;
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinHandle;
@@ -32,7 +32,6 @@ use tokio::time::Instant;
 
 use self::new_replica::NewReplicaMark;
 use self::status::{GroupStatus, ReplicaRole};
-use crate::NodeId;
 use crate::error::{BarrierError, GroupOpenError, OverloadReason, Overloaded, WaitError};
 use crate::limits::{DEFERRED_WAIT_MAX, OVERLOADED_RETRY_MAX};
 use crate::openraft::GroupRaft;
@@ -55,6 +54,7 @@ use crate::read::lease::LeaderLease;
 use crate::read::staleness::Staleness;
 use crate::time::clocks::ClusterClocks;
 use crate::time::log_time::LogTime;
+use crate::{NodeId, planted_bugs};
 
 pub(crate) mod new_replica;
 pub(crate) mod receive;
@@ -68,6 +68,8 @@ pub(crate) struct GroupParts {
     pub(crate) log: Log,
     pub(crate) shard: Arc<Shard>,
     pub(crate) new_replica: NewReplicaMark,
+    /// Whether the replica may have run before.
+    pub(crate) is_restart: bool,
     pub(crate) clocks: Arc<ClusterClocks>,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) snapshots: SnapshotDir,
@@ -131,7 +133,8 @@ impl Group {
         let GroupParts { snapshots, queue_bounds, admission, new_replica, .. } = parts;
         let store = LogStore::new(log.clone(), id)
             .map_err(|source| GroupOpenError::Vote { group: id, source })?;
-        let no_votes_until = store.has_voted().then(|| Instant::now() + VOTE_PAUSE_AFTER_RESTART);
+        let no_votes_until = (parts.is_restart && store.has_voted())
+            .then(|| Instant::now() + VOTE_PAUSE_AFTER_RESTART);
         let log_time = Arc::new(LogTime::new(clocks, shard.log_time_ms()));
         let last_at_open = log.group_state(id).last;
         let notifier =
@@ -178,7 +181,7 @@ impl Group {
         }))
     }
 
-    /// The group's id. The meta group is 0, and shard `s` is group `s + 1`.
+    /// The group's id. The meta group is 0.
     #[must_use]
     pub fn id(&self) -> GroupId {
         self.id
@@ -240,7 +243,24 @@ impl Group {
     /// Whether a read with [`Consistency::Lease`] can be answered at this moment, without waiting.
     #[must_use]
     pub fn has_lease(&self) -> bool {
+        // A seal lets another group write. Only openraft itself knows at once that it is committed.
         self.lease.allows_read(&self.raft, self.shard.applied())
+            && self.hand_over_phase() != Some(HandOverPhase::Copying)
+    }
+
+    /// False once the group has handed this user or key over. Ask *after* a read.
+    #[must_use]
+    pub fn owns(&self, routing_key: &[u8]) -> bool {
+        self.shard.range().contains(routing_key) || planted_bugs::READ_AFTER_SEAL.is_planted()
+    }
+
+    pub(crate) fn hand_over_phase(&self) -> Option<HandOverPhase> {
+        self.shard.hand_over().map(|it| it.phase)
+    }
+
+    /// Whether copies on any node may still have to read the log up to a seal.
+    pub(crate) fn must_keep_log(&self) -> bool {
+        matches!(self.hand_over_phase(), Some(HandOverPhase::Copying | HandOverPhase::Sealed))
     }
 
     /// How stale a read of this replica may be at this moment.

@@ -24,6 +24,7 @@
 //! | `read` | barriers, and how stale a follower is |
 //! | `time` | clocks, and the log time that they give |
 //! | `replicas` | bootstrap, members, placement, lost disks, leaders |
+//! | `hand_over` | splits shards while they serve |
 //! | `background` | ticks, checkpoints, clock exchange, failures |
 //! | `openraft` | the adapter: log, state machine, network, wire format |
 //! | `restore` | creates a data directory from a backup |
@@ -37,6 +38,7 @@ mod cluster_tests;
 mod deprecated;
 mod error;
 mod group;
+mod hand_over;
 pub mod limits;
 mod node;
 mod node_id;
@@ -83,6 +85,6 @@ pub use crate::openraft::apply_notifier::AppliedEntry;
 pub use crate::openraft::codec::{RaftCodecError, decode_vote, encode_vote};
 pub use crate::openraft::snapshot::{PartialSnapshot, SnapshotFile};
 pub use crate::openraft::transport::{
-    NoPeers, PeerRequest, PeerResponse, Transport, TransportError,
+    HandOverProgress, NoPeers, PeerRequest, PeerResponse, Transport, TransportError,
 };
 pub use crate::openraft::types::{RaftVote, vote_parts};

@@ -144,6 +144,14 @@ pub const MEMBERSHIP_WAIT_MAX: Duration = Duration::from_secs(10);
 pub const NEW_REPLICA_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long a node waits for a leader to confirm that a replica may be dropped.
 pub const DROP_REPLICA_WAIT_MAX: Duration = Duration::from_secs(2);
+/// The pause between two steps of a hand-over.
+pub(crate) const HAND_OVER_STEP_PAUSE: Duration = Duration::from_millis(10);
+/// How often an idle node looks for a hand-over that an aborted split has left behind.
+pub(crate) const HAND_OVER_IDLE_PAUSE: Duration = Duration::from_secs(2);
+/// A hand-over goes on without a node that does not tell its progress within this time.
+pub(crate) const HAND_OVER_ANSWER_WAIT_MAX: Duration = Duration::from_secs(1);
+/// The pause after a failed copy of a shard. Meanwhile the shard can purge its log.
+pub(crate) const HAND_OVER_RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// How soon a node tries again after a replica could not be dropped or created.
 pub const PLACEMENT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a leader checks whether a member of its group has lost its disk.

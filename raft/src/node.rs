@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, RwLock};
 use switchboard_engine::log::Log;
-use switchboard_engine::{Formats, GroupId, META_GROUP, NodeInfo, group_of_shard};
+use switchboard_engine::{Formats, GroupId, HandOverPhase, META_GROUP, MetaState, NodeInfo};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -25,6 +25,7 @@ use crate::blocking;
 use crate::error::{NodeFailure, NodeOpenError};
 use crate::group::Group;
 use crate::openraft::snapshot::PartialSnapshot;
+use crate::openraft::transport::HandOverProgress;
 use crate::shard_of::shard_of;
 
 pub(crate) mod group_opener;
@@ -47,6 +48,8 @@ struct NodeInner {
     groups: RwLock<GroupTable>,
     /// Held while a group is opened or dropped.
     open_lock: tokio::sync::Mutex<()>,
+    /// What the task that copies shards reports, and for which successor.
+    copy_progress: Mutex<(GroupId, HandOverProgress)>,
     tasks: Mutex<Vec<JoinHandle<()>>>,
     stop: CancellationToken,
     failure: watch::Sender<Option<NodeFailure>>,
@@ -89,6 +92,7 @@ impl Node {
                 groups: RwLock::new(groups),
                 open_lock: tokio::sync::Mutex::default(),
                 tasks: Mutex::default(),
+                copy_progress: Mutex::default(),
                 stop: CancellationToken::new(),
                 failure: watch::Sender::new(None),
             }),
@@ -164,7 +168,7 @@ impl Node {
 
     /// The groups of all shards, in order, with `None` where this node has no replica.
     ///
-    /// Empty before the cluster is bootstrapped.
+    /// Empty before the cluster is bootstrapped. During a split, two neighbours may have the same group.
     #[must_use]
     pub fn shard_table(&self) -> Arc<[Option<Arc<Group>>]> {
         self.inner.groups.read().by_shard.clone()
@@ -175,7 +179,10 @@ impl Node {
     pub fn shard_for(&self, user: &[u8]) -> Option<Arc<Group>> {
         let groups = self.inner.groups.read();
         let count = u32::try_from(groups.by_shard.len()).ok().filter(|count| *count > 0)?;
-        groups.by_shard.get(shard_of(user, count) as usize).cloned().flatten()
+        let group = groups.by_shard.get(shard_of(user, count) as usize)?.as_ref()?;
+        // The answer to a write from just before a seal may still need the user's data.
+        (group.owns(user) || group.hand_over_phase() == Some(HandOverPhase::Sealed))
+            .then(|| group.clone())
     }
 
     /// A group by its id, if this node has a replica.
@@ -247,6 +254,16 @@ impl Node {
         &self.inner.opener
     }
 
+    pub(crate) fn copy_progress(&self) -> &Mutex<(GroupId, HandOverProgress)> {
+        &self.inner.copy_progress
+    }
+
+    /// Whether `nodes` names this node with the disk that it has now.
+    pub(crate) fn is_among(&self, meta: &MetaState, nodes: &[NodeId]) -> bool {
+        nodes.contains(&self.node_id())
+            && meta.nodes().any(|it| it.node_id == self.node_id() && it.disk_id == self.disk_id())
+    }
+
     /// The token that is cancelled at shutdown.
     pub(crate) fn stop_token(&self) -> &CancellationToken {
         &self.inner.stop
@@ -273,7 +290,7 @@ impl Node {
         if let Some(group) = self.group(id) {
             return Ok(group);
         }
-        let group = self.inner.opener.open_or_create(id).await?;
+        let group = self.inner.opener.open_or_create(id, true).await?;
         self.insert_group(group.clone());
         Ok(group)
     }
@@ -301,10 +318,14 @@ impl Node {
 
     /// Rebuilds `by_shard` and `all_shards`, once the meta group knows the number of shards.
     pub(crate) fn update_shard_table(&self) {
-        let Some(count) = self.shard_count() else { return };
         let mut groups = self.inner.groups.write();
-        let group_of = |shard: u32| groups.by_id.get(&group_of_shard(shard)).cloned();
-        let by_shard: Vec<_> = (0..count).map(group_of).collect();
+        let mut by_shard: Vec<Option<Arc<Group>>> = Vec::new();
+        self.meta().shard().meta(|meta| {
+            for (_, id) in meta.shard_groups() {
+                let predecessor = by_shard.last().filter(|_| meta.is_pending_successor(id));
+                by_shard.push(groups.by_id.get(&id).cloned().or_else(|| predecessor?.clone()));
+            }
+        });
         // Callers of `shards` use the index as the shard's number, so the list is complete or
         // empty.
         let all_shards: Option<Vec<_>> = by_shard.iter().cloned().collect();

@@ -23,3 +23,7 @@ pub const LOST_DISK_VOTES: PlantedBug = PlantedBug("lost-disk-votes");
 pub const SKIPPED_JOINT_STEP: PlantedBug = PlantedBug("skipped-joint-step");
 /// An append without entries overtakes entries that were sent before it.
 pub const OVERTAKING_APPEND: PlantedBug = PlantedBug("overtaking-append");
+/// A successor leaves out the entries that its predecessor applies after their states were compared.
+pub const STALE_SUCCESSOR: PlantedBug = PlantedBug("stale-successor");
+/// A shard answers reads about users whom it has handed over.
+pub const READ_AFTER_SEAL: PlantedBug = PlantedBug("read-after-seal");

@@ -8,8 +8,6 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// Returns the zero-based shard of `user`. The shard count `shards` must be a power of two.
 ///
-/// Shard `s` is group `s + 1`.
-///
 /// # Panics
 /// In debug builds if `shards` is not a power of two.
 #[must_use]

@@ -19,6 +19,7 @@ use crate::background::{clock_exchange, disk_space, failure_watch, heartbeats, t
 use crate::blocking;
 use crate::error::NodeOpenError;
 use crate::group::Group;
+use crate::hand_over;
 use crate::node::Node;
 use crate::node::group_opener::GroupOpener;
 use crate::node::options::NodeOptions;
@@ -42,7 +43,7 @@ impl Node {
         let admission = Arc::new(DiskAdmission::default());
         let role_changes = tokio::sync::watch::Sender::default();
         let opener = GroupOpener { options, log, snapshots, admission, clocks, role_changes };
-        let meta = opener.open_or_create(META_GROUP).await?;
+        let meta = opener.open_or_create(META_GROUP, true).await?;
         let formats = opener.options.formats;
         if let Some(active) = find_unreadable_format(&meta, formats) {
             // Stop before the node serves data that it cannot read.
@@ -87,6 +88,8 @@ impl Node {
                 stop.clone(),
             )),
             tokio::spawn(disk_replacement::run(node.clone(), stop.clone())),
+            tokio::spawn(hand_over::copy_shards(node.clone(), stop.clone())),
+            tokio::spawn(hand_over::lead_steps(node.clone(), stop.clone())),
             tokio::spawn(placement::follow_placement(node, stop.clone())),
             tokio::spawn(checkpointer.run(stop.clone())),
             tokio::spawn(disk_space::run(log.clone(), admission.clone(), stop.clone())),

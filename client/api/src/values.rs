@@ -63,7 +63,8 @@ impl ValueWrite {
     /// Gives request ids to the writes that have none. Each of `shards` gets consecutive ones from
     /// `first_id` on, so that it has few to remember. Pass 1 if their number is unknown.
     pub fn assign_ids(writes: &mut [Self], shards: u32, first_id: u128, sequence: u64) {
-        let mut counts = BTreeMap::new();
+        // During a split, two neighbours share their memory of ids.
+        let (mut counts, shards) = (BTreeMap::new(), (shards / 2).max(1));
         for write in writes.iter_mut().filter(|it| it.request_id.is_empty()) {
             let count = counts.entry(crate::shard_of(write.routing_key(), shards));
             let index = *count.and_modify(|count| *count += 1).or_insert(0);

@@ -4,7 +4,7 @@
 //! The limits are checked before a command is added to an entry, because every replica must be able
 //! to decode the log.
 
-use super::{Claim, Command, Enqueue, PublishKeys, RegisterGateway, ReplicaMove};
+use super::{Claim, Command, Enqueue, PublishKeys, RegisterGateway, ReplicaMove, SplitCommand};
 use crate::{
     codec::varint_len,
     device::{DeviceId, is_valid_user},
@@ -78,6 +78,8 @@ impl Command {
             | Self::EndMove(_)
             | Self::ReadmitNode(_)
             | Self::RemoveApiKey(_)
+            | Self::HandOver(_)
+            | Self::Split(_)
             | Self::EndIncarnation(_)
             | Self::RaiseFormat(_) => Ok(()),
         }
@@ -147,6 +149,8 @@ impl Command {
             Self::ReadmitNode(_) => 8 + 16 + 1,
             Self::AddApiKey(c) => 32 + 4 + 2 + c.name.len(),
             Self::RemoveApiKey(_) => 8,
+            Self::HandOver(c) => c.encoded_len(),
+            Self::Split(_) => SplitCommand::BYTES,
         }
     }
 }

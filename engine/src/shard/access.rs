@@ -4,7 +4,7 @@ use bytes::Bytes;
 use siphasher::sip128::SipHasher24;
 
 use super::Shard;
-use crate::{AccessMarks, AccessPolicy, AccessStatus, SenderAccess, StoredReport};
+use crate::{AccessMarks, AccessPolicy, AccessStatus, SenderAccess, ShardRange, StoredReport};
 
 impl Shard {
     /// How `user` treats a message of `sender`. `default` applies if the user has no policy.
@@ -28,7 +28,18 @@ impl Shard {
     /// Up to `max` reports whose reporter and id sort after `after`, ascending.
     #[must_use]
     pub fn reports(&self, after: (Bytes, [u8; 16]), max: usize) -> Vec<StoredReport> {
-        self.state().read_access(|table| table.reports(after, max))
+        self.reports_in(self.range(), after, max)
+    }
+
+    /// Like [`Self::reports`], for the reporters in `range`.
+    #[must_use]
+    pub fn reports_in(
+        &self,
+        range: ShardRange,
+        after: (Bytes, [u8; 16]),
+        max: usize,
+    ) -> Vec<StoredReport> {
+        self.state().read_access(|table| table.reports(range, after, max))
     }
 
     /// Number of reports that wait for the back end.

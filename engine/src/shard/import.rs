@@ -94,7 +94,25 @@ impl Shard {
     pub fn import(&self, input: &mut dyn Read) -> Result<(), ImportError> {
         let _guard = self.checkpoint_lock.lock();
         self.check_not_being_removed()?;
-        self.import_with(input, |_| Ok(()))
+        self.import_with(self.group, input, |_| Ok(()))
+    }
+
+    /// Like [`Self::import`], for an export that `predecessor` has made while it was
+    /// [being copied](crate::HandOverPhase::Copying) for this group.
+    ///
+    /// # Errors
+    /// See [`ImportError`].
+    pub fn import_predecessor(
+        &self,
+        predecessor: GroupId,
+        input: &mut dyn Read,
+    ) -> Result<(), ImportError> {
+        let _guard = self.checkpoint_lock.lock();
+        self.import_with(predecessor, input, |state| {
+            let reason = "the state is not being copied for this group";
+            let refusal = StateLoadError::Inconsistent { at: 0, reason };
+            if state.assign_to_successor(self.group) { Ok(()) } else { Err(refusal.into()) }
+        })
     }
 
     /// How often an import has replaced the state since the shard was opened. An import skips entries.
@@ -120,7 +138,7 @@ impl Shard {
             return Err(ImportError::Behind { at: None, applied });
         }
         let Restoration { generation, membership, cluster_id } = restoration;
-        self.import_with(input, |state| {
+        self.import_with(self.group, input, |state| {
             let found = state.header().generation;
             if *generation <= found || *generation > GENERATION_MAX {
                 return Err(ImportError::Generation { found, asked: *generation });
@@ -133,10 +151,11 @@ impl Shard {
     /// Reads an export, lets `prepare` check or change its state, and adopts that state.
     fn import_with(
         &self,
+        exporter: GroupId,
         input: &mut dyn Read,
         prepare: impl FnOnce(&ReplicatedState) -> Result<(), ImportError>,
     ) -> Result<(), ImportError> {
-        let imported = self.read_state_and_bodies(input).and_then(|state| {
+        let imported = self.read_state_and_bodies(exporter, input).and_then(|state| {
             prepare(&state)?;
             self.replace_state(state)
         });
@@ -144,7 +163,11 @@ impl Shard {
     }
 
     /// Reads the state of an export and writes its message bodies to body files.
-    fn read_state_and_bodies(&self, input: &mut dyn Read) -> Result<ReplicatedState, ImportError> {
+    fn read_state_and_bodies(
+        &self,
+        exporter: GroupId,
+        input: &mut dyn Read,
+    ) -> Result<ReplicatedState, ImportError> {
         // The writer needs the format of the export, which is known only after its header is read.
         // So the writer is created at the first record.
         let (format, mut writer) = (Cell::new(0), None);
@@ -153,7 +176,7 @@ impl Shard {
             self.check_not_behind(header.applied)
         };
         let state =
-            reader::read_state(self.group, input, check_header, |expires_at_ms, record, crc| {
+            reader::read_state(exporter, input, check_header, |expires_at_ms, record, crc| {
                 let writer = writer.get_or_insert_with(|| self.body_files.new_writer(format.get()));
                 writer.append(expires_at_ms, record, crc)
             })?;

@@ -5,8 +5,8 @@ use bytes::Bytes;
 
 use super::{FetchError, Shard};
 use crate::{
-    Position,
-    limits::EXPIRED_VALUES_PER_ENTRY,
+    Position, ShardRange,
+    limits::{EXPIRED_VALUES_PER_ENTRY, VALUE_BUCKETS},
     state::{ValuePage, ValueSubscription},
     value::{FileLocation, Value, ValueChange, ValueInfo, ValueKey, ValueRecord, ValueStats},
 };
@@ -85,6 +85,20 @@ impl Shard {
         self.state().values.table.lock().count(key)
     }
 
+    /// The number of values under `prefix` that belong to `range`. It visits each of them.
+    #[must_use]
+    pub fn count_values_in(&self, range: ShardRange, prefix: &ValueKey) -> u64 {
+        let state = self.state();
+        let count = |bucket| {
+            let table = state.values.table.lock();
+            table
+                .range(bucket, prefix, None)
+                .filter(|it| range.contains(it.key().routing_key()))
+                .count() as u64
+        };
+        (0..VALUE_BUCKETS).map(count).sum()
+    }
+
     /// Totals of the values.
     #[must_use]
     pub fn value_stats(&self) -> ValueStats {
@@ -99,13 +113,17 @@ impl Shard {
     }
 
     /// Calls `on_change` for each change under `prefix`. It runs inside `apply`, so it must neither
-    /// block nor use the shard. It is dropped when it returns false, and when an import replaces the
-    /// state.
+    /// block nor use the shard. It is dropped when it returns false, when an import replaces the
+    /// state, and when the shard is split.
     pub fn watch_values(
         &self,
         prefix: ValueKey,
         on_change: impl Fn(ValueChange, ValueInfo) -> bool + Send + 'static,
     ) -> ValueSubscription {
-        self.state().values.table.lock().watchers.add(prefix, Box::new(on_change))
+        let own = self.range();
+        let if_owned = move |change, info: ValueInfo| {
+            !own.contains(info.0.key().routing_key()) || on_change(change, info)
+        };
+        self.state().values.table.lock().watchers.add(prefix, Box::new(if_owned))
     }
 }

@@ -30,7 +30,7 @@ pub use reports::StoredReport;
 
 use super::{ReplicatedState, apply::ApplyContext};
 use crate::{
-    AccessCommand, CommandStatus,
+    AccessCommand, CommandStatus, ShardRange,
     limits::{BUDGETS, USER_BUCKETS},
 };
 
@@ -66,6 +66,19 @@ impl AccessTable {
             self.buckets.resize(USER_BUCKETS, Arc::default());
         }
         Arc::make_mut(&mut self.buckets[bucket_of(user)])
+    }
+
+    pub(super) fn trim_bucket(&mut self, index: usize, own: ShardRange) {
+        let Some(bucket) = self.buckets.get_mut(index) else { return };
+        let AccessBucket { lists, recipients, paid_at_ns, ledgers } = Arc::make_mut(bucket);
+        lists.retain(|user, _| own.contains(user));
+        recipients.retain(|user, _| own.contains(user));
+        paid_at_ns.retain(|user, _| own.contains(user));
+        ledgers.retain(|user, _| own.contains(user));
+    }
+
+    pub(super) fn trim_reports(&mut self, own: ShardRange) {
+        Arc::make_mut(&mut self.reports).retain(|(reporter, _), _| own.contains(reporter));
     }
 
     /// Reports stay, because they are the back end's.

@@ -16,6 +16,7 @@ use crate::{
         RaiseFormat, RecordRef, Rules,
     },
     limits::{GENERATION_MAX, PREFETCH_COMMANDS},
+    planted,
     reply::{CommandStatus, Reply},
 };
 
@@ -213,7 +214,10 @@ impl ReplicatedState {
         let reply = match command {
             Command::Init(c) => Reply::Done(self.init(&c)),
             Command::Tick => Reply::Done(CommandStatus::Ok),
-            command if !is_initialized => command.build_refusal(CommandStatus::Unavailable),
+            command if !is_initialized || !self.owns(&command) => {
+                command.build_refusal(CommandStatus::Unavailable)
+            }
+            Command::HandOver(c) => Reply::Done(self.apply_hand_over(c, position.get())),
             Command::SetRules(c) => Reply::Done(self.set_rules(&c)),
             Command::RaiseFormat(c) => Reply::Done(self.raise_shard_format(&context, &c)),
             Command::Claim(c) => Reply::Claimed(self.claim(&context, &c)),
@@ -256,10 +260,16 @@ impl ReplicatedState {
             | Command::EndMove(_)
             | Command::ReadmitNode(_)
             | Command::AddApiKey(_)
+            | Command::Split(_)
             | Command::RemoveApiKey(_) => command.build_refusal(CommandStatus::Invalid),
         };
         self.expired_messages.fetch_add(context.expired_messages.get(), Ordering::Relaxed);
         reply
+    }
+
+    fn owns(&self, command: &Command) -> bool {
+        command.routing_key().is_none_or(|key| self.range().contains(key))
+            || planted::WRITE_AFTER_SEAL.is_planted()
     }
 
     fn init(&self, command: &Init) -> CommandStatus {

@@ -3,13 +3,42 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::{
-    FORMAT_NEWEST, GroupId, LogId, Position,
+    FORMAT_NEWEST, GroupId, LogId, Position, ShardRange,
     codec::{ByteReader, DecodeError, put_count},
     command::Rules,
-    limits::GENERATION_MAX,
+    limits::{GENERATION_MAX, SHARDS_MAX},
 };
 
 const FORMAT_FIRST: u8 = 1;
+/// Set in the byte of the format if a range and a hand-over follow the membership.
+const HAS_RANGE: u8 = 0x80;
+
+/// The transfer of the upper half of a shard's users to a new group, the *successor*. The successor
+/// begins as a copy, so both groups have this record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HandOver {
+    /// The position of the command that began it.
+    pub id: u64,
+    /// Both halves.
+    pub range: ShardRange,
+    /// The group that keeps the lower half.
+    pub predecessor: GroupId,
+    /// After the seal, each group advances by itself.
+    pub phase: HandOverPhase,
+}
+
+/// How far a [`HandOver`] has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum HandOverPhase {
+    /// The predecessor serves both halves.
+    Copying,
+    /// Each group serves its half, and still has the data of the other.
+    Sealed,
+    /// The other half is removed from this many buckets.
+    Trimming(u16),
+}
 
 /// Progress, membership and settings of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -30,6 +59,9 @@ pub(crate) struct GroupHeader {
     /// Key for the hashes of message ids.
     pub(crate) dedup_key: [u8; 16],
     pub(crate) rules: Rules,
+    /// The users whose commands the group accepts. Before its first split, the caller does the routing.
+    pub(crate) range: ShardRange,
+    pub(crate) hand_over: Option<HandOver>,
 }
 
 impl GroupHeader {
@@ -45,6 +77,8 @@ impl GroupHeader {
             generation: 0,
             dedup_key: [0; 16],
             rules: Rules::default(),
+            range: ShardRange::ALL,
+            hand_over: None,
         }
     }
 
@@ -59,13 +93,19 @@ impl GroupHeader {
     pub(crate) fn encode_content(&self, out: &mut BytesMut) {
         out.put_u32_le(self.group);
         out.put_u64_le(self.log_time_ms);
-        out.put_u8(if self.is_initialized { self.format } else { 0 });
+        let has_range = self.range != ShardRange::ALL || self.hand_over.is_some();
+        let format = if self.is_initialized { self.format } else { 0 };
+        out.put_u8(format | if has_range { HAS_RANGE } else { 0 });
         out.put_u8(self.generation);
         out.put_slice(&self.dedup_key);
         self.rules.encode(out);
         let membership = self.membership.as_ref().map_or(&[][..], |(_, bytes)| bytes);
         put_count(out, membership.len());
         out.put_slice(membership);
+        if has_range {
+            self.range.encode(out);
+            encode_hand_over(out, self.hand_over);
+        }
     }
 
     pub(crate) fn encode(&self, out: &mut BytesMut) {
@@ -81,6 +121,7 @@ impl GroupHeader {
         header.applied = applied;
         header.log_time_ms = reader.u64()?;
         let format = reader.u8()?;
+        let (format, has_range) = (format & !HAS_RANGE, format & HAS_RANGE != 0);
         header.is_initialized = format != 0;
         header.format = format.max(FORMAT_FIRST);
         header.generation = reader.u8()?;
@@ -90,12 +131,47 @@ impl GroupHeader {
         // Copied, so that the header does not keep the whole input in memory.
         let membership = Bytes::copy_from_slice(&reader.bytes(len)?);
         header.membership = membership_at.map(|at| (at, membership));
+        if has_range {
+            (header.range, header.hand_over) =
+                (ShardRange::decode(reader)?, decode_hand_over(reader)?);
+        }
         let is_readable = u32::from(header.format) <= FORMAT_NEWEST;
         if header.generation > GENERATION_MAX || !header.rules.is_valid() || !is_readable {
             return Err(DecodeError::Range { what: "header", at: reader.offset() });
         }
         Ok(header)
     }
+}
+
+fn encode_hand_over(out: &mut BytesMut, hand_over: Option<HandOver>) {
+    let Some(HandOver { id, range, predecessor, phase }) = hand_over else { return out.put_u8(0) };
+    match phase {
+        HandOverPhase::Copying => out.put_u8(1),
+        HandOverPhase::Sealed => out.put_u8(2),
+        HandOverPhase::Trimming(buckets) => {
+            out.put_u8(3);
+            out.put_u16_le(buckets);
+        }
+    }
+    out.put_u64_le(id);
+    range.encode(out);
+    out.put_u32_le(predecessor);
+}
+
+fn decode_hand_over(reader: &mut ByteReader) -> Result<Option<HandOver>, DecodeError> {
+    let (what, at) = ("hand-over", reader.offset());
+    let phase = match reader.u8()? {
+        0 => return Ok(None),
+        1 => HandOverPhase::Copying,
+        2 => HandOverPhase::Sealed,
+        3 => HandOverPhase::Trimming(reader.u16()?),
+        tag => return Err(DecodeError::Tag { what, tag, at }),
+    };
+    let (id, range, predecessor) = (reader.u64()?, ShardRange::decode(reader)?, reader.u32()?);
+    if range.shards() == SHARDS_MAX {
+        return Err(DecodeError::Range { what, at });
+    }
+    Ok(Some(HandOver { id, range, predecessor, phase }))
 }
 
 fn encode_log_id(out: &mut BytesMut, log_id: Option<LogId>) {

@@ -8,6 +8,7 @@ mod gateways;
 mod moves;
 mod nodes;
 mod placement;
+mod split;
 
 use std::collections::BTreeMap;
 
@@ -16,6 +17,7 @@ pub(crate) use encode::{decode_meta, encode_meta};
 pub use gateways::GatewayInfo;
 pub use nodes::NodeInfo;
 pub use placement::{ActiveMove, NodeRole, Placement};
+pub use split::ShardSplit;
 
 use crate::command::ApiKeyId;
 
@@ -23,7 +25,7 @@ use crate::command::ApiKeyId;
 /// has no format field, so the value must never change.
 pub(crate) const FORMAT_FIRST: u32 = 1;
 
-/// The values that are fixed when a cluster is created.
+/// The identity and the size of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClusterInfo {
     /// A random id.
@@ -43,6 +45,9 @@ pub struct MetaState {
     pub(crate) format: u32,
     pub(crate) placement: Placement,
     pub(crate) api_keys: BTreeMap<ApiKeyId, ApiKeyInfo>,
+    /// How often the number of shards has doubled.
+    pub(crate) doublings: u8,
+    pub(crate) split: Option<ShardSplit>,
 }
 
 impl Default for MetaState {
@@ -56,12 +61,14 @@ impl Default for MetaState {
             format: FORMAT_FIRST,
             placement: Placement::default(),
             api_keys: BTreeMap::new(),
+            doublings: 0,
+            split: None,
         }
     }
 }
 
 impl MetaState {
-    /// The values that were fixed when the cluster was created; `None` before that.
+    /// `None` before the cluster is created.
     pub fn cluster(&self) -> Option<ClusterInfo> {
         self.cluster
     }
@@ -108,6 +115,7 @@ impl MetaState {
         cluster.cluster_id = cluster_id;
         self.version = version;
         self.nodes.clear();
+        self.split = None;
         self.placement = Placement::default();
         self.gateways.values_mut().for_each(|gateway| gateway.live = false);
     }

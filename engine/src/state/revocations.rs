@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, ops::Bound};
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::{
-    ALL_DEVICES, DeviceId,
+    ALL_DEVICES, DeviceId, ShardRange,
     codec::{ByteReader, DecodeError, put_bytes_with_u8_len},
     device::is_valid_user,
     limits::{REVOCATION_LIFE_MS, REVOCATIONS_MAX},
@@ -64,6 +64,11 @@ impl Revocations {
         self.by_age.insert(revocation, device.clone());
         self.by_device.insert(device, revocation);
         true
+    }
+
+    pub(super) fn trim(&mut self, own: ShardRange) {
+        self.by_device.retain(|device, _| own.contains(&device.user));
+        self.by_age.retain(|_, device| own.contains(&device.user));
     }
 
     fn remove(&mut self, device: &DeviceId) {

@@ -5,9 +5,9 @@ use std::path::Path;
 
 use bytes::Bytes;
 use switchboard_engine::{
-    ClaimKey, Command, EntryBuilder, Erase, GatewayKind, InitCluster, META_GROUP, MessageKind,
-    PublishKeys, RaiseFormat, RegisterGateway, Revoke, Rules, SetDeviceList, SetNode, Shard,
-    ShardOptions, fs::write_atomic,
+    ClaimKey, Command, EntryBuilder, Erase, GatewayKind, HandOverCommand, InitCluster, META_GROUP,
+    MessageKind, PublishKeys, RaiseFormat, RegisterGateway, Revoke, Rules, SetDeviceList, SetNode,
+    Shard, ShardOptions, ShardRange, SplitCommand, fs::write_atomic,
 };
 
 use crate::support::{
@@ -197,4 +197,33 @@ fn the_bytes_of_values_in_an_entry_and_in_an_export_are_stable() {
     let other = TestReplica::new(2, ShardOptions::default());
     other.shard.import(&mut &export[..]).expect("import");
     assert_eq!(other.shard.state_hash(), replica.shard.state_hash());
+}
+
+#[test]
+fn the_bytes_of_a_split_in_an_entry_and_in_exports_are_stable() {
+    let range = ShardRange::new(0, 2).unwrap();
+    let id = 2 << 16;
+    let of_shard = [
+        HandOverCommand::Begin(range),
+        HandOverCommand::Seal(id),
+        HandOverCommand::Trim(id),
+        HandOverCommand::Abort(id),
+    ];
+    let of_meta = [
+        SplitCommand::Begin(8),
+        SplitCommand::Double(range),
+        SplitCommand::Advance(range),
+        SplitCommand::Abort,
+    ];
+    let commands = [of_shard.map(Command::HandOver), of_meta.map(Command::Split)].concat();
+    let mut entry = EntryBuilder::new(START_MS);
+    commands.iter().for_each(|command| entry.push(command).expect("room"));
+    let (mut bytes, shard) =
+        (entry.finish().to_vec(), TestReplica::new(1, ShardOptions::default()));
+    let driver = LogDriver::initialize(&[&shard], Rules::default());
+    for (replica, mut driver) in [(shard, driver), crate::splits::create_cluster()] {
+        driver.propose(&[&replica], &commands);
+        replica.shard.export(&mut bytes).expect("export");
+    }
+    assert_golden("split-v5.hex", &bytes, include_str!("golden/split-v5.hex"));
 }

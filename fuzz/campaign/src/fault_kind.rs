@@ -53,6 +53,8 @@ pub(super) enum FaultKind {
     GrowShrink,
     /// A shard moves to a new node and back, and a node is drained and filled again
     MoveShard,
+    /// The shards are doubled, while store nodes are killed
+    SplitShards,
     /// A backup is made, verified, and restored beside the cluster
     Backup,
     /// The leaderships of all shards are transferred
@@ -99,7 +101,14 @@ impl FaultKind {
 
     /// Whether the fault is a long sequence of steps. Random episodes have it only on request.
     pub(super) fn is_procedure(self) -> bool {
-        matches!(self, Self::DamagedSegment | Self::GrowShrink | Self::MoveShard | Self::Backup)
+        matches!(
+            self,
+            Self::DamagedSegment
+                | Self::GrowShrink
+                | Self::MoveShard
+                | Self::SplitShards
+                | Self::Backup
+        )
     }
 
     /// The row of the timeline that shows the fault.
@@ -111,7 +120,8 @@ impl FaultKind {
             Kill | KillBeforeSilence | Restart | Pause | DeadGateway => "processes",
             PowerCut | CheckpointCut | Blackout | LostWrites | FullDisk | SlowDisk
             | FailingDisk | FlippedBit | DamagedSegment | LostDisk => "disks",
-            ReplaceNode | GrowShrink | MoveShard | Backup | TransferLeaders | Flood => "operations",
+            ReplaceNode | GrowShrink | MoveShard | SplitShards | Backup | TransferLeaders
+            | Flood => "operations",
             Upgrade => "upgrade",
         }
     }

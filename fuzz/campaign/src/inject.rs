@@ -59,6 +59,7 @@ impl ServerFaultInjector<'_> {
             FaultKind::ReplaceNode => self.replace_node(),
             FaultKind::GrowShrink => self.grow_and_shrink(),
             FaultKind::MoveShard => self.move_shard(),
+            FaultKind::SplitShards => self.split_shards(),
             FaultKind::Backup => self.back_up_and_restore(),
             FaultKind::TransferLeaders => self.transfer_leaders(),
             FaultKind::Flood => self.flood_mailbox(),

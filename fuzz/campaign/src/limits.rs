@@ -29,6 +29,8 @@ pub(super) const SEED_OVERTIME_MAX: Duration = Duration::from_secs(900);
 pub(super) const OUTAGE_MS: Range<u64> = 300..8_000;
 /// How long a fault lasts that takes away the majority of the store.
 pub(super) const MAJORITY_OUTAGE_MS: Range<u64> = 100..2_500;
+/// About as long as the hand-over of one shard, so that kills hit each of its steps.
+pub(super) const SPLIT_KILL_PAUSE_MS: Range<u64> = 0..300;
 /// How long a clock is wrong. Nodes read each other's clocks once a second.
 pub(super) const WRONG_CLOCK_MS: Range<u64> = 3_000..12_000;
 /// Delay of each fault after the start of its episode.

@@ -19,6 +19,8 @@ pub(crate) enum Scenario {
     GrowShrink,
     /// A shard moves back and forth, and a node is drained and filled again
     MoveShard,
+    /// Each round doubles the shards, while store nodes are killed
+    SplitShards,
     /// One node has a damaged log segment, one loses its disk, and both are rebuilt
     LostDisk,
     /// The cluster is backed up under traffic, and the backup is restored
@@ -49,6 +51,7 @@ impl Scenario {
             ],
             Self::GrowShrink => &[&[(GrowShrink, Any)]],
             Self::MoveShard => &[&[(MoveShard, Any)]],
+            Self::SplitShards => &[&[(SplitShards, Any)]],
             Self::LostDisk => &[&[(DamagedSegment, Any)], &[(LostDisk, Any)]],
             Self::Backup => &[&[(Backup, Any)]],
             Self::StoreKills => {
@@ -75,7 +78,7 @@ impl Scenario {
     /// The number of rounds without `--short`.
     pub(crate) fn default_rounds(self) -> usize {
         match self {
-            Self::Mixed | Self::GrowShrink | Self::LostDisk | Self::Backup => 2,
+            Self::Mixed | Self::GrowShrink | Self::SplitShards | Self::LostDisk | Self::Backup => 2,
             Self::MoveShard | Self::StoreKills | Self::ProcessKills | Self::DeviceAccidents => 5,
             Self::Linearizability => 15,
         }

@@ -160,7 +160,7 @@ impl<F: Fn() -> Vec<Arc<Group>>> Checkpointer<F> {
             let unpurged = self.unpurged_bytes.entry(group.id()).or_default();
             *unpurged = retained.min(*unpurged);
             // Without newer entries, a checkpoint would free nothing.
-            if group.shard().applied() > last_checkpoint(group) {
+            if group.shard().applied() > last_checkpoint(group) && !group.must_keep_log() {
                 candidates.push(CheckpointCandidate {
                     group: group.id(),
                     written_bytes: retained - *unpurged,
@@ -274,6 +274,9 @@ async fn purge_log(group: &Group, at: LogId, upto: Option<LogId>) -> Option<()> 
         .await
         .ok()?;
     let Some(upto) = upto else { return Some(()) };
+    if group.must_keep_log() {
+        return None;
+    }
     raft.trigger().purge_log(upto.index).boxed().await.ok()?;
     // A leader delays the purge while it sends these entries to a follower.
     let is_purged =

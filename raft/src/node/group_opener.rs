@@ -31,24 +31,42 @@ impl GroupOpener {
     /// The groups with data in the log, without the meta group.
     pub(crate) fn stored_groups(&self) -> Vec<GroupId> {
         let groups = self.log.groups().into_iter();
-        groups.filter(|id| *id != META_GROUP && self.has_data(*id)).collect()
+        groups
+            .filter(|id| *id != META_GROUP && self.has_data(*id) && !self.is_unfinished_copy(*id))
+            .collect()
     }
 
     /// Opens a group, and creates its replica if this node has none.
     ///
     /// A crash during the drop of an earlier replica may have left files behind. They are deleted
-    /// before the new replica is created and marked as new.
-    pub(crate) async fn open_or_create(&self, id: GroupId) -> Result<Arc<Group>, NodeOpenError> {
+    /// before the new replica is created. It is marked as new if this node `may_have_voted` in the group.
+    pub(crate) async fn open_or_create(
+        &self,
+        id: GroupId,
+        may_have_voted: bool,
+    ) -> Result<Arc<Group>, NodeOpenError> {
         if !self.has_data(id) {
             let (files, dir) = (self.options.files.clone(), self.options.data_dir.clone());
             blocking::run_or_panic(move || {
                 Shard::remove_files(&files, &dir, id)
-                    .and_then(|()| NewReplicaMark::create(&*files, &dir, id))
+                    .and_then(|()| {
+                        if may_have_voted {
+                            NewReplicaMark::create(&*files, &dir, id)
+                        } else {
+                            Ok(())
+                        }
+                    })
                     .map_err(|source| NodeOpenError::NewReplica { group: id, source })
             })
             .await?;
         }
         self.open(id).await
+    }
+
+    /// Whether the group is a successor that has not reached its seal. It gets its first vote there.
+    pub(crate) fn is_unfinished_copy(&self, id: GroupId) -> bool {
+        let state = self.log.group_state(id);
+        state.checkpoint.is_some() && state.vote.is_none()
     }
 
     fn has_data(&self, id: GroupId) -> bool {
@@ -58,21 +76,35 @@ impl GroupOpener {
 
     /// Loads a group's state and starts its replica.
     pub(crate) async fn open(&self, id: GroupId) -> Result<Arc<Group>, NodeOpenError> {
+        self.start(self.load(id).await?, true).await
+    }
+
+    pub(crate) async fn load(&self, id: GroupId) -> Result<Arc<Shard>, NodeOpenError> {
         let (options, log) = (self.options.clone(), self.log.clone());
-        let (shard, new_replica) = blocking::run_or_panic(move || {
-            let new_replica = NewReplicaMark::open(options.files.clone(), &options.data_dir, id)
-                .map_err(|source| NodeOpenError::NewReplica { group: id, source })?;
-            let shard = Shard::open(log, options.files, &options.data_dir, id, options.shard)
-                .map_err(|source| NodeOpenError::Shard { group: id, source })?;
-            Ok::<_, NodeOpenError>((shard, new_replica))
-        })
-        .await?;
+        let open = move || Shard::open(log, options.files, &options.data_dir, id, options.shard);
+        blocking::run_or_panic(open)
+            .await
+            .map(Arc::new)
+            .map_err(|source| NodeOpenError::Shard { group: id, source })
+    }
+
+    pub(crate) async fn start(
+        &self,
+        shard: Arc<Shard>,
+        is_restart: bool,
+    ) -> Result<Arc<Group>, NodeOpenError> {
+        let (id, files, dir) =
+            (shard.group(), self.options.files.clone(), self.options.data_dir.clone());
+        let new_replica = blocking::run_or_panic(move || NewReplicaMark::open(files, &dir, id))
+            .await
+            .map_err(|source| NodeOpenError::NewReplica { group: id, source })?;
         let options = &self.options;
         let parts = GroupParts {
             id,
             node_id: options.node_id,
             log: self.log.clone(),
-            shard: Arc::new(shard),
+            shard,
+            is_restart,
             new_replica,
             clocks: self.clocks.clone(),
             transport: options.transport.clone(),

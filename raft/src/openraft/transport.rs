@@ -15,7 +15,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
 };
-use switchboard_engine::GroupId;
+use switchboard_engine::{GroupId, ShardRange};
 
 use super::snapshot::SnapshotFile;
 use super::types::{RaftVote, TypeConfig};
@@ -95,6 +95,20 @@ pub enum PeerResponse {
     },
 }
 
+/// How far one node has come in the hand-over of a range.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HandOverProgress {
+    /// The id of the hand-over for which the node has a durable and verified copy; 0 if there is none.
+    pub copied_for: u64,
+    /// The successor has committed an entry of its own, so a majority has its state.
+    pub has_taken_over: bool,
+    /// Both groups have removed the other half.
+    pub is_done: bool,
+    /// Why the node's last copy has failed; empty if it has not.
+    pub failure: String,
+}
+
 /// Why a request has no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransportError {
@@ -145,6 +159,16 @@ pub trait Transport: Send + Sync + 'static {
         vote: RaftVote,
         snapshot: SnapshotFile,
     ) -> BoxFuture<'static, Result<RaftVote, TransportError>>;
+
+    /// Calls [`Node::hand_over_progress`](crate::Node::hand_over_progress) on a peer. Without this method,
+    /// shards with several replicas cannot be split.
+    fn hand_over_progress(
+        &self,
+        to: NodeId,
+        _range: ShardRange,
+    ) -> BoxFuture<'static, Result<HandOverProgress, TransportError>> {
+        Box::pin(async move { Err(TransportError::Unreachable(to)) })
+    }
 }
 
 /// The transport of a node without peers: every call fails with [`TransportError::Unreachable`].

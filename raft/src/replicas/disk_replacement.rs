@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use switchboard_engine::command::ReadmitNode;
-use switchboard_engine::{Command, CommandStatus, META_GROUP, MetaState, Reply, group_of_shard};
+use switchboard_engine::{Command, CommandStatus, META_GROUP, MetaState, Reply};
 use tokio_util::sync::CancellationToken;
 
 use crate::NodeId;
@@ -130,8 +130,7 @@ impl Node {
     }
 
     async fn has_left_every_group(&self, node: NodeId) -> bool {
-        let shards = (0..self.shard_count().unwrap_or(0)).map(group_of_shard);
-        for group in std::iter::once(META_GROUP).chain(shards) {
+        for group in META_GROUP..=self.shard_count().unwrap_or(0) {
             if !self.is_replica_unneeded(group, node).await {
                 tracing::debug!(group, node, "group still depends on a lost disk");
                 return false;

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use openraft::async_runtime::WatchReceiver;
-use switchboard_engine::{GroupId, META_GROUP, group_of_shard};
+use switchboard_engine::{GroupId, META_GROUP};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -131,9 +131,9 @@ fn distribute_leaders(replicas: &BTreeMap<GroupId, Vec<NodeId>>) -> BTreeMap<Gro
 /// The desired leader of each shard, by the placement in the meta group.
 fn compute_desired_leaders(meta: &Group) -> BTreeMap<GroupId, NodeId> {
     let replicas = meta.shard().meta(|state| {
-        let shards = (0..state.shards()).filter_map(|shard| {
+        let shards = state.shard_groups().filter_map(|(shard, group)| {
             let replicas = state.placement().replicas(shard)?.to_vec();
-            Some((group_of_shard(shard), replicas))
+            Some((group, replicas))
         });
         shards.collect()
     });

@@ -15,22 +15,24 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use switchboard_engine::log::Record;
-use switchboard_engine::{GroupId, META_GROUP, Shard, group_of_shard};
+use switchboard_engine::log::{Log, Record};
+use switchboard_engine::{GroupId, META_GROUP, MetaState, Shard};
 use tokio_util::sync::CancellationToken;
 
 use crate::NodeId;
 use crate::blocking;
+use crate::error::NodeOpenError;
 use crate::group::Group;
 use crate::limits::{DROP_REPLICA_WAIT_MAX, PLACEMENT_RETRY_INTERVAL};
 use crate::node::{Node, WeakNode};
 use crate::openraft::transport::{PeerRequest, PeerResponse};
 
-/// The shards whose replicas on this node differ from the placement.
+/// The groups whose replicas on this node differ from the placement.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct PlacementDiff {
-    to_create: Vec<u32>,
-    to_drop: Vec<u32>,
+    /// Each with its shard.
+    to_create: Vec<(u32, GroupId)>,
+    to_drop: Vec<GroupId>,
 }
 
 /// Keeps this node's replicas in line with the placement until the node shuts down.
@@ -60,32 +62,32 @@ pub(crate) async fn follow_placement(node: WeakNode, stop: CancellationToken) {
 async fn apply_placement(node: &Node) -> bool {
     let PlacementDiff { to_create, to_drop } = diff_placement(node);
     let mut is_complete = true;
-    for shard in to_create {
-        if let Err(error) = node.ensure_group(group_of_shard(shard)).await {
+    for (shard, id) in to_create {
+        is_complete &= node.create_replica(id).await.unwrap_or_else(|error| {
             tracing::error!(shard, %error, "replica of a shard could not be created");
-            is_complete = false;
-        }
+            false
+        });
     }
-    for shard in to_drop {
-        is_complete &= node.drop_replica_if_unneeded(group_of_shard(shard)).await;
+    for id in to_drop {
+        is_complete &= node.drop_replica_if_unneeded(id).await;
     }
     node.update_shard_table();
     is_complete
 }
 
 fn diff_placement(node: &Node) -> PlacementDiff {
-    let has_replica = |shard: u32| node.group(group_of_shard(shard)).is_some();
     node.meta().shard().meta(|meta| {
         let node_id = node.node_id();
         let is_known = meta.nodes().any(|known| known.node_id == node_id);
         let placement = meta.placement();
         let mut diff = PlacementDiff::default();
-        for shard in 0..meta.shards() {
+        for (shard, id) in meta.shard_groups() {
+            let has_replica = node.group(id).is_some();
             let is_placed = placement.may_have_replica(shard, node_id);
-            if is_known && is_placed && !has_replica(shard) {
-                diff.to_create.push(shard);
-            } else if !is_placed && has_replica(shard) {
-                diff.to_drop.push(shard);
+            if is_known && is_placed && !has_replica {
+                diff.to_create.push((shard, id));
+            } else if !is_placed && has_replica {
+                diff.to_drop.push(id);
             }
         }
         diff
@@ -93,6 +95,39 @@ fn diff_placement(node: &Node) -> PlacementDiff {
 }
 
 impl Node {
+    /// Creates an empty replica. Returns false if a hand-over may still provide a full one.
+    async fn create_replica(&self, id: GroupId) -> Result<bool, NodeOpenError> {
+        if self.meta().shard().meta(|meta| self.awaits_seal(meta, id)) {
+            return Ok(false);
+        }
+        let _lock = self.lock_opening().await;
+        if self.group(id).is_none() {
+            if self.opener().is_unfinished_copy(id) {
+                return Ok(false);
+            }
+            let may_have_voted =
+                !self.meta().shard().meta(|meta| self.has_missed_hand_over(meta, id));
+            self.insert_group(self.opener().open_or_create(id, may_have_voted).await?);
+        }
+        Ok(true)
+    }
+
+    fn awaits_seal(&self, meta: &MetaState, id: GroupId) -> bool {
+        let current = meta.split().map(|it| it.range).filter(|it| it.successor_group() == id);
+        let is_sealed = current.is_some_and(|range| {
+            self.group(meta.group_of(range)).is_some_and(|it| !it.shard().range().covers(range))
+        });
+        meta.is_pending_successor(id) && !is_sealed
+    }
+
+    /// A move ends only after its replica exists. So a node that is recorded for a successor, but has
+    /// no data of it, has never been part of it. Its empty replica may vote like any that lags behind.
+    fn has_missed_hand_over(&self, meta: &MetaState, id: GroupId) -> bool {
+        let shard = meta.shard_groups().find(|(_, group)| *group == id);
+        let nodes = shard.and_then(|(shard, _)| meta.placement().replicas(shard));
+        id > meta.original_shards() && self.is_among(meta, nodes.unwrap_or_default())
+    }
+
     /// Drops the replica of a group if the group's leader confirms that no voter depends on it.
     /// Returns whether it was dropped.
     ///
@@ -172,7 +207,7 @@ impl Node {
         }
         // The log has to drop the group before the files are deleted. Otherwise, after a crash in
         // between, the log would contain a group without files.
-        if let Err(reason) = drop_from_log(&group).await {
+        if let Err(reason) = drop_from_log(self.log(), id).await {
             tracing::error!(group = id, reason, "replica could not be dropped from the log");
             return;
         }
@@ -187,10 +222,10 @@ impl Node {
 }
 
 /// Drops all records of the group from the log, and waits until that is durable.
-async fn drop_from_log(group: &Arc<Group>) -> Result<(), String> {
+async fn drop_from_log(log: &Log, group: GroupId) -> Result<(), String> {
     let (sender, receiver) = tokio::sync::oneshot::channel();
-    let record = Record::Drop { group: group.id() };
-    group.log().append(vec![record], Box::new(move |result| drop(sender.send(result))));
+    let record = Record::Drop { group };
+    log.append(vec![record], Box::new(move |result| drop(sender.send(result))));
     match receiver.await {
         Ok(Ok(())) => Ok(()),
         Ok(Err(error)) => Err(error.to_string()),

@@ -14,10 +14,11 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use switchboard_engine::GroupId;
 use switchboard_engine::fs::sim::Random;
+use switchboard_engine::{GroupId, ShardRange};
 use switchboard_raft::{
-    NodeId, PeerRequest, PeerResponse, RaftVote, SnapshotFile, Transport, TransportError,
+    HandOverProgress, NodeId, PeerRequest, PeerResponse, RaftVote, SnapshotFile, Transport,
+    TransportError,
 };
 use tokio::sync::oneshot;
 
@@ -57,6 +58,13 @@ pub enum SimMessage {
         vote: RaftVote,
         call: CallId,
     },
+    /// The answer takes no time, and is never lost.
+    HandOverPoll {
+        from: NodeId,
+        to: NodeId,
+        range: ShardRange,
+        answer: oneshot::Sender<HandOverProgress>,
+    },
     ClientRequest {
         to: NodeId,
         request: ClientRequest,
@@ -74,6 +82,7 @@ impl SimMessage {
             Self::PeerRequest { from, to, .. }
             | Self::PeerResponse { from, to, .. }
             | Self::Snapshot { from, to, .. }
+            | Self::HandOverPoll { from, to, .. }
             | Self::SnapshotInstalled { from, to, .. } => Some((*from, *to)),
             Self::ClientRequest { .. } | Self::ClientResponse { .. } => None,
         }
@@ -86,7 +95,9 @@ impl SimMessage {
             | Self::PeerResponse { call, .. }
             | Self::Snapshot { call, .. }
             | Self::SnapshotInstalled { call, .. } => Some(*call),
-            Self::ClientRequest { .. } | Self::ClientResponse { .. } => None,
+            Self::HandOverPoll { .. }
+            | Self::ClientRequest { .. }
+            | Self::ClientResponse { .. } => None,
         }
     }
 
@@ -111,6 +122,7 @@ impl SimMessage {
             }
             Self::Snapshot { from, to, group, .. } => format!("{from}>{to}/{group} snapshot"),
             Self::SnapshotInstalled { from, to, .. } => format!("{from}>{to} snapshot installed"),
+            Self::HandOverPoll { from, to, range, .. } => format!("{from}>{to} poll {range:?}"),
             Self::ClientRequest { to, request } => format!("client>{to} {request:?}"),
             Self::ClientResponse { from, response } => format!("{from}>client {response:?}"),
         }
@@ -370,6 +382,16 @@ pub struct SimTransport {
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Transport for SimTransport {
+    fn hand_over_progress(
+        &self,
+        to: NodeId,
+        range: ShardRange,
+    ) -> BoxFuture<'static, Result<HandOverProgress, TransportError>> {
+        let (answer, response) = oneshot::channel();
+        self.network.send(SimMessage::HandOverPoll { from: self.from, to, range, answer });
+        Box::pin(wait_for_response(to, Duration::MAX, response))
+    }
+
     fn call(
         &self,
         to: NodeId,

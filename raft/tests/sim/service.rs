@@ -1,14 +1,16 @@
 //! Serves the requests of clients on a node, as the store's service does.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use switchboard_engine::command::{Ack, Claim, Enqueue, Release};
-use switchboard_engine::{Command, CommandStatus, DeviceId, MessageKind, Reply};
+use switchboard_engine::{Command, CommandStatus, DeviceId, GroupId, MessageKind, Reply};
 use switchboard_histories::{ClientAction, ClientOutcome};
-use switchboard_raft::{Consistency, Group, Node, ProposeError};
+use switchboard_raft::{Consistency, Group, Node, ProposeError, shard_of};
 
 use crate::clients::{ClientRequest, RequestResult};
 
-fn device(user: usize) -> DeviceId {
+pub fn device(user: usize) -> DeviceId {
     DeviceId::new(format!("user-{user}"), 1)
 }
 
@@ -22,14 +24,33 @@ fn message_number(id: [u8; 16]) -> u64 {
     u64::from_le_bytes(id[..8].try_into().expect("eight bytes"))
 }
 
+/// Runs without splits have no shard table, and use the group `fixed`. With `is_outdated`, the
+/// request goes to the group that had the key at first.
+pub fn find_replica(
+    node: &Node,
+    key: &[u8],
+    fixed: GroupId,
+    is_outdated: bool,
+) -> Option<Arc<Group>> {
+    match node.meta().shard().meta(|meta| meta.original_shards()) {
+        0 => node.group(fixed),
+        shards if is_outdated => node.group(shard_of(key, shards) + 1),
+        _ => node.shard_for(key),
+    }
+}
+
 pub async fn serve(node: Node, request: ClientRequest) -> RequestResult {
-    let Some(group) = node.group(request.group) else { return RequestResult::NotLeader(None) };
+    let user = device(request.user).user;
+    let Some(group) = find_replica(&node, &user, request.group, request.number % 4 == 1) else {
+        return RequestResult::NotLeader(None);
+    };
     match request.action {
         ClientAction::Fetch | ClientAction::Locate => {
             if group.barrier(Consistency::Linearizable).await.is_err() {
                 return RequestResult::NotLeader(group.leader());
             }
-            serve_read(&group, &request)
+            let result = serve_read(&group, &request);
+            if group.owns(&user) { result } else { RequestResult::NotLeader(None) }
         }
         _ => serve_write(&group, &request).await,
     }
@@ -75,14 +96,16 @@ async fn serve_write(group: &Group, request: &ClientRequest) -> RequestResult {
         Reply::Enqueued(reply) if reply.status == CommandStatus::Duplicate => {
             ClientOutcome::Duplicate
         }
-        Reply::Claimed(reply) => {
+        Reply::Claimed(reply) if reply.status != CommandStatus::Unavailable => {
             ClientOutcome::Claimed { epoch: reply.epoch, backlog: reply.backlog, tail: reply.tail }
         }
-        Reply::Released(reply) => {
+        Reply::Released(reply) if reply.status != CommandStatus::Unavailable => {
             ClientOutcome::Released { fenced: reply.status == CommandStatus::Fenced }
         }
-        Reply::Acked(reply) => ClientOutcome::Acked { removed: Some(reply.removed.into()) },
-        // The shard is not initialized yet, so nothing was done.
+        Reply::Acked(reply) if reply.status != CommandStatus::Unavailable => {
+            ClientOutcome::Acked { removed: Some(reply.removed.into()) }
+        }
+        // The shard is not initialized yet or has handed the user over, so nothing was done.
         _ => return RequestResult::NotLeader(None),
     };
     RequestResult::Done(outcome)

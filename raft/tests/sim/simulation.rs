@@ -34,6 +34,7 @@ mod fault_injection;
 mod message_delivery;
 mod phases;
 mod slow_links;
+mod splits;
 mod values;
 
 /// The meta group and two shards.
@@ -96,6 +97,8 @@ enum VoteEvent {
 /// The state of a run. Nodes are indexed from 0, and have ids from 1.
 struct Simulation {
     config: SimConfig,
+    /// The groups that are checked.
+    groups: Vec<GroupId>,
     time: SimTime,
     network: SimNetwork,
     processes: Vec<NodeProcess>,
@@ -134,6 +137,7 @@ impl Simulation {
         let clients = (1..=CLIENTS).map(|id| SimClient::new(id, random.next())).collect();
         Self {
             config,
+            groups: GROUPS.into(),
             time,
             network,
             processes,
@@ -269,7 +273,7 @@ impl Simulation {
         clocks.sort_unstable();
         let median_ms = clocks[clocks.len() / 2];
         for process in &self.processes {
-            self.observer.check(process, &GROUPS, median_ms, with_state)?;
+            self.observer.check(process, &self.groups, median_ms, with_state)?;
         }
         Ok(())
     }

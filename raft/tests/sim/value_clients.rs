@@ -16,6 +16,7 @@ use switchboard_raft::{Consistency, Group};
 
 use crate::clients::group_of;
 use crate::process::NodeProcess;
+use crate::service::find_replica;
 
 const CLIENTS: u8 = 5;
 const PAUSE_MS_MAX: u64 = 100;
@@ -114,7 +115,9 @@ fn replicas(
     processes: &[NodeProcess],
     key: usize,
 ) -> impl Iterator<Item = (&NodeProcess, Arc<Group>)> {
-    processes.iter().filter_map(move |it| Some((it, it.node()?.group(group_of(key))?)))
+    processes.iter().filter_map(move |it| {
+        Some((it, find_replica(&it.node()?, &[key as u8], group_of(key), false)?))
+    })
 }
 
 fn applied_log_time_ms(processes: &[NodeProcess], key: usize) -> u64 {
@@ -124,7 +127,7 @@ fn applied_log_time_ms(processes: &[NodeProcess], key: usize) -> u64 {
 async fn serve(group: &Group, started: StartedCall, id: Option<[u8; 16]>) -> Option<ValueAnswer> {
     let key = ValueKey::new(b"", b"", &[started.key as u8]).expect("a short key");
     let ValueCall::Write { edit, if_version, expires_at_ms } = started.call else {
-        return serve_read(group, &key).await;
+        return serve_read(group, &key).await.filter(|_| group.owns(&[started.key as u8]));
     };
     let operation = match edit {
         ValueEdit::Put(number) => ValueOperation::Put(encode_number(started.key, number).into()),

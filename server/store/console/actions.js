@@ -8,6 +8,8 @@ import { auditLine } from "./tables.js";
 
 const TITLES = {
   rebalance: "Rebalance the cluster",
+  split: "Split the shards",
+  abort_split: "Abort the split",
   drain: "Drain a node",
   stop_drain: "Stop a drain",
   move: "Move a replica",

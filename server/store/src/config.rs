@@ -25,8 +25,8 @@ pub struct StoreConfig {
     pub node_id: u64,
     /// Create a one-node cluster at the first start.
     pub single: bool,
-    /// The number of shards of a new cluster: a power of two from 1 to 4,096, which cannot be
-    /// changed later. In `dev`, 0 means about one for each core, from 4 to 16.
+    /// The number of shards of a new cluster: a power of two from 1 to 4,096, which
+    /// `shard split` can raise later. In `dev`, 0 means about one for each core, from 4 to 16.
     pub shards: u32,
     /// The address of the gRPC server. Port 0 selects a free port.
     pub listen: SocketAddr,

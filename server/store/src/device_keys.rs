@@ -114,7 +114,7 @@ impl StoreNode {
         let claimed = match reply {
             Ok(Reply::KeyClaimed(KeyClaimReply { status, key: Some(key) })) if is_ok(status) => key,
             Ok(Reply::KeyClaimed(KeyClaimReply { status, key: _ })) => {
-                return Ok(Some((errors::item_status(status), Bytes::new())));
+                return Ok(Some((fail_if_retryable(errors::item_status(status))?, Bytes::new())));
             }
             other => return Ok(Some((fail_if_retryable(status_of(&other))?, Bytes::new()))),
         };

@@ -167,11 +167,15 @@ pub(crate) fn check_applied(applied: CommandStatus) -> Result<(), Status> {
         CommandStatus::Overloaded => {
             (Code::ResourceExhausted, "OVERLOADED", "the store is overloaded: try again later")
         }
-        CommandStatus::Unavailable => (
-            Code::Unavailable,
-            "UNAVAILABLE",
-            "the request cannot be carried out now: try again later",
-        ),
+        CommandStatus::Unavailable => {
+            let message = "the request cannot be carried out now: try again later";
+            return Err(status(
+                Code::Unavailable,
+                "UNAVAILABLE",
+                message.to_owned(),
+                Some(RETRY_AFTER),
+            ));
+        }
     };
     Err(status(code, reason, message.to_owned(), None))
 }
@@ -343,6 +347,16 @@ pub(crate) fn outdated_plan(planned_for: u64) -> Status {
          `switchboard shard plan`"
     );
     status(Code::FailedPrecondition, "PLACEMENT_MOVED_ON", message, None)
+}
+
+pub(crate) fn split_under_way() -> Status {
+    let message = "shards are being split: try again when `switchboard shard split` has ended";
+    placement_refused("SPLIT_UNDER_WAY", message.to_owned())
+}
+
+/// The request had no effect.
+pub(crate) fn shard_was_split() -> Status {
+    not_yet("the shard has just been split")
 }
 
 pub(crate) fn no_move(shard: u32) -> Status {

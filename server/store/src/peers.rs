@@ -32,9 +32,10 @@ use switchboard_api::v1::{
     self, forwarded_answer, forwarded_call, peer_answer, peer_call,
     peer_service_client::PeerServiceClient,
 };
-use switchboard_engine::{Formats, GroupId, NodeInfo};
+use switchboard_engine::{Formats, GroupId, NodeInfo, ShardRange};
 use switchboard_raft::{
-    NodeId, PeerRequest, PeerResponse, RaftVote, SnapshotFile, Transport, TransportError,
+    HandOverProgress, NodeId, PeerRequest, PeerResponse, RaftVote, SnapshotFile, Transport,
+    TransportError,
 };
 use switchboard_transport::{Credentials, InboundStreams};
 use tokio::sync::{Notify, watch};
@@ -300,6 +301,24 @@ impl Drop for PeerNodes {
 }
 
 impl Transport for PeerNodes {
+    fn hand_over_progress(
+        &self,
+        to: NodeId,
+        range: ShardRange,
+    ) -> BoxFuture<'static, Result<HandOverProgress, TransportError>> {
+        let request = v1::HandOverRequest { shard: range.shard(), shards: range.shards() };
+        let answer = self.forward(to, forwarded_call::Call::HandOver(request));
+        Box::pin(async move {
+            let Ok(forwarded_answer::Answer::HandOver(answer)) = answer.await else {
+                return Err(TransportError::Unreachable(to));
+            };
+            let mut progress = HandOverProgress::default();
+            (progress.copied_for, progress.failure) = (answer.copied_for, answer.failure);
+            (progress.has_taken_over, progress.is_done) = (answer.has_taken_over, answer.is_done);
+            Ok(progress)
+        })
+    }
+
     fn call(
         &self,
         to: NodeId,

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //!  an operator's change ─▶ changes.rs ─┬─ members.rs     nodes are added, drained, removed
+//!                                      ├─ splits.rs      splits begin and are aborted
 //!                                      └─ moves.rs       moves begin and are aborted
 //!  planner.rs        chooses moves that balance the cluster
 //!  mover.rs          carries moves out, on the leader of the meta group
@@ -17,3 +18,4 @@ pub(crate) mod mover;
 mod moves;
 mod planner;
 mod rebalance;
+mod splits;

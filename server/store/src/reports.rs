@@ -9,7 +9,6 @@ use switchboard_api::{
     validate,
 };
 use switchboard_engine::{AccessCommand, Command, Shard};
-use switchboard_raft::Consistency;
 use tonic::Status;
 
 use crate::{errors, store_node::StoreNode};
@@ -50,10 +49,12 @@ impl StoreNode {
         request: v1::ListReportsRequest,
     ) -> Result<v1::ListReportsResponse, Status> {
         let v1::ListReportsRequest { shard, after_reporter, after_id } = request;
-        let group = self.shard_replica(shard).ok_or_else(|| errors::no_leader(shard))?;
-        group.barrier(Consistency::Lease).await.map_err(|it| errors::from_barrier_error(&it))?;
         let after = (after_reporter, validate::message_id(&after_id).unwrap_or_default());
-        let stored = group.shard().reports(after, REPORTS_PAGE_MAX + 1);
+        let stored = self
+            .read_shard_on_leader(shard, |group, range| {
+                group.shard().reports_in(range, after, REPORTS_PAGE_MAX + 1)
+            })
+            .await?;
         let more = stored.len() > REPORTS_PAGE_MAX;
         let mut reports = Vec::new();
         for stored in stored.into_iter().take(REPORTS_PAGE_MAX) {

@@ -13,6 +13,7 @@ mod peer_exchange;
 mod peers;
 mod reports;
 mod sessions;
+mod splits;
 mod users;
 mod values;
 

@@ -9,6 +9,7 @@ use futures::{
     StreamExt as _,
     stream::{self, BoxStream, SelectAll},
 };
+use switchboard_engine::ShardRange;
 use switchboard_raft::{Group, NodeId};
 use tokio::{sync::mpsc, time::sleep};
 use tokio_stream::wrappers::ReceiverStream;
@@ -39,17 +40,29 @@ impl StoreNode {
     pub(crate) async fn watch_shards<W: ShardWatch>(
         self: &Arc<Self>,
         mut request: W,
-        shards: Range<u32>,
+        list_shards: impl FnOnce() -> Result<Range<u32>, Status>,
     ) -> Result<ResponseStream<W::Event>, Status> {
         let permit = self.acquire_watch_permit()?;
+        let table = self.raft_node.shard_table();
+        let (count, shards) = (table.len() as u32, list_shards()?);
         let named = std::mem::take(request.shards_mut());
-        let (mut sources, mut replicas) = (SelectAll::<EventSource<W::Event>>::new(), Vec::new());
+        let (mut sources, mut replicas) =
+            (SelectAll::<EventSource<W::Event>>::new(), BTreeMap::new());
         let mut remote = BTreeMap::<NodeId, W>::new();
         let end = || stream::once(async { None });
         for shard in shards.filter(|shard| named.is_empty() || named.contains(shard)) {
-            let replica = self.shard_replica(shard);
+            let replica = table.get(shard as usize).cloned().flatten();
             if let Some(replica) = replica.as_ref().filter(|it| self.is_up_to_date(it)) {
-                replicas.push((Arc::downgrade(replica), replica.shard().import_count()));
+                let (imports, own) = (replica.shard().import_count(), replica.shard().range());
+                if !ShardRange::new(shard, count).is_some_and(|range| own.covers(range)) {
+                    return Err(errors::shard_was_split());
+                }
+                if replicas
+                    .insert(replica.id(), (Arc::downgrade(replica), (imports, own)))
+                    .is_some()
+                {
+                    continue;
+                }
                 sources.push(request.follow_replica(replica)?.map(Some).chain(end()).boxed());
                 continue;
             }
@@ -78,10 +91,14 @@ impl StoreNode {
                 }
             };
             let fell_behind = async {
-                while replicas.iter().all(|(replica, imports)| {
-                    let replica = replica.upgrade().filter(|it| store.is_up_to_date(it));
-                    replica.is_some_and(|it| it.shard().import_count() == *imports)
-                }) {
+                while store.raft_node.shard_count() == Some(count)
+                    && replicas.values().all(|(replica, at_start)| {
+                        let replica = replica.upgrade().filter(|it| store.is_up_to_date(it));
+                        replica.is_some_and(|it| {
+                            (it.shard().import_count(), it.shard().range()) == *at_start
+                        })
+                    })
+                {
                     sleep(limits::WATCH_CHECK_INTERVAL).await;
                 }
             };

@@ -11,7 +11,9 @@ use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, sync::Arc};
 
 use parking_lot::Mutex;
 use switchboard_api::v1::{self, DeviceRef};
-use switchboard_engine::{AccessPolicy, Clock, Command, MetaState, Reply, Shard};
+use switchboard_engine::{
+    AccessPolicy, Clock, Command, MetaState, Reply, Shard, ShardRange, ShardSplit,
+};
 use switchboard_process::Shutdown;
 use switchboard_raft::{Consistency, Group, Node, shard_of};
 use switchboard_transport::RequestIdPool;
@@ -85,7 +87,47 @@ impl StoreNode {
     ) -> Result<T, Status> {
         let group = self.replica_for_user(user)?;
         group.barrier(Consistency::Lease).await.map_err(|it| errors::from_barrier_error(&it))?;
-        Ok(read(group.shard()))
+        let found = read(group.shard());
+        check_owner(&group, user).map(|()| found)
+    }
+
+    /// Reads a whole shard once this node is sure that it leads it. During a split, the replica also has
+    /// data outside of the range that `read` gets. `read` runs on a thread that may block.
+    pub(crate) async fn read_shard_on_leader<T: Send + 'static>(
+        &self,
+        shard: u32,
+        read: impl FnOnce(&Group, ShardRange) -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let table = self.raft_node.shard_table();
+        let found = table
+            .get(shard as usize)
+            .cloned()
+            .flatten()
+            .zip(ShardRange::new(shard, table.len() as u32));
+        let (group, range) = found.ok_or_else(|| errors::no_leader(shard))?;
+        group.barrier(Consistency::Lease).await.map_err(|it| errors::from_barrier_error(&it))?;
+        let task = tokio::task::spawn_blocking(move || {
+            let found = read(&group, range);
+            group.shard().range().covers(range).then_some(found)
+        });
+        task.await
+            .map_err(|error| errors::internal(error.to_string()))?
+            .ok_or_else(errors::shard_was_split)
+    }
+
+    /// Starts a read of several shards again if a split has renumbered them meanwhile.
+    pub(crate) async fn read_shards<F: Future>(&self, read: impl Fn() -> F) -> F::Output {
+        loop {
+            let count = self.raft_node.shard_count();
+            let found = read().await;
+            if self.raft_node.shard_count() == count {
+                return found;
+            }
+        }
+    }
+
+    pub(crate) fn active_split(&self) -> Option<ShardSplit> {
+        self.raft_node.meta().shard().meta(MetaState::split)
     }
 
     /// The replica of a shard on this node.
@@ -95,7 +137,23 @@ impl StoreNode {
 
     /// The replicas of all shards on this node.
     pub(crate) fn shard_replicas(&self) -> Vec<Arc<Group>> {
-        self.raft_node.shard_table().iter().flatten().cloned().collect()
+        let mut replicas: Vec<_> = self.raft_node.shard_table().iter().flatten().cloned().collect();
+        replicas.dedup_by_key(|group| group.id());
+        replicas
+    }
+
+    /// The shards with a replica on this node. During a split, two may have the same one.
+    pub(crate) fn local_shards(&self) -> Vec<(u32, Arc<Group>)> {
+        let table = self.raft_node.shard_table();
+        (0..).zip(table.iter()).filter_map(|(shard, group)| Some((shard, group.clone()?))).collect()
+    }
+
+    /// Whether the replica of the shard before `shard` still serves both. Totals count it only there.
+    pub(crate) fn shares_replica(&self, shard: u32, replica: &Group) -> bool {
+        shard
+            .checked_sub(1)
+            .and_then(|before| self.shard_replica(before))
+            .is_some_and(|it| it.id() == replica.id())
     }
 
     /// Whether this replica believes that it leads, but has had no contact with a majority lately.
@@ -141,6 +199,11 @@ impl StoreNode {
         let permit = Arc::clone(&self.watch_permits).try_acquire_owned();
         permit.map_err(|_| errors::too_many_watches(crate::limits::WATCHES_MAX))
     }
+}
+
+/// Call this after a read, because a split may hand the user over at any moment.
+pub(crate) fn check_owner(group: &Group, user: &[u8]) -> Result<(), Status> {
+    if group.owns(user) { Ok(()) } else { Err(errors::shard_was_split()) }
 }
 
 /// Proposes a command to a group and returns its reply.

@@ -2198,6 +2198,9 @@ pub struct ListResponse {
 pub struct WatchGatewaysRequest {
     #[prost(enumeration = "register_request::Kind", tag = "1")]
     pub kind: i32,
+    /// After the first list, the node may send only the changes.
+    #[prost(bool, tag = "2")]
+    pub accepts_changes: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct WatchGatewaysResponse {
@@ -2209,6 +2212,12 @@ pub struct WatchGatewaysResponse {
     /// As in ListResponse.
     #[prost(uint32, tag = "3")]
     pub left_out: u32,
+    /// `gateways` has only new incarnations, which replace those with the same id in the last list.
+    #[prost(bool, tag = "4")]
+    pub is_change: bool,
+    /// With `is_change`: the processes to remove from the last list.
+    #[prost(uint32, repeated, tag = "5")]
+    pub ended_ids: ::prost::alloc::vec::Vec<u32>,
 }
 /// Generated client implementations.
 #[cfg(feature = "grpc")]
@@ -4085,6 +4094,9 @@ pub mod list_shards_response {
         pub sessions: u64,
         #[prost(message, repeated, tag = "6")]
         pub replicas: ::prost::alloc::vec::Vec<Replica>,
+        /// The Raft group, as named in backups and logs. 0 stands for `shard + 1`.
+        #[prost(uint32, tag = "7")]
+        pub group: u32,
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4209,7 +4221,8 @@ pub mod compare_replicas_response {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupRequest {
-    /// Groups to return, in this order. 0 is the meta group, and s + 1 is shard s. Empty: all shards,
+    /// Groups to return, in this order. 0 is the meta group, and ListShards names the others.
+    /// Empty: all shards,
     /// then the meta group. This node must have a replica of each.
     #[prost(uint32, repeated, tag = "1")]
     pub groups: ::prost::alloc::vec::Vec<u32>,
@@ -7890,6 +7903,476 @@ pub mod report_service_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BeginSplitRequest {
+    /// A power of two, from the current number of shards up to 4,096.
+    #[prost(uint32, tag = "1")]
+    pub to: u32,
+    /// Only check that the split is possible.
+    #[prost(bool, tag = "2")]
+    pub dry_run: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AbortSplitRequest {}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SplitProgressRequest {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SplitProgress {
+    #[prost(uint32, tag = "1")]
+    pub shards: u32,
+    /// The number of shards at the end.
+    #[prost(uint32, tag = "2")]
+    pub to: u32,
+    /// Each new shard takes one hand-over. 0: no split is running.
+    #[prost(uint32, tag = "3")]
+    pub hand_overs_left: u32,
+    /// Why nodes take no part in the current hand-over, which needs a majority.
+    #[prost(string, repeated, tag = "4")]
+    pub failures: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// Generated client implementations.
+#[cfg(feature = "grpc")]
+pub mod split_service_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Doubles the shards of a running cluster. Shard `s` becomes the shards `2s` and `2s + 1`.
+    #[derive(Debug, Clone)]
+    pub struct SplitServiceClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl SplitServiceClient<tonic::transport::Channel> {
+        /// Attempt to create a new client by connecting to a given endpoint.
+        pub async fn connect<D>(dst: D) -> Result<Self, tonic::transport::Error>
+        where
+            D: TryInto<tonic::transport::Endpoint>,
+            D::Error: Into<StdError>,
+        {
+            let conn = tonic::transport::Endpoint::new(dst)?.connect().await?;
+            Ok(Self::new(conn))
+        }
+    }
+    impl<T> SplitServiceClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> SplitServiceClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            SplitServiceClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Begins a split, or changes the goal of the running one. Returns at once, and is safe to repeat.
+        pub async fn begin(
+            &mut self,
+            request: impl tonic::IntoRequest<super::BeginSplitRequest>,
+        ) -> std::result::Result<tonic::Response<super::SplitProgress>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/switchboard.v1.SplitService/Begin",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("switchboard.v1.SplitService", "Begin"));
+            self.inner.unary(req, path, codec).await
+        }
+        /// Ends the split with the number of shards that the cluster has now.
+        pub async fn abort(
+            &mut self,
+            request: impl tonic::IntoRequest<super::AbortSplitRequest>,
+        ) -> std::result::Result<tonic::Response<super::SplitProgress>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/switchboard.v1.SplitService/Abort",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("switchboard.v1.SplitService", "Abort"));
+            self.inner.unary(req, path, codec).await
+        }
+        pub async fn progress(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SplitProgressRequest>,
+        ) -> std::result::Result<tonic::Response<super::SplitProgress>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/switchboard.v1.SplitService/Progress",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("switchboard.v1.SplitService", "Progress"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated server implementations.
+#[cfg(feature = "grpc")]
+pub mod split_service_server {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    /// Generated trait containing gRPC methods that should be implemented for use with SplitServiceServer.
+    #[async_trait]
+    pub trait SplitService: std::marker::Send + std::marker::Sync + 'static {
+        /// Begins a split, or changes the goal of the running one. Returns at once, and is safe to repeat.
+        async fn begin(
+            &self,
+            request: tonic::Request<super::BeginSplitRequest>,
+        ) -> std::result::Result<tonic::Response<super::SplitProgress>, tonic::Status>;
+        /// Ends the split with the number of shards that the cluster has now.
+        async fn abort(
+            &self,
+            request: tonic::Request<super::AbortSplitRequest>,
+        ) -> std::result::Result<tonic::Response<super::SplitProgress>, tonic::Status>;
+        async fn progress(
+            &self,
+            request: tonic::Request<super::SplitProgressRequest>,
+        ) -> std::result::Result<tonic::Response<super::SplitProgress>, tonic::Status>;
+    }
+    /// Doubles the shards of a running cluster. Shard `s` becomes the shards `2s` and `2s + 1`.
+    #[derive(Debug)]
+    pub struct SplitServiceServer<T> {
+        inner: Arc<T>,
+        accept_compression_encodings: EnabledCompressionEncodings,
+        send_compression_encodings: EnabledCompressionEncodings,
+        max_decoding_message_size: Option<usize>,
+        max_encoding_message_size: Option<usize>,
+    }
+    impl<T> SplitServiceServer<T> {
+        pub fn new(inner: T) -> Self {
+            Self::from_arc(Arc::new(inner))
+        }
+        pub fn from_arc(inner: Arc<T>) -> Self {
+            Self {
+                inner,
+                accept_compression_encodings: Default::default(),
+                send_compression_encodings: Default::default(),
+                max_decoding_message_size: None,
+                max_encoding_message_size: None,
+            }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
+        where
+            F: tonic::service::Interceptor,
+        {
+            InterceptedService::new(Self::new(inner), interceptor)
+        }
+        /// Enable decompressing requests with the given encoding.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.accept_compression_encodings.enable(encoding);
+            self
+        }
+        /// Compress responses with the given encoding, if the client supports it.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.send_compression_encodings.enable(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.max_decoding_message_size = Some(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.max_encoding_message_size = Some(limit);
+            self
+        }
+    }
+    impl<T, B> tonic::codegen::Service<http::Request<B>> for SplitServiceServer<T>
+    where
+        T: SplitService,
+        B: Body + std::marker::Send + 'static,
+        B::Error: Into<StdError> + std::marker::Send + 'static,
+    {
+        type Response = http::Response<tonic::body::Body>;
+        type Error = std::convert::Infallible;
+        type Future = BoxFuture<Self::Response, Self::Error>;
+        fn poll_ready(
+            &mut self,
+            _cx: &mut Context<'_>,
+        ) -> Poll<std::result::Result<(), Self::Error>> {
+            Poll::Ready(Ok(()))
+        }
+        fn call(&mut self, req: http::Request<B>) -> Self::Future {
+            match req.uri().path() {
+                "/switchboard.v1.SplitService/Begin" => {
+                    #[allow(non_camel_case_types)]
+                    struct BeginSvc<T: SplitService>(pub Arc<T>);
+                    impl<
+                        T: SplitService,
+                    > tonic::server::UnaryService<super::BeginSplitRequest>
+                    for BeginSvc<T> {
+                        type Response = super::SplitProgress;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::BeginSplitRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as SplitService>::begin(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = BeginSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/switchboard.v1.SplitService/Abort" => {
+                    #[allow(non_camel_case_types)]
+                    struct AbortSvc<T: SplitService>(pub Arc<T>);
+                    impl<
+                        T: SplitService,
+                    > tonic::server::UnaryService<super::AbortSplitRequest>
+                    for AbortSvc<T> {
+                        type Response = super::SplitProgress;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::AbortSplitRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as SplitService>::abort(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = AbortSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/switchboard.v1.SplitService/Progress" => {
+                    #[allow(non_camel_case_types)]
+                    struct ProgressSvc<T: SplitService>(pub Arc<T>);
+                    impl<
+                        T: SplitService,
+                    > tonic::server::UnaryService<super::SplitProgressRequest>
+                    for ProgressSvc<T> {
+                        type Response = super::SplitProgress;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SplitProgressRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as SplitService>::progress(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ProgressSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
+            }
+        }
+    }
+    impl<T> Clone for SplitServiceServer<T> {
+        fn clone(&self) -> Self {
+            let inner = self.inner.clone();
+            Self {
+                inner,
+                accept_compression_encodings: self.accept_compression_encodings,
+                send_compression_encodings: self.send_compression_encodings,
+                max_decoding_message_size: self.max_decoding_message_size,
+                max_encoding_message_size: self.max_encoding_message_size,
+            }
+        }
+    }
+    /// Generated gRPC service name
+    pub const SERVICE_NAME: &str = "switchboard.v1.SplitService";
+    impl<T> tonic::server::NamedService for SplitServiceServer<T> {
+        const NAME: &'static str = SERVICE_NAME;
+    }
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RevokeRequest {
     /// Device 0: all devices of the user.
@@ -9355,7 +9838,7 @@ pub struct WatchShardRequest {
 pub struct ForwardedCall {
     #[prost(
         oneof = "forwarded_call::Call",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 40, 41, 42, 16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93"
     )]
     pub call: ::core::option::Option<forwarded_call::Call>,
 }
@@ -9455,6 +9938,8 @@ pub mod forwarded_call {
         WriteValues(super::WriteValuesRequest),
         #[prost(message, tag = "92")]
         ScanShard(super::ScanShardRequest),
+        #[prost(message, tag = "93")]
+        HandOver(super::HandOverRequest),
     }
 }
 /// Sent to the leader of a group.
@@ -9485,6 +9970,9 @@ pub struct ScanShardRequest {
     /// `limit`.
     #[prost(uint32, optional, tag = "5")]
     pub bucket: ::core::option::Option<u32>,
+    /// The number of shards that the caller knows.
+    #[prost(uint32, tag = "6")]
+    pub shards: u32,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ScanShardResponse {
@@ -9519,6 +10007,9 @@ pub struct LeadsResponse {
     /// The shards that this node leads.
     #[prost(message, repeated, tag = "1")]
     pub shards: ::prost::alloc::vec::Vec<leads_response::Shard>,
+    /// The number of shards that this node knows. 0: its release cannot split shards.
+    #[prost(uint32, tag = "2")]
+    pub shard_count: u32,
 }
 /// Nested message and enum types in `LeadsResponse`.
 pub mod leads_response {
@@ -9576,7 +10067,7 @@ pub struct MovesResponse {
 /// Sent to the leader of the meta group.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangePlacementRequest {
-    #[prost(oneof = "change_placement_request::Change", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "change_placement_request::Change", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub change: ::core::option::Option<change_placement_request::Change>,
 }
 /// Nested message and enum types in `ChangePlacementRequest`.
@@ -9593,12 +10084,36 @@ pub mod change_placement_request {
         BeginMoves(super::ApplyPlanRequest),
         #[prost(message, tag = "5")]
         AbortMove(super::AbortMoveRequest),
+        #[prost(message, tag = "6")]
+        BeginSplit(super::BeginSplitRequest),
+        #[prost(message, tag = "7")]
+        AbortSplit(super::AbortSplitRequest),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangePlacementResponse {
     #[prost(uint64, tag = "1")]
     pub placement_version: u64,
+}
+/// Asks a node how far it has come in splitting a shard. The numbers are those from before the split.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HandOverRequest {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    #[prost(uint32, tag = "2")]
+    pub shards: u32,
+}
+/// The fields of `HandOverProgress` in the crate `switchboard-raft`.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HandOverResponse {
+    #[prost(uint64, tag = "1")]
+    pub copied_for: u64,
+    #[prost(bool, tag = "2")]
+    pub has_taken_over: bool,
+    #[prost(bool, tag = "3")]
+    pub is_done: bool,
+    #[prost(string, tag = "4")]
+    pub failure: ::prost::alloc::string::String,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StateHashRequest {
@@ -9715,7 +10230,7 @@ pub mod peer_answer {
 pub struct ForwardedAnswer {
     #[prost(
         oneof = "forwarded_answer::Answer",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 40, 41, 42, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 50, 51, 52, 70, 71, 80, 81, 82, 83, 84, 85, 86, 90, 91, 92, 93"
     )]
     pub answer: ::core::option::Option<forwarded_answer::Answer>,
 }
@@ -9816,6 +10331,8 @@ pub mod forwarded_answer {
         WriteValues(super::WriteValuesResponse),
         #[prost(message, tag = "92")]
         ScanShard(super::ScanShardResponse),
+        #[prost(message, tag = "93")]
+        HandOver(super::HandOverResponse),
     }
 }
 /// A gRPC status.

@@ -155,6 +155,36 @@ impl Client {
             .await
     }
 
+    /// Begins to split the shards. See `SplitService.Begin`.
+    pub async fn begin_split(
+        &self,
+        request: v1::BeginSplitRequest,
+    ) -> Result<v1::SplitProgress, Error> {
+        self.core
+            .call_any_node(RetryPolicy::AfterFailure, move |node| async move {
+                Ok(node.splits().begin(request).await?.into_inner())
+            })
+            .await
+    }
+
+    /// Ends a split with the number of shards that the cluster has now.
+    pub async fn abort_split(&self) -> Result<v1::SplitProgress, Error> {
+        self.core
+            .call_any_node(RetryPolicy::AfterFailure, |node| async move {
+                Ok(node.splits().abort(v1::AbortSplitRequest {}).await?.into_inner())
+            })
+            .await
+    }
+
+    /// Returns how much of a split is left.
+    pub async fn split_progress(&self) -> Result<v1::SplitProgress, Error> {
+        self.core
+            .call_any_node(RetryPolicy::AfterFailure, |node| async move {
+                Ok(node.splits().progress(v1::SplitProgressRequest {}).await?.into_inner())
+            })
+            .await
+    }
+
     /// Creates a key for the HTTP API. The key can be read only in the response to this call.
     pub async fn create_api_key(
         &self,

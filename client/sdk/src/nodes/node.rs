@@ -10,7 +10,8 @@ use switchboard_api::{
         cluster_service_client::ClusterServiceClient, gateway_service_client::GatewayServiceClient,
         key_service_client::KeyServiceClient, mailbox_service_client::MailboxServiceClient,
         report_service_client::ReportServiceClient, session_service_client::SessionServiceClient,
-        user_service_client::UserServiceClient, value_service_client::ValueServiceClient,
+        split_service_client::SplitServiceClient, user_service_client::UserServiceClient,
+        value_service_client::ValueServiceClient,
     },
 };
 use switchboard_transport::{Backoff, Endpoint, InProcessNetwork, KeepAlive};
@@ -138,6 +139,10 @@ impl NodeClient {
 
     pub(crate) fn api_keys(&self) -> ApiKeyServiceClient<Channel> {
         ApiKeyServiceClient::new(self.unary_calls.clone())
+    }
+
+    pub(crate) fn splits(&self) -> SplitServiceClient<Channel> {
+        SplitServiceClient::new(self.unary_calls.clone())
     }
 
     pub(crate) fn cluster(&self) -> ClusterServiceClient<Channel> {

@@ -1,6 +1,6 @@
 //! Watches of the live gateway and chat processes.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use parking_lot::Mutex;
 use switchboard_api::v1::{GatewayInfo, WatchGatewaysRequest, register_request::Kind};
@@ -65,12 +65,14 @@ async fn watch_node(
     sender: &watch::Sender<GatewayList>,
 ) -> Result<bool, Status> {
     let mut client = node.gateways();
-    let opening = client.watch(WatchGatewaysRequest { kind: kind.into() });
+    let opening = client.watch(WatchGatewaysRequest { kind: kind.into(), accepts_changes: true });
     let mut stream = open_stream(core.options.stall_timeout, opening).await?;
-    let mut received = false;
+    let (mut received, mut live) = (false, BTreeMap::new());
     while let Some(response) = stream.message().await? {
         received = true;
-        sender.send_replace(Arc::new(response.gateways));
+        live.retain(|id, _| response.is_change && !response.ended_ids.contains(id));
+        live.extend(response.gateways.into_iter().map(|it| (it.gateway_id, it)));
+        sender.send_replace(Arc::new(live.values().cloned().collect()));
     }
     Ok(received)
 }

@@ -274,7 +274,7 @@ impl GatewayService for StoreState {
                 let version = *versions.borrow_and_update();
                 let mut gateways = shared.stored.lock().gateways.clone();
                 gateways.retain(|gateway| gateway.kind == kind && gateway.live);
-                let list = WatchGatewaysResponse { version, gateways, left_out: 0 };
+                let list = WatchGatewaysResponse { version, gateways, ..Default::default() };
                 Some((Ok(list), versions))
             }
         });

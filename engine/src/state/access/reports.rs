@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::AccessTable;
 use crate::{
-    CommandStatus,
+    CommandStatus, ShardRange,
     limits::{USER_REPORT_BYTES_MAX, USER_REPORTS_MAX},
 };
 
@@ -51,9 +51,15 @@ impl AccessTable {
         CommandStatus::Ok
     }
 
-    pub(crate) fn reports(&self, after: (Bytes, [u8; 16]), max: usize) -> Vec<StoredReport> {
+    pub(crate) fn reports(
+        &self,
+        range: ShardRange,
+        after: (Bytes, [u8; 16]),
+        max: usize,
+    ) -> Vec<StoredReport> {
         let later = self.reports.range((Bound::Excluded(after), Bound::Unbounded));
-        later.take(max).map(|(_, report)| report.clone()).collect()
+        let of_range = later.filter(|((reporter, _), _)| range.contains(reporter));
+        of_range.take(max).map(|(_, report)| report.clone()).collect()
     }
 
     pub(crate) fn report_count(&self) -> usize {

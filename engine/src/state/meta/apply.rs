@@ -50,7 +50,9 @@ impl ReplicatedState {
             Command::AddApiKey(c) => Reply::Done(meta.add_api_key(c, now_ms)),
             Command::RemoveApiKey(c) => Reply::Done(meta.remove_api_key(c.id)),
             Command::EndMove(c) => Reply::Done(meta.placement.end_move(c.shard, c.id, c.end)),
+            Command::Split(c) => Reply::Done(meta.apply_split(*c)),
             Command::Init(_)
+            | Command::HandOver(_)
             | Command::SetRules(_)
             | Command::Sweep(_)
             | Command::Claim(_)

@@ -56,11 +56,15 @@ pub(crate) fn encode_meta(out: &mut BytesMut, meta: &MetaState) {
         out.put_u8(u8::from(gateway.live));
         out.put_u64_le(gateway.registered_at_ms);
     }
-    if meta.api_keys.is_empty() {
+    let has_splits = meta.doublings > 0 || meta.split.is_some();
+    if meta.api_keys.is_empty() && !has_splits {
         encode_placement(out, &meta.placement);
     } else {
         put_placement(out, &meta.placement);
         encode_api_keys(out, meta.api_keys.values());
+    }
+    if has_splits {
+        meta.encode_splits(out);
     }
 }
 
@@ -96,6 +100,9 @@ pub(crate) fn decode_meta(bytes: Bytes) -> Result<MetaState, DecodeError> {
     if reader.remaining() > 0 {
         let keys = decode_api_keys(&mut reader)?;
         meta.api_keys = keys.into_iter().map(|key| (key.id(), key)).collect();
+    }
+    if reader.remaining() > 0 {
+        meta.decode_splits(&mut reader)?;
     }
     reader.expect_end()?;
     Ok(meta)

@@ -79,7 +79,10 @@ impl MetaState {
         }
         let has_old_disk_again = returning_disk.is_some() && node.disk_id == disk_id;
         let gets_replicas_back = is_forgotten || has_old_disk_again;
-        if gets_replicas_back && !self.placement.begin_readmission(node_id, position, now_ms) {
+        if gets_replicas_back
+            && (self.split.is_some()
+                || !self.placement.begin_readmission(node_id, position, now_ms))
+        {
             return CommandStatus::Fenced;
         }
         if is_forgotten {
@@ -107,6 +110,9 @@ impl MetaState {
         position: u64,
         now_ms: u64,
     ) -> CommandStatus {
+        if self.split.is_some() {
+            return CommandStatus::Fenced;
+        }
         let BeginMoves { placement_version, moves } = command;
         let nodes = &self.nodes;
         let returning = self.placement.returning.clone();

@@ -8,6 +8,7 @@ use super::{
     watchers::ValueWatchers,
 };
 use crate::{
+    ShardRange,
     limits::VALUE_BUCKETS,
     value::{NEVER, ValueChange, ValueKey, ValueRecord, ValueStats},
 };
@@ -104,7 +105,7 @@ impl ValueTable {
         self.counts.get(key.scope()).copied().unwrap_or(0)
     }
 
-    pub(super) fn range<'a>(
+    pub(crate) fn range<'a>(
         &'a self,
         bucket: usize,
         prefix: &'a ValueKey,
@@ -123,6 +124,18 @@ impl ValueTable {
             i64::from(is_live)
         };
         records.into_iter().map(remove).sum()
+    }
+
+    /// Removes the values outside of `own` from a bucket. Returns how many records it had.
+    pub(crate) fn trim_bucket(&mut self, bucket: usize, own: ShardRange) -> usize {
+        let slots = self.buckets.get(bucket).into_iter().flat_map(ValueBucket::slots);
+        let keys: Vec<_> = slots.map(|slot| slot.record.key()).collect();
+        for key in
+            keys.iter().filter(|it| !it.scope().is_empty() && !own.contains(it.routing_key()))
+        {
+            self.remove(key, ValueChange::Deleted);
+        }
+        keys.len()
     }
 
     pub(super) fn remove_expired(&mut self, now_ms: u64, max: usize) {

@@ -24,6 +24,10 @@ impl ValueWatchers {
         ValueSubscription { _alive: alive }
     }
 
+    pub(crate) fn end_all(&mut self) {
+        self.0.clear();
+    }
+
     pub(super) fn notify(&mut self, change: ValueChange, record: &ValueRecord) {
         self.0.retain(|(prefix, alive, on_change)| {
             let is_watched = record.name().starts_with(prefix.name());

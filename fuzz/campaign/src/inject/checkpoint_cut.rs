@@ -66,7 +66,7 @@ impl ServerFaultInjector<'_> {
     /// its start.
     fn check_bodies(&mut self, host: TestHost, user: &str, body: &Bytes) -> Result<()> {
         let (shard, node_id) =
-            (shard_of(user.as_bytes(), self.operator.shards), self.servers.node_id(host));
+            (shard_of(user.as_bytes(), self.operator.shards()), self.servers.node_id(host));
         let device = Some(first_device(user));
         let request = FetchRequest { device, bytes_max: FETCH_BYTES_MAX, ..Default::default() };
         let loss = self.operator.repeat("read messages after a power cut", async |client| {

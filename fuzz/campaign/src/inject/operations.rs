@@ -57,7 +57,7 @@ impl ServerFaultInjector<'_> {
 
     pub(super) fn transfer_leaders(&mut self) -> Result<String> {
         let stores = self.servers.stores();
-        for shard in 0..self.operator.shards {
+        for shard in 0..self.operator.shards() {
             let node_id = self.servers.node_id(choose(&stores, self.random));
             self.operator.repeat("transfer a leadership", async |client| {
                 Ok(client.transfer_leader(shard, node_id).await?)

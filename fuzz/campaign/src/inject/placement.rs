@@ -2,8 +2,10 @@
 
 use anyhow::{Result, ensure};
 use rand::RngExt as _;
+use switchboard_api::v1::BeginSplitRequest;
 
-use super::injector::ServerFaultInjector;
+use super::injector::{ServerFaultInjector, sleep_within};
+use crate::limits::{SHARDS, SPLIT_KILL_PAUSE_MS};
 use crate::testbed::TestHost;
 
 const PLAN_FILE: &str = "plan.json";
@@ -31,7 +33,7 @@ impl ServerFaultInjector<'_> {
     /// Uses a fourth node, which leaves again at the end.
     pub(super) fn move_shard(&mut self) -> Result<String> {
         let (source, drained) = (self.choose_store(), self.choose_store());
-        let shard = self.random.random_range(0..self.operator.shards);
+        let shard = self.random.random_range(0..self.operator.shards());
         let spare = self.add_node()?;
         self.move_replica(shard, source, spare)?;
         self.move_replica(shard, spare, source)?;
@@ -43,6 +45,31 @@ impl ServerFaultInjector<'_> {
         Ok(format!(
             "shard {shard} moves from {source} to {spare} and back; {drained} is drained and filled"
         ))
+    }
+
+    /// Kills a store at a random moment, lets the split advance, and repeats that until its end.
+    pub(super) fn split_shards(&mut self) -> Result<String> {
+        let to = (2 * self.operator.shards()).min(*SHARDS.end());
+        let request = BeginSplitRequest { to, dry_run: false };
+        let begun = self
+            .operator
+            .repeat("begin a split", async |it| Ok(it.begin_split(request).await?))?;
+        let (mut left, mut kills) = (begun.hand_overs_left, 0);
+        while left > 0 {
+            let victim = self.choose_store();
+            sleep_within(SPLIT_KILL_PAUSE_MS, self.random);
+            self.servers.kill(victim)?;
+            self.servers.start(victim)?;
+            kills += 1;
+            left = self.operator.repeat("see a split advance", async |client| {
+                let progress = client.split_progress().await?;
+                ensure!(progress.hand_overs_left < left, "{progress:?}");
+                Ok(progress.hand_overs_left)
+            })?;
+        }
+        self.operator.expect_shards(to);
+        self.check_refusal(&format!("shard split --to {}", to / 2), "SHARD_COUNT")?;
+        Ok(format!("the shards are doubled to {to}, while stores get SIGKILL {kills} times"))
     }
 
     /// Starts a node on a free host, and waits until it is a member.

@@ -163,6 +163,7 @@ impl Guarantee {
                         | LostDisk
                         | GrowShrink
                         | MoveShard
+                        | SplitShards
                 )
             }
             Self::NothingMissed => fault == KillBeforeSilence,

@@ -1,5 +1,6 @@
 //! What an operator does: installs the system, repeats steps that fail, and checks its health.
 
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
@@ -17,7 +18,7 @@ const REPLICAS: usize = 3;
 pub(crate) struct ClusterOperator {
     pub(crate) client: Client,
     pub(crate) runtime: Handle,
-    pub(crate) shards: u32,
+    shards: AtomicU32,
 }
 
 impl ClusterOperator {
@@ -45,9 +46,18 @@ impl ClusterOperator {
         let _runtime = runtime.enter();
         let addresses = TestHost::STORES.map(TestHost::address);
         let client = Client::connect(&addresses, ClientOptions::default())?;
-        let operator = Self { client, runtime: runtime.clone(), shards };
+        let operator = Self { client, runtime: runtime.clone(), shards: shards.into() };
         operator.wait_until_healthy(servers)?;
         Ok(operator)
+    }
+
+    /// The number of shards that a healthy cluster has.
+    pub(crate) fn shards(&self) -> u32 {
+        self.shards.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn expect_shards(&self, shards: u32) {
+        self.shards.store(shards, Ordering::Relaxed);
     }
 
     /// Repeats a step until it succeeds. Fails with its last error after `RECOVERY_TIMEOUT`.
@@ -80,7 +90,7 @@ impl ClusterOperator {
                 ensure!(servers.is_ready(host), "{host} is not ready");
             }
             check_nodes(client).await?;
-            check_shards(client, self.shards, &mut goals).await?;
+            check_shards(client, self.shards(), &mut goals).await?;
             check_registrations(client).await.map(Ok)
         })?
     }

@@ -61,6 +61,10 @@ impl Node {
         let voters: BTreeSet<NodeId> = self.known_nodes().iter().map(|node| node.node_id).collect();
         let shards = self.shard_count().ok_or(ClusterBootstrapError::NoCluster)?;
         make_voters(self.meta(), &voters, deadline).await?;
+        if self.meta().shard().meta(|meta| meta.original_shards() < shards) {
+            // Only a complete cluster can have been split.
+            return Ok(());
+        }
         let created = (0..shards).filter_map(|shard| {
             let voters = self.settled_replicas(shard)?;
             Some(async move { self.create_shard(shard, &voters, deadline).await })

@@ -1,7 +1,7 @@
 //! A cluster of one node.
 
+use switchboard_engine::Command;
 use switchboard_engine::command::SetNode;
-use switchboard_engine::{Command, group_of_shard};
 use tokio::time::Instant;
 
 use super::{check_shard_count, make_only_voter, propose, wait_until_leader};
@@ -20,8 +20,7 @@ impl Node {
         let (meta, node_id) = (self.meta(), self.node_id());
         make_only_voter(meta, node_id).await?;
         wait_until_leader(meta, node_id, deadline).await?;
-        // The number of shards is recorded before the groups of the shards are created, and never
-        // changes.
+        // The number of shards is recorded before the groups of the shards are created.
         self.init_cluster(shards, self.formats().newest, || self.random_bytes()).await?;
         self.record_own_node().await?;
         self.record_placement(shards, &[node_id]).await?;
@@ -42,8 +41,9 @@ impl Node {
 
     /// Creates all groups concurrently, so that they share the syncs of the log.
     async fn create_shards(&self, shards: u32, deadline: Instant) -> Result<(), BootstrapError> {
-        let created = (0..shards).map(|shard| async move {
-            let group = self.ensure_group(group_of_shard(shard)).await?;
+        let is_pending = |id| self.meta().shard().meta(|meta| meta.is_pending_successor(id));
+        let created = (1..=shards).filter(|id| !is_pending(*id)).map(|id| async move {
+            let group = self.ensure_group(id).await?;
             make_only_voter(&group, self.node_id()).await?;
             wait_until_leader(&group, self.node_id(), deadline).await?;
             self.init_shard(&group).await

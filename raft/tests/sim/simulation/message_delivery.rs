@@ -68,6 +68,11 @@ impl Simulation {
                 self.counters.snapshots += 1;
                 network.complete_snapshot(call, vote);
             }
+            SimMessage::HandOverPoll { to, range, answer, .. } => {
+                if let Some(node) = self.processes[to as usize - 1].node() {
+                    let _ = answer.send(node.hand_over_progress(range));
+                }
+            }
             SimMessage::ClientRequest { to, request } => {
                 let process = &self.processes[to as usize - 1];
                 let (client, number) = (request.client, request.number);

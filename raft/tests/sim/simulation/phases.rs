@@ -16,7 +16,7 @@ use super::{GROUPS, Simulation};
 use crate::clients::{ClientRequest, RequestResult, SimClient, USERS, group_of};
 use crate::invariants::{CheckResult, violation};
 use crate::process::NORMAL_SYNC_MS_MAX;
-use crate::service::serve;
+use crate::service::{device, find_replica, serve};
 
 /// How long the cluster may take to meet a condition while no faults are injected.
 const CONDITION_WAIT_MS_MAX: u64 = 30_000;
@@ -81,7 +81,7 @@ impl Simulation {
     }
 
     fn are_replicas_equal(&mut self) -> bool {
-        GROUPS.iter().all(|id| {
+        self.groups.iter().all(|id| {
             let leader = self.leader_index(*id).and_then(|leader| self.replica(leader, *id));
             let Some(leader) = leader else { return false };
             let status = leader.status();
@@ -96,7 +96,10 @@ impl Simulation {
     /// Adds a linearizable fetch of a mailbox to the history, for the invariants that are checked
     /// at the end. The leader serves it directly, without the network.
     fn fetch_mailbox(&mut self, user: usize) -> CheckResult {
-        let group = group_of(user);
+        let node = self.leader_index(0).and_then(|leader| self.processes[leader].node());
+        let replica =
+            node.and_then(|node| find_replica(&node, &device(user).user, group_of(user), false));
+        let group = replica.map_or(group_of(user), |it| it.id());
         let operation = self.history.invoke(user, ClientAction::Fetch);
         // `None` while a request is in flight, and `Some(None)` after a failed request.
         let outcome = Arc::new(Mutex::new(None::<Option<ClientOutcome>>));
@@ -154,7 +157,7 @@ impl Simulation {
     fn describe_groups(&self) -> String {
         let mut text = String::new();
         for index in 0..self.processes.len() {
-            for id in GROUPS {
+            for &id in &self.groups {
                 let Some(group) = self.replica(index, id) else { continue };
                 let status = group.status();
                 let (role, term, leader) = (status.role, status.term, status.leader);

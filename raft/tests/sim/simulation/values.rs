@@ -22,6 +22,10 @@ impl Simulation {
         self.create_cluster()?;
         self.inject_faults()?;
         self.recover()?;
+        self.check_values()
+    }
+
+    pub(super) fn check_values(&mut self) -> CheckResult {
         self.run_until("all calls are answered", |it| it.value_clients.are_idle())?;
         self.value_clients.read_all_keys(&self.processes);
         self.run_until("all values are read", |it| it.value_clients.are_idle())?;

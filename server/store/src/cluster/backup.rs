@@ -17,7 +17,7 @@ use std::{
 
 use bytes::BytesMut;
 use switchboard_api::v1::{self, backup_response::Content};
-use switchboard_engine::{GroupId, META_GROUP, Shard, group_of_shard};
+use switchboard_engine::{GroupId, META_GROUP, Shard};
 use switchboard_raft::{Consistency, Group};
 use tokio::{
     runtime::Handle,
@@ -39,6 +39,8 @@ impl StoreNode {
         self: &Arc<Self>,
         groups: Vec<GroupId>,
     ) -> Result<ResponseStream<v1::BackupResponse>, Status> {
+        let shards = self.raft_node.shard_count();
+        self.check_no_split_since(shards)?;
         let groups = if groups.is_empty() { self.all_groups() } else { groups };
         let groups = self.local_groups(groups)?;
         let permit = self.acquire_backup_permit()?;
@@ -46,7 +48,8 @@ impl StoreNode {
         let store = self.clone();
         self.shutdown.spawn(async move {
             let token = store.shutdown.token();
-            let sent = token.run_until_cancelled(store.send_backup(groups, &messages)).await;
+            let sent =
+                token.run_until_cancelled(store.send_backup(groups, shards, &messages)).await;
             if let Err(error) = sent.unwrap_or_else(|| Err(errors::shutting_down())) {
                 // Does not wait for a client that reads slowly.
                 let _ = messages.try_send(Err(error));
@@ -59,6 +62,7 @@ impl StoreNode {
     async fn send_backup(
         &self,
         groups: Vec<Arc<Group>>,
+        shards: Option<u32>,
         messages: &StreamSender<v1::BackupResponse>,
     ) -> Result<(), Status> {
         let cluster = self.raft_node.meta().shard().meta(|meta| meta.cluster());
@@ -76,12 +80,25 @@ impl StoreNode {
             let id = group.id();
             let (shard, export) = (group.shard().clone(), GroupExport::new(id, messages.clone()));
             let exported = tokio::task::spawn_blocking(move || export.run(&shard)).await;
-            exported.map_err(|error| errors::internal(error.to_string()))?.map_err(|error| {
-                tracing::warn!(group = id, %error, "group not backed up");
-                errors::backup_failed(id, &error)
-            })?;
+            let end = exported.map_err(|error| errors::internal(error.to_string()))?.map_err(
+                |error| {
+                    tracing::warn!(group = id, %error, "group not backed up");
+                    errors::backup_failed(id, &error)
+                },
+            )?;
+            // The parts would overlap or leave a gap.
+            self.check_no_split_since(shards)?;
+            if Some(group.shard().range().shards()) > shards {
+                return Err(errors::split_under_way());
+            }
+            messages.send(Ok(end)).await.map_err(|_| errors::shutting_down())?;
         }
         Ok(())
+    }
+
+    fn check_no_split_since(&self, shards: Option<u32>) -> Result<(), Status> {
+        let is_unchanged = self.active_split().is_none() && self.raft_node.shard_count() == shards;
+        if is_unchanged { Ok(()) } else { Err(errors::split_under_way()) }
     }
 
     /// Waits until this node's replica has applied everything that was acknowledged before this
@@ -145,8 +162,7 @@ impl StoreNode {
     /// All groups of the cluster, the meta group last. A backup request that names no groups asks
     /// for all of them.
     fn all_groups(&self) -> Vec<GroupId> {
-        let shards = u32::try_from(self.raft_node.shard_table().len()).unwrap_or(0);
-        (0..shards).map(group_of_shard).chain([META_GROUP]).collect()
+        (1..=self.raft_node.shard_count().unwrap_or(0)).chain([META_GROUP]).collect()
     }
 
     /// This node's replicas of the named groups. If `groups` is empty, returns all replicas on this
@@ -204,11 +220,14 @@ impl GroupExport {
         Self { group, messages, runtime: Handle::current(), chunk: BytesMut::new(), bytes: 0 }
     }
 
-    fn run(mut self, shard: &Shard) -> io::Result<()> {
+    /// Returns the message that ends the part, without sending it.
+    fn run(mut self, shard: &Shard) -> io::Result<v1::BackupResponse> {
         shard.export(&mut self).map_err(io::Error::other)?;
         self.send_chunk()?;
         let bytes = self.bytes;
-        self.send(Content::End(v1::backup_response::PartEnd { bytes }))
+        Ok(v1::BackupResponse {
+            content: Some(Content::End(v1::backup_response::PartEnd { bytes })),
+        })
     }
 
     /// Sends the buffered bytes as a chunk. Before the first chunk, sends the log id from the

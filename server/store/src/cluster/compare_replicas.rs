@@ -8,7 +8,6 @@ use switchboard_api::v1::{
     self,
     compare_replicas_response::{Outcome, Replica, Shard},
 };
-use switchboard_engine::group_of_shard;
 use switchboard_raft::NodeId;
 use tonic::{Code, Status};
 
@@ -50,7 +49,7 @@ impl StoreNode {
         &self,
         request: v1::StateHashRequest,
     ) -> Result<v1::StateHashResponse, Status> {
-        let group = self.raft_node.group(group_of_shard(request.shard));
+        let group = self.shard_replica(request.shard);
         let group = group.ok_or_else(|| errors::unknown_shard(request.shard))?;
         let shard = group.shard().clone();
         // Hashing reads the whole state, so it runs on a blocking thread.

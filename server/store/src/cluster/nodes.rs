@@ -12,10 +12,11 @@ use crate::{limits, peers::membership::hex, store_node::StoreNode};
 impl StoreNode {
     /// The status of this node and of its replicas.
     pub(crate) fn status(&self) -> v1::StatusResponse {
-        let groups = self.shard_replicas();
-        let shards = groups.iter().map(|group| {
-            let shard = group.id() - 1;
-            let (raft, state) = (group.status(), group.shard().stats());
+        let shards = self.local_shards().into_iter().map(|(shard, group)| {
+            let (raft, mut state) = (group.status(), group.shard().stats());
+            if self.shares_replica(shard, &group) {
+                (state.users, state.sessions, state.messages, state.message_bytes) = (0, 0, 0, 0);
+            }
             v1::ShardStatus {
                 shard,
                 term: raft.term,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use switchboard_api::v1::{self, list_shards_response as list};
-use switchboard_engine::group_of_shard;
+use switchboard_engine::ShardRange;
 use switchboard_raft::NodeId;
 use tonic::Status;
 
@@ -26,7 +26,8 @@ impl StoreNode {
         let placement = placement.collect();
         self.raft_node.meta().shard().meta(|meta| v1::ShardMapResponse {
             placement_version: meta.placement().version(),
-            shards: meta.shards(),
+            // For a moment after a doubling, the table has fewer shards than the meta state.
+            shards: if count == 0 { meta.shards() } else { count },
             nodes: node_infos(meta),
             placement,
         })
@@ -110,7 +111,9 @@ impl StoreNode {
             let leader = self.leader_of(shard).filter(|node| has_majority && is_reachable(node));
             let leader = leader.unwrap_or(0);
             let status = status_of(leader, shard);
+            let group_of = |range| self.raft_node.meta().shard().meta(|meta| meta.group_of(range));
             list::Shard {
+                group: ShardRange::new(shard, count).map_or(0, group_of),
                 shard,
                 leader_node_id: leader,
                 term: status.map_or(0, |status| status.term),
@@ -127,7 +130,7 @@ impl StoreNode {
         &self,
         request: v1::TransferLeaderRequest,
     ) -> Result<v1::TransferLeaderResponse, Status> {
-        let group = self.raft_node.group(group_of_shard(request.shard));
+        let group = self.shard_replica(request.shard);
         let group = group.ok_or_else(|| errors::unknown_shard(request.shard))?;
         let transferred = group.transfer_leader(request.to_node_id).await;
         transferred.map_err(|error| errors::from_transfer_error(&error))?;

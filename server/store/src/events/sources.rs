@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use switchboard_api::v1::{SessionInfo, WatchResponse, watch_response::Change};
 use switchboard_engine::{
-    ClaimWithToken, Command, CommandStatus, META_GROUP, Reply, group_of_shard,
+    ClaimWithToken, Command, CommandStatus, GroupId, META_GROUP, Reply, group_of_shard,
 };
 use switchboard_raft::{AppliedEntry, Group};
 use tokio::sync::{
@@ -36,14 +36,12 @@ pub(super) fn follow_all(store: &Arc<StoreNode>) {
     spawn(store, follow_entries(store.clone(), meta));
     // The subscriptions begin before the first watcher looks up its sessions, so that no event is
     // missed.
-    let table = store.raft_node.shard_table();
-    for (group, shard) in table.iter().zip(0..) {
-        let entries = group.as_deref().and_then(subscribe_to_applied_entries);
-        spawn(store, follow_shard(store.clone(), shard, entries));
+    let count = store.raft_node.shard_count().unwrap_or(0);
+    for id in 1..=count {
+        let entries = store.raft_node.group(id).as_deref().and_then(subscribe_to_applied_entries);
+        spawn(store, follow_shard(store.clone(), id, entries));
     }
-    if table.is_empty() {
-        spawn(store, follow_after_bootstrap(store.clone()));
-    }
+    spawn(store, follow_new_groups(store.clone(), count));
 }
 
 fn spawn(store: &Arc<StoreNode>, task: impl Future<Output = ()> + Send + 'static) {
@@ -53,13 +51,17 @@ fn spawn(store: &Arc<StoreNode>, task: impl Future<Output = ()> + Send + 'static
     });
 }
 
-/// Waits until the cluster exists, then follows its shards. Before that there are no events.
-async fn follow_after_bootstrap(store: Arc<StoreNode>) {
-    while store.raft_node.shard_table().is_empty() {
-        tokio::time::sleep(limits::EVENTS_RETRY_PAUSE).await;
-    }
-    for shard in 0..store.raft_node.shard_count().unwrap_or(0) {
-        spawn(&store, follow_shard(store.clone(), shard, None));
+/// Follows the groups above `last` once the bootstrap or a split adds them.
+async fn follow_new_groups(store: Arc<StoreNode>, mut last: GroupId) {
+    let mut meta_entries = store.raft_node.meta().watch_applied();
+    loop {
+        while last < store.raft_node.shard_count().unwrap_or(0) {
+            last += 1;
+            spawn(&store, follow_shard(store.clone(), last, None));
+        }
+        if meta_entries.changed().await.is_err() {
+            return;
+        }
     }
 }
 
@@ -72,10 +74,10 @@ fn subscribe_to_applied_entries(group: &Group) -> Option<AppliedEntries> {
 /// Adds the session events of a shard to the event log. They come from the local replica or,
 /// without one, from another node. `entries` is the caller's subscription to the local replica, if
 /// there is one.
-async fn follow_shard(store: Arc<StoreNode>, shard: u32, mut entries: Option<AppliedEntries>) {
+async fn follow_shard(store: Arc<StoreNode>, id: GroupId, mut entries: Option<AppliedEntries>) {
     loop {
         let subscribe = || {
-            let group = store.raft_node.group(group_of_shard(shard))?;
+            let group = store.raft_node.group(id)?;
             let entries = subscribe_to_applied_entries(&group)?;
             store.events.compact();
             Some(entries)
@@ -83,8 +85,8 @@ async fn follow_shard(store: Arc<StoreNode>, shard: u32, mut entries: Option<App
         match entries.take().or_else(subscribe) {
             Some(entries) => follow_entries(store.clone(), entries).await,
             None => {
-                if let Err(error) = follow_remote_shard(&store, shard).await {
-                    tracing::debug!(shard, %error, "cannot follow the shard's session events yet");
+                if let Err(error) = follow_remote_shard(&store, id).await {
+                    tracing::debug!(group = id, %error, "cannot follow the shard's session events yet");
                 }
             }
         }
@@ -105,9 +107,12 @@ async fn follow_entries(store: Arc<StoreNode>, mut entries: AppliedEntries) {
 
 /// Adds a shard's events to the event log, streaming them from a node that has a replica. Returns
 /// when the stream ends.
-async fn follow_remote_shard(store: &StoreNode, shard: u32) -> Result<(), Status> {
+async fn follow_remote_shard(store: &StoreNode, id: GroupId) -> Result<(), Status> {
+    let found =
+        store.raft_node.meta().shard().meta(|meta| meta.shard_groups().find(|it| it.1 == id));
+    let (shard, _) = found.ok_or_else(errors::not_initialized)?;
     let node = store.remote_shard_leader(shard, None).ok_or_else(|| errors::no_leader(shard))?;
-    let mut events = store.peers.watch_shard(node, shard).await?;
+    let mut events = store.peers.watch_shard(node, id - 1).await?;
     // Events from before the stream began are lost, so the event log is compacted.
     store.events.compact();
     while let Some(event) = events.message().await? {
@@ -121,6 +126,7 @@ async fn follow_remote_shard(store: &StoreNode, shard: u32) -> Result<(), Status
 }
 
 /// Streams the session events of a shard to another node, until this node's replica is removed.
+/// `shard` is the group's id minus 1, which no split changes.
 pub(crate) fn stream_shard_events(
     store: &Arc<StoreNode>,
     shard: u32,

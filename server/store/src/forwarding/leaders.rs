@@ -9,7 +9,6 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use switchboard_api::v1::{self, leads_response::Shard as LedShard};
-use switchboard_engine::META_GROUP;
 use switchboard_raft::{Group, NodeId, shard_of};
 use tonic::Status;
 
@@ -92,24 +91,34 @@ impl StoreNode {
 
     /// The shards that this node leads.
     pub(crate) fn led_shards(&self) -> v1::LeadsResponse {
-        let groups = self.raft_node.groups().into_iter();
-        let led = groups.filter(|group| group.id() != META_GROUP && group.is_leader());
-        let shard =
-            |group: Arc<Group>| LedShard { shard: group.id() - 1, term: group.status().term };
-        v1::LeadsResponse { shards: led.map(shard).collect() }
+        let table = self.raft_node.shard_table();
+        let led = (0..).zip(table.iter()).filter_map(|(shard, group)| {
+            Some(LedShard {
+                shard,
+                term: group.as_ref().filter(|it| it.is_leader())?.status().term,
+            })
+        });
+        v1::LeadsResponse { shards: led.collect(), shard_count: table.len() as u32 }
     }
 
     /// Keeps [`StoreNode::leaders`] up to date until the shutdown.
     pub(crate) async fn poll_leaders(self: Arc<Self>) {
         let token = self.shutdown.token();
+        let mut numbered_for = 0;
         loop {
-            self.leaders.set_in_transition(self.shards_in_transition());
+            let count = self.raft_node.shard_table().len() as u32;
+            if std::mem::replace(&mut numbered_for, count) != count {
+                self.leaders.clear();
+            }
+            self.leaders.set_in_transition(self.groups_in_transition());
             let polls = self.nodes_to_poll().into_iter().map(|node| self.poll_led_shards(node));
             tokio::select! {
                 () = token.cancelled() => return,
                 reports = futures::future::join_all(polls) => {
                     for (node, led) in reports {
-                        self.leaders.update(node, &led.shards);
+                        if [0, count].contains(&led.shard_count) {
+                            self.leaders.update(node, &led.shards);
+                        }
                     }
                 }
             }
@@ -126,7 +135,11 @@ impl StoreNode {
     fn leader_poll_interval(&self) -> Duration {
         let is_moving =
             self.raft_node.meta().shard().meta(|meta| meta.placement().moves().next().is_some());
-        if is_moving { limits::LEADER_POLL_INTERVAL_MOVING } else { limits::LEADER_POLL_INTERVAL }
+        if is_moving || self.active_split().is_some() {
+            limits::LEADER_POLL_INTERVAL_MOVING
+        } else {
+            limits::LEADER_POLL_INTERVAL
+        }
     }
 
     /// Asks `node` which shards it leads. The list is empty if the node does not respond in time.
@@ -140,7 +153,7 @@ impl StoreNode {
     /// leader. A new replica counts even before this node has applied the meta group's record of
     /// the move.
     fn is_in_transition(&self, group: &Group) -> bool {
-        group.is_new() || self.leaders.is_in_transition(group.id() - 1)
+        group.is_new() || self.leaders.is_in_transition(group.id())
     }
 
     fn latest_leader(&self, shard: u32, group: &Group) -> Option<NodeId> {
@@ -155,11 +168,11 @@ impl StoreNode {
         connected.or(replicas.first()).copied()
     }
 
-    /// Returns the shards whose local replica is being added or removed, or is not listed in the
+    /// Returns the groups whose local replica is being added or removed, or is not listed in the
     /// placement.
-    fn shards_in_transition(&self) -> BTreeSet<u32> {
+    fn groups_in_transition(&self) -> BTreeSet<u32> {
         let node = self.raft_node.node_id();
-        let here = self.shard_replicas().into_iter().map(|group| group.id() - 1);
+        let here = self.local_shards().into_iter();
         self.raft_node.meta().shard().meta(|meta| {
             let placement = meta.placement();
             let is_in_transition = |shard: &u32| {
@@ -168,7 +181,7 @@ impl StoreNode {
                     moving.is_some_and(|replica| replica.from == node || replica.to == node);
                 is_moving || !placement.may_have_replica(*shard, node)
             };
-            here.filter(is_in_transition).collect()
+            here.filter(|(shard, _)| is_in_transition(shard)).map(|(_, group)| group.id()).collect()
         })
     }
 

@@ -90,6 +90,10 @@ async fn carry_out(
         OperatorAction::StepDown { node, .. } => {
             return transfer_leaders(store, node, plan.transfers.clone()).await;
         }
+        OperatorAction::Split {} => {
+            Change::BeginSplit(v1::BeginSplitRequest { to: plan.shards, dry_run: false })
+        }
+        OperatorAction::AbortSplit {} => Change::AbortSplit(v1::AbortSplitRequest {}),
         OperatorAction::Drain { node } => drain(node, false),
         OperatorAction::StopDrain { node } => drain(node, true),
         OperatorAction::AbortMove { shard } => Change::AbortMove(v1::AbortMoveRequest { shard }),

@@ -7,6 +7,7 @@ mod tests;
 use std::{collections::BTreeSet, fmt::Display};
 
 use serde::Serialize;
+use switchboard_api::v1::SplitProgress;
 
 use super::{
     cluster_view::{ClusterView, NodeView, ShardView, is_majority},
@@ -62,6 +63,7 @@ pub(super) fn find_items(view: &ClusterView) -> Vec<AttentionItem> {
         check_node_placement(view, node, &mut items);
     }
     check_moves(view, &mut items);
+    check_split(view, &mut items);
     check_processes(view, &mut items);
     if view.nodes.iter().all(|node| node.reads_newer_format) {
         let problem = "All nodes can read a newer storage format".to_owned();
@@ -183,6 +185,25 @@ fn check_moves(view: &ClusterView, items: &mut Vec<AttentionItem>) {
                       abort it and choose another node.";
         items.push(Severity::Warning.item(problem, remedy, "resize.md#a-move-is-stalled"));
     }
+}
+
+fn check_split(view: &ClusterView, items: &mut Vec<AttentionItem>) {
+    let SplitProgress { shards, to, hand_overs_left: left @ 1.., failures } = &view.split else {
+        return;
+    };
+    let problem = format!("Shards are being split: {} of {to} are ready", to - left);
+    let item = match failures.join("; ") {
+        none if none.is_empty() => Severity::Notice.item(
+            problem,
+            "Moves and backups have to wait for the end.",
+            "split.md#split",
+        ),
+        failures => Severity::Warning.item(problem, failures, "split.md#failures"),
+    };
+    items.push(AttentionItem {
+        action: (to > shards).then_some(OperatorAction::AbortSplit {}),
+        ..item
+    });
 }
 
 fn check_processes(view: &ClusterView, items: &mut Vec<AttentionItem>) {

@@ -26,6 +26,8 @@ pub(super) struct ClusterView {
     /// By shard number.
     pub(super) shards: Vec<ShardView>,
     pub(super) moves: Vec<MoveView>,
+    #[serde(skip)]
+    pub(super) split: v1::SplitProgress,
     pub(super) gateways: Vec<ProcessView>,
     pub(super) chats: Vec<ProcessView>,
 }
@@ -103,8 +105,9 @@ impl ClusterView {
             store.describe_member(member, status)
         });
         let list = |kind: Kind| v1::ListRequest { kind: kind.into(), ..Default::default() };
-        let (members, moves, gateways, chats) = tokio::join!(
+        let (members, split, moves, gateways, chats) = tokio::join!(
             join_all(members),
+            store.split_progress(),
             poll_meta_leader(store, v1::MovesRequest {}),
             poll_meta_leader(store, list(Kind::Gateway)),
             poll_meta_leader(store, list(Kind::Chat)),
@@ -126,6 +129,7 @@ impl ClusterView {
         let moves = moves.unwrap_or_else(|| store.list_moves()).moves;
         Self {
             meta_leader,
+            split,
             shards: shards.iter().map(|shard| ShardView::new(shard, &members_by_id)).collect(),
             moves: moves.into_iter().map(MoveView::new).collect(),
             gateways: processes(gateways, Kind::Gateway),
@@ -267,6 +271,7 @@ impl ClusterView {
             nodes: (1..=nodes).map(node).collect(),
             shards: (0..4).map(shard).collect(),
             moves: Vec::new(),
+            split: v1::SplitProgress::default(),
             gateways: vec![ProcessView::default()],
             chats: vec![ProcessView::default()],
         }

@@ -8,6 +8,7 @@ use std::{collections::BTreeMap, num::NonZeroU64};
 use aws_lc_rs::digest;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use switchboard_api::v1::{BeginSplitRequest, change_placement_request::Change};
 use switchboard_engine::ReplicaMove;
 use switchboard_raft::NodeId;
 use tonic::Status;
@@ -21,6 +22,9 @@ use crate::{convert, errors, limits, peers::membership::hex, store_node::StoreNo
 pub(super) enum OperatorAction {
     /// Has braces, because serde refuses unknown fields only in variants with braces.
     Rebalance {},
+    /// Doubles the shards.
+    Split {},
+    AbortSplit {},
     Drain {
         node: NodeId,
     },
@@ -61,6 +65,9 @@ pub(super) struct ActionPlan {
     /// The placement for which the moves are valid; 0 for any.
     #[serde(skip)]
     pub(super) placement_version: u64,
+    /// The number of shards after a split.
+    #[serde(skip)]
+    pub(super) shards: u32,
 }
 
 impl ActionPlan {
@@ -98,6 +105,8 @@ impl ActionPlan {
                 store.check_moves(&[moving]).await?;
                 plan_move(&view, moving)
             }
+            OperatorAction::Split {} => plan_split(store, &view).await,
+            OperatorAction::AbortSplit {} => plan_abort_split(&view),
             OperatorAction::StopDrain { node } => plan_stop_drain(&view, node),
             OperatorAction::AbortMove { shard } => plan_abort(&view, shard),
             OperatorAction::StepDown { node, shard } => plan_step_down(&view, node, shard),
@@ -151,6 +160,34 @@ fn plan_move(view: &ClusterView, moving: ReplicaMove) -> Result<ActionPlan, Stat
     let risks = risks.into_iter().filter(|(applies, _)| *applies);
     plan.notes.extend(risks.map(|(_, risk)| format!("Node {to} {risk}.")));
     Ok(plan)
+}
+
+async fn plan_split(store: &StoreNode, view: &ClusterView) -> Result<ActionPlan, Status> {
+    if view.split.hand_overs_left > 0 {
+        return Err(errors::split_under_way());
+    }
+    let to = 2 * view.split.shards;
+    store.request_split_change(Change::BeginSplit(BeginSplitRequest { to, dry_run: true })).await?;
+    let notes = [
+        "One shard after the other is copied on its nodes, which need memory and disk space for \
+         that copy. Half of its users then pause for a moment.",
+        "Shards cannot be merged again. Until the end, there are no moves and no backups.",
+    ];
+    let (summary, notes) = (format!("Double the shards to {to}"), notes.map(str::to_owned).into());
+    Ok(ActionPlan { summary, notes, shards: to, ..ActionPlan::default() })
+}
+
+fn plan_abort_split(view: &ClusterView) -> Result<ActionPlan, Status> {
+    let shards = view.split.shards;
+    if view.split.to == shards {
+        return Err(nothing_to_do(format!("no split goes beyond the current {shards} shards")));
+    }
+    let notes = vec!["A doubling that has already handed users over is completed.".to_owned()];
+    Ok(ActionPlan {
+        summary: format!("End the split at {shards} shards"),
+        notes,
+        ..ActionPlan::default()
+    })
 }
 
 fn plan_stop_drain(view: &ClusterView, node: NodeId) -> Result<ActionPlan, Status> {

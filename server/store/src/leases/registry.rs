@@ -1,6 +1,6 @@
 //! Registering gateway and chat processes, renewing their leases, listing them.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use switchboard_api::v1::{self, register_request::Kind};
 use switchboard_engine::{Command, EndIncarnation, GatewayInfo, MetaState, RegisterGateway, Reply};
@@ -93,23 +93,30 @@ impl StoreNode {
     /// process is added or removed.
     pub(crate) async fn serve_process_list(
         &self,
-        kind: Kind,
+        request: v1::WatchGatewaysRequest,
         lists: StreamSender<v1::WatchGatewaysResponse>,
     ) {
         let mut applied = self.raft_node.meta().watch_applied();
         let token = self.shutdown.token();
-        let mut sent = None;
+        let (mut sent, mut is_change) = (None::<BTreeMap<u32, u64>>, false);
         loop {
             applied.borrow_and_update();
             let meta = self.raft_node.meta().shard();
             let (version, mut gateways) =
-                meta.meta(|meta| (meta.version(), self.processes(meta, kind, false)));
-            let incarnations: Vec<_> =
+                meta.meta(|meta| (meta.version(), self.processes(meta, request.kind(), false)));
+            let incarnations: BTreeMap<_, _> =
                 gateways.iter().map(|g| (g.gateway_id, g.incarnation)).collect();
             if sent.as_ref() != Some(&incarnations) {
+                let mut ended_ids = Vec::new();
+                if let Some(sent) = sent.filter(|_| is_change) {
+                    gateways.retain(|it| sent.get(&it.gateway_id) != Some(&it.incarnation));
+                    ended_ids.extend(sent.into_keys().filter(|id| !incarnations.contains_key(id)));
+                }
                 sent = Some(incarnations);
                 let left_out = fit_processes(&mut gateways);
-                let list = v1::WatchGatewaysResponse { version, gateways, left_out };
+                let list =
+                    v1::WatchGatewaysResponse { version, gateways, left_out, is_change, ended_ids };
+                is_change = request.accepts_changes && left_out == 0;
                 if lists.send(Ok(list)).await.is_err() {
                     return;
                 }

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use switchboard_api::v1::{self, deepest_mailboxes_response::Mailbox};
+use switchboard_raft::shard_of;
 use tonic::Status;
 
 use crate::{convert, errors, limits::DEEPEST_MAILBOXES_MAX, store_node::StoreNode};
@@ -14,6 +15,7 @@ impl StoreNode {
         request: v1::DeepestMailboxesRequest,
     ) -> Result<v1::DeepestMailboxesResponse, Status> {
         let replica = |shard| Some((shard, self.shard_replica(shard)?.shard().clone()));
+        let count = self.raft_node.shard_count().unwrap_or(1);
         let replicas: Vec<_> = request.shards.into_iter().filter_map(replica).collect();
         let permit = self.search_permits.clone().acquire_owned().await;
         // The thread holds the permit, because it continues if the call is cancelled.
@@ -22,6 +24,7 @@ impl StoreNode {
             let mut response = v1::DeepestMailboxesResponse::default();
             for (shard, replica) in replicas {
                 let found = replica.deepest_mailboxes(DEEPEST_MAILBOXES_MAX).into_iter();
+                let found = found.filter(|(device, _)| shard_of(&device.user, count) == shard);
                 let found = found.map(|(device, stat)| Mailbox {
                     device: Some(convert::device_ref(device)),
                     shard,

@@ -10,7 +10,11 @@ use switchboard_raft::Consistency;
 use tonic::Status;
 
 use super::franking::FrankedMessage;
-use crate::{convert, errors, forwarding::batches::BatchRequest as _, store_node::StoreNode};
+use crate::{
+    convert, errors,
+    forwarding::batches::BatchRequest as _,
+    store_node::{StoreNode, check_owner},
+};
 
 impl StoreNode {
     /// Reads a page of a mailbox whose shard this node leads.
@@ -30,6 +34,7 @@ impl StoreNode {
         let min_position = Position::clamped(request.min_position);
         let applied = group.shard().applied().map_or(0, |log_id| log_id.index);
         if min_position.index() > applied {
+            check_owner(&group, &device.user)?;
             return Err(errors::unknown_position(request.min_position));
         }
         let messages_max = validate::page_messages(request.messages_max) as usize;
@@ -44,6 +49,7 @@ impl StoreNode {
             Ok(Err(error)) => return Err(errors::unreadable_message(&error)),
             Err(error) => return Err(errors::internal(format!("the fetch task ended: {error}"))),
         };
+        check_owner(&group, &user)?;
         let messages = page.messages.into_iter().map(|stored| {
             let franked = FrankedMessage::new(&stored.from.user, &user, &stored.body);
             let tag = franked.map(|it| it.tag(group.shard(), stored.enqueued_at_ms));
@@ -90,6 +96,9 @@ impl StoreNode {
             push_token = String::from_utf8_lossy(&token).into_owned();
             expires_at_ms = shard.content_expires_at_ms(&device);
             last_seen_ms = shard.last_seen_ms(&device);
+        }
+        if !group.owns(&device.user) {
+            return v1::StatRequest::status_only_result(ItemStatus::Unavailable);
         }
         v1::stat_response::Result {
             status: ItemStatus::Ok.into(),

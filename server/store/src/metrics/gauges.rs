@@ -69,7 +69,9 @@ pub(super) fn report(store: &StoreNode) {
     // Shards without a replica here are reported too, because all their replicas may be down.
     for (shard, replica) in shards.iter().enumerate() {
         set_leader(shard.to_string(), replica.as_deref().is_some_and(leads));
-        if let Some(replica) = replica {
+        if let Some(replica) = replica
+            && !store.shares_replica(shard as u32, replica)
+        {
             report_replica(&shard.to_string(), replica);
         }
     }

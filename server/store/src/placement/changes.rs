@@ -31,6 +31,8 @@ impl StoreNode {
             Some(Change::DrainNode(request)) => self.drain_node(request).await?,
             Some(Change::BeginMoves(request)) => self.begin_moves(request).await?,
             Some(Change::AbortMove(request)) => self.abort_move(request.shard).await?,
+            Some(Change::BeginSplit(request)) => self.begin_split(request).await?,
+            Some(Change::AbortSplit(_)) => self.abort_split().await?,
             None => {
                 return Err(errors::placement_refused(
                     "INVALID",

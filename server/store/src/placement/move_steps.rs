@@ -4,7 +4,6 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use switchboard_api::v1::{self, MoveStep};
-use switchboard_engine::group_of_shard;
 use switchboard_raft::{Group, MembershipError, NodeId};
 use tonic::Status;
 
@@ -24,7 +23,7 @@ impl StoreNode {
         &self,
         request: v1::AdvanceMoveRequest,
     ) -> Result<v1::AdvanceMoveResponse, Status> {
-        let group = self.raft_node.group(group_of_shard(request.shard));
+        let group = self.shard_replica(request.shard);
         let group = group.filter(|group| group.is_leader());
         let group = group.ok_or_else(|| errors::no_leader(request.shard))?;
         let step = if request.abort {

@@ -12,7 +12,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use switchboard_api::v1;
 use switchboard_engine::{
     ActiveMove, BeginMoves, Command, CommandStatus, EndMove, MoveEnd, MoveStep, NodeState,
-    NoteMove, Reply, SetPlacement, group_of_shard,
+    NoteMove, Reply, SetPlacement,
 };
 use switchboard_raft::{Consistency, NodeId};
 
@@ -37,7 +37,9 @@ pub(crate) async fn run(store: Arc<StoreNode>) {
         if let Ok(_placement) = store.placement_lock.try_lock() {
             store.record_placement().await;
             store.update_meta_members().await;
-            store.move_from_draining_nodes().await;
+            if store.active_split().is_none() {
+                store.move_from_draining_nodes().await;
+            }
         }
         for moving in select_moves(store.possible_moves()) {
             if store.move_progress.start_task(moving.replica.shard) {
@@ -106,7 +108,7 @@ impl StoreNode {
             (0..meta.shards()).filter(|shard| !is_recorded(shard)).collect()
         });
         for shard in unrecorded {
-            let group = self.raft_node.group(group_of_shard(shard));
+            let group = self.shard_replica(shard);
             let replicas = group.map(|group| group.status().voters).unwrap_or_default();
             if !replicas.is_empty() {
                 self.propose_placement_change(Command::SetPlacement(SetPlacement {

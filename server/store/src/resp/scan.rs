@@ -1,9 +1,8 @@
 //! `SCAN` and `DBSIZE`.
 //!
 //! A cursor counts the buckets of all shards, and a reply has whole buckets. So a cursor is a small
-//! number that every node understands, and a scan returns no key twice.
-
-use std::sync::Arc;
+//! number that every node understands, and a scan returns no key twice. After a split, the same number
+//! stands for an earlier place, so the scan repeats keys and misses none.
 
 use bytes::Bytes;
 use switchboard_api::v1::{ScanShardRequest, ValueRef};
@@ -33,13 +32,17 @@ pub(super) fn scan(session: &mut RespSession, cursor: &[u8], options: &[Bytes]) 
         }
     }
     let cursor = if wants_strings { cursor } else { u64::MAX };
-    let page =
-        list_keys(session.store.clone(), session.key(&pattern)?, cursor, count.min(VALUE_PAGE_MAX));
+    let (store, pattern) = (session.store.clone(), session.key(&pattern)?);
+    let page = async move {
+        store
+            .read_shards(|| list_keys(&store, pattern.clone(), cursor, count.min(VALUE_PAGE_MAX)))
+            .await
+    };
     session.push(RespStep::Run(Box::pin(page)))
 }
 
 async fn list_keys(
-    store: Arc<StoreNode>,
+    store: &StoreNode,
     pattern: ValueRef,
     mut cursor: u64,
     count: usize,
@@ -52,8 +55,16 @@ async fn list_keys(
         let (shard, bucket) = ((cursor / BUCKETS) as u32, Some((cursor % BUCKETS) as u32));
         let (prefix, limit) =
             (Some(prefix.clone()), count.saturating_sub(keys.len()).max(1) as u32);
-        let part =
-            store.scan_shard(ScanShardRequest { shard, prefix, after, limit, bucket }).await?;
+        let part = store
+            .scan_shard(ScanShardRequest {
+                shard,
+                prefix,
+                after,
+                limit,
+                bucket,
+                ..Default::default()
+            })
+            .await?;
         keys.extend(part.values.into_iter().map(|value| value.key));
         (cursor, after) =
             (u64::from(shard) * BUCKETS + u64::from(part.next_bucket), part.next_after);
@@ -73,12 +84,15 @@ async fn list_keys(
 pub(super) fn count_keys(session: &mut RespSession) -> RespResult<()> {
     let (store, all) = (session.store.clone(), session.key(&Bytes::new())?);
     session.push(RespStep::Run(Box::pin(async move {
-        let mut count = 0;
-        for shard in store.shards_of_prefix(&all)? {
-            let request =
-                ScanShardRequest { shard, prefix: Some(all.clone()), ..Default::default() };
-            count += store.scan_shard(request).await?.count;
-        }
-        Ok(RespReply::Integer(count.cast_signed()))
+        store.read_shards(|| add_counts(&store, &all)).await
     })))
+}
+
+async fn add_counts(store: &StoreNode, all: &ValueRef) -> RespResult {
+    let mut count = 0;
+    for shard in store.shards_of_prefix(all)? {
+        let request = ScanShardRequest { shard, prefix: Some(all.clone()), ..Default::default() };
+        count += store.scan_shard(request).await?.count;
+    }
+    Ok(RespReply::Integer(count.cast_signed()))
 }

@@ -11,7 +11,8 @@ use switchboard_api::{
         gateway_service_server::GatewayServiceServer, key_service_server::KeyServiceServer,
         mailbox_service_server::MailboxServiceServer, peer_service_server::PeerServiceServer,
         report_service_server::ReportServiceServer, session_service_server::SessionServiceServer,
-        user_service_server::UserServiceServer, value_service_server::ValueServiceServer,
+        split_service_server::SplitServiceServer, user_service_server::UserServiceServer,
+        value_service_server::ValueServiceServer,
     },
 };
 use switchboard_process::{
@@ -39,6 +40,7 @@ const OPTIONS: GrpcOptions = GrpcOptions {
         AccessServiceServer::<StoreApi>::NAME,
         ReportServiceServer::<StoreApi>::NAME,
         ValueServiceServer::<StoreApi>::NAME,
+        SplitServiceServer::<StoreApi>::NAME,
         GatewayEventServiceServer::<StoreApi>::NAME,
     ],
     ping_interval: limits::HTTP2_PING_INTERVAL,
@@ -74,6 +76,7 @@ pub(super) fn build_server(
         .add_service(instrument(store, ReportServiceServer::new(api())))
         .add_service(instrument(store, ValueServiceServer::new(api())))
         .add_service(instrument(store, GatewayEventServiceServer::new(api())))
+        .add_service(instrument(store, SplitServiceServer::new(api())))
         .add_service(peers);
     GrpcServer::new(routes, OPTIONS, readiness, accepted)
 }

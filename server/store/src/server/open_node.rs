@@ -60,12 +60,13 @@ async fn open_single_node_cluster(
     }
     // An existing cluster keeps its shard count, but the count may be unknown until the log is
     // applied. If the configured count differs, the first bootstrap fails with an error that
-    // contains the right count.
-    match node.bootstrap_single_node(node.shard_count().unwrap_or(config.shards)).await {
-        Err(BootstrapError::OtherShardCount { found, .. }) => {
-            node.bootstrap_single_node(found).await?
+    // contains the right count. A running split can change it again.
+    let mut shards = node.shard_count().unwrap_or(config.shards);
+    loop {
+        match node.bootstrap_single_node(shards).await {
+            Err(BootstrapError::OtherShardCount { found, .. }) => shards = found,
+            other => break other?,
         }
-        other => other?,
     }
     for group in node.shards().iter() {
         let set = shard_rules::set_rules(node, group).await;

@@ -27,11 +27,13 @@ impl GatewayEventService for StoreApi {
         request: Request<WatchGatewayEventsRequest>,
     ) -> GrpcResult<Self::WatchStream> {
         let request = request.into_inner();
-        let shards = self.0.raft_node.shard_count().ok_or_else(errors::not_initialized)?;
+        let all_shards =
+            || Ok(0..self.0.raft_node.shard_count().ok_or_else(errors::not_initialized)?);
+        all_shards()?;
         if request.incarnation == 0 || self.0.has_ended(request.gateway_id, request.incarnation) {
             errors::check_applied(CommandStatus::UnknownGateway)?;
         }
-        self.0.watch_shards(request, 0..shards).await.map(Response::new)
+        self.0.watch_shards(request, all_shards).await.map(Response::new)
     }
 }
 

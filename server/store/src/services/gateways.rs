@@ -73,10 +73,10 @@ impl GatewayService for StoreApi {
         &self,
         request: Request<v1::WatchGatewaysRequest>,
     ) -> GrpcResult<Self::WatchStream> {
-        let kind = request.into_inner().kind();
+        let request = request.into_inner();
         let permit = self.0.acquire_watch_permit()?;
         Ok(self.stream(1, async move |store, lists| {
-            store.serve_process_list(kind, lists).await;
+            store.serve_process_list(request, lists).await;
             drop(permit);
         }))
     }

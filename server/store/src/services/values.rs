@@ -49,8 +49,8 @@ impl ValueService for StoreApi {
     ) -> GrpcResult<Self::WatchStream> {
         let request = request.into_inner();
         check_names(request.prefix.as_slice())?;
-        let shards = self.0.shards_of_prefix(&request.prefix.clone().unwrap_or_default())?;
-        self.0.watch_shards(request, shards).await.map(Response::new)
+        let prefix = request.prefix.clone().unwrap_or_default();
+        self.0.watch_shards(request, || self.0.shards_of_prefix(&prefix)).await.map(Response::new)
     }
 }
 

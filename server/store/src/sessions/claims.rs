@@ -80,6 +80,9 @@ impl StoreNode {
                 let has_record =
                     access.budget_factor > 1 || access.debts_ns.iter().any(|it| *it > 0);
                 result.budgets = has_record.then(|| convert::budgets(&access));
+            } else if result.status() == ItemStatus::Ok {
+                // The user has left this node, and the answer would be incomplete.
+                result.set_status(ItemStatus::Unavailable);
             }
         }
         if self.gateway_address(gateway_id, incarnation).is_some_and(|it| it == NO_ADDRESS) {

@@ -34,8 +34,9 @@ impl StoreNode {
     /// reads use any replica; other reads go to the leader of each shard.
     pub(crate) async fn locate_users(&self, request: v1::LocateRequest) -> LocateResults {
         let mut located = vec![UserSessions::default(); request.users.len()];
-        let by_shard = self.group_by_shard(&request.users, &mut located);
-        let (local, remote) = self.divide_by_node(by_shard, request.read());
+        let table = self.raft_node.shard_table();
+        let by_shard = Self::group_by_shard(table.len() as u32, &request.users, &mut located);
+        let (local, remote) = self.divide_by_node(&table, by_shard, request.read());
         let forwarded = remote.into_iter().map(|(node, positions)| {
             let users = positions.iter().map(|position| request.users[*position].clone()).collect();
             let response = self.forward(node, v1::LocateRequest { users, read: request.read });
@@ -58,8 +59,8 @@ impl StoreNode {
     /// Answers a forwarded request, using only the replicas on this node.
     pub(crate) async fn locate_locally(&self, request: v1::LocateRequest) -> v1::LocateResponse {
         let mut located = vec![UserSessions::default(); request.users.len()];
-        let by_shard = self.group_by_shard(&request.users, &mut located);
         let table = self.raft_node.shard_table();
+        let by_shard = Self::group_by_shard(table.len() as u32, &request.users, &mut located);
         let local = by_shard.into_iter().filter_map(|(shard, positions)| {
             let group = table.get(shard as usize).cloned().flatten()?;
             Some((group, positions))
@@ -85,12 +86,18 @@ impl StoreNode {
             for (group, positions) in readable {
                 let users: Vec<&[u8]> =
                     positions.iter().map(|position| request.users[*position].as_ref()).collect();
-                let mut positions = positions.iter();
+                let mut unanswered = positions.iter();
                 group.shard().locate_devices(&users, |found| {
-                    if let Some(position) = positions.next() {
+                    if let Some(position) = unanswered.next() {
                         located[*position] = without_ended_sessions(meta, found);
                     }
                 });
+                let own = group.shard().range();
+                for (position, _) in
+                    positions.iter().zip(users).filter(|(_, user)| !own.contains(user))
+                {
+                    located[*position] = UserSessions::Refused(v1::ItemStatus::Unavailable);
+                }
             }
         });
         staleness_ms
@@ -100,10 +107,10 @@ impl StoreNode {
     /// without a replica on this node and without a known leader is in neither part.
     fn divide_by_node(
         &self,
+        table: &[Option<Arc<Group>>],
         by_shard: PositionsByShard,
         read: Read,
     ) -> (Vec<LocalPart>, PositionsByNode) {
-        let table = self.raft_node.shard_table();
         let (mut local, mut remote) = (Vec::new(), PositionsByNode::new());
         for (shard, positions) in by_shard {
             let group = table.get(shard as usize).cloned().flatten();
@@ -123,8 +130,11 @@ impl StoreNode {
 
     /// Groups the positions of users by shard. Invalid users get an error as their result, and are
     /// in no group.
-    fn group_by_shard(&self, users: &[Bytes], located: &mut [UserSessions]) -> PositionsByShard {
-        let count = u32::try_from(self.raft_node.shard_table().len()).unwrap_or(0);
+    fn group_by_shard(
+        count: u32,
+        users: &[Bytes],
+        located: &mut [UserSessions],
+    ) -> PositionsByShard {
         let mut by_shard = PositionsByShard::new();
         for (position, user) in users.iter().enumerate() {
             if let Err(fault) = validate::user(user) {

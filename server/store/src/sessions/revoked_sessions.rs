@@ -63,7 +63,7 @@ fn find_revoked_sessions(
         let settled = settled.entry(group.id()).or_default();
         let found = group.shard().revoked_sessions(*settled);
         *settled = found.settled;
-        for session in found.sessions {
+        for session in found.sessions.into_iter().filter(|it| group.owns(&it.device.user)) {
             let Session { gateway_id, incarnation, .. } = session;
             by_gateway.entry(Incarnation { gateway_id, incarnation }).or_default().push(session);
         }

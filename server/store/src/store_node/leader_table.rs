@@ -18,7 +18,7 @@ use crate::limits;
 pub(crate) struct LeaderTable {
     /// Term and leader by shard. The lock is held for one look-up or one report.
     reported: RwLock<BTreeMap<u32, (u64, NodeId)>>,
-    /// Shards whose replica on this node is being added or removed. Locked for one access.
+    /// Groups whose replica on this node is being added or removed. Locked for one access.
     in_transition: RwLock<BTreeSet<u32>>,
     /// Whether `in_transition` has entries. Usually it has none, and readers do not take its lock.
     is_any_in_transition: AtomicBool,
@@ -60,6 +60,11 @@ impl LeaderTable {
         }
     }
 
+    /// Forgets all reports, because a split has renumbered the shards.
+    pub(crate) fn clear(&self) {
+        self.reported.write().clear();
+    }
+
     /// Resolves once the table has changed. Only one task may wait.
     pub(crate) async fn changed(&self) {
         self.changed.notified().await;
@@ -82,18 +87,18 @@ impl LeaderTable {
         tokio::time::timeout(interval, invalidated).await.is_ok()
     }
 
-    pub(crate) fn set_in_transition(&self, shards: BTreeSet<u32>) {
-        self.is_any_in_transition.store(!shards.is_empty(), Ordering::Release);
+    pub(crate) fn set_in_transition(&self, groups: BTreeSet<u32>) {
+        self.is_any_in_transition.store(!groups.is_empty(), Ordering::Release);
         let mut in_transition = self.in_transition.write();
-        if *in_transition != shards {
-            *in_transition = shards;
+        if *in_transition != groups {
+            *in_transition = groups;
             self.changed.notify_one();
         }
     }
 
-    pub(crate) fn is_in_transition(&self, shard: u32) -> bool {
+    pub(crate) fn is_in_transition(&self, group: u32) -> bool {
         self.is_any_in_transition.load(Ordering::Acquire)
-            && self.in_transition.read().contains(&shard)
+            && self.in_transition.read().contains(&group)
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::join_all;
 use switchboard_api::v1::{self, ItemStatus, get_values_response};
-use switchboard_engine::{Command, Value, ValueInfo, ValueKey};
+use switchboard_engine::{Command, ShardRange, Value, ValueInfo, ValueKey};
 use switchboard_raft::{Consistency, Group, shard_of};
 use tonic::Status;
 
@@ -14,7 +14,7 @@ use crate::{
     errors,
     forwarding::batches::BatchRequest as _,
     limits::VALUE_RESPONSE_BYTES,
-    store_node::{StoreNode, propose},
+    store_node::{StoreNode, check_owner, propose},
 };
 
 type GetResult = get_values_response::Result;
@@ -53,7 +53,7 @@ impl StoreNode {
     ) -> Result<v1::GetValuesResponse, Status> {
         let found = join_all(request.keys.iter().map(|key| self.find_on_leader(key))).await;
         let (mut results, mut room) = (Vec::with_capacity(found.len()), ResponseRoom::default());
-        for found in found {
+        for (found, name) in found.into_iter().zip(&request.keys) {
             let (status, value) = match found {
                 Err(_) => (ItemStatus::Unavailable, None),
                 Ok(None) => (ItemStatus::Ok, None),
@@ -61,9 +61,10 @@ impl StoreNode {
                     (ItemStatus::Ok, Some(describe(&info, now_ms)))
                 }
                 Ok(Some((_, info, _))) if !room.take(info.size()) => (ItemStatus::TooLarge, None),
-                Ok(Some((group, info, now_ms))) => {
-                    (ItemStatus::Ok, load(&group, info, now_ms).await?)
-                }
+                Ok(Some((group, info, now_ms))) => match load(&group, info, now_ms).await? {
+                    None if !group.owns(name.routing_key()) => (ItemStatus::Unavailable, None),
+                    value => (ItemStatus::Ok, value),
+                },
             };
             results.push(GetResult { status: status.into(), value });
         }
@@ -87,6 +88,7 @@ impl StoreNode {
             now_ms = group.shard().log_time_ms();
             found = group.shard().find_value(&key);
         }
+        check_owner(&group, name.routing_key())?;
         Ok(found.filter(|it| !is_expired(it, now_ms)).map(|info| (group, info, now_ms)))
     }
 }
@@ -110,10 +112,12 @@ impl LocalReader {
         let group = self.shards.get(shard as usize)?.as_ref()?;
         let index = self.leased.iter().take_while(|it| it.0 != shard).count();
         if index == self.leased.len() {
-            self.leased.push(group.has_lease().then_some((shard, 0))?);
+            let range = ShardRange::new(shard, self.shards.len() as u32)?;
+            let can_read = group.has_lease() && group.shard().range().covers(range);
+            self.leased.push(can_read.then_some((shard, 0))?);
         }
         let Some(info) = group.shard().find_value(&ValueKey::new(&[], namespace, key).ok()?) else {
-            return Some(None);
+            return group.owns(key).then_some(None);
         };
         let now_ms = &mut self.leased[index].1;
         if *now_ms == 0 && info.expires_at_ms().is_some() {

@@ -5,8 +5,11 @@ use std::ops::Range;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use switchboard_api::v1::{self, ItemStatus};
-use switchboard_engine::limits::{VALUE_BUCKETS, VALUE_PAGE_MAX};
-use switchboard_raft::{Consistency, Group, shard_of};
+use switchboard_engine::{
+    ShardRange, ValueInfo,
+    limits::{VALUE_BUCKETS, VALUE_PAGE_MAX},
+};
+use switchboard_raft::{Group, shard_of};
 use tonic::{Code, Status};
 
 use super::{describe_with_key, engine_key, is_expired, retry::RetrySchedule};
@@ -29,12 +32,25 @@ impl StoreNode {
         &self,
         request: v1::ScanValuesRequest,
     ) -> Result<v1::ScanValuesResponse, Status> {
+        self.read_shards(|| self.scan_page(request.clone())).await
+    }
+
+    async fn scan_page(
+        &self,
+        request: v1::ScanValuesRequest,
+    ) -> Result<v1::ScanValuesResponse, Status> {
         let (prefix, after) = (request.prefix.unwrap_or_default(), request.after);
         let limit = if request.limit == 0 { VALUE_PAGE_DEFAULT } else { request.limit };
         let limit = limit.min(VALUE_PAGE_MAX as u32);
         let scan = |shard| {
             let (prefix, after) = (Some(prefix.clone()), after.clone());
-            self.scan_shard(v1::ScanShardRequest { shard, prefix, after, limit, bucket: None })
+            self.scan_shard(v1::ScanShardRequest {
+                shard,
+                prefix,
+                after,
+                limit,
+                ..Default::default()
+            })
         };
         let shards = stream::iter(self.shards_of_prefix(&prefix)?);
         let mut parts = shards.map(scan).buffer_unordered(SCAN_SHARDS_IN_FLIGHT_MAX);
@@ -77,10 +93,11 @@ impl StoreNode {
 
     pub(crate) async fn scan_shard(
         &self,
-        request: v1::ScanShardRequest,
+        mut request: v1::ScanShardRequest,
     ) -> Result<v1::ScanShardResponse, Status> {
         let mut schedule = RetrySchedule::start();
         loop {
+            request.shards = self.raft_node.shard_count().unwrap_or(0);
             let replica = self.shard_replica(request.shard);
             let leader = self.remote_shard_leader(request.shard, replica.as_deref());
             match self.ask_node(leader.unwrap_or(self.raft_node.node_id()), request.clone()).await {
@@ -94,11 +111,11 @@ impl StoreNode {
         &self,
         request: v1::ScanShardRequest,
     ) -> Result<v1::ScanShardResponse, Status> {
-        let group =
-            self.shard_replica(request.shard).ok_or_else(|| errors::no_leader(request.shard))?;
-        group.barrier(Consistency::Lease).await.map_err(|it| errors::from_barrier_error(&it))?;
-        let scanned = tokio::task::spawn_blocking(move || scan_replica(&group, request)).await;
-        scanned.map_err(|error| errors::internal(error.to_string()))?
+        let is_splitting = self.active_split().is_some();
+        self.read_shard_on_leader(request.shard, move |group, range| {
+            scan_replica(group, range, is_splitting, request)
+        })
+        .await?
     }
 }
 
@@ -111,14 +128,25 @@ fn shorten(page: &mut v1::ScanValuesResponse, len: usize) {
 
 fn scan_replica(
     group: &Group,
+    range: ShardRange,
+    is_splitting: bool,
     request: v1::ScanShardRequest,
 ) -> Result<v1::ScanShardResponse, Status> {
+    if request.shards != range.shards() {
+        return Err(errors::shard_was_split());
+    }
     let (scope, limit) = (request.prefix.unwrap_or_default(), request.limit as usize);
     let prefix = engine_key(&scope, &scope.key)?;
     let mut after = request.after.map(|key| engine_key(&scope, &key)).transpose()?;
     let (shard, now_ms) =
         (group.shard(), group.known_time_ms().ok_or_else(errors::no_leader_of_value)?);
-    let (count, next_bucket) = (shard.count_values(&prefix), request.bucket.unwrap_or(0));
+    let is_in_range = |it: &&ValueInfo| !scope.user.is_empty() || range.contains(it.key());
+    let count = if limit == 0 && is_splitting {
+        shard.count_values_in(range, &prefix)
+    } else {
+        shard.count_values(&prefix)
+    };
+    let next_bucket = request.bucket.unwrap_or(0);
     let mut response = v1::ScanShardResponse { count, next_bucket, ..Default::default() };
     while response.values.len() < limit && (response.next_bucket as usize) < VALUE_BUCKETS {
         let (after, bucket) = (after.take(), response.next_bucket as usize);
@@ -126,7 +154,7 @@ fn scan_replica(
             Some(_) => shard.scan_value_bucket(bucket, &prefix, after.as_ref(), VALUE_PAGE_MAX),
             None => shard.scan_values(&prefix, after.as_ref(), limit),
         };
-        let live = page.values.iter().filter(|it| !is_expired(it, now_ms));
+        let live = page.values.iter().filter(is_in_range).filter(|it| !is_expired(it, now_ms));
         response.values.extend(live.map(|it| describe_with_key(it, now_ms)));
         let last = page.values.last().filter(|_| page.more);
         response.next_after = last.map(|it| Bytes::copy_from_slice(it.key()));

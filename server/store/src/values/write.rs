@@ -6,7 +6,7 @@ use switchboard_api::v1::{
     write_values_response,
 };
 use switchboard_engine::{
-    Command, Expiry, Reply, ValueCondition, ValueOperation, ValueOutcome, WriteValue,
+    Command, Expiry, MetaState, Reply, ValueCondition, ValueOperation, ValueOutcome, WriteValue,
 };
 use tonic::Status;
 
@@ -25,8 +25,9 @@ impl StoreNode {
         mut writes: Vec<ValueWrite>,
     ) -> Result<Vec<WriteResult>, Status> {
         self.check_format_supports_values()?;
-        // A single node has no elections, so it saves the cost of remembering replies.
-        let request = (!self.peers.is_alone()).then(|| self.request_ids.take());
+        // A single node has no elections, so it remembers replies only during a split.
+        let request = (!self.peers.is_alone() || self.active_split().is_some())
+            .then(|| self.request_ids.take());
         if let Some(request) = &request {
             let shards = self.raft_node.shard_count().unwrap_or(1);
             ValueWrite::assign_ids(&mut writes, shards, request.id, request.sequence);
@@ -47,7 +48,10 @@ impl StoreNode {
         &self,
         request: v1::WriteValuesRequest,
     ) -> v1::WriteValuesResponse {
-        let shards = self.raft_node.shard_table().len().max(1) as u64;
+        // During a split, a group still has the values of two shards.
+        let count_groups =
+            |meta: &MetaState| meta.split().map_or(meta.shards(), |it| it.range.shards());
+        let shards = u64::from(self.raft_node.meta().shard().meta(count_groups).max(1));
         let build = |write| build_command(write, self.value_memory_bytes_max / shards);
         let replies = BatchProposal::propose(self, request.writes.into_iter().map(build)).replies();
         let results = replies.await.into_stream_replies().iter().map(build_result).collect();

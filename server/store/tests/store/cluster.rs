@@ -77,9 +77,10 @@ impl TestStores {
     pub(crate) async fn assert_equal_replicas(&mut self) {
         let request = v1::CompareReplicasRequest { shards: Vec::new() };
         let mut cluster = self.stores[0].cluster.clone();
+        let shards = cluster.shard_map(v1::ShardMapRequest {}).await.unwrap().into_inner().shards;
         wait_until("all replicas are at one index", async || {
             let compared = cluster.compare_replicas(request.clone()).await.unwrap().into_inner();
-            assert_eq!(compared.shards.len(), 4);
+            assert_eq!(compared.shards.len(), shards.max(4) as usize);
             compared.shards.iter().all(|shard| match shard.outcome() {
                 Outcome::Equal => shard.replicas.len() == 3,
                 Outcome::Unknown => false,

@@ -80,7 +80,7 @@ async fn processes_are_listed_by_kind_and_renew_their_leases() {
 async fn a_watch_sends_the_whole_list_at_first_and_after_each_change() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = start(dir.path()).await;
-    let request = v1::WatchGatewaysRequest { kind: Kind::Gateway.into() };
+    let request = v1::WatchGatewaysRequest { kind: Kind::Gateway.into(), accepts_changes: false };
     let mut lists = store.gateways.watch(request).await.unwrap().into_inner();
     assert_eq!(next_list(&mut lists).await.1, []);
     let one = store.register("one", Kind::Gateway).await;
@@ -110,7 +110,7 @@ async fn an_expired_lease_hides_the_sessions_of_its_gateway() {
     let two = store.register("two", Kind::Gateway).await;
     assert_status(store.claim(one, device("bob", 1), 7).await.status, ItemStatus::Ok);
     assert_status(store.claim(two, device("carol", 1), 8).await.status, ItemStatus::Ok);
-    let request = v1::WatchGatewaysRequest { kind: Kind::Gateway.into() };
+    let request = v1::WatchGatewaysRequest { kind: Kind::Gateway.into(), accepts_changes: false };
     let mut lists = store.gateways.watch(request).await.unwrap().into_inner();
     assert_eq!(next_list(&mut lists).await.1, [one, two]);
 
@@ -152,5 +152,26 @@ async fn leases_survive_a_night_in_which_the_machine_slept() {
     })
     .await;
     assert_status(store.claim(gateway, device("bob", 1), 7).await.status, ItemStatus::Ok);
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watcher_of_many_processes_gets_only_the_one_that_has_changed() {
+    let (dir, clock) = (tempfile::tempdir().unwrap(), Arc::new(ManualClock::at_unix_ms(1 << 41)));
+    let mut store = start_at(dir.path(), clock).await;
+    for n in 0..100 {
+        store.register(&format!("gateway-{n}"), Kind::Gateway).await;
+    }
+    let request = v1::WatchGatewaysRequest { accepts_changes: true, ..Default::default() };
+    let mut lists = store.gateways.watch(request).await.unwrap().into_inner();
+    let mut next = async || {
+        let list = lists.message().await.unwrap().unwrap();
+        (list.is_change, list.gateways.len(), list.ended_ids)
+    };
+    assert_eq!(next().await, (false, 100, vec![]));
+    let (gateway_id, incarnation) = store.register("gateway-7", Kind::Gateway).await;
+    assert_eq!(next().await, (true, 1, vec![]));
+    store.gateways.deregister(v1::DeregisterRequest { gateway_id, incarnation }).await.unwrap();
+    assert_eq!(next().await, (true, 0, vec![gateway_id]));
     store.server.shutdown().await;
 }

@@ -21,6 +21,7 @@ mod roles;
 mod server;
 mod sessions;
 mod shard_moves;
+mod splits;
 mod status;
 mod upgrade;
 mod values;

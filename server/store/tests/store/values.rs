@@ -21,12 +21,15 @@ use crate::{
     retries::{DEADLINE, retry_unavailable, wait_for},
 };
 
-fn connect(store: &TestStore) -> Client {
+pub(crate) fn connect(store: &TestStore) -> Client {
     let address = address(&store.server, "store-grpc").to_string();
     Client::connect(&[address], ClientOptions::default().with_deadline(DEADLINE)).unwrap()
 }
 
-async fn write_at(store: &TestStore, write: ValueWrite) -> v1::write_values_response::Result {
+pub(crate) async fn write_at(
+    store: &TestStore,
+    write: ValueWrite,
+) -> v1::write_values_response::Result {
     let mut values = ValueServiceClient::new(store.channel.clone());
     let request = v1::WriteValuesRequest { writes: vec![write] };
     wait_for("an outcome", async || {

@@ -52,7 +52,7 @@ pub(crate) struct ClusterInitArgs {
         value_parser = parse_peer
     )]
     peers: Vec<(u64, String)>,
-    /// Number of shards: a power of two that cannot be changed later [default: the setting of the
+    /// Number of shards: a power of two that can only be raised later [default: the setting of the
     /// node given by --store, or else 16]
     #[arg(long, value_name = "N")]
     shards: Option<u32>,

@@ -1,16 +1,17 @@
-//! `shard list|plan|apply|move|abort|transfer-leader|compare`: the shards and their replicas.
+//! `shard list|plan|apply|move|abort|transfer-leader|compare|split`: the shards and their replicas.
 
 mod compare;
 mod list;
 mod moves;
 mod plan;
+mod split;
 
 use clap::{Args, Subcommand};
 
 use super::store_client::StoreArgs;
 use crate::output::{CommandError, OutputFormat, row};
 
-/// List and compare shards, and move their replicas
+/// List, compare and split shards, and move their replicas
 #[derive(Debug, Subcommand)]
 #[command(after_help = "Examples:
   switchboard shard list
@@ -19,6 +20,7 @@ use crate::output::{CommandError, OutputFormat, row};
   switchboard shard move 3 --from 1 --to 4
   switchboard shard abort 3
   switchboard shard transfer-leader 3 --to 2
+  switchboard shard split --to 64
   switchboard shard compare")]
 pub(crate) enum ShardCommand {
     List(list::ShardListArgs),
@@ -28,6 +30,7 @@ pub(crate) enum ShardCommand {
     Abort(moves::ShardAbortArgs),
     TransferLeader(ShardTransferLeaderArgs),
     Compare(compare::ShardCompareArgs),
+    Split(split::ShardSplitArgs),
 }
 
 /// Let another replica lead a shard
@@ -57,6 +60,7 @@ impl ShardCommand {
             ShardCommand::Abort(abort) => abort.run(output).await,
             ShardCommand::TransferLeader(transfer) => transfer.run(output).await,
             ShardCommand::Compare(compare) => compare.run(output).await,
+            ShardCommand::Split(split) => split.run(output).await,
         }
     }
 }

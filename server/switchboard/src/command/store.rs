@@ -48,7 +48,8 @@ struct StoreFlags {
     #[arg(long)]
     #[serde(skip_serializing_if = "is_unset")]
     single: bool,
-    /// Number of shards of a new cluster: a power of two that cannot be changed later [default: 16]
+    /// Number of shards of a new cluster: a power of two that can only be raised later
+    /// [default: 16]
     #[arg(long, value_name = "N")]
     shards: Option<u32>,
     /// Address for gRPC [default: 127.0.0.1:7400]

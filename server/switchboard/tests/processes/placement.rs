@@ -143,6 +143,45 @@ fn a_cluster_grows_by_a_plan_and_shrinks_by_a_drain() {
 }
 
 #[test]
+fn shards_split_without_one_node_and_can_then_move_and_be_restored() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut cluster = ChangingCluster::start(dir.path());
+    let retry = |args: &[&str], store: &str| {
+        support::wait_until(args[1], || run([args, &["--store", store]].concat()).status.success());
+    };
+    let keys: Vec<_> = (0..12).map(|n| format!("key-{n}")).collect();
+    keys.iter().for_each(|key| retry(&["value", "put", key, key], &cluster.addresses));
+    for count in ["1", "6", "8192"] {
+        cluster
+            .expect_refusal(&["shard", "split", "--to", count], &["SHARD_COUNT", "from 2 to 4096"]);
+    }
+    let plan = cluster.run_json(&["shard", "split", "--to", "8", "--dry-run"]);
+    assert_eq!((&plan[1]["first"], &plan[1]["last"]), (&4.into(), &7.into()), "{plan}");
+
+    cluster.stores[2].kill();
+    retry(&["shard", "split", "--to", "4"], &cluster.addresses);
+    cluster.stores[2].restart();
+    retry(&["shard", "compare"], &cluster.addresses);
+    cluster.add_node(dir.path(), 4);
+    cluster.run_json_lines(&["shard", "move", "1", "--from", "1", "--to", "4"]);
+    cluster.wait_for_replicas(1, [2, 3, 4]);
+    cluster.wait_for_replicas(2, [1, 2, 3]);
+
+    let [file, data] =
+        ["backup.sbb", "restored"].map(|it| dir.path().join(it).display().to_string());
+    retry(&["backup", "create", &file], &cluster.node_address(4));
+    run_successfully(["backup", "restore", &file, "--data", &data]);
+    let mut restored =
+        TestServer::start("store", &["--single", "--data", &data], &["--listen", "--http"]);
+    restored.process.wait_ready();
+    let store = restored.arg("--listen");
+    run_successfully(["shard", "split", "--to", "8", "--store", &store]);
+    for key in &keys {
+        assert!(run_successfully(["value", "get", key, "--store", &store]).contains(key));
+    }
+}
+
+#[test]
 fn two_plans_turn_one_node_into_three_replicas() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("store-1").display().to_string();

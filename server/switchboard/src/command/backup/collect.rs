@@ -130,7 +130,7 @@ impl PartialBackup<'_> {
     }
 
     /// Starts the file with the manifest of the first node. Later nodes must belong to the same
-    /// cluster.
+    /// cluster, and its shards must not have been split meanwhile.
     fn check_manifest(
         &mut self,
         sent: &v1::backup_response::Manifest,
@@ -143,7 +143,11 @@ impl PartialBackup<'_> {
             made_by: format!("switchboard {}", sent.version),
         };
         match (&self.writer, self.out.take()) {
-            (Some((first, _)), _) if first.cluster_id == manifest.cluster_id => Ok(()),
+            (Some((first, _)), _)
+                if (first.cluster_id, first.shards) == (manifest.cluster_id, manifest.shards) =>
+            {
+                Ok(())
+            }
             (None, Some(out)) if self.missing.len() as u64 == u64::from(manifest.shards) + 1 => {
                 let writer = BackupWriter::new(out, &manifest)?;
                 self.writer = Some((manifest, writer));

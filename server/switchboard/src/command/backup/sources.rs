@@ -7,6 +7,11 @@ use switchboard_api::v1::{list_nodes_response, list_shards_response};
 /// The group with the registry and the placement.
 const META_GROUP: u32 = 0;
 
+/// Older releases name no group.
+fn group_of(shard: &list_shards_response::Shard) -> u32 {
+    if shard.group == 0 { shard.shard + 1 } else { shard.group }
+}
+
 /// A node, and the groups to read from it.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct BackupSource {
@@ -42,7 +47,7 @@ impl BackupSources {
 
     /// All groups of the cluster.
     pub(super) fn groups(&self) -> BTreeSet<u32> {
-        let shards = self.shards.iter().map(|shard| shard.shard + 1);
+        let shards = self.shards.iter().map(group_of);
         shards.chain([META_GROUP]).collect()
     }
 
@@ -58,7 +63,7 @@ impl BackupSources {
     ) -> Option<BackupSource> {
         let mut by_node: BTreeMap<u64, Vec<u32>> = BTreeMap::new();
         for group in missing.iter().filter(|group| **group != META_GROUP) {
-            let shard = self.shards.iter().find(|shard| shard.shard + 1 == *group)?;
+            let shard = self.shards.iter().find(|shard| group_of(shard) == *group)?;
             by_node.entry(self.node_for_shard(shard, failed)?).or_default().push(*group);
         }
         if by_node.is_empty() {

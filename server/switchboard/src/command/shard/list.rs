@@ -39,7 +39,7 @@ impl ShardListArgs {
 
 /// Formats a shard both as a JSON object and as a table row.
 fn to_json_and_row(listed: Shard, moves: &[v1::MoveInfo]) -> (impl Serialize + use<>, [String; 7]) {
-    let Shard { shard, leader_node_id: leader, term, messages, sessions, replicas } = listed;
+    let Shard { shard, leader_node_id: leader, term, messages, sessions, replicas, .. } = listed;
     let mut statuses = moves.iter().map(MoveStatus::from);
     let current_move = statuses.find(|status| status.replica.shard == shard);
     let replica_texts = replicas.iter().map(|replica| match replica.reachable {

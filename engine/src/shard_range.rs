@@ -1,0 +1,72 @@
+//! The users and keys of one shard: those whose hashes share their top bits.
+
+use bytes::{BufMut, BytesMut};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::{
+    codec::{ByteReader, DecodeError},
+    limits::SHARDS_MAX,
+};
+
+/// Shard `s` of `n` shards. Its halves are the shards `2s` and `2s + 1` of `2n`.
+// The number is `n + s`, so the ranges form a binary heap.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShardRange(pub(crate) u32);
+
+impl ShardRange {
+    /// Every user and key.
+    pub const ALL: Self = Self(1);
+
+    /// `None` unless `shards` is a power of two up to [`SHARDS_MAX`], and `shard` is below it.
+    #[must_use]
+    pub fn new(shard: u32, shards: u32) -> Option<Self> {
+        let is_valid = shards.is_power_of_two() && shards <= SHARDS_MAX && shard < shards;
+        is_valid.then(|| Self(shards + shard))
+    }
+
+    /// Counts from 0.
+    #[must_use]
+    pub fn shard(self) -> u32 {
+        self.0 - self.shards()
+    }
+
+    /// How many ranges of this size there are.
+    #[must_use]
+    pub fn shards(self) -> u32 {
+        1 << self.0.ilog2()
+    }
+
+    /// `routing_key` is a user, or the key of a value without a user.
+    #[must_use]
+    #[inline]
+    pub fn contains(self, routing_key: &[u8]) -> bool {
+        self == Self::ALL
+            || xxh3_64(routing_key) >> (u64::BITS - self.0.ilog2()) == u64::from(self.shard())
+    }
+
+    /// Whether `other` is this range or a part of it.
+    #[must_use]
+    pub fn covers(self, other: Self) -> bool {
+        other.0 >> other.0.ilog2().saturating_sub(self.0.ilog2()) == self.0
+    }
+
+    /// The group that gets the upper half when this range is split.
+    #[must_use]
+    pub fn successor_group(self) -> crate::GroupId {
+        self.0 + 1
+    }
+
+    pub(crate) fn half(self, is_upper: bool) -> Self {
+        Self(2 * self.0 + u32::from(is_upper))
+    }
+
+    pub(crate) fn encode(self, out: &mut BytesMut) {
+        out.put_u32_le(self.0);
+    }
+
+    pub(crate) fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
+        let (at, number) = (reader.offset(), reader.u32()?);
+        let is_valid = (1..2 * SHARDS_MAX).contains(&number);
+        is_valid.then_some(Self(number)).ok_or(DecodeError::Range { what: "shard range", at })
+    }
+}

@@ -1,0 +1,94 @@
+//! Applies the steps of a hand-over.
+//!
+//! Predecessor and successor apply the same entries up to the seal. There each keeps one half of the
+//! range, so no user ever has two owners. Message ids and remembered replies name no user, and stay in
+//! both groups until they expire.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use super::{
+    ReplicatedState,
+    header::{HandOver, HandOverPhase},
+    users::UserRecord,
+};
+use crate::{
+    CommandStatus, GroupId, HandOverCommand, ShardRange,
+    limits::{SHARDS_MAX, TRIM_RECORDS_MAX, USER_BUCKETS, VALUE_BUCKETS},
+};
+
+const _: () = assert!(USER_BUCKETS == VALUE_BUCKETS && USER_BUCKETS <= u16::MAX as usize);
+
+impl ReplicatedState {
+    pub(crate) fn range(&self) -> ShardRange {
+        ShardRange(self.range.load(Ordering::Acquire))
+    }
+
+    pub(crate) fn hand_over(&self) -> Option<HandOver> {
+        self.header.read().hand_over
+    }
+
+    /// Makes a copy of the predecessor's state the state of `successor`. Returns false unless that
+    /// state is being copied for it.
+    pub(crate) fn assign_to_successor(&self, successor: GroupId) -> bool {
+        self.header.write().group = successor;
+        self.hand_over().is_some_and(|it| {
+            it.phase == HandOverPhase::Copying && it.range.successor_group() == successor
+        })
+    }
+
+    pub(super) fn apply_hand_over(&self, command: HandOverCommand, position: u64) -> CommandStatus {
+        use HandOverPhase::{Copying, Sealed, Trimming};
+        let (group, mut own) = (self.header.read().group, self.range());
+        let next = match (command, self.hand_over()) {
+            (HandOverCommand::Begin(range), None)
+                if [ShardRange::ALL, range].contains(&own) && range.shards() < SHARDS_MAX =>
+            {
+                Some(HandOver { id: position, range, predecessor: group, phase: Copying })
+            }
+            (HandOverCommand::Abort(id), Some(it)) if it.id == id && it.phase == Copying => None,
+            (HandOverCommand::Seal(id), Some(it)) if it.id == id && it.phase == Copying => {
+                own = it.range.half(group != it.predecessor);
+                self.values.table.lock().watchers.end_all();
+                Some(HandOver { phase: Sealed, ..it })
+            }
+            (HandOverCommand::Trim(id), Some(it)) if it.id == id => match it.phase {
+                Copying => return CommandStatus::Fenced,
+                // Readers learn of the new phase before the first user is gone.
+                Sealed => Some(HandOver { phase: Trimming(0), ..it }),
+                Trimming(first) => {
+                    self.trim(first, own).map(|next| HandOver { phase: Trimming(next), ..it })
+                }
+            },
+            _ => return CommandStatus::Fenced,
+        };
+        let mut header = self.header.write();
+        (header.range, header.hand_over) = (own, next);
+        self.range.store(own.0, Ordering::Release);
+        CommandStatus::Ok
+    }
+
+    /// Removes what lies outside of `own`, from bucket `first` on. Returns the next bucket, if any.
+    fn trim(&self, first: u16, own: ShardRange) -> Option<u16> {
+        let mut visited = 0;
+        for bucket in usize::from(first)..USER_BUCKETS {
+            if visited >= TRIM_RECORDS_MAX {
+                return Some(bucket as u16);
+            }
+            self.users.write_bucket(
+                bucket,
+                |_| true,
+                |name, user| {
+                    visited += 1;
+                    if !own.contains(name) {
+                        *user = UserRecord::default();
+                    }
+                },
+            );
+            visited += self.values.table.lock().trim_bucket(bucket, own);
+            self.access.write().trim_bucket(bucket, own);
+        }
+        self.access.write().trim_reports(own);
+        Arc::make_mut(&mut self.revocations.write()).trim(own);
+        None
+    }
+}

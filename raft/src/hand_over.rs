@@ -1,0 +1,107 @@
+//! Splits shards while they serve: a *predecessor* hands half of its users over to a *successor*.
+//!
+//! ```text
+//!  predecessor's log   … ─ Begin ─ a ─ b ─ c ─ Seal ─ d ─────── Trim …      lower half
+//!                            snapshot ▼    ▼    ▼
+//!  successor's log                    b ─ c ─ Seal ─ election ─ Trim …      upper half
+//! ```
+//! Each node copies its own replica, so no data crosses the network. The successor's log has the
+//! predecessor's entries with their ids. So it is an ordinary Raft log, and positions keep rising.
+//!
+//! | module | task |
+//! |---|---|
+//! | `successor` | every node builds its replica of the successor |
+//! | `steps` | leaders propose the next step |
+//!
+//! Both tasks derive their work from replicated state and the log, and so continue after any crash.
+
+use futures::future::join_all;
+use switchboard_engine::{HandOverPhase, ShardRange};
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::NodeId;
+use crate::limits::{
+    HAND_OVER_ANSWER_WAIT_MAX, HAND_OVER_IDLE_PAUSE, HAND_OVER_RETRY_PAUSE, HAND_OVER_STEP_PAUSE,
+};
+use crate::node::{Node, WeakNode};
+use crate::openraft::transport::HandOverProgress;
+
+mod steps;
+mod successor;
+
+pub(crate) async fn copy_shards(weak: WeakNode, stop: CancellationToken) {
+    let mut copy = None;
+    while let Some(node) = weak.upgrade().filter(|_| !stop.is_cancelled()) {
+        if successor::advance(&node, &mut copy).await.is_ok() {
+            stop.run_until_cancelled(pause(node, copy.is_some())).await;
+        } else {
+            stop.run_until_cancelled(sleep(HAND_OVER_RETRY_PAUSE)).await;
+            *node.copy_progress().lock() = Default::default();
+        }
+    }
+}
+
+pub(crate) async fn lead_steps(weak: WeakNode, stop: CancellationToken) {
+    let lead = async {
+        while let Some(node) = weak.upgrade() {
+            steps::propose_next(&node).await;
+            pause(node, false).await;
+        }
+    };
+    stop.run_until_cancelled(lead).await;
+}
+
+async fn pause(node: Node, is_busy: bool) {
+    let mut meta_entries = node.meta().watch_applied();
+    let is_busy = is_busy || node.meta().shard().meta(|meta| meta.split().is_some());
+    drop(node);
+    let pause = if is_busy { HAND_OVER_STEP_PAUSE } else { HAND_OVER_IDLE_PAUSE };
+    let _ = timeout(pause, meta_entries.changed()).await;
+}
+
+impl Node {
+    /// How far this node has come in splitting `range`.
+    #[must_use]
+    pub fn hand_over_progress(&self, range: ShardRange) -> HandOverProgress {
+        // `Some` after the seal, with the phase until the end.
+        let phase_after_seal = |id| {
+            let group = self.group(id).filter(|it| !it.shard().range().covers(range))?;
+            Some(group.shard().hand_over().filter(|it| it.range == range).map(|it| it.phase))
+        };
+        let predecessor = phase_after_seal(self.meta().shard().meta(|meta| meta.group_of(range)));
+        let successor = phase_after_seal(range.successor_group());
+        let (copied_group, copy) = self.copy_progress().lock().clone();
+        HandOverProgress {
+            has_taken_over: successor.is_some_and(|phase| phase != Some(HandOverPhase::Sealed)),
+            is_done: predecessor == Some(None) && successor == Some(None),
+            ..if copied_group == range.successor_group() {
+                copy
+            } else {
+                HandOverProgress::default()
+            }
+        }
+    }
+
+    /// Asks each node with a replica of `range`. A node that does not answer has a `failure`.
+    pub async fn poll_hand_over(&self, range: ShardRange) -> Vec<(NodeId, HandOverProgress)> {
+        let nodes = self.meta().shard().meta(|meta| meta.replicas_of(range).to_vec());
+        join_all(nodes.into_iter().map(|id| async move {
+            let progress = self.ask_for_progress(id, range).await;
+            let failure = "it does not answer".to_owned();
+            (id, progress.unwrap_or(HandOverProgress { failure, ..Default::default() }))
+        }))
+        .await
+    }
+
+    async fn ask_for_progress(&self, id: NodeId, range: ShardRange) -> Option<HandOverProgress> {
+        if self.meta().shard().meta(|meta| meta.placement().is_returning(id)) {
+            return None;
+        }
+        if id == self.node_id() {
+            return Some(self.hand_over_progress(range));
+        }
+        let asked = self.options().transport.hand_over_progress(id, range);
+        timeout(HAND_OVER_ANSWER_WAIT_MAX, asked).await.ok()?.ok()
+    }
+}

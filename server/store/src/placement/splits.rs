@@ -1,0 +1,84 @@
+//! Begins and aborts splits, and tells their progress. The replication layer carries them out.
+
+use switchboard_api::v1::{self, change_placement_request::Change};
+use switchboard_engine::{
+    Command, FORMAT_SPLITS, MetaState, ShardRange, SplitCommand, limits::SHARDS_MAX,
+};
+use switchboard_raft::HandOverProgress;
+use tonic::Status;
+
+use crate::{errors, store_node::StoreNode};
+
+impl StoreNode {
+    /// Checks the format on this node, because a leader of an older release does not know the request.
+    pub(crate) async fn request_split_change(&self, change: Change) -> Result<(), Status> {
+        self.raft_node.shard_count().ok_or_else(errors::not_initialized)?;
+        self.catch_up_with_leader(self.raft_node.meta()).await?;
+        if self.active_format() < FORMAT_SPLITS {
+            return Err(errors::format_too_old("splitting shards", FORMAT_SPLITS));
+        }
+        self.request_change(change).await.map(drop)
+    }
+
+    pub(super) async fn begin_split(&self, request: v1::BeginSplitRequest) -> Result<(), Status> {
+        let (to, shards) = (request.to, self.raft_node.shard_count().unwrap_or(0));
+        if to < shards || ShardRange::new(0, to).is_none() {
+            let message = format!(
+                "invalid shard count {to}: must be a power of two from {shards} to {SHARDS_MAX}"
+            );
+            return Err(errors::placement_refused("SHARD_COUNT", message));
+        }
+        if self.active_split().is_none()
+            && !self.raft_node.meta().shard().meta(MetaState::is_placement_settled)
+        {
+            let message = "replicas are being moved or rebuilt: wait until `switchboard shard list` \
+                           shows no move";
+            return Err(errors::placement_refused("MOVE_UNDER_WAY", message.to_owned()));
+        }
+        if request.dry_run {
+            return Ok(());
+        }
+        self.change_meta(Command::Split(SplitCommand::Begin(to))).await
+    }
+
+    /// Succeeds also if no split is running.
+    pub(super) async fn abort_split(&self) -> Result<(), Status> {
+        self.propose_meta(Command::Split(SplitCommand::Abort)).await.map(drop)
+    }
+
+    /// Includes every change that has been answered.
+    pub(crate) async fn read_split_progress(&self) -> Result<v1::SplitProgress, Status> {
+        self.catch_up_with_leader(self.raft_node.meta()).await?;
+        Ok(self.split_progress().await)
+    }
+
+    /// As far as this node knows.
+    pub(crate) async fn split_progress(&self) -> v1::SplitProgress {
+        let (shards, split) =
+            self.raft_node.meta().shard().meta(|meta| (meta.shards(), meta.split()));
+        let Some(split) = split else {
+            return v1::SplitProgress { shards, to: shards, ..Default::default() };
+        };
+        let replicas = self.raft_node.poll_hand_over(split.range).await.into_iter();
+        let failed = replicas.filter(|(_, it)| !it.failure.is_empty());
+        let failures =
+            failed.map(|(node, it)| format!("node {node} makes no copy: {}", it.failure)).collect();
+        v1::SplitProgress {
+            shards,
+            to: split.to,
+            hand_overs_left: split.hand_overs_left(),
+            failures,
+        }
+    }
+
+    pub(crate) fn describe_hand_over(
+        &self,
+        request: v1::HandOverRequest,
+    ) -> Result<v1::HandOverResponse, Status> {
+        let range = ShardRange::new(request.shard, request.shards)
+            .ok_or_else(|| errors::unknown_shard(request.shard))?;
+        let HandOverProgress { copied_for, has_taken_over, is_done, failure, .. } =
+            self.raft_node.hand_over_progress(range);
+        Ok(v1::HandOverResponse { copied_for, has_taken_over, is_done, failure })
+    }
+}

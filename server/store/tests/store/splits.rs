@@ -1,0 +1,136 @@
+//! Splits of running clusters.
+
+use switchboard_api::v1::{
+    self, ItemStatus, ValueRef, ValueWrite, register_request::Kind,
+    value_service_client::ValueServiceClient, watch_values_response::Change,
+};
+use switchboard_sdk::Client;
+
+use crate::{
+    cluster::{TestStores, fetch_message_ids, send},
+    harness::{device, single, start},
+    retries::{retry_unavailable, wait_for, wait_until},
+    values::{connect, write_at},
+};
+
+const USERS: u64 = 32;
+/// Large enough to lie in a file.
+const LARGE: [u8; 5_000] = [7; 5_000];
+
+fn users() -> impl Iterator<Item = String> {
+    (0..USERS).map(|n| format!("user-{n:02}"))
+}
+
+async fn begin_split(client: &Client, to: u32) {
+    client.begin_split(v1::BeginSplitRequest { to, dry_run: false }).await.unwrap();
+}
+
+async fn has_ended(client: &Client) -> bool {
+    client.split_progress().await.is_ok_and(|it| it.hand_overs_left == 0)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn users_keep_their_messages_values_blocks_and_ids_through_a_split() {
+    let mut nodes = TestStores::start().await;
+    let client = connect(&nodes.stores[0]);
+    let value_of = |user: &String| ValueRef { user: user.clone().into(), ..ValueRef::new("k") };
+    for user in users() {
+        write_at(&nodes.stores[0], ValueWrite::put(value_of(&user), &LARGE[..])).await;
+        let entry =
+            v1::AccessEntry { user: "eve".into(), blocked: Some(true), ..Default::default() };
+        let block = v1::change_access_request::Item {
+            user: user.clone().into(),
+            entries: vec![entry],
+            ..Default::default()
+        };
+        wait_until("a block", async || {
+            client
+                .change_access(vec![block.clone()])
+                .await
+                .is_ok_and(|it| single(it).status() == ItemStatus::Ok)
+        })
+        .await;
+        send(&mut nodes.stores[0], &user, 0).await;
+    }
+
+    begin_split(&client, 8).await;
+    let mut rounds = 1;
+    while !has_ended(&client).await {
+        for (n, user) in users().enumerate() {
+            send(&mut nodes.stores[n % 3], &user, rounds).await;
+        }
+        rounds += 1;
+    }
+
+    for (n, user) in users().enumerate() {
+        let store = &mut nodes.stores[n % 3];
+        send(store, &user, 0).await;
+        assert_eq!(fetch_message_ids(store, &user).await, Vec::from_iter(0..rounds), "{user}");
+        let value =
+            wait_for("a value", async || client.get_value(value_of(&user)).await.ok()).await;
+        assert_eq!(value.unwrap().data, LARGE[..]);
+        let request = v1::GetAccessRequest { user: user.into(), ..Default::default() };
+        let access =
+            wait_for("a list", async || client.get_access(request.clone()).await.ok()).await;
+        assert_eq!(single(access.entries).user, "eve");
+    }
+    wait_until("each message is counted once", async || {
+        let shards = client.list_shards().await.unwrap_or_default();
+        shards.len() == 8 && shards.iter().map(|it| it.messages).sum::<u64>() == USERS * rounds
+    })
+    .await;
+    nodes.assert_equal_replicas().await;
+    nodes.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn scans_and_batches_meet_each_key_once_while_a_split_outlasts_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = start(dir.path()).await;
+    begin_split(&connect(&store), 16).await;
+    store.server.shutdown().await;
+    store = start(dir.path()).await;
+    let (client, mut values) = (connect(&store), ValueServiceClient::new(store.channel.clone()));
+    for round in 1.. {
+        let is_last = has_ended(&client).await;
+        let writes = users().map(|key| ValueWrite::increment(ValueRef::new(key), 1)).collect();
+        values.write(v1::WriteValuesRequest { writes }).await.unwrap();
+        let page =
+            retry_unavailable(async || values.scan(v1::ScanValuesRequest::default()).await).await;
+        let found: Vec<_> =
+            page.into_inner().values.into_iter().map(|it| (it.key, it.data)).collect();
+        assert_eq!(
+            found,
+            Vec::from_iter(users().map(|key| (key.into(), round.to_string().into())))
+        );
+        if is_last {
+            break;
+        }
+    }
+    assert_eq!(client.list_shards().await.unwrap().len(), 16);
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_split_ends_a_watch_without_false_deletions_and_epochs_keep_rising() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = start(dir.path()).await;
+    let (client, mut epochs) = (connect(&store), Vec::new());
+    for user in users() {
+        write_at(&store, ValueWrite::put(ValueRef::new(user.clone()), "v")).await;
+        let gateway = store.register("gateway", Kind::Gateway).await;
+        epochs.push(store.claim(gateway, device(&user, 1), 1).await.epoch);
+    }
+    let mut values = ValueServiceClient::new(store.channel.clone());
+    let mut watch = values.watch(v1::WatchValuesRequest::default()).await.unwrap().into_inner();
+    assert_eq!(watch.message().await.unwrap().unwrap().change(), Change::Started);
+
+    begin_split(&client, 8).await;
+    watch.message().await.unwrap_err();
+    wait_until("the split has ended", async || has_ended(&client).await).await;
+    for (user, before) in users().zip(epochs) {
+        let gateway = store.register("gateway", Kind::Gateway).await;
+        assert!(store.claim(gateway, device(&user, 1), 2).await.epoch > before, "{user}");
+    }
+    store.server.shutdown().await;
+}
