@@ -1,0 +1,66 @@
+{{- $labels := include "switchboard.labels" (list . "gateway") -}}
+# A gateway keeps its name over restarts, so that the sessions of its old process end at once.
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ .Release.Name }}-gateway
+  labels: {{- $labels | nindent 4 }}
+spec:
+  serviceName: {{ .Release.Name }}-gateway
+  replicas: {{ .Values.gateway.replicas }}
+  podManagementPolicy: Parallel
+  # The devices of one gateway reconnect before the next gateway stops.
+  minReadySeconds: 30
+  selector:
+    matchLabels: {{- $labels | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- $labels | nindent 8 }}
+      annotations:
+        checksum/config: {{ list .Values.gateway.config .Values.gateway.chatConfig | toJson | sha256sum | quote }}
+    spec:
+      {{- include "switchboard.pod" (list . "gateway") | nindent 6 }}
+      tolerations: {{ toJson .Values.gateway.tolerations }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {{- $labels | nindent 14 }}
+      containers:
+        - name: gateway
+          {{- include "switchboard.container" . | nindent 10 }}
+          args:
+            - gateway
+            - --config=/etc/switchboard/gateway.toml
+            - --with-chat
+            - --chat-config=/etc/switchboard/chat.toml
+            - --name=$(POD_NAME)
+            - --listen=0.0.0.0:7415
+            - --advertise=$(POD_NAME).{{ include "switchboard.domain" (list . "gateway") }}:7415
+            - --listen-tls=0.0.0.0:7411
+            - --listen-quic=0.0.0.0:7413
+            - --tls-cert=/run/switchboard/devices.pem
+            - --tls-key=/run/switchboard/devices.key
+            {{- with .Values.gateway.authIssuer }}
+            - {{ print "--auth-issuer=" . | quote }}
+            {{- else }}
+            - --auth-keys=/run/switchboard/login-key.pub
+            {{- end }}
+            - --http=0.0.0.0:7416
+            # For the HTTP port, which has no TLS. Certificates and login tokens are still checked.
+            - --insecure
+          env:
+            {{- include "switchboard.certificateVariables" . | nindent 12 }}
+            {{- include "switchboard.storeVariable" . | nindent 12 }}
+            - name: POD_NAME
+              valueFrom:
+                fieldRef: { fieldPath: metadata.name }
+          ports:
+            - { name: tls, containerPort: 7411 }
+            - { name: quic, containerPort: 7413, protocol: UDP }
+            - { name: grpc, containerPort: 7415 }
+            - { name: http, containerPort: 7416 }
+            - { name: chat, containerPort: 7420 }
+          resources: {{ toJson .Values.gateway.resources }}
+          {{- include "switchboard.probes" . | nindent 10 }}

@@ -1,0 +1,42 @@
+# Required: your build of packaging/Containerfile, with its tag.
+image: ""
+imagePullSecrets: []
+
+# Required: three values of the label topology.kubernetes.io/zone. Never change them or their order.
+zones: []
+clusterDomain: cluster.local
+
+# The number of shards of a new cell: a power of two.
+shards: 16
+
+store:
+  nodesPerZone: 1
+  storage: 100Gi
+  # Empty: the default class. It must have `volumeBindingMode: WaitForFirstConsumer`.
+  storageClass: ""
+  resources:
+    requests: { cpu: "2", memory: 4Gi }
+  tolerations: []
+  # Further settings in TOML, from docs/reference/store.md.
+  config: ""
+
+gateway:
+  replicas: 3
+  resources:
+    requests: { cpu: "1", memory: 1Gi }
+  tolerations: []
+  # Further settings in TOML, from docs/reference/gateway.md and chat.md.
+  config: ""
+  chatConfig: ""
+  # An OpenID provider that signs login tokens. Empty: login-key.pub in the gateways' Secret.
+  authIssuer: ""
+  service:
+    type: LoadBalancer
+    annotations: {}
+    port: 443
+    # Also serve QUIC on this port. The load balancer must support TCP and UDP together.
+    quic: false
+
+operator:
+  # A pod with the operator's certificate, for `kubectl exec`.
+  enabled: true

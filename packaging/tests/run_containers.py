@@ -1,0 +1,199 @@
+"""Runs the containers of a rendered deployment as processes. `scripts/deployments` starts it.
+
+Each container gets a loopback address under its host name, and directories for its volumes. This
+program is the first process of its namespaces, so all others end with it.
+"""
+
+import json
+import os
+import re
+import subprocess
+import sys
+import time
+from http.client import HTTPConnection
+from pathlib import Path
+
+import yaml
+
+TIMEOUT_S = 180
+RENDERED = Path(sys.argv[1])
+WORK = RENDERED.with_suffix("")
+HOSTS = WORK / "hosts"
+
+
+class Container:
+    def __init__(self, host, command, variables, mounts):
+        self.host, self.command = host, command
+        hosts = HOSTS.read_text()
+        self.address = f"127.0.1.{len(hosts.splitlines())}"
+        HOSTS.write_text(f"{hosts}{self.address} {host}\n")
+        self.replacements = {"0.0.0.0": self.address, "127.0.0.1": self.address}
+        for target, volume in {"/var/lib/switchboard": WORK / host / "data", **mounts}.items():
+            volume.mkdir(parents=True, exist_ok=True)
+            self.replacements[target] = str(volume)
+        if command[1] == "gateway":
+            # These listeners default to loopback, which real containers do not share.
+            ports = {"LISTEN_TCP": 7410, "LISTEN_WS": 7412, "HTTP": 7416}
+            own = {f"SWITCHBOARD_{name}": f"127.0.0.1:{port}" for name, port in ports.items()}
+            variables = own | variables
+        self.variables = {name: self.translate(value) for name, value in variables.items()}
+        self.variables["PATH"] = os.environ["PATH"]
+
+    def translate(self, text):
+        pattern = "|".join(map(re.escape, self.replacements))
+        return re.sub(pattern, lambda found: self.replacements[found[0]], text)
+
+    def start(self):
+        with open(WORK / f"{self.host}.log", "a") as log:
+            command = map(self.translate, self.command)
+            subprocess.Popen(command, env=self.variables, cwd=WORK, stdout=log, stderr=log)
+
+    def run(self, *command):
+        return run(*map(self.translate, command or self.command), env=self.variables)
+
+    def probe(self, port, path):
+        connection = HTTPConnection(self.host, port, timeout=TIMEOUT_S)
+        connection.request("GET", path)
+        assert connection.getresponse().status == 200, f"{self.host}: {path}"
+
+
+def run(*command, env=None):
+    done = subprocess.run(
+        command, env=env, cwd=WORK, capture_output=True, text=True, timeout=TIMEOUT_S
+    )
+    assert done.returncode == 0, f"{command}: {done.stdout}{done.stderr}"
+    return done.stdout
+
+
+def eventually(check, *arguments):
+    deadline = time.monotonic() + TIMEOUT_S
+    while True:
+        try:
+            return check(*arguments)
+        except (AssertionError, OSError):
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(0.1)
+
+
+def exchange_message(hosts, login_key, ca):
+    def device(user, gateway, *command):
+        token = run("switchboard", "token", "mint", "--user", user, "--key", login_key).strip()
+        flags = ["--as", user, "--token", token, "--gateway", gateway, "--ca", ca]
+        return run("switchboard", "device", *flags, *command)
+
+    def receive():
+        assert "hello" in device("bob", f"quic://{hosts[1]}:7413", "recv")
+
+    device("alice", f"tls://{hosts[0]}:7411", "send", "bob", "hello")
+    eventually(receive)
+
+
+def check_compose():
+    services = yaml.safe_load(RENDERED.read_text().replace("$$", "$"))["services"]
+    containers = {}
+    for name, service in services.items():
+        command = service.get("entrypoint", ["switchboard"]) + service["command"]
+        # The volumes with secrets lie side by side under the names that `certificates` gives them.
+        mounts = {
+            volume["target"]: WORK / volume["source"].removesuffix("-secrets")
+            for volume in service["volumes"]
+        }
+        containers[name] = Container(name, command, service["environment"], mounts)
+    stores, gateways = ([it for it in services if kind in it] for kind in ("store", "gateway"))
+    containers["certificates"].run()
+    for name in stores:
+        containers[name].start()
+    containers["init"].run()
+    # A second `up` repeats both jobs.
+    containers["certificates"].run()
+    containers["init"].run()
+    for name in stores:
+        eventually(containers[name].run, *services[name]["healthcheck"]["test"][1:])
+    for name in gateways:
+        containers[name].start()
+        eventually(containers[name].probe, 7416, "/readyz")
+    eventually(containers["operator"].run)
+    exchange_message(gateways, "operator/login-key", "operator/devices-ca.pem")
+
+
+def create_pod(workload, index):
+    name, spec = f"{workload['metadata']['name']}-{index}", workload["spec"]
+    pod = spec["template"]["spec"]
+    [container] = pod["containers"]
+    fields = {"metadata.name": name, "metadata.labels['apps.kubernetes.io/pod-index']": str(index)}
+    variables = {
+        it["name"]: it.get("value") or fields[it["valueFrom"]["fieldRef"]["fieldPath"]]
+        for it in container["env"]
+    }
+    command = [
+        re.sub(r"\$\((\w+)\)", lambda found: variables[found[1]], word)
+        for word in container.get("command", ["switchboard"]) + container.get("args", [])
+    ]
+    shared = {}
+    for volume in pod["volumes"]:
+        if "secret" in volume:
+            shared[volume["name"]] = volume["secret"]["secretName"].replace("-", "/")
+        if "configMap" in volume:
+            shared[volume["name"]] = volume["configMap"]["name"]
+    mounts = {
+        it["mountPath"]: WORK / shared.get(it["name"], f"{name}/{it['name']}")
+        for it in container["volumeMounts"]
+    }
+    host = f"{name}.{spec['serviceName']}.chat.svc.cluster.local" if "serviceName" in spec else name
+    return Container(host, command, variables, mounts), container
+
+
+def check_chart():
+    objects = {}
+    for it in filter(None, yaml.safe_load_all(RENDERED.read_text())):
+        objects.setdefault(it["kind"], []).append(it)
+    sets = objects["StatefulSet"]
+    for it in objects["Service"] + objects["PodDisruptionBudget"]:
+        wanted = it["spec"]["selector"].get("matchLabels", it["spec"]["selector"]).items()
+        assert any(wanted <= s["spec"]["template"]["metadata"]["labels"].items() for s in sets), it
+    servers = [create_pod(it, index) for it in sets for index in range(it["spec"]["replicas"])]
+    (init, _), (operator, _) = (create_pod(*objects[kind], 0) for kind in ("Job", "Deployment"))
+    gateways = [server.host for server, spec in servers if spec["name"] == "gateway"]
+    make_secrets = Path("packaging/helm/make-secrets").resolve()
+    run(make_secrets, "cell", "chat", ",".join(gateways))
+    [config] = objects["ConfigMap"]
+    for name, text in config["data"].items():
+        (WORK / config["metadata"]["name"] / name).write_text(text)
+
+    def probe(kind):
+        for server, spec in servers:
+            ports = {it["name"]: it["containerPort"] for it in spec["ports"]}
+            request = spec[kind]["httpGet"]
+            eventually(server.probe, ports[request["port"]], request["path"])
+
+    for server, _ in servers:
+        server.start()
+    probe("startupProbe")
+    init.run()
+    # An upgrade repeats the job.
+    init.run()
+    probe("readinessProbe")
+    probe("livenessProbe")
+
+    def check_zones():
+        nodes = json.loads(operator.run("switchboard", "node", "list", "--output", "json"))
+        zones = [node["zone"] for node in nodes]
+        assert zones == ["north", "north", "south", "south", "west", "west"], nodes
+
+    eventually(check_zones)
+    exchange_message(gateways, "login-key", "devices/ca.pem")
+
+
+assert os.getpid() == 1, "run scripts/deployments"
+WORK.mkdir()
+HOSTS.write_text("127.0.0.1 localhost\n")
+run("ip", "link", "set", "lo", "up")
+run("mount", "--bind", HOSTS, "/etc/hosts")
+try:
+    {"compose": check_compose, "chart": check_chart}[WORK.name]()
+except Exception:
+    for log in sorted(WORK.glob("*.log")):
+        print(f"--- {log.stem}", *log.read_text().splitlines()[-10:], sep="\n")
+    raise
+print(f"{WORK.name}: the cluster starts, and a message passes from one gateway to the other")
