@@ -1,105 +1,111 @@
 /** The list of conversations. During a search, it has the messages that were found. */
-import { find, showError } from "./page.js";
+/** @import { Conversation, Message } from "./client/index.js" */
+/** @import { Session } from "./session.js" */
+import { createAvatar, createTime, isolate, summarize } from "./format.js";
+import { create, createButton, find, showError, updateChildren } from "./page.js";
+import { keyOf } from "./session.js";
 
-/** @type {import("./page.js").Messenger} */
-let messenger;
-/** Opens a conversation, possibly at a message. @type {(user: string, found?: object) => void} */
-let onChoose;
-/** The user of the open conversation; empty if there is none. */
-let recipient = "";
-let isLoading = false;
-let isStale = false;
+const PREVIEW_CHARACTERS_MAX = 200;
+const CHANGES = /** @type {const} */ ([
+  "message",
+  "shown",
+  "history",
+  "gapFilled",
+  "accessChanged",
+]);
 
-/** @param {import("./page.js").Messenger} opened @param {typeof onChoose} choose */
-export function startConversationList(opened, choose) {
-  [messenger, onChoose] = [opened, choose];
-  for (const type of ["message", "shown", "history", "accessChanged"]) messenger.on(type, updateList);
+/** Rows are reused, so that an update takes neither a click nor the focus. @type {Map<string, HTMLElement>} */
+let rows = new Map();
+
+/** @param {Session} session */
+export function startConversationList(session) {
+  let isLoading = false;
+  let isStale = false;
+  // All calls during one query share the next query.
+  const update = async () => {
+    isStale = true;
+    if (isLoading) return;
+    isLoading = true;
+    while (isStale) {
+      isStale = false;
+      await loadList(session).catch(showError);
+    }
+    isLoading = false;
+  };
+  for (const type of CHANGES) session.messenger.on(type, update);
+  session.onOpen(update);
+  find("search").addEventListener("input", update);
 }
 
-/** Marks the open conversation. On a narrow screen, it replaces the list. @param {string} user */
-export function selectConversation(user) {
-  recipient = user;
-  find("app").classList.remove("shows-list");
-  void updateList();
-}
-
-/** All calls during one query share the next query. */
-async function updateList() {
-  isStale = true;
-  if (isLoading) return;
-  isLoading = true;
-  while (isStale) {
-    isStale = false;
-    await loadList().catch(showError);
-  }
-  isLoading = false;
-}
-
-async function loadList() {
-  const text = find("search").value.trim();
+/** @param {Session} session */
+async function loadList(session) {
+  const { messenger } = session;
+  const text = find("search", "input").value.trim();
   const conversations = await messenger.conversations();
   const { blocked } = await messenger.accessList();
-  const items = text
-    ? (await messenger.search(text)).map(createFoundItem)
-    : conversations.map((it) => createConversationItem(it, blocked.includes(it.user)));
-  replaceItems(items);
-  find("list-hint").textContent =
-    items.length > 0 ? "" : text ? "No message has this text." : "No conversations yet.";
-  // On a narrow screen, only this number shows that another user has written.
-  const others = conversations.filter(({ user }) => user !== recipient);
-  find("unread-elsewhere").textContent = others.reduce((sum, { unread }) => sum + unread, 0) || "";
-}
-
-/** Keeps the keyboard's focus at its place in the list. @param {HTMLElement[]} items */
-function replaceItems(items) {
-  const list = find("conversations");
-  const focused = [...list.children].findIndex((item) => item.contains(document.activeElement));
-  list.replaceChildren(...items);
-  items[focused]?.firstChild.focus();
-}
-
-function createConversationItem({ user, newest, unread }, isBlocked) {
-  const item = createItem(isBlocked ? { ...newest, text: "Blocked" } : newest, unread, () => onChoose(user));
-  item.firstChild.setAttribute("aria-current", String(user === recipient));
-  return item;
-}
-
-const createFoundItem = (message) =>
-  createItem(message, 0, () => onChoose(message.conversation, message));
-
-function createItem(message, unread, onClick) {
-  const button = document.createElement("button");
-  button.type = "button";
-  const name = document.createElement("span");
-  name.textContent = message.conversation;
-  const preview = document.createElement("span");
-  preview.className = "preview";
-  preview.dir = "auto";
-  preview.textContent = message.text ?? "data";
-  button.append(name);
-  if (unread > 0) {
-    const badge = document.createElement("span");
-    badge.className = "unread";
-    badge.textContent = String(unread);
-    badge.setAttribute("aria-label", `${unread} unread`);
-    button.append(badge);
+  const listed = text
+    ? (await messenger.search(text)).map((newest) => ({
+        user: newest.conversation,
+        newest,
+        unread: 0,
+      }))
+    : conversations;
+  const previous = rows;
+  rows = new Map();
+  for (const conversation of listed) {
+    const { user, newest } = conversation;
+    const key = text ? keyOf(newest) : user;
+    const row = previous.get(key) ?? createRow(session, user, text ? newest : undefined);
+    const button = row.children[0];
+    button.ariaCurrent = String(!text && user === session.recipient);
+    button.replaceChildren(...describe(conversation, !text && blocked.includes(user)));
+    rows.set(key, row);
   }
-  button.append(preview);
-  button.addEventListener("click", onClick);
-  const item = document.createElement("li");
-  item.append(button);
-  return item;
+  const focused = document.activeElement;
+  updateChildren(find("conversations"), [...rows.values()]);
+  if (focused instanceof HTMLElement && focused !== document.activeElement) focused.focus();
+  const hint = text ? "No message has this text." : "No conversations yet.";
+  find("list-hint").textContent = rows.size > 0 ? "" : hint;
+  showUnread(conversations, session.recipient);
 }
 
-find("search").addEventListener("input", updateList);
+/** @param {Session} session @param {string} user @param {Message} [found] */
+const createRow = (session, user, found) =>
+  create(
+    "li",
+    {},
+    createButton({}, () => session.open(user, found)),
+  );
 
-find("show-list").addEventListener("click", () => {
-  find("app").classList.add("shows-list");
-  // Not the field for the search, because it would open the keyboard of a phone.
-  (find("conversations").querySelector("button") ?? find("new-conversation")).focus();
-});
+/** @param {Conversation} conversation @param {boolean} isBlocked */
+function describe({ user, newest, unread }, isBlocked) {
+  const badges = create("span", { className: "badges" });
+  if (unread > 0)
+    badges.append(
+      create(
+        "span",
+        { className: "unread", role: "img", ariaLabel: `${unread} unread` },
+        String(unread),
+      ),
+    );
+  const preview = isBlocked ? "Blocked" : summarize(newest).slice(0, PREVIEW_CHARACTERS_MAX);
+  return [
+    createAvatar(user),
+    create("bdi", { className: "name line" }, user),
+    badges,
+    create("bdi", { className: "preview line" }, preview),
+    createTime(newest.writtenAt, "clock-or-day"),
+  ];
+}
 
-find("close-list").addEventListener("click", () => {
-  find("app").classList.remove("shows-list");
-  find("show-list").focus();
-});
+/** @param {Conversation[]} conversations @param {string} recipient */
+function showUnread(conversations, recipient) {
+  const total = conversations.reduce((sum, { unread }) => sum + unread, 0);
+  const here = conversations.find(({ user }) => user === recipient)?.unread ?? 0;
+  // On a narrow screen, only this number shows that another user has written.
+  find("unread-elsewhere").textContent = String(total - here || "");
+  find("unread-here").textContent = String(here || "");
+  const title = recipient ? `${isolate(recipient)} – Switchboard` : "Switchboard";
+  document.title = total > 0 ? `(${total}) ${title}` : title;
+  navigator.setAppBadge?.(total).catch(() => undefined);
+}

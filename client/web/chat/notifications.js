@@ -4,7 +4,7 @@
  */
 import { find } from "./page.js";
 
-const toggle = find("notify");
+const toggle = find("notify", "input");
 const problem = find("notify-problem");
 
 /** @param {ServiceWorkerRegistration} registration */
@@ -25,7 +25,7 @@ async function subscribe({ pushManager }, applicationServerKey) {
   try {
     return await pushManager.subscribe(options);
   } catch (error) {
-    if (error.name !== "InvalidStateError") throw error;
+    if (!(error instanceof Error) || error.name !== "InvalidStateError") throw error;
     // The existing subscription is for another key of the server.
     await (await pushManager.getSubscription())?.unsubscribe();
     return pushManager.subscribe(options);
@@ -38,8 +38,8 @@ function showProblem(reason) {
   problem.textContent = `No notifications: ${reason}`;
 }
 
-/** @param {import("./page.js").Messenger} messenger @param {string} pushKey */
-export async function startNotifications(messenger, pushKey) {
+/** @param {import("./session.js").Session} session @param {string} pushKey */
+export async function startNotifications({ messenger, signOutSteps }, pushKey) {
   if (!navigator.serviceWorker || !globalThis.PushManager) {
     toggle.onchange = () =>
       showProblem("they need HTTPS or localhost, and a browser with Web Push");
@@ -55,7 +55,7 @@ export async function startNotifications(messenger, pushKey) {
     if ((await Notification.requestPermission()) !== "granted") {
       throw new Error("allow them in the settings of the browser");
     }
-    const script = "service_worker.js" + `?${new URLSearchParams({ as: name })}`;
+    const script = `service_worker.js?${new URLSearchParams({ as: name })}`;
     registration = await navigator.serviceWorker.register(script, { scope });
     await waitUntilActive(registration);
     await messenger.setPushToken(JSON.stringify(await subscribe(registration, pushKey)));
@@ -66,14 +66,17 @@ export async function startNotifications(messenger, pushKey) {
     await registration?.unregister();
   };
   // Changes run one after the other, so that the last choice wins.
+  /** @type {Promise<unknown>} */
   let changing = Promise.resolve();
-  toggle.onchange = () => {
+  const applyChoice = () => {
     problem.textContent = "";
     changing = changing.then(toggle.checked ? enable : disable).catch(({ message }) => {
       showProblem(message);
       return registration?.unregister().catch(() => undefined);
     });
   };
+  toggle.onchange = applyChoice;
+  signOutSteps.push(() => registration?.unregister());
   messenger.on("pushTokenRefused", ({ reason }) => showProblem(reason));
   messenger.on("message", ({ from, state }) => {
     if (!toggle.checked || !document.hidden || state !== "unread" || !registration?.active) return;
@@ -86,9 +89,9 @@ export async function startNotifications(messenger, pushKey) {
   // Browsers replace subscriptions from time to time, so each start passes on the current one.
   if (
     Notification.permission === "granted" &&
-    (await navigator.serviceWorker.getRegistration(scope))
+    (await navigator.serviceWorker.getRegistration(scope))?.scope.endsWith(scope)
   ) {
     toggle.checked = true;
-    toggle.onchange();
+    applyChoice();
   }
 }

@@ -3,22 +3,25 @@
  * receipts and notices.
  */
 
+const worker = /** @type {ServiceWorkerGlobalScope} */ (/** @type {unknown} */ (self));
 /** The user and the number of the device: `bob/2`. */
-const device = new URLSearchParams(location.search).get("as");
+const device = new URLSearchParams(location.search).get("as") ?? "";
 const user = device.slice(0, device.lastIndexOf("/"));
 
 async function showChat() {
-  const tabs = await clients.matchAll({ type: "window", includeUncontrolled: true });
-  const tab = tabs.find(({ url }) => [user, device].includes(new URL(url).searchParams.get("as")));
-  await (tab ? tab.focus() : clients.openWindow(`./${location.search}`));
+  const tabs = await worker.clients.matchAll({ type: "window", includeUncontrolled: true });
+  const tab = tabs.find(({ url }) =>
+    [user, device].includes(new URL(url).searchParams.get("as") ?? ""),
+  );
+  await (tab ? tab.focus() : worker.clients.openWindow(`./${location.search}`));
 }
 
-addEventListener("push", (event) => {
+worker.addEventListener("push", (event) => {
   const options = { body: `New message for ${user}`, tag: device, renotify: true };
-  event.waitUntil(registration.showNotification("Switchboard", options));
+  event.waitUntil(worker.registration.showNotification("Switchboard", options));
 });
 
-addEventListener("notificationclick", (event) => {
+worker.addEventListener("notificationclick", (event) => {
   event.notification.close();
   event.waitUntil(showChat());
 });

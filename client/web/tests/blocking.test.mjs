@@ -34,14 +34,17 @@ test("the chat reports, blocks and unblocks a user", async (t) => {
   const frames = [];
   bob.page.on("websocket", (it) => it.on("framesent", ({ payload }) => frames.push(payload)));
   await bob.page.reload();
+  await bob.press("Options");
   await bob.press("Report");
   await bob.page.getByRole("checkbox", { name: "private" }).uncheck();
   await bob.page.getByRole("textbox", { name: "Reason" }).fill("very rude");
+  await bob.checkAccessibility();
   await bob.press("Submit report");
   await bob.page.getByText("You have reported mallory.").waitFor();
   const isSent = (text) => Buffer.concat(frames).includes(text);
   assert.deepEqual([...texts, "very rude"].map(isSent), [false, true, true]);
 
+  await bob.press("Options");
   await bob.press("Block");
   await bob.page.getByText("You have blocked mallory").waitFor();
   await waitUntilPageHasSent(bob);

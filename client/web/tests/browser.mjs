@@ -4,6 +4,7 @@ import { once } from "node:events";
 import { readFile } from "node:fs/promises";
 import { createServer } from "node:http";
 import { extname, resolve } from "node:path";
+import axe from "axe-core";
 import jsQR from "jsqr";
 import { chromium } from "playwright-core";
 import { PNG } from "pngjs";
@@ -54,11 +55,14 @@ export class Chat {
   constructor(page) {
     this.page = page;
     page.setDefaultTimeout(TIMEOUT_MS);
+    this.field = page.getByRole("textbox", { name: "Message" });
     this.items = page.getByRole("log").getByRole("listitem");
     page.on("pageerror", (error) => problems.push(String(error)));
     page.on("console", (message) => {
-      // While the server is stopped, Chromium reports each attempt to connect.
-      const isExpected = message.text().includes("WebSocket connection");
+      // While the server is stopped, Chromium reports each attempt to connect or to copy the page.
+      const isExpected = /WebSocket connection|net::ERR_|when fetching the script/.test(
+        message.text(),
+      );
       if (message.type() === "error" && !isExpected) problems.push(message.text());
     });
   }
@@ -83,7 +87,10 @@ export class Chat {
     const read = () =>
       this.items.evaluateAll((items) =>
         items.map((item) => ({
-          text: item.firstChild.textContent,
+          text: [...item.childNodes]
+            .filter(({ nodeName }) => ["#text", "A"].includes(nodeName))
+            .map(({ textContent }) => textContent)
+            .join(""),
           state: item.querySelector(".state")?.textContent,
         })),
       );
@@ -101,6 +108,30 @@ export class Chat {
   /** @param {string} name */
   press(name) {
     return this.page.getByRole("button", { name, exact: true }).click();
+  }
+
+  /** Chooses an action in the menu of the message at an index. */
+  async choose(index, name) {
+    await this.items.nth(index).getByRole("button", { name: "Actions" }).click();
+    await this.page.getByRole("dialog").getByRole("button", { name, exact: true }).click();
+  }
+
+  async switchTo(user) {
+    await this.page.getByRole("textbox", { name: "Write to" }).fill(user);
+    await this.page.keyboard.press("Enter");
+  }
+
+  /** Fails at any finding of axe-core, in dark or light colours. */
+  async checkAccessibility() {
+    if (!(await this.page.evaluate(() => "axe" in window))) await this.page.evaluate(axe.source);
+    const findViolations = async (options) =>
+      (await axe.run({ preload: false, ...options })).violations.flatMap(({ id, nodes }) =>
+        nodes.map(({ html }) => `${id}: ${html}`),
+      );
+    for (const [colorScheme, runOnly] of [["dark", ["color-contrast"]], ["light"]]) {
+      await this.page.emulateMedia({ colorScheme });
+      assert.deepEqual(await this.page.evaluate(findViolations, { runOnly }), [], colorScheme);
+    }
   }
 
   /** Decodes a screenshot of the visible QR code. @returns {Promise<string>} */

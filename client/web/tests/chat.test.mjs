@@ -39,14 +39,17 @@ test("a conversation in the web chat", async (t) => {
   await field.clear();
   await typing.waitFor({ state: "hidden" });
   const presence = ({ page }) => page.getByRole("checkbox", { name: "Share presence" });
+  for (const chat of [alice, bob]) await chat.press("Settings");
   for (const chat of [alice, bob]) await presence(chat).check();
   await bob.page.getByText("alice is online").waitFor();
   await presence(alice).uncheck();
   await bob.page.getByText("alice is online").waitFor({ state: "hidden" });
+  for (const chat of [alice, bob]) await chat.press("Close");
 
   step("the QR code of one user has the safety number of the other");
   for (const chat of [alice, bob]) await chat.press("Safety number");
   const scanned = await alice.scanQrCode();
+  await alice.checkAccessibility();
   assert.match(scanned, /^(\d{5} ?){12}$/);
   await bob.page.getByRole("dialog").getByText(scanned.replaceAll(" ", "")).waitFor();
   for (const chat of [alice, bob]) await chat.press("Close");
@@ -93,6 +96,7 @@ test("a conversation in the web chat", async (t) => {
   await scanner.page.getByRole("textbox", { name: "Code of a new device" }).fill("wrong");
   await scanner.press("Link");
   await scanner.page.getByText("not a link code").waitFor();
+  await scanner.checkAccessibility();
   await scanner.press("Close");
   await scanner.page.goto(link.href);
   await scanner.press("Link my device");

@@ -43,6 +43,8 @@ test("distant messages leave the page, and return when the user scrolls to them"
     const { y } = await found.boundingBox();
     assert.ok(y > 0 && y < page.viewportSize().height, "a search leads to the message");
   });
+  const days = await page.getByRole("log").locator(".day").allTextContents();
+  assert.deepEqual(days, [...new Set(days)], "a day has one separator over all pages");
   assert.deepEqual(problems, []);
 });
 
@@ -55,10 +57,11 @@ test("a message stays unread while the list of conversations hides the log", asy
   await alice.send("bob", "one");
   await expectHistory(alice, "bob", ["one"], "read");
   await bob.press("Show conversations");
+  await bob.page.getByRole("searchbox").waitFor();
   await alice.send("bob", "two");
   await bob.page.getByRole("button", { name: /1 unread.*two/ }).waitFor();
   await alice.send("bob", "three");
   await bob.page.getByLabel("2 unread").waitFor();
-  await bob.page.setViewportSize({ width: 1200, height: 800 });
+  await bob.page.getByRole("button", { name: /^alice/ }).click();
   await expectHistory(alice, "bob", ["one", "two", "three"], "read");
 });

@@ -47,10 +47,11 @@ async function measureFirstMessage(user) {
 async function writeHistory() {
   const page = await context.newPage();
   await page.goto(server.url);
-  const alice = await page.evaluateHandle(async (gateways) => {
+  const alice = await page.evaluateHandle(async () => {
+    const gateways = [new URL("gateway", location.href).href.replace(/^http/, "ws")];
     const { Messenger } = await import("./client/index.js");
     return Messenger.open({ user: "alice", gateways });
-  }, gateways);
+  });
   for (let written = 0; written < MESSAGES; written += 2 * BATCH) {
     const texts = Array.from(
       { length: BATCH },

@@ -35,7 +35,7 @@ test("the keyboard reaches another user's message, and a draft stays behind", as
   await carol.send("alice", "hi");
   const menu = page.getByRole("button", { name: "Show conversations" });
   await menu.getByText("1").waitFor();
-  const recipient = await page.getByRole("textbox", { name: "Write to" }).boundingBox();
+  const recipient = await page.getByRole("heading", { name: "bob" }).boundingBox();
   assert.ok(recipient.width > PHONE.width / 3, "the name of the recipient has room");
   await menu.press("Enter");
   await expectFocus(page.getByRole("button", { name: /^carol/ }));
@@ -50,9 +50,12 @@ test("the keyboard reaches another user's message, and a draft stays behind", as
   await page.getByRole("searchbox").clear();
   await page.getByRole("button", { name: /^bob/ }).press("Enter");
   assert.equal(await field.inputValue(), "only for bob");
-  await menu.press("Enter");
-  await page.getByRole("button", { name: "Back" }).press("Enter");
-  await expectFocus(menu);
+  await page.goBack();
+  await page.getByRole("searchbox").waitFor();
+  await page.reload();
+  await page.getByRole("button", { name: /^carol/ }).waitFor();
+  assert.ok(await field.isHidden(), "a phone opens on the list");
+  await chat.checkAccessibility();
   assert.deepEqual(problems, []);
 });
 

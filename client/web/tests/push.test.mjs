@@ -72,6 +72,7 @@ test("a closed tab gets a notification, also after a restart of `dev`", async (t
   const bob = await Chat.open(context, address);
   await bob.write("hello");
   await bob.expect(["hello"], "delivered");
+  await bob.press("Settings");
   const toggle = bob.page.getByRole("checkbox", { name: "Notifications" });
   await Promise.all([waitForLogin(bob.page, subscription.endpoint), toggle.check()]);
   const key = await bob.page.evaluate(() => subscribedKey);
@@ -90,10 +91,11 @@ test("a closed tab gets a notification, also after a restart of `dev`", async (t
   await devTools.send("ServiceWorker.enable");
   const { origin } = new URL(server.url);
   const registrationId = await eventually(
-    () => found.find(({ scopeURL }) => scopeURL.startsWith(origin)).registrationId,
+    () => found.find(({ scopeURL }) => scopeURL.includes("/push/")).registrationId,
   );
   const listNotifications = async () => {
-    const [registration] = await navigator.serviceWorker.getRegistrations();
+    const registrations = await navigator.serviceWorker.getRegistrations();
+    const registration = registrations.find(({ scope }) => scope.includes("/push/"));
     return (await registration.getNotifications()).map(({ body }) => body);
   };
   // Chromium may drop a notification that is listed while it is being shown, so the wake-up
@@ -106,9 +108,12 @@ test("a closed tab gets a notification, also after a restart of `dev`", async (t
 
   await bob.page.goto(address);
   await bob.expect(["hello", "wake up"]);
+  await bob.press("Settings");
   await eventually(async () => assert.ok(await toggle.isChecked()));
   await toggle.uncheck();
-  const countWorkers = async () => (await navigator.serviceWorker.getRegistrations()).length;
+  const countWorkers = async () =>
+    (await navigator.serviceWorker.getRegistrations()).filter(({ scope }) => /push/.test(scope))
+      .length;
   await eventually(async () => assert.equal(await bob.page.evaluate(countWorkers), 0));
   assert.deepEqual(problems, []);
 });

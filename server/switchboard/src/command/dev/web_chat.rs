@@ -1,7 +1,8 @@
 //! Serves the web chat's static files, its WebSocket, and the device list of a user.
 
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use axum::extract::{Path, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
@@ -16,42 +17,73 @@ use switchboard_sdk::Client;
 use super::websocket_relay::relay;
 
 macro_rules! files {
-    ($($path:literal: $kind:literal = $source:literal,)*) => {
-        /// The files below `/chat/`: path, content type, contents.
-        const FILES: &[(&str, &str, &[u8])] =
-            &[$(($path, $kind, include_bytes!(concat!("../../../../../client/web/", $source)))),*];
+    ($($prefix:literal = $folder:literal [$($name:literal,)*])*) => {
+        /// The files below `/chat/`: path and contents.
+        static FILES: &[(&str, &[u8])] = &[$($((
+            concat!($prefix, $name),
+            include_bytes!(concat!("../../../../../client/web/", $folder, $name)),
+        ),)*)*];
     };
 }
 
 files! {
-    "": "text/html; charset=utf-8" = "chat/index.html",
-    "chat.css": "text/css" = "chat/chat.css",
-    "icon.svg": "image/svg+xml" = "chat/icon.svg",
-    "activity.js": "text/javascript" = "chat/activity.js",
-    "blocking.js": "text/javascript" = "chat/blocking.js",
-    "chat.js": "text/javascript" = "chat/chat.js",
-    "conversation_list.js": "text/javascript" = "chat/conversation_list.js",
-    "devices.js": "text/javascript" = "chat/devices.js",
-    "log.js": "text/javascript" = "chat/log.js",
-    "notifications.js": "text/javascript" = "chat/notifications.js",
-    "page.js": "text/javascript" = "chat/page.js",
-    "service_worker.js": "text/javascript" = "chat/service_worker.js",
-    "client/browser/indexed_database.js": "text/javascript" = "dist/browser/indexed_database.js",
-    "client/browser/shared_device.js": "text/javascript" = "dist/browser/shared_device.js",
-    "client/browser/vite.js": "text/javascript" = "dist/browser/vite.js",
-    "client/connection.js": "text/javascript" = "dist/connection.js",
-    "client/database.js": "text/javascript" = "dist/database.js",
-    "client/device.js": "text/javascript" = "dist/device.js",
-    "client/errors.js": "text/javascript" = "dist/errors.js",
-    "client/exports.js": "text/javascript" = "dist/exports.js",
-    "client/index.js": "text/javascript" = "dist/index.js",
-    "client/listeners.js": "text/javascript" = "dist/listeners.js",
-    "client/messenger.js": "text/javascript" = "dist/messenger.js",
-    "client/qr_code.js": "text/javascript" = "dist/qr_code.js",
-    "client/switchboard_web.js": "text/javascript" = "dist/switchboard_web.js",
-    "client/watched_users.js": "text/javascript" = "dist/watched_users.js",
-    "client/switchboard_web_bg.wasm": "application/wasm" = "dist/switchboard_web_bg.wasm",
+    "" = "chat/" [
+        "index.html",
+        "icon.png",
+        "icon.svg",
+        "manifest.json",
+        "styles/base.css",
+        "styles/layout.css",
+        "styles/messages.css",
+        "account/devices.js",
+        "account/settings.js",
+        "chat.js",
+        "composer/composer.js",
+        "conversation/blocking.js",
+        "conversation/bubble.js",
+        "conversation/header.js",
+        "conversation/log.js",
+        "conversation/log_page.js",
+        "conversation/menu.js",
+        "conversation/messages.js",
+        "conversation/safety_number.js",
+        "conversation_list.js",
+        "format.js",
+        "installation.js",
+        "navigation.js",
+        "notices.js",
+        "notifications.js",
+        "offline_worker.js",
+        "page.js",
+        "qr_code.js",
+        "service_worker.js",
+        "session.js",
+    ]
+    "client/" = "dist/" [
+        "browser/indexed_database.js",
+        "browser/shared_device.js",
+        "browser/vite.js",
+        "connection.js",
+        "database.js",
+        "device.js",
+        "errors.js",
+        "exports.js",
+        "index.js",
+        "listeners.js",
+        "messenger.js",
+        "qr_code.js",
+        "switchboard_web.js",
+        "watched_users.js",
+        "switchboard_web_bg.wasm",
+    ]
 }
+
+/// Changes with any file. The page then renews its copy for offline use.
+static PAGE_VERSION: LazyLock<String> = LazyLock::new(|| {
+    let mut hasher = DefaultHasher::new();
+    FILES.hash(&mut hasher);
+    format!("{:016x}", hasher.finish())
+});
 
 /// The running servers that the web chat's routes depend on.
 pub(super) struct Servers {
@@ -78,7 +110,7 @@ pub(super) fn router(servers: &RunningServers) -> Router {
 }
 
 async fn serve_page(State(servers): State<RunningServers>) -> Response {
-    if servers.get().is_some() { serve_file("") } else { starting_response() }
+    if servers.get().is_some() { serve_file("index.html") } else { starting_response() }
 }
 
 async fn serve_websocket(State(servers): State<RunningServers>, request: Request) -> Response {
@@ -96,7 +128,9 @@ fn starting_response() -> Response {
 async fn serve_config(State(servers): State<RunningServers>, headers: HeaderMap) -> Json<Value> {
     let gateways: Vec<String> = gateway_url(&servers, &headers).into_iter().collect();
     let push_key = servers.get().map(|servers| &servers.push_key);
-    Json(json!({ "gateways": gateways, "push_key": push_key }))
+    Json(
+        json!({ "gateways": gateways, "push_key": push_key, "page_version": PAGE_VERSION.as_str() }),
+    )
 }
 
 async fn serve_devices(
@@ -143,15 +177,29 @@ fn url_on_host(host: &str, port: u16) -> Option<String> {
     is_valid.then(|| format!("ws://{host}:{port}"))
 }
 
+fn content_type(path: &str) -> &'static str {
+    match path.rsplit('.').next() {
+        Some("css") => "text/css",
+        Some("html") => "text/html; charset=utf-8",
+        Some("js") => "text/javascript",
+        Some("json") => "application/json",
+        Some("png") => "image/png",
+        Some("svg") => "image/svg+xml",
+        Some("wasm") => "application/wasm",
+        _ => "application/octet-stream",
+    }
+}
+
 fn serve_file(path: &str) -> Response {
-    let Some((_, kind, contents)) = FILES.iter().find(|(known, ..)| *known == path) else {
+    let Some((_, contents)) = FILES.iter().find(|(known, ..)| *known == path) else {
         return (StatusCode::NOT_FOUND, "no such file\n").into_response();
     };
     // Caching is disabled, so that a browser does not mix files from different releases.
-    let headers = [(header::CONTENT_TYPE, *kind), (header::CACHE_CONTROL, "no-store")];
+    let headers = [(header::CONTENT_TYPE, content_type(path)), (header::CACHE_CONTROL, "no-store")];
     // WebAssembly needs `wasm-unsafe-eval`, which does not permit JavaScript's `eval`.
-    let policy = "default-src 'none'; script-src 'self' 'wasm-unsafe-eval'; style-src 'self'; img-src 'self'; \
-         connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
+    let policy = "default-src 'none'; script-src 'self' 'wasm-unsafe-eval'; style-src 'self'; \
+         img-src 'self' blob:; media-src blob:; manifest-src 'self'; connect-src 'self'; \
+         base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
     (headers, [(header::CONTENT_SECURITY_POLICY, policy)], *contents).into_response()
 }
 

@@ -1,0 +1,49 @@
+/** The user's own name, presence and sign-out. */
+/** @import { Session } from "../session.js" */
+import { createAvatar } from "../format.js";
+import { ask, find, onClick, openDialog, showError } from "../page.js";
+
+/** The key in `localStorage` of the name with which the installed app starts. */
+export const LAST_NAME = "last name";
+
+/** @param {Session} session */
+export async function startSettings(session) {
+  const { messenger, name } = session;
+  find("own-name").textContent = name;
+  find("own-avatar").replaceChildren(createAvatar(messenger.user));
+  onClick("open-settings", () => openDialog("settings"));
+
+  onClick("sign-out", async () => {
+    const effect = `This deletes your messages and keys from this browser, also messages that were
+      not sent. To get your conversations back, you need another linked device.`;
+    if (!(await ask("Sign out?", effect, "Delete and sign out"))) return;
+    await messenger.wipe();
+    await leave(session);
+  });
+  messenger.on("wiped", () => leave(session));
+
+  const presence = find("allow-presence", "input");
+  presence.addEventListener("change", () =>
+    messenger.allowPresence(presence.checked).catch((error) => {
+      presence.checked = !presence.checked;
+      showError(error);
+    }),
+  );
+  messenger.on("presenceAllowed", ({ allowed }) => {
+    presence.checked = allowed;
+  });
+  presence.checked = await messenger.isPresenceAllowed();
+  localStorage.setItem(LAST_NAME, name);
+}
+
+/** @param {Session} session */
+async function leave({ name, signOutSteps }) {
+  await Promise.allSettled([
+    ...signOutSteps.map(async (step) => step()),
+    navigator.clearAppBadge?.(),
+  ]);
+  sessionStorage.removeItem("token");
+  localStorage.removeItem(`device of ${name}`);
+  if (localStorage.getItem(LAST_NAME) === name) localStorage.removeItem(LAST_NAME);
+  location.replace("./");
+}

@@ -1,0 +1,2 @@
+// The server has the package at this path.
+export * from "../../dist/index.js";
