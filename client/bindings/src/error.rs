@@ -3,7 +3,9 @@
 use std::fmt::Display;
 
 use switchboard_core::{api::calls::ReadError, text_ids::parse_valid_user};
-use switchboard_messenger::{self as native, DatabaseError, WriteError};
+use switchboard_messenger::{
+    self as native, ContentError, ConversationError, DatabaseError, FileError, WriteError,
+};
 use thiserror::Error;
 
 /// Why a call has failed. The text says what is wrong, and what to do.
@@ -97,5 +99,75 @@ pub enum TokenCallbackError {
 impl From<uniffi::UnexpectedUniFFICallbackError> for TokenCallbackError {
     fn from(error: uniffi::UnexpectedUniFFICallbackError) -> Self {
         Self::Unavailable { reason: error.reason }
+    }
+}
+
+/// Why a file or a backup was not transferred.
+#[derive(Debug, Error, uniffi::Error)]
+#[uniffi(flat_error)]
+pub enum TransferError {
+    /// An argument is not valid, or the file has changed during its upload.
+    #[error("{0}")]
+    InvalidArgument(String),
+    /// The user's quota or the disk of the server is full.
+    #[error("{0}")]
+    NoRoom(String),
+    /// The file has expired or was deleted.
+    #[error("{0}")]
+    NotFound(String),
+    /// A chunk is not authentic.
+    #[error("{0}")]
+    Damaged(String),
+    /// The server has refused the file.
+    #[error("{0}")]
+    Refused(String),
+    /// The backup was not written or restored, for example because the recovery key is wrong.
+    #[error("{0}")]
+    RecoveryFailed(String),
+    /// A file or the database of this device cannot be read or written.
+    #[error("{0}")]
+    StorageFailed(String),
+    /// The messenger was shut down.
+    #[error("the messenger was shut down")]
+    Closed,
+}
+
+impl From<MessengerError> for TransferError {
+    fn from(error: MessengerError) -> Self {
+        match error {
+            MessengerError::Closed => Self::Closed,
+            MessengerError::InvalidArgument(text) => Self::InvalidArgument(text),
+            other => Self::StorageFailed(other.to_string()),
+        }
+    }
+}
+
+impl From<ConversationError> for TransferError {
+    fn from(error: ConversationError) -> Self {
+        let text = error.to_string();
+        match error {
+            ConversationError::Messenger(error) => MessengerError::from(error).into(),
+            ConversationError::File(FileError::QuotaExceeded | FileError::StorageFull) => {
+                Self::NoRoom(text)
+            }
+            ConversationError::File(FileError::NotFound) => Self::NotFound(text),
+            ConversationError::File(FileError::Damaged { .. }) => Self::Damaged(text),
+            ConversationError::File(_) => Self::Refused(text),
+            ConversationError::Recovery(_) => Self::RecoveryFailed(text),
+            ConversationError::Io(_) => Self::StorageFailed(text),
+            _ => Self::InvalidArgument(text),
+        }
+    }
+}
+
+impl From<ConversationError> for MessengerError {
+    fn from(error: ConversationError) -> Self {
+        match error {
+            ConversationError::Messenger(error) => error.into(),
+            ConversationError::Content(ContentError::TooLong) => {
+                Self::MessageTooLong(error.to_string())
+            }
+            _ => Self::invalid_argument(error),
+        }
     }
 }

@@ -47,6 +47,11 @@ macro_rules! define_types {
         impl Convert<Option<$to>> for Option<$from> {
             fn convert(self) -> Option<$to> { self.map(Convert::convert) }
         }
+        impl Convert<Option<Vec<$to>>> for Option<Vec<$from>> {
+            fn convert(self) -> Option<Vec<$to>> {
+                self.map(Convert::convert)
+            }
+        }
         impl Convert<Vec<$to>> for Vec<$from> {
             fn convert(self) -> Vec<$to> { self.into_iter().map(Convert::convert).collect() }
         }

@@ -19,13 +19,13 @@ mod messenger;
 mod options;
 mod runtime;
 
-pub use error::{MessengerError, TokenCallbackError};
+pub use error::{MessengerError, TokenCallbackError, TransferError};
 pub use event::{
-    AccessList, AccessPolicy, Conversation, Event, HistoryPage, Message, MessageState,
-    ReportSummary,
+    AccessList, AccessPolicy, Attachment, Conversation, ConversationSettings, CustomContent, Event,
+    HistoryPage, Message, MessageState, Reaction, RecoveryStatus, ReportSummary, Upload,
 };
 pub use known_answers::decrypt_known_answers;
-pub use messenger::Messenger;
+pub use messenger::{FileOptions, Messenger, TransferProgress};
 pub use options::{MessengerOptions, TokenProvider, create_database_key};
 pub use runtime::stop_threads;
 

@@ -1,5 +1,7 @@
 //! The object that the application calls.
 
+mod files;
+
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -9,14 +11,15 @@ use switchboard_device::{Offline, new_message_id};
 use switchboard_messenger::{self as native, Update};
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
 
+pub use self::files::{FileOptions, TransferProgress};
 use crate::{
-    error::{MessengerError, parse_user},
+    error::{MessengerError, TransferError, parse_user},
     event::{
-        AccessList, AccessPolicy, Conversation, Convert as _, Event, HistoryPage, Message,
-        MessageDetails, ReportSummary,
+        AccessList, AccessPolicy, Conversation, ConversationSettings, Convert as _, Event,
+        HistoryPage, Message, MessageDetails, RecoveryStatus, ReportSummary, Upload,
     },
     options::{MessengerOptions, TokenProvider},
-    runtime::with_runtime,
+    runtime::{run_transfer, with_runtime},
 };
 
 /// A device that encrypts its messages and keeps them in a database. Any thread may call it.
@@ -100,6 +103,27 @@ impl Messenger {
         with_runtime(self.native()?.unlinked_devices()).await
     }
 
+    /// Turns recovery on, or brings the backup up to date. Returns the recovery key when the server has
+    /// the backup. With `new_key`, the previous key no longer opens it.
+    #[uniffi::method(default(new_key = false))]
+    pub async fn back_up(&self, new_key: bool) -> Result<String, TransferError> {
+        match new_key {
+            true => run_transfer(self.native()?.back_up_with_new_key()).await,
+            false => run_transfer(self.native()?.back_up()).await,
+        }
+    }
+
+    /// Turns recovery off on all devices of the user, and deletes the backup.
+    pub async fn delete_backup(&self) -> Result<(), TransferError> {
+        run_transfer(self.native()?.delete_backup()).await
+    }
+
+    /// Joins the account without another device. Returns when this device is linked and has the history.
+    /// Take the events meanwhile.
+    pub async fn restore(&self, recovery_key: String) -> Result<(), TransferError> {
+        run_transfer(self.native()?.restore(recovery_key)).await
+    }
+
     /// Changes the token that wakes this device up. Without a token, it is not woken up any more. A
     /// connected device logs in again, and the event `Online` reports that the server has received
     /// the change.
@@ -153,6 +177,7 @@ macro_rules! export_calls {
         impl Messenger {
             $(#[doc = $doc])*
             $(#[uniffi::method(default $defaults)])?
+            #[allow(clippy::too_many_arguments, reason = "other languages name them")]
             pub async fn $name(&self, $($argument: $type),*) -> Result<$output, MessengerError> {
                 let native = self.native()?;
                 Ok(export_calls!(@$section native $name $($argument.convert()),*).convert())
@@ -162,7 +187,7 @@ macro_rules! export_calls {
     (@changes $native:ident $name:ident $($argument:expr),*) => {{
         let change = calls::$name(new_message_id(), $($argument),*);
         let (call, to_result) = change.map_err(MessengerError::InvalidArgument)?;
-        to_result($native.call_with_output(call).await?)
+        to_result($native.call_checked(call).await?)
     }};
     (@queries $native:ident $name:ident $($argument:expr),*) => {{
         let read = move |state: &MessengerState| calls::$name(state, $($argument),*);

@@ -3,9 +3,13 @@
 use std::{future::poll_fn, pin::pin};
 
 use parking_lot::Mutex;
+use switchboard_messenger::ConversationError;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-use crate::{error::MessengerError, limits::STOP_TIMEOUT};
+use crate::{
+    error::{MessengerError, TransferError},
+    limits::STOP_TIMEOUT,
+};
 
 /// `None` until the first messenger is opened.
 static RUNTIME: Mutex<Option<Runtime>> = Mutex::new(None);
@@ -35,6 +39,14 @@ pub(crate) async fn with_runtime<T, E: Into<MessengerError>>(
         future.as_mut().poll(context).map_err(Into::into)
     })
     .await
+}
+
+/// Like [`with_runtime`], for a file or a backup.
+pub(crate) async fn run_transfer<T>(
+    future: impl Future<Output = Result<T, ConversationError>>,
+) -> Result<T, TransferError> {
+    let future = Box::pin(future);
+    Ok(with_runtime(async { Ok::<_, MessengerError>(future.await) }).await??)
 }
 
 /// Ends all messengers and waits for their threads. The Python package calls this at exit, because

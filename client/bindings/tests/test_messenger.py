@@ -12,6 +12,7 @@ from typing import Any
 
 from dev_server import DevServer, wake_ups
 from switchboard_client import AccessPolicy, Event, MessageDetails, MessageState, Messenger, MessengerError, create_database_key
+from switchboard_client import FileOptions, TransferError, TransferProgress
 from switchboard_client._generated import decrypt_known_answers
 
 TIMEOUT_S = 60
@@ -67,6 +68,29 @@ class MessengerTest(unittest.IsolatedAsyncioTestCase):
         await second.send(one, "Hi")
         await expect(first, Event.MESSAGE)
         return first, second
+
+    async def test_a_restored_device_has_reactions_and_files(self) -> None:
+        sender, lost = await self.introduce("photographer", "unlucky")
+        source, saved, progress = server.directory / "a.png", server.directory / "b.png", TransferProgress()
+        source.write_bytes(bytes(range(256)) * 999)
+        sent = await sender.send_file("unlucky", str(source), FileOptions(caption="Look"), progress)
+        self.assertEqual(progress.done(), source.stat().st_size)
+        await expect(lost, Event.MESSAGE)
+        await lost.react("photographer", sent, "👍")
+        await expect(sender, Event.MESSAGE_CHANGED)
+        with self.assertRaises(MessengerError.InvalidArgument):
+            await lost.edit(sent, "Mine")
+        key = await lost.back_up()
+        await lost.wipe()
+        new = await self.open("unlucky")
+        with self.assertRaises(TransferError.RecoveryFailed):
+            await new.restore("wrong")
+        await new.restore(key)
+        message = await new.message("photographer", sent)
+        assert message and message.file and message.reactions
+        self.assertEqual((message.file.caption, message.reactions[0].emoji), ("Look", "👍"))
+        await new.save_file(message.file, str(saved))
+        self.assertEqual(saved.read_bytes(), source.read_bytes())
 
     def test_known_envelopes_are_decrypted(self) -> None:
         file = Path(os.environ["CHECKOUT"], "client/core/tests/known_answers.json")

@@ -1,6 +1,7 @@
 //! Calls, messages and events as applications see them in languages other than Rust: ids are texts.
 
 pub mod calls;
+mod content;
 mod definition;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -8,13 +9,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use switchboard_api::device::v1::error::Code;
 
 pub use self::definition::script_name;
-pub use crate::{MessageDetails, messenger::AccessPolicy};
 use crate::{
+    Annotations,
     limits::WRITTEN_AT_MS_MAX,
     messenger::{self, LocalMessage, MessageState as StoredState, MessengerEvent},
     store::{MarkKind, Page},
     text_ids::{format_message_id, format_user},
 };
+pub use crate::{MessageDetails, messenger::AccessPolicy};
 
 macro_rules! define_types {
     ($($(#[$doc:meta])* $kind:ident $name:ident $body:tt)*) => {
@@ -114,6 +116,19 @@ impl From<MessengerEvent> for Event {
                 conversation: format_user(&conversation),
                 id: format_message_id(message_id),
             },
+            MessengerEvent::MessageChanged(message, annotations) => {
+                Self::MessageChanged { message: (message, annotations).into() }
+            }
+            MessengerEvent::MessageRemoved { conversation, key } => Self::MessageRemoved {
+                conversation: format_user(&conversation),
+                from_user: format_user(&key.from_user),
+                id: format_message_id(key.message_id),
+            },
+            MessengerEvent::SettingsChanged { conversation } => {
+                Self::SettingsChanged { conversation: format_user(&conversation) }
+            }
+            MessengerEvent::Transient(message) => Self::Transient { message: message.into() },
+            MessengerEvent::RecoveryChanged => Self::RecoveryChanged,
             MessengerEvent::AccessChanged => Self::AccessChanged,
             MessengerEvent::AccessRefused { reason } => Self::AccessRefused { reason },
             MessengerEvent::Reported { user } => Self::Reported { user: format_user(&user) },
@@ -141,15 +156,32 @@ impl From<StoredState> for MessageState {
 
 impl From<LocalMessage> for Message {
     fn from(message: LocalMessage) -> Self {
+        (message, Annotations::default()).into()
+    }
+}
+
+fn to_time(unix_ms: u64) -> SystemTime {
+    UNIX_EPOCH + Duration::from_millis(unix_ms.min(WRITTEN_AT_MS_MAX))
+}
+
+impl From<(LocalMessage, Annotations)> for Message {
+    fn from((message, annotations): (LocalMessage, Annotations)) -> Self {
         let (text, details) = (message.body.text().map(str::to_owned), message.body.details());
         let data = text.is_none().then(|| message.body.as_bytes().to_vec());
-        let written_at_ms = message.written_at_ms.min(WRITTEN_AT_MS_MAX);
+        let reactions: Vec<_> = annotations.reactions.iter().map(Reaction::from).collect();
         Self {
+            edited: annotations.is_edited.then_some(true),
+            deleted: annotations.is_deleted.then_some(true),
+            reactions: (!reactions.is_empty()).then_some(reactions),
+            expires_at: annotations.expires_at_ms.map(to_time),
+            timer_seconds: message.amendment().and_then(|it| it.timer_seconds()),
+            file: message.body.file().map(|file| Attachment::new(file, &message)),
+            custom: message.body.custom().map(|it| CustomContent { kind: it.kind, data: it.data }),
             id: format_message_id(message.key.message_id),
             from_user: format_user(&message.key.from_user),
             from_device: message.from_device,
             conversation: format_user(&message.conversation),
-            written_at: UNIX_EPOCH + Duration::from_millis(written_at_ms),
+            written_at: to_time(message.written_at_ms),
             encrypted: message.is_encrypted,
             state: message.state.into(),
             refusal: message.refusal,
@@ -160,16 +192,12 @@ impl From<LocalMessage> for Message {
     }
 }
 
-fn convert_all<T>(items: Vec<impl Into<T>>) -> Vec<T> {
-    items.into_iter().map(Into::into).collect()
-}
-
 impl From<Page> for HistoryPage {
-    fn from(Page { messages, before, marks, .. }: Page) -> Self {
+    fn from(Page { messages, before, marks, annotations, .. }: Page) -> Self {
         let positions = |kind| MarkKind::positions(kind, &marks).map(|at| at as u32).collect();
         let (gaps, key_changes) = (positions(MarkKind::Gap), positions(MarkKind::KeyChange));
         Self {
-            messages: convert_all(messages),
+            messages: messages.into_iter().zip(annotations).map(Message::from).collect(),
             before: before.map(u64::cast_signed),
             gaps,
             key_changes,
@@ -179,7 +207,7 @@ impl From<Page> for HistoryPage {
 
 impl From<(LocalMessage, u64)> for Conversation {
     fn from((newest, unread): (LocalMessage, u64)) -> Self {
-        Self { user: format_user(&newest.conversation), newest: newest.into(), unread }
+        Self { user: format_user(&newest.conversation), newest: newest.into(), unread, muted: None }
     }
 }
 

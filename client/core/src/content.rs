@@ -1,15 +1,44 @@
-//! Kinds of content: details that a text message can have.
+//! Kinds of content. Each is a text with further bytes, so an older client shows the text.
 //!
-//! A kind is a variant of `MessageDetails` in `api/definition.rs`, and a file here with its rules.
-//! Everything else is the same for all kinds: they are sent, stored and repeated as JSON beside
-//! their text, and the types of other languages are generated.
+//! | kind | form |
+//! |---|---|
+//! | `reply` | a variant of `MessageDetails` in `api/definition.rs`, sent as JSON |
+//! | `attachment`, `custom` | a field of [`Extras`] |
+//! | `reaction`, `edit`, `deletion`, `settings` | an [`Amendment`]: it changes something else |
+//!
+//! All are sent, stored and repeated like any other message.
 
+mod amendment;
+mod annotations;
+mod attachment;
+mod chunks;
+mod custom;
+mod deletion;
+mod edit;
+mod error;
+mod extras;
+mod reaction;
 mod reply;
+mod settings;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::{encryption::DetailedText, messenger::MessageBody};
+pub(crate) use self::{
+    amendment::{Amendment, AmendmentKind, Amendments},
+    deletion::DELETED_TEXT,
+    edit::EDIT_PREFIX,
+    extras::Extras,
+    reply::parse as parse_reply,
+};
+pub use self::{
+    annotations::Annotations,
+    attachment::Attachment,
+    custom::CustomContent,
+    error::{ContentError, FileError},
+    reaction::Reaction,
+    settings::ConversationSettings,
+};
 
 macro_rules! define_details {
     ($($(#[$doc:meta])* $kind:ident $name:ident $body:tt)*) => {
@@ -34,7 +63,7 @@ crate::with_api_definition!(define_details);
 pub struct InvalidDetails(String);
 
 impl MessageDetails {
-    fn check(&self) -> Result<(), InvalidDetails> {
+    pub(crate) fn check(&self) -> Result<(), InvalidDetails> {
         let checked = match self {
             Self::Reply { user, id } => reply::parse(user, id).map(drop),
         };
@@ -58,41 +87,13 @@ impl MessageDetails {
     }
 }
 
-impl MessageBody {
-    /// A text with details. It is a [`MessageBody::Data`], which [`Self::text`] and
-    /// [`Self::details`] read.
-    ///
-    /// # Errors
-    /// See [`InvalidDetails`].
-    pub fn with_details(text: &str, details: &MessageDetails) -> Result<Self, InvalidDetails> {
-        details.check()?;
-        Ok(Self::Data(DetailedText { text, details: &details.to_json() }.pack()))
-    }
-
-    /// The text of a message of any kind. `None` for data of the application.
-    #[must_use]
-    pub fn text(&self) -> Option<&str> {
-        match self {
-            Self::Text(text) => Some(text),
-            Self::Data(data) => DetailedText::unpack(data).map(|it| it.text),
-            Self::Unreadable(_) => None,
-        }
-    }
-
-    /// `None` for a plain text or data, and for details that are invalid or of an unknown kind.
-    #[must_use]
-    pub fn details(&self) -> Option<MessageDetails> {
-        let Self::Data(data) = self else { return None };
-        MessageDetails::from_json(DetailedText::unpack(data)?.details).ok()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use prost::Message as _;
 
     use super::*;
     use crate::{Content, ContentKind};
+    use crate::{encryption::DetailedText, messenger::MessageBody};
 
     /// The fields of a content that release 0.2 reads of a text.
     #[derive(prost::Message)]

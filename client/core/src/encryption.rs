@@ -18,8 +18,10 @@
 //! | `compression` | makes texts shorter |
 //! | `padding` | hides the length of a message |
 //! | `device_list` | the devices of a user, signed with the user's key |
+//! | `cipher`, `recovery_key` | encrypt the database and the backup |
 //! | `safety_number` | the number that two users compare |
 
+mod cipher;
 mod compression;
 mod content;
 mod detailed_text;
@@ -33,10 +35,12 @@ mod identity;
 mod keyring;
 mod padding;
 mod ratchets;
+mod recovery_key;
 mod safety_number;
 mod signal;
 
 pub(crate) use crate::text_ids::format_hex as hex;
+pub use cipher::Cipher;
 pub use content::{Content, ContentKind, HistoryPart, KnownContact, UserKeyTransfer};
 pub(crate) use detailed_text::DetailedText;
 pub use device_list::{DeviceList, SignedDeviceList, UserKey};
@@ -51,5 +55,6 @@ pub(crate) use franking::{FrankingKey, FrankingTag, encode_proof};
 pub use header::MessageHeader;
 pub use identity::{DeviceIdentity, OneTimeKey};
 pub use keyring::{Keyring, StoredRecord};
+pub(crate) use recovery_key::{RecoveryKey, random_bytes};
 pub use safety_number::SafetyNumber;
 pub(crate) use signal::{SignalContent, SignalKind};

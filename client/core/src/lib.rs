@@ -38,7 +38,10 @@ pub mod store;
 #[doc(hidden)]
 pub mod text_ids;
 
-pub use content::{InvalidDetails, MessageDetails};
+pub use content::{
+    Annotations, Attachment, ContentError, ConversationSettings, CustomContent, FileError,
+    InvalidDetails, MessageDetails, Reaction,
+};
 pub use encryption::{
     Content, ContentKind, DeviceIdentity, DeviceList, DeviceListError, HistoryPart, Keyring,
     KnownContact, MessageHeader, OneTimeKey, OpenError, SafetyNumber, SealError, SessionError,

@@ -183,6 +183,32 @@ pub const PRESENCE_LIFE_MS: u64 = 50_000;
 /// Maximum number of users whose presence a device watches.
 pub const WATCHED_USERS_MAX: usize = 16;
 
+/// The longest reaction. Emoji of several people have up to 35 bytes.
+pub const REACTION_BYTES_MAX: usize = 64;
+/// The longest name or media type of a file, and the longest kind of an application.
+pub const NAME_BYTES_MAX: usize = 255;
+/// The largest preview of an attachment.
+pub const THUMBNAIL_BYTES_MAX: usize = 32 * 1024;
+/// Messages that one deletion names.
+pub(crate) const DELETED_IDS_MAX: usize = 2_048;
+
+/// A message that is not stored is dropped after this time.
+pub const TRANSIENT_LIFE_MS: u64 = 60_000;
+/// Unfinished uploads that a device remembers. A further one replaces the oldest.
+pub(crate) const UPLOADS_MAX: usize = 256;
+/// Chunks in flight on a fast connection. On a slow one there is one.
+pub const CHUNKS_IN_FLIGHT_MAX: usize = 8;
+/// A chunk that takes longer than this halves the number of chunks in flight.
+pub(crate) const CHUNK_DELAY_MAX: Duration = Duration::from_millis(250);
+/// The shortest time between two updates of the backup.
+pub(crate) const BACKUP_INTERVAL_MS: u64 = 30_000;
+/// The same after a failure.
+pub(crate) const BACKUP_RETRY_MS: u64 = 600_000;
+/// How often one update tries to replace the index.
+pub(crate) const BACKUP_ATTEMPTS_MAX: u32 = 2 * DEVICES_PER_USER_MAX as u32;
+/// The entries of one part of a backup. The rest of a chunk is for its header and encryption.
+pub(crate) const BACKUP_PART_BYTES_MAX: usize = switchboard_api::files::CHUNK_BYTES - 1024;
+
 /// Events of the connection and calls of the application that share one transaction.
 pub const INPUTS_PER_TRANSACTION_MAX: usize = 64;
 
@@ -246,6 +272,7 @@ const _: () = {
     // The text, and up to 1 KiB for the other fields of the message.
     assert!(MESSAGE_BYTES_MAX + 1024 <= HISTORY_MESSAGE_BYTES_MAX);
     assert!(IN_FLIGHT_MAX <= OUTBOX_MAX);
+    assert!(HISTORY_MESSAGE_BYTES_MAX + 8 <= BACKUP_PART_BYTES_MAX / 2);
     // By default, a gateway accepts a burst of 500 messages. All messages in flight must fit into
     // it.
     assert!(IN_FLIGHT_MAX <= 500);

@@ -30,6 +30,9 @@
 //! | `link_code` | the text with which another device links this one |
 //! | `new_device` | links a new device: passes the user's key and the earlier messages to it |
 //! | `account_reset` | resets the account after all other devices were lost |
+//! | `backup`, `recovery` | keep the backup up to date, and join the account with it |
+//! | `body` | the kinds of content in a body |
+//! | `expiries`, `uploads` | messages that will disappear, and files that are not sent yet |
 //! | `key_requests` | requests to the store, and the lists of devices that they return |
 //! | `contact` | the devices of a user |
 //! | `contact_keys` | the earlier keys of a user, and what the present one may read |
@@ -47,9 +50,12 @@ mod account;
 mod account_reset;
 mod activities;
 mod allowances;
+mod backup;
+mod body;
 mod catch_up;
 mod contact;
 mod contact_keys;
+mod expiries;
 mod heads;
 mod held_messages;
 mod incoming;
@@ -64,6 +70,7 @@ mod output;
 mod own_devices;
 mod presence_consent;
 mod read_notices;
+mod recovery;
 mod reports;
 mod resends;
 mod restore;
@@ -72,6 +79,7 @@ mod send_attempt;
 mod server_clock;
 mod signals;
 mod undelivered;
+mod uploads;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -85,6 +93,7 @@ use self::{
 };
 pub use self::{
     access::{AccessChange, AccessList, AccessPolicy},
+    backup::{RecoveryError, RecoveryStatus},
     held_messages::{HeldMessages, ReceivedMessage, ReceivedReceipt},
     link_code::{LinkCodeError, device_in_link_code},
     local_message::{LocalMessage, MessageBody, MessageKey, MessageState},
@@ -93,8 +102,10 @@ pub use self::{
     own_devices::RemoveDeviceError,
     reports::ReportSummary,
     signals::WatchPresenceError,
+    uploads::Upload,
 };
 pub(crate) use self::{
+    backup::PartRows,
     local_message::StampedMessage,
     row_work::{RowTask, RowWork},
     send_attempt::SendAttempt,
@@ -136,6 +147,11 @@ pub struct MessengerState {
     signals: SignalState,
     access: AccessState,
     reports: UnsentReports,
+    backup: backup::BackupState,
+    recovery: recovery::RecoveryProgress,
+    /// The messages that will disappear, the next one first.
+    expiries: Vec<expiries::Expiry>,
+    uploads: Vec<Upload>,
     strangers_repair_cost: HourCounter,
     refills: HourCounter,
     /// New devices of this user that have not yet received the user's key and the whole history.
@@ -194,6 +210,10 @@ impl MessengerState {
             signals: SignalState::default(),
             access: AccessState::default(),
             reports: UnsentReports::default(),
+            backup: <_>::default(),
+            recovery: <_>::default(),
+            expiries: Vec::new(),
+            uploads: Vec::new(),
             strangers_repair_cost: HourCounter::default(),
             refills: HourCounter::default(),
             setups: HashMap::new(),
@@ -285,6 +305,7 @@ impl MessengerState {
     }
 
     fn store_contact(&mut self, user: &[u8]) {
+        self.backup.note_change();
         let Some(contact) = self.contacts.get(user) else { return };
         let records = contact.to_record(user).into_iter().chain([contact.keys.to_record(user)]);
         self.output.changes.extend(records.map(Change::PutRecord));
@@ -341,6 +362,7 @@ impl MessengerState {
         }
         self.continue_access();
         self.send_next_report();
+        self.continue_recovery();
         self.check_own_keys();
         self.change_device_list();
         for contact in self.contacts.values_mut() {
@@ -364,9 +386,21 @@ impl MessengerState {
 
     /// Runs one call, and returns what its caller has to do.
     fn call(&mut self, now_ms: u64, run: impl FnOnce(&mut Self)) -> MessengerOutput {
+        self.set_time(now_ms);
+        run(self);
+        self.take_output()
+    }
+
+    pub(crate) fn set_time(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
         self.server_clock.advance(now_ms);
-        run(self);
+    }
+
+    /// Ends a call.
+    pub(crate) fn take_output(&mut self) -> MessengerOutput {
+        if let Some(record) = self.backup.take_change() {
+            self.output.changes.push(Change::PutRecord(record));
+        }
         self.update_signals();
         let keys = self.keyring.take_changes().into_iter().chain(self.account.take_change());
         self.output.changes.extend(keys.map(Change::PutRecord));

@@ -277,12 +277,11 @@ impl DeviceProtocol {
             client_frame::Frame::Ack(ack)
         } else if let Some(read) = self.read_receipts.next_to_send(now) {
             client_frame::Frame::Read(read)
-        } else if let Some(request) = self.key_requests.next_to_send(now) {
+        } else if let Some(request) = self.key_requests.next_to_send(false, now) {
             client_frame::Frame::KeyRequest(request)
         } else if let Some(signal) = self.signals.as_mut().and_then(VecDeque::pop_front) {
             client_frame::Frame::Signal(signal)
-        } else {
-            let (outgoing, options, is_automatic) = self.outbox.next_to_send(now)?;
+        } else if let Some((outgoing, options, is_automatic)) = self.outbox.next_to_send(now) {
             client_frame::Frame::Send(Send {
                 message_id: Bytes::copy_from_slice(&outgoing.message_id),
                 to_user: outgoing.to_user.clone(),
@@ -293,6 +292,8 @@ impl DeviceProtocol {
                 device_list_version: options.device_list_version,
                 is_automatic,
             })
+        } else {
+            client_frame::Frame::KeyRequest(self.key_requests.next_to_send(true, now)?)
         };
         Some(ClientFrame { frame: Some(frame) })
     }

@@ -10,10 +10,12 @@
 //!   Calls are not repeated: they have failed.
 
 mod call;
+mod content_call;
 mod effects;
 mod gaps;
 mod input;
 mod read_receipts;
+mod row_changes;
 mod ticks;
 
 use std::{
@@ -23,6 +25,7 @@ use std::{
 
 pub use self::{
     call::{Call, CallError, CallOutput},
+    content_call::{ContentCall, NewUpload},
     effects::{Effects, RuntimeEvent, UnreadableMessage},
     input::Input,
 };
@@ -67,6 +70,8 @@ pub struct Runtime {
     /// a transaction changes the same encryption sessions.
     records: Vec<(String, Option<Vec<u8>>)>,
     effects: Effects,
+    /// The actions of the transaction in [`Self::open`], which has no protocol yet.
+    deferred_actions: Vec<Action>,
 }
 
 impl Runtime {
@@ -99,11 +104,13 @@ impl Runtime {
             now_ms,
             records: Vec::new(),
             effects: Effects::default(),
+            deferred_actions: Vec::new(),
         };
-        if is_new {
-            // The first tick of a messenger returns its keys.
+        runtime.messenger.set_time(now_ms);
+        if is_new || runtime.messenger.next_expiry_at_ms().is_some_and(|at_ms| at_ms <= now_ms) {
+            // The first tick of a messenger returns its keys. No read may see an expired message.
             runtime.transact(store, Vec::new(), Vec::new(), false, now_ms).await?;
-            runtime.commit();
+            runtime.deferred_actions = runtime.commit().actions;
         }
         Ok(runtime)
     }
@@ -131,6 +138,8 @@ impl Runtime {
     pub fn wake_after(&self, now_ms: u64) -> Duration {
         let signals_ms = self.messenger.signals_wake_at_ms().map(|at| at.saturating_sub(now_ms));
         let pause_ms = self.ticks.due_after_ms(now_ms).min(signals_ms.unwrap_or(u64::MAX));
+        let expiry_ms = self.messenger.next_expiry_at_ms().map(|at| at.saturating_sub(now_ms));
+        let pause_ms = pause_ms.min(expiry_ms.unwrap_or(u64::MAX));
         match &self.undo {
             Some(_) if self.is_retrying() => STORAGE_RETRY_PAUSE,
             Some(_) => Duration::from_millis(pause_ms).max(STORAGE_RETRY_PAUSE),
@@ -170,6 +179,7 @@ impl Runtime {
             self.effects.events.push(RuntimeEvent::Changed);
         }
         self.has_unreported_reads |= is_reloaded;
+        self.messenger.set_time(now_ms);
         if self.ticks.take_due(now_ms) || is_reloaded {
             let output = self.messenger.tick(now_ms);
             self.store_output(store, output).await?;
@@ -186,6 +196,7 @@ impl Runtime {
             self.store_output(store, output).await?;
         }
         self.report_shown_messages(store).await?;
+        self.follow_row_changes(store).await?;
         if self.is_draining
             && self.messenger.held_messages().is_empty()
             && !self.messenger.is_sending()
@@ -207,6 +218,7 @@ impl Runtime {
         self.undo = None;
         self.commit_read_receipts();
         self.inputs.clear();
+        self.effects.actions.append(&mut self.deferred_actions);
         Effects { device: self.messenger.device(), ..std::mem::take(&mut self.effects) }
     }
 

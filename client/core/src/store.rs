@@ -7,21 +7,23 @@
 //! With a [`Cipher`], names, keys and conversations are keyed hashes, and values and contents are
 //! encrypted. The rows then reveal only the number of messages, their order, sizes and states.
 
+mod amendments;
 mod attempts;
 mod chains;
-mod cipher;
+
 mod queries;
 mod rows;
 mod stored_message;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 
+pub(crate) use self::amendments::{RowChange, settings_key};
 use self::stored_message::{StoredMessage, is_without_text};
 pub use self::{
-    cipher::Cipher,
     queries::{Mark, MarkKind, Page},
     rows::{MessageRow, RecordRow, Rows},
 };
+pub use crate::encryption::Cipher;
 use crate::{
     encryption::{Stamp, StoredRecord, StoredStateError},
     limits::{GAP_ROWS_MAX, SCANNED_MESSAGES_MAX},
@@ -50,7 +52,8 @@ pub(crate) enum Placement {
 /// A row that is new, or that has got its text.
 pub(crate) struct AddedRow {
     pub(crate) id: u64,
-    /// `None` while it has no text.
+    pub(crate) has_text: bool,
+    /// `None` while it has no text, and if it is hidden.
     pub(crate) visible: Option<LocalMessage>,
     pub(crate) has_filled_gap: bool,
 }
@@ -61,12 +64,14 @@ pub struct Store<'a, R> {
     cipher: Option<&'a Cipher>,
     /// The highest id of a message, once this transaction has added one.
     last_id: Cell<Option<u64>>,
+    /// For the runtime, which takes them at the end of the transaction.
+    changes: RefCell<Vec<RowChange>>,
 }
 
 impl<'a, R: Rows> Store<'a, R> {
     /// Without a cipher, the rows are not encrypted.
     pub fn new(rows: R, cipher: Option<&'a Cipher>) -> Self {
-        Self { rows, cipher, last_id: Cell::new(None) }
+        Self { rows, cipher, last_id: Cell::new(None), changes: RefCell::default() }
     }
 
     /// All records of the device; none if it is new.
@@ -147,9 +152,14 @@ impl<'a, R: Rows> Store<'a, R> {
             }
         };
         self.apply_noted_failure(&mut new).await?;
-        self.put(id, &new).await?;
+        self.put_new(id, &mut new).await?;
         let has_filled_gap = row.is_some() && new.has_text();
-        Ok(Some(AddedRow { id, visible: new.into_visible(), has_filled_gap }))
+        Ok(Some(AddedRow {
+            id,
+            has_text: new.has_text(),
+            visible: new.into_visible(),
+            has_filled_gap,
+        }))
     }
 
     /// Raises the state of a message. Returns whether the application sees a change.
@@ -168,6 +178,7 @@ impl<'a, R: Rows> Store<'a, R> {
         }
         let is_higher = state as u8 > row.state;
         if is_higher {
+            self.record(RowChange::Written(row.id));
             self.rows.put_message(MessageRow { state: state as u8, ..row }).await?;
         }
         Ok(is_higher)
@@ -257,7 +268,10 @@ impl<'a, R: Rows> Store<'a, R> {
             Some(cipher) => cipher.encrypt(&key, &stored.encode()),
             None => stored.encode(),
         };
-        let conversation = self.row_name(&stored.message.conversation);
+        let user = &stored.message.conversation;
+        let conversation =
+            if stored.is_hidden() { self.hidden_row_name(user) } else { self.row_name(user) };
+        self.record(RowChange::Written(id));
         let state = stored.row_state();
         self.rows.put_message(MessageRow { id, key, conversation, state, content }).await
     }
@@ -278,6 +292,22 @@ impl<'a, R: Rows> Store<'a, R> {
     /// What the rows contain in place of a record's name or a user.
     fn row_name(&self, name: &[u8]) -> Vec<u8> {
         self.cipher.map_or_else(|| name.to_vec(), |cipher| cipher.hash(&[name]))
+    }
+
+    /// Hidden rows have a conversation of their own, so that a page need not read them. Its name is
+    /// longer than any other.
+    fn hidden_row_name(&self, user: &[u8]) -> Vec<u8> {
+        let mut name = self.row_name(user);
+        name.resize(name.len() + self.row_name_bytes_max(), b'~');
+        name
+    }
+
+    fn row_name_bytes_max(&self) -> usize {
+        if self.cipher.is_some() {
+            Cipher::HASH_BYTES
+        } else {
+            switchboard_api::limits::USER_BYTES_MAX
+        }
     }
 
     fn row_key(&self, MessageKey { from_user, message_id }: &MessageKey) -> Vec<u8> {

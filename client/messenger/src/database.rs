@@ -8,9 +8,11 @@ mod queries;
 mod rows;
 
 use std::{
+    cell::Cell,
     fs,
     io::ErrorKind,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use rusqlite::{Connection, OptionalExtension as _};
@@ -40,6 +42,8 @@ pub struct Database {
     cipher: Cipher,
     /// Changes when another connection has written to the database.
     data_version: i64,
+    /// Whether the log may have a deleted text.
+    needs_purge: Cell<bool>,
 }
 
 impl std::fmt::Debug for Database {
@@ -68,10 +72,16 @@ impl Database {
         connection.pragma_update(None, "checkpoint_fullfsync", true)?;
         connection.pragma_update(None, "journal_mode", "WAL")?;
         connection.pragma_update(None, "synchronous", "FULL")?;
+        connection.pragma_update(None, "secure_delete", true)?;
         // SQLite's own path is absolute, and has no symbolic links.
         let path = connection.path().map_or(path, Path::new).to_owned();
-        let mut database =
-            Self { connection, path, cipher: Cipher::new(&key.to_bytes()), data_version: 0 };
+        let mut database = Self {
+            connection,
+            path,
+            cipher: Cipher::new(&key.to_bytes()),
+            data_version: 0,
+            needs_purge: Cell::new(false),
+        };
         database.begin()?;
         match database.connection.pragma_query_value(None, "user_version", |row| row.get(0))? {
             0 => database.create()?,
@@ -125,7 +135,7 @@ impl Database {
 
     fn rows(&self) -> SqliteRows<'_> {
         let hidden_record = self.cipher.hash(&[KEY_CHECK.as_bytes()]);
-        SqliteRows { connection: &self.connection, hidden_record }
+        SqliteRows { connection: &self.connection, hidden_record, needs_purge: &self.needs_purge }
     }
 
     fn read_data_version(&self) -> Result<i64, DatabaseError> {
@@ -142,7 +152,21 @@ impl Database {
 
     /// Ends the transaction. Everything is durable when this returns.
     pub(crate) fn commit(&mut self) -> Result<(), DatabaseError> {
-        Ok(self.connection.execute_batch("COMMIT")?)
+        self.connection.execute_batch("COMMIT")?;
+        if self.needs_purge.get() {
+            self.needs_purge.set(self.empty_log() != Ok(true));
+        }
+        Ok(())
+    }
+
+    /// Returns false while another connection reads. The next commit then tries again.
+    fn empty_log(&self) -> rusqlite::Result<bool> {
+        self.connection.busy_timeout(Duration::ZERO)?;
+        let is_busy = self
+            .connection
+            .query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get::<_, bool>(0));
+        self.connection.busy_timeout(DATABASE_BUSY_TIMEOUT)?;
+        Ok(!is_busy?)
     }
 
     /// Undoes the transaction.

@@ -2,7 +2,8 @@
 
 use switchboard_api::validate::ValidationError;
 use switchboard_core::{
-    messenger::{LinkCodeError, RemoveDeviceError, WatchPresenceError, WriteError},
+    ContentError, FileError,
+    messenger::{LinkCodeError, RecoveryError, RemoveDeviceError, WatchPresenceError, WriteError},
     runtime::CallError,
 };
 use thiserror::Error;
@@ -51,6 +52,25 @@ pub enum MessengerError {
     /// The messenger was shut down.
     #[error("the messenger was shut down")]
     Closed,
+}
+
+/// Why a call about kinds of content, files or recovery has failed.
+#[derive(Debug, Error)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the errors describe them")]
+pub enum ConversationError {
+    #[error(transparent)]
+    Messenger(#[from] MessengerError),
+    #[error(transparent)]
+    Content(#[from] ContentError),
+    #[error(transparent)]
+    File(#[from] FileError),
+    #[error(transparent)]
+    Recovery(#[from] RecoveryError),
+    #[error("cannot use the file: {0}")]
+    Io(#[from] std::io::Error),
+    #[error("the file has changed during the upload: send it again")]
+    FileChanged,
 }
 
 impl MessengerError {

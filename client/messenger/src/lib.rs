@@ -25,14 +25,16 @@ mod worker;
 pub use database::{
     ConversationSummary, Database, DatabaseError, DatabaseKey, HistoryPage, Timeline,
 };
-pub use error::MessengerError;
-pub use messenger::Messenger;
+pub use error::{ConversationError, MessengerError};
+pub use messenger::{FileOptions, Messenger};
 pub use switchboard_core::messenger::{
     AccessChange, AccessList, AccessPolicy, LinkCodeError, LocalMessage, MessageBody, MessageKey,
-    MessageState, MessengerEvent, RemoveDeviceError, ReportSummary, WatchPresenceError, WriteError,
+    MessageState, MessengerEvent, RecoveryError, RecoveryStatus, RemoveDeviceError, ReportSummary,
+    Upload, WatchPresenceError, WriteError,
 };
 pub use switchboard_core::{
-    InvalidDetails, MessageDetails, SafetyNumber,
+    Annotations, Attachment, ContentError, ConversationSettings, CustomContent, FileError,
+    InvalidDetails, MessageDetails, Reaction, SafetyNumber,
     limits::MESSAGE_BYTES_MAX,
     store::{Mark, MarkKind},
 };

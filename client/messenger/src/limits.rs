@@ -14,3 +14,5 @@ pub(crate) const LOOK_UP_TIMEOUT: std::time::Duration = std::time::Duration::fro
 
 /// How often that call checks for the answer.
 pub(crate) const LOOK_UP_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(20);
+/// How often a call checks whether its backup or restore has ended.
+pub(crate) const RECOVERY_CHECK_INTERVAL: Duration = Duration::from_millis(50);

@@ -2,6 +2,9 @@
 
 mod access;
 mod account;
+mod content;
+mod files;
+mod recovery;
 
 use std::{fmt, path::Path, sync::Arc};
 
@@ -16,6 +19,7 @@ use switchboard_core::{
 use switchboard_device::{Device, DeviceOptions, Event, new_message_id};
 use tokio::sync::{mpsc, oneshot, watch};
 
+pub use self::files::FileOptions;
 use crate::{
     database::{
         ConversationSummary, Database, DatabaseError, DatabaseKey, HistoryPage, SqliteRows,

@@ -19,6 +19,64 @@ export interface MessageDetails {
     /** An answer to the message `id`, which `user` has written in this conversation. */
     reply?: { user: string; id: string };
 }
+/** A reaction to a message. */
+export interface Reaction {
+    /** The user who has reacted. */
+    user: string;
+    /** Any short text. */
+    emoji: string;
+}
+/** A file that belongs to a message. */
+export interface Attachment {
+    /** Safe to use as the name of a file. */
+    name: string;
+    /** As the sender claims. Do not open a file as HTML or SVG because it says so. */
+    mediaType: string;
+    /** The size. */
+    bytes: number;
+    /** The text that the sender has written; empty if there is none. */
+    caption: string;
+    /** A small picture. */
+    thumbnail?: Uint8Array;
+    /** In pixels; 0 if unknown. */
+    width: number;
+    /** Like `width`. */
+    height: number;
+    /** Secret: it finds and decrypts the file. */
+    reference: string;
+}
+/** Content of a kind that the application defines. */
+export interface CustomContent {
+    /** A name such as `org.example.poll`. */
+    kind: string;
+    /** Opaque to Switchboard. */
+    data: Uint8Array;
+}
+/** A file that is being uploaded, or whose upload was interrupted. */
+export interface Upload {
+    /** The id that its message will have. */
+    id: string;
+    /** The recipient. */
+    to: string;
+    /** Send the same bytes with the same name to resume the upload. */
+    file: Attachment;
+}
+/** The settings of a conversation. */
+export interface ConversationSettings {
+    /** Whether the application should show no notifications. */
+    muted: boolean;
+    /** New messages disappear this long after they were written; 0: never. */
+    timerSeconds: number;
+}
+/** The state of recovery on this device. */
+export interface RecoveryStatus {
+    /** The recovery key. Unset while recovery is off. */
+    key?: string;
+    /** Whether a backup or a restore that the application has asked for is running. */
+    busy: boolean;
+    /** Why the last backup or restore has failed. */
+    failure?: string;
+}
 /** A message in the database of this device. */
 export interface Message {
     /** Unique among the messages of its sender. */
@@ -43,6 +101,20 @@ export interface Message {
     data?: Uint8Array;
     /** Unset for a plain text, and for a kind that this release does not know. */
     details?: MessageDetails;
+    /** True if the text is that of an edit. */
+    edited?: boolean;
+    /** True if the author has deleted it for everyone. The text is a placeholder. */
+    deleted?: boolean;
+    /** At most one of each user. Unset if there are none. */
+    reactions?: Reaction[];
+    /** When the message disappears. */
+    expiresAt?: number;
+    /** The message says that its sender has set the timer to this; 0: off. */
+    timerSeconds?: number;
+    /** The attachment. The text is its caption, or else names the file. */
+    file?: Attachment;
+    /** Content of the application. The text is its fallback. */
+    custom?: CustomContent;
 }
 /** A part of a conversation. */
 export interface HistoryPage {
@@ -63,6 +135,8 @@ export interface Conversation {
     newest: Message;
     /** Number of messages that were not shown. */
     unread: number;
+    /** True if the conversation is muted. */
+    muted?: boolean;
 }
 /** Who may write to a user. */
 export type AccessPolicy =
@@ -162,6 +236,16 @@ export interface CoreEvents {
     reported: { user: string };
     /** The server has refused a report. It is sent again after an hour, or after a restart. */
     reportDelayed: { user: string; reason: string };
+    /** A message was edited, deleted for everyone, or has other reactions. It also follows a new message that has any of these, or that will disappear. */
+    messageChanged: { message: Message };
+    /** A message was deleted for this user, or has disappeared. */
+    messageRemoved: { conversation: string; from: string; id: string };
+    /** The timer or the muting of a conversation may have changed. */
+    settingsChanged: { conversation: string };
+    /** Content of the application that is not stored. */
+    transient: { message: Message };
+    /** The status of recovery has changed. */
+    recoveryChanged: Record<never, never>;
 }
 /** The shared calls that change a device. */
 export interface CoreChanges {
@@ -171,6 +255,24 @@ export interface CoreChanges {
     sendWithDetails(to: string, text: string, details: MessageDetails): string;
     /** Like `send`, with data of the application. */
     sendData(to: string, data: Uint8Array): string;
+    /** Sends content of the application. Clients that do not know the kind show `fallback`. Content that is not `stored` is an event on the devices that get it within a minute. */
+    sendCustom(to: string, kind: string, data: Uint8Array, fallback: string, unread: boolean, wakes: boolean, stored: boolean): string;
+    /** Reacts to a message of `author`. An empty `emoji` takes the reaction back. */
+    react(author: string, id: string, emoji: string): string;
+    /** Replaces the text or the caption of a message of this user. */
+    edit(id: string, text: string): string;
+    /** Replaces a message of this user with a placeholder, for both users. */
+    deleteForEveryone(id: string): string;
+    /** Deletes a message of `author` on all devices of this user. */
+    deleteForMe(author: string, id: string): void;
+    /** Like `delete_for_me`, for all messages that this device has with `user`. */
+    deleteConversation(user: string): void;
+    /** Lets new messages of both users disappear after this time; 0: never. */
+    setTimer(user: string, seconds: number): string;
+    /** Mutes a conversation on all devices of this user, or ends that. */
+    setMuted(user: string, muted: boolean): void;
+    /** Gives up on an upload, and frees its quota. */
+    cancelUpload(id: string): void;
     /** Sends a failed message again. Does nothing for any other message. */
     retry(id: string): void;
     /** Makes a waiting message fail, unless it has left this device. An event reports it. */
@@ -218,6 +320,10 @@ export interface CoreQueries {
     isLinked(): boolean;
     /** Who may write to this user. It works without a connection. */
     accessList(): AccessList;
+    /** The files that are being uploaded, or whose upload was interrupted. */
+    uploads(): Upload[];
+    /** Whether recovery is on, and how the last backup or restore has ended. */
+    recoveryStatus(): RecoveryStatus;
     /** The number of reports that the server does not have yet. */
     unsentReports(): number;
 }
@@ -227,6 +333,10 @@ export interface CoreReads {
     history(user: string, before: number | undefined, count: number): HistoryPage;
     /** All conversations, the one with the newest message first. */
     conversations(): Conversation[];
+    /** A message of `author`, for example one that a reply names. */
+    message(author: string, id: string): Message | undefined;
+    /** The settings of the conversation with `user`. */
+    conversationSettings(user: string): ConversationSettings;
     /** The newest messages that contain a text in any letter case, newest first. */
     search(text: string, count: number): Message[];
 }

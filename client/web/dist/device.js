@@ -19,6 +19,8 @@ export class Device {
     #task;
     #pushToken;
     #calls = [];
+    #transfers = new Map();
+    #lastTransfer = 0;
     #isRunning = false;
     #isClosed = false;
     #hasStorageFailed = false;
@@ -34,7 +36,10 @@ export class Device {
         this.#connection = new Connection(core, {
             WebSocket,
             token: options.token,
-            onInput: () => void this.#run(),
+            onInput: () => {
+                this.#settleTransfers();
+                void this.#run();
+            },
             onEvent: (event) => this.#emit(event),
         });
         database.onLost = (reason) => {
@@ -85,7 +90,17 @@ export class Device {
         this.#connection.close();
         for (const call of this.#calls.splice(0))
             call.reject(new OwnerChangedError());
+        for (const settle of this.#transfers.values())
+            settle(new OwnerChangedError());
         return this.#database.close();
+    }
+    #settleTransfers() {
+        const next = () => this.#core.takeTransfer();
+        for (let result = next(); result; result = next()) {
+            const settle = this.#transfers.get(result.number);
+            this.#transfers.delete(result.number);
+            settle?.("data" in result ? result.data : new MessengerError(result.code, result.message));
+        }
     }
     #end(error) {
         if (this.#isClosed)
@@ -113,6 +128,13 @@ export class Device {
                 this.#onEvent({ type: "presenceAllowed", detail: { allowed: !!args[0] } });
             return result;
         },
+        step: (name, argument, id) => this.#store(() => this.#core.step(name, argument, id)),
+        transfer: (file, operation, index, chunk = new Uint8Array()) => new Promise((resolve, reject) => {
+            const number = ++this.#lastTransfer;
+            this.#transfers.set(number, (it) => (it instanceof Error ? reject(it) : resolve(it)));
+            this.#core.transfer(number, file, operation, index, chunk);
+            this.#connection.flush();
+        }),
         ask: (name, args) => this.#read(() => this.#core.call(name, args, "")),
         read: (name, args) => this.#database.read((rows) => runTask(this.#core.call(name, args, ""), rows)),
         unlinkedDevices: () => this.#lookUp(this.#user, () => Array.from(this.#core.unlinkedDevices())),

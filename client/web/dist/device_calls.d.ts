@@ -1,5 +1,7 @@
 import type { CoreChanges, CoreQueries, CoreReads } from "./api.js";
-import type { Activity, Status } from "./types.js";
+import type { Activity, Attachment, Status, Upload } from "./types.js";
+export type StepName = "beginUpload" | "finishUpload" | "backUp" | "deleteBackup" | "restore";
+export type FileReference = Pick<Attachment, "reference" | "bytes">;
 /**
  * The calls that any tab can make. Each of them may be repeated if the tab that runs the device has
  * closed.
@@ -9,6 +11,10 @@ export interface DeviceCalls {
     change(name: keyof CoreChanges, args: unknown[], id: string): unknown;
     ask(name: keyof CoreQueries, args: unknown[]): unknown;
     read(name: keyof CoreReads, args: unknown[]): unknown;
+    /** A change that is a part of a longer call. */
+    step(name: StepName, argument: unknown, id: string): Upload | undefined;
+    /** A `FileRequest` of the device protocol. The core encrypts and decrypts the chunk. */
+    transfer(file: FileReference, operation: number, index: number, chunk?: Uint8Array): Uint8Array<ArrayBuffer>;
     status(): Status;
     unlinkedDevices(): number[];
     safetyNumber(user: string): string | undefined;

@@ -3,8 +3,13 @@
  * - `storage`: the database cannot be opened, read or written.
  * - `invalid`: the device refuses an argument, for example a text that is too long.
  * - `closed`: the messenger was closed. The call may have taken effect.
+ * - `quota`: the user's quota for attachments, or the disk of the server, is full.
+ * - `notFound`: the file has expired or was deleted.
+ * - `damaged`: a chunk of the file is not authentic.
+ * - `refused`: the server has refused the file.
+ * - `recovery`: the backup was not written or restored, for example because the key is wrong.
  */
-export type MessengerErrorCode = "storage" | "invalid" | "closed";
+export type MessengerErrorCode = "storage" | "invalid" | "closed" | "quota" | "notFound" | "damaged" | "refused" | "recovery";
 /** Why a call has failed. */
 export declare class MessengerError extends Error {
     readonly code: MessengerErrorCode;

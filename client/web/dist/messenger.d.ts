@@ -1,8 +1,9 @@
 /** The methods that an application calls, on all platforms. */
 import type { CoreChanges, CoreQueries, CoreReads } from "./api.js";
 import type { DeviceCalls, Promised } from "./device_calls.js";
+import { type FileOptions, type TransferOptions } from "./files.js";
 import type { Listeners } from "./listeners.js";
-import type { AccessList, AccessPolicy, Activity, Conversation, Listener, Message, MessageDetails, MessengerEvents, MessengerOptions, Page, ReportSummary, Status } from "./types.js";
+import type { AccessList, AccessPolicy, Activity, Attachment, Conversation, ConversationSettings, Listener, Message, MessageDetails, MessengerEvents, MessengerOptions, Page, RecoveryStatus, ReportSummary, Status, Upload } from "./types.js";
 /** Passes calls to a device, which may run in another tab. */
 export interface DeviceHost {
     call(name: keyof DeviceCalls, args: unknown[]): Promise<unknown>;
@@ -15,7 +16,7 @@ export declare function checkOptions({ user, device, gateways }: MessengerOption
 /** Creates an id whose order is the order of time (UUIDv7). */
 export declare function newMessageId(): string;
 /** The compiler names each call of the core that has no method. These have other signatures. */
-type OwnSignatures = "sendData" | "sendWithDetails" | "link" | "history";
+type OwnSignatures = "sendData" | "sendWithDetails" | "link" | "history" | "sendCustom";
 type CoreMethods = Promised<Omit<CoreChanges & CoreQueries & CoreReads, OwnSignatures>>;
 export declare class BaseMessenger implements CoreMethods {
     #private;
@@ -34,6 +35,62 @@ export declare class BaseMessenger implements CoreMethods {
     send(to: string, body: string | Uint8Array, { details }?: {
         details?: MessageDetails;
     }): Promise<string>;
+    /**
+     * Sends content of the application. Clients that do not know the kind show `fallback`. Content
+     * that is not `stored` is the event `transient` on the devices that get it within a minute.
+     */
+    sendCustom(to: string, kind: string, data: Uint8Array, { fallback, unread, wakes, stored }?: {
+        fallback?: string | undefined;
+        stored?: boolean | undefined;
+        unread?: boolean | undefined;
+        wakes?: boolean | undefined;
+    }): Promise<string>;
+    /** Reacts to a message of `author`. An empty `emoji` takes the reaction back. */
+    react(author: string, id: string, emoji: string): Promise<string>;
+    /** Replaces the text or the caption of a message of this user. */
+    edit(id: string, text: string): Promise<string>;
+    /** Replaces a message of this user with a placeholder, for both users. */
+    deleteForEveryone(id: string): Promise<string>;
+    /** Deletes a message of `author` on all devices of this user. */
+    deleteForMe(author: string, id: string): Promise<void>;
+    /** Like `deleteForMe`, for all messages that this device has with `user`. */
+    deleteConversation(user: string): Promise<void>;
+    /** Lets new messages of both users disappear this long after they were written; 0: never. */
+    setTimer(user: string, seconds: number): Promise<string>;
+    /** Mutes a conversation on all devices of this user, or ends that. */
+    setMuted(user: string, muted: boolean): Promise<void>;
+    /** The event `settingsChanged` says when to ask again. */
+    conversationSettings(user: string): Promise<ConversationSettings>;
+    /** A message of `author`, for example one that a reply names. */
+    message(author: string, id: string): Promise<Message | undefined>;
+    /**
+     * Uploads a file of up to 2 GiB, and then writes its message. Resolves with the id of that. After
+     * a restart, a call with the same recipient, name and content resumes the upload.
+     */
+    sendFile(to: string, blob: Blob, options?: FileOptions): Promise<string>;
+    /** The files that are being uploaded, or whose upload was interrupted. */
+    uploads(): Promise<Upload[]>;
+    /** Gives up on an upload, and frees its quota. */
+    cancelUpload(id: string): Promise<void>;
+    /** Yields the authentic bytes of an attachment from `offset` on. It waits for a connection. */
+    readFile(file: Attachment, options?: TransferOptions & {
+        offset?: number;
+    }): AsyncGenerator<Uint8Array<ArrayBuffer>>;
+    /** A whole attachment. Only pictures, audio and video keep their type, so no HTML or SVG can run. */
+    downloadFile(file: Attachment, options?: TransferOptions): Promise<Blob>;
+    /**
+     * Turns recovery on, or brings the backup up to date. Resolves with the recovery key when the
+     * server has the backup. With `newKey`, the previous key no longer opens it.
+     */
+    backUp({ newKey }?: {
+        newKey?: boolean | undefined;
+    }): Promise<string>;
+    /** Turns recovery off on all devices of the user, and deletes the backup. */
+    deleteBackup(): Promise<void>;
+    /** Joins the account without another device. Resolves when this one has the history. */
+    restore(recoveryKey: string): Promise<void>;
+    /** The event `recoveryChanged` says when to ask again. */
+    recoveryStatus(): Promise<RecoveryStatus>;
     /** Sends a failed message again. Does nothing for any other message. */
     retry(id: string): Promise<void>;
     /** Makes a waiting message fail, unless it has left this device. The event `notSent` reports it. */

@@ -1,7 +1,9 @@
 import { MessengerError, toMessengerError } from "./errors.js";
+import { download, hashBlob, passiveType, upload, } from "./files.js";
 import init from "./switchboard_web.js";
 import { WATCHED_USERS_MAX } from "./watched_users.js";
 const PUSH_TOKEN_BYTES_MAX = 4_096;
+const RECOVERY_CHECK_INTERVAL_MS = 50;
 let loadedModule;
 export async function loadModule(source) {
     if (!loadedModule) {
@@ -74,6 +76,98 @@ export class BaseMessenger {
         if (details === undefined || details === null)
             return this.#change("send", to, body);
         return this.#change("sendWithDetails", to, body, details);
+    }
+    sendCustom(to, kind, data, { fallback = "", unread = true, wakes = true, stored = true } = {}) {
+        return this.#change("sendCustom", to, kind, data, fallback, unread, wakes, stored);
+    }
+    react(author, id, emoji) {
+        return this.#change("react", author, id, emoji);
+    }
+    edit(id, text) {
+        return this.#change("edit", id, text);
+    }
+    deleteForEveryone(id) {
+        return this.#change("deleteForEveryone", id);
+    }
+    deleteForMe(author, id) {
+        return this.#change("deleteForMe", author, id);
+    }
+    deleteConversation(user) {
+        return this.#change("deleteConversation", user);
+    }
+    async setTimer(user, seconds) {
+        if (seconds !== seconds >>> 0)
+            throw new MessengerError("invalid", "invalid timer: use whole seconds");
+        return this.#change("setTimer", user, seconds);
+    }
+    setMuted(user, muted) {
+        return this.#change("setMuted", user, muted);
+    }
+    conversationSettings(user) {
+        return this.#read("conversationSettings", user);
+    }
+    message(author, id) {
+        return this.#read("message", author, id);
+    }
+    async sendFile(to, blob, options = {}) {
+        const { signal, onProgress, details, ...fields } = options;
+        const digest = await hashBlob(blob, signal);
+        const name = fields.name ?? blob.name ?? "file";
+        const mediaType = blob.type || "application/octet-stream";
+        const begin = { ...fields, details: withoutProxies(details), to, name, mediaType, digest, bytes: blob.size };
+        const { id, file } = (await this.#host.call("step", ["beginUpload", begin, newMessageId()]));
+        try {
+            await upload(this.#transfer, file, blob, { signal, onProgress });
+        }
+        catch (error) {
+            if (signal?.aborted)
+                await this.cancelUpload(id);
+            throw error;
+        }
+        await this.#call("step", "finishUpload", undefined, id);
+        return id;
+    }
+    uploads() {
+        return this.#ask("uploads");
+    }
+    cancelUpload(id) {
+        return this.#change("cancelUpload", id);
+    }
+    readFile(file, options = {}) {
+        return download(this.#transfer, file, options.offset ?? 0, options);
+    }
+    async downloadFile(file, options = {}) {
+        const parts = [];
+        for await (const chunk of this.readFile(file, options))
+            parts.push(new Blob([chunk]));
+        return new Blob(parts, { type: passiveType(file.mediaType) });
+    }
+    #transfer = ({ reference, bytes }, ...args) => this.#call("transfer", { reference, bytes }, ...args);
+    async backUp({ newKey = false } = {}) {
+        const key = await this.#recover("backUp", newKey);
+        if (!key)
+            throw new MessengerError("recovery", "another device has turned recovery off");
+        return key;
+    }
+    async deleteBackup() {
+        await this.#recover("deleteBackup");
+    }
+    async restore(recoveryKey) {
+        await this.#recover("restore", recoveryKey);
+    }
+    recoveryStatus() {
+        return this.#ask("recoveryStatus");
+    }
+    async #recover(step, argument) {
+        await this.#call("step", step, argument, newMessageId());
+        for (;;) {
+            const { busy, failure, key } = await this.recoveryStatus();
+            if (failure)
+                throw new MessengerError("recovery", failure);
+            if (!busy)
+                return key;
+            await new Promise((resolve) => setTimeout(resolve, RECOVERY_CHECK_INTERVAL_MS));
+        }
     }
     retry(id) {
         return this.#change("retry", id);

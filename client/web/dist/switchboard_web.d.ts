@@ -78,6 +78,10 @@ export class DeviceCore {
      */
     start(): void;
     /**
+     * Like a change. The result of `beginUpload` is the upload.
+     */
+    step(step: string, argument: any, id: string): void;
+    /**
      * Says goodbye, and disconnects.
      */
     stop(): void;
@@ -86,11 +90,16 @@ export class DeviceCore {
      * which do not wait for one.
      */
     takeConnectionEvents(): unknown[];
+    takeTransfer(): unknown;
     /**
      * Handles inputs and calls. The result has an entry for each call: its result, or an `Error`
      * if it was refused.
      */
     transact(): Task;
+    /**
+     * Sends a request about a file. `takeTransfer` returns its result with the same `number`.
+     */
+    transfer(number: number, file: any, operation: number, index: number, chunk: Uint8Array | number[]): void;
     unlinkedDevices(): Uint16Array;
     /**
      * When the next command is due, on the scale of `elapsed_ms`.
@@ -124,6 +133,11 @@ export function encodeQrCode(text: string): Uint8Array;
 export function encryptPlainRows(key: Uint8Array | number[]): Task;
 
 /**
+ * Extends the digest of a file. The Web Crypto API cannot stream, and needs TLS.
+ */
+export function hashChunk(digest: Uint8Array | number[], chunk: Uint8Array | number[]): Uint8Array;
+
+/**
  * Returns the content of an envelope. `records` are those of the recipient. `from_keys` is the
  * agreement key of the sending device, followed by its signing key.
  */
@@ -153,13 +167,17 @@ export interface InitOutput {
     readonly devicecore_safetyNumber: (a: number, b: number, c: number) => [number, number];
     readonly devicecore_setPushToken: (a: number, b: number, c: number) => void;
     readonly devicecore_start: (a: number) => void;
+    readonly devicecore_step: (a: number, b: number, c: number, d: any, e: number, f: number) => [number, number];
     readonly devicecore_stop: (a: number) => void;
     readonly devicecore_takeConnectionEvents: (a: number) => any;
+    readonly devicecore_takeTransfer: (a: number) => any;
     readonly devicecore_transact: (a: number) => number;
+    readonly devicecore_transfer: (a: number, b: number, c: any, d: number, e: number, f: number, g: number) => void;
     readonly devicecore_unlinkedDevices: (a: number) => [number, number];
     readonly devicecore_wakeAt: (a: number) => [number, number];
     readonly encodeQrCode: (a: number, b: number) => [number, number, number, number];
     readonly encryptPlainRows: (a: number, b: number) => number;
+    readonly hashChunk: (a: number, b: number, c: number, d: number) => [number, number];
     readonly openEnvelope: (a: number, b: number, c: number, d: number, e: number, f: number, g: number, h: number, i: number, j: number, k: number, l: number, m: number) => [number, number, number];
     readonly task_resume: (a: number, b: any) => [number, number, number];
     readonly __wbindgen_malloc: (a: number, b: number) => number;

@@ -138,6 +138,23 @@ export class DeviceCore {
     start() {
         wasm.devicecore_start(this.__wbg_ptr);
     }
+    step(step, argument, id) {
+        let ptr0, len0, ptr1, len1;
+        try {
+            ptr0 = passStringToWasm0(step, wasm.__wbindgen_malloc, wasm.__wbindgen_realloc);
+            len0 = WASM_VECTOR_LEN;
+            ptr1 = passStringToWasm0(id, wasm.__wbindgen_malloc, wasm.__wbindgen_realloc);
+            len1 = WASM_VECTOR_LEN;
+        } catch (e) {
+            if (ptr1) { wasm.__wbindgen_free(ptr1, len1 * 1, 1); }
+            if (ptr0) { wasm.__wbindgen_free(ptr0, len0 * 1, 1); }
+            throw e;
+        }
+        const ret = wasm.devicecore_step(this.__wbg_ptr, ptr0, len0, argument, ptr1, len1);
+        if (ret[1]) {
+            throw takeFromExternrefTable0(ret[0]);
+        }
+    }
     stop() {
         wasm.devicecore_stop(this.__wbg_ptr);
     }
@@ -145,9 +162,21 @@ export class DeviceCore {
         const ret = wasm.devicecore_takeConnectionEvents(this.__wbg_ptr);
         return ret;
     }
+    takeTransfer() {
+        const ret = wasm.devicecore_takeTransfer(this.__wbg_ptr);
+        return ret;
+    }
     transact() {
         const ret = wasm.devicecore_transact(this.__wbg_ptr);
         return Task.__wrap(ret);
+    }
+    transfer(number, file, operation, index, chunk) {
+        const val2 = +number;
+        const val3 = +operation;
+        const val4 = +index;
+        const ptr0 = passArray8ToWasm0(chunk, wasm.__wbindgen_malloc);
+        const len0 = WASM_VECTOR_LEN;
+        wasm.devicecore_transfer(this.__wbg_ptr, val2, file, val3, val4, ptr0, len0);
     }
     unlinkedDevices() {
         const ret = wasm.devicecore_unlinkedDevices(this.__wbg_ptr);
@@ -206,6 +235,24 @@ export function encryptPlainRows(key) {
     const len0 = WASM_VECTOR_LEN;
     const ret = wasm.encryptPlainRows(ptr0, len0);
     return Task.__wrap(ret);
+}
+
+export function hashChunk(digest, chunk) {
+    let ptr0, len0, ptr1, len1;
+    try {
+        ptr0 = passArray8ToWasm0(digest, wasm.__wbindgen_malloc);
+        len0 = WASM_VECTOR_LEN;
+        ptr1 = passArray8ToWasm0(chunk, wasm.__wbindgen_malloc);
+        len1 = WASM_VECTOR_LEN;
+    } catch (e) {
+        if (ptr1) { wasm.__wbindgen_free(ptr1, len1 * 1, 1); }
+        if (ptr0) { wasm.__wbindgen_free(ptr0, len0 * 1, 1); }
+        throw e;
+    }
+    const ret = wasm.hashChunk(ptr0, len0, ptr1, len1);
+    var v3 = getArrayU8FromWasm0(ret[0], ret[1]).slice();
+    wasm.__wbindgen_free(ret[0], ret[1] * 1, 1);
+    return v3;
 }
 
 export function openEnvelope(records, to_user, from_user, from_device, from_keys, message_id, body) {

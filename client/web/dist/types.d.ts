@@ -1,6 +1,6 @@
 /** Types of the public API. */
 import type { CoreEvents, Message } from "./api.js";
-export type { AccessList, AccessPolicy, Conversation, HistoryPage as Page, Message, MessageDetails, MessageState, ReportSummary, } from "./api.js";
+export type { AccessList, AccessPolicy, Attachment, Conversation, ConversationSettings, CustomContent, HistoryPage as Page, Message, MessageDetails, MessageState, Reaction, RecoveryStatus, ReportSummary, Upload, } from "./api.js";
 export type ConnectionState = {
     online: true;
 } | {

@@ -93,13 +93,16 @@ macro_rules! dispatch_calls {
 switchboard_core::with_call_definition!(dispatch_calls);
 
 impl DeviceCore {
-    fn add_change<T: ToScript + 'static>(
+    pub(crate) fn add_change<T: ToScript + 'static>(
         &mut self,
         change: Result<PreparedChange<T>, String>,
     ) -> Result<JsValue, String> {
         let (call, to_result) = change?;
         self.calls.push(call);
-        self.to_results.push(Box::new(move |output| to_result(output).to_js()));
+        self.to_results.push(Box::new(move |output| match output.refusal {
+            Some(refusal) => JsError::from(refusal).into(),
+            None => to_result(output).to_js(),
+        }));
         Ok(JsValue::UNDEFINED)
     }
 }

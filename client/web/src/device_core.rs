@@ -9,6 +9,7 @@ use std::{
 
 use js_sys::Array;
 use switchboard_core::{
+    FileError,
     connection::Connector,
     limits::INPUTS_PER_TRANSACTION_MAX,
     protocol::DeviceProtocol,
@@ -39,6 +40,9 @@ impl Inbox {
     }
 }
 
+/// The answered requests about files, each with the number that its caller has chosen.
+pub(crate) type Transfers = Arc<Mutex<Vec<(u32, Result<Vec<u8>, FileError>)>>>;
+
 /// A running device.
 ///
 /// Each transaction has these steps: calls of the application, the task of `transact`, and then
@@ -50,6 +54,7 @@ pub struct DeviceCore {
     pub(crate) protocol: DeviceProtocol,
     pub(crate) connector: Connector,
     pub(crate) inbox: Inbox,
+    pub(crate) transfers: Transfers,
     pub(crate) calls: Vec<Call>,
     /// Converts the output of each call.
     pub(crate) to_results: Vec<Box<dyn Fn(CallOutput) -> JsValue>>,
@@ -79,6 +84,7 @@ impl DeviceCore {
                 protocol,
                 connector: new_connector(user, device, gateways, has_tokens),
                 inbox: Inbox::default(),
+                transfers: Transfers::default(),
                 calls: Vec::new(),
                 to_results: Vec::new(),
             }))

@@ -15,12 +15,14 @@ mod connection;
 mod convert;
 mod device_core;
 mod envelope;
+mod files;
 mod qr_code;
 mod rows;
 mod task;
 
 pub use device_core::DeviceCore;
 pub use envelope::open_envelope;
+pub use files::hash_chunk;
 pub use qr_code::encode_qr_code;
 pub use rows::encrypt_plain_rows;
 pub use task::Task;

@@ -31,7 +31,7 @@ pub fn encrypt_plain_rows(key: Vec<u8>) -> Task {
     })
 }
 
-fn field(object: &JsValue, name: &str) -> JsValue {
+pub(crate) fn field(object: &JsValue, name: &str) -> JsValue {
     Reflect::get(object, &name.into()).unwrap_or_default()
 }
 
@@ -44,7 +44,7 @@ pub(crate) fn bytes_field(object: &JsValue, name: &str) -> Vec<u8> {
     field(object, name).dyn_ref().map(Uint8Array::to_vec).unwrap_or_default()
 }
 
-fn to_number(value: &JsValue) -> Option<u64> {
+pub(crate) fn to_number(value: &JsValue) -> Option<u64> {
     value.as_f64().map(|number| number as u64)
 }
 
@@ -103,6 +103,10 @@ impl Rows for ScriptRows {
         ]);
         request("putMessage", &[fields, row.is_unfinished().into(), row.is_unread().into()]).await;
         Ok(())
+    }
+
+    async fn purge_message(&self, id: u64) {
+        request("purgeMessage", &[number_to_js(id)]).await;
     }
 
     async fn count_messages(&self) -> Result<u64, JsError> {

@@ -40,6 +40,7 @@ export interface Transaction {
   deleteRecord(name: string): Promise<void>;
   findMessage(key: string): Promise<MessageRow | undefined>;
   putMessage(row: MessageRow, isUnfinished: boolean, isUnread: boolean): Promise<void>;
+  purgeMessage(id: number): Promise<void>;
   countMessages(): Promise<number>;
   lastIdBefore(before: number): Promise<number | undefined>;
   unfinishedMessages(state: number): Promise<MessageRow[]>;

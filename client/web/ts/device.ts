@@ -2,10 +2,10 @@
 import { Connection } from "./connection.js";
 import { type Database, runTask } from "./database.js";
 import type { DeviceCalls, Promised } from "./device_calls.js";
-import { MessengerError, OwnerChangedError, reasonOf } from "./errors.js";
+import { MessengerError, type MessengerErrorCode, OwnerChangedError, reasonOf } from "./errors.js";
 import { type AnyEvent, fromCoreEvent } from "./listeners.js";
 import { DeviceCore, type Task } from "./switchboard_web.js";
-import type { MessengerOptions, Status } from "./types.js";
+import type { MessengerOptions, Status, Upload } from "./types.js";
 import { WatchedUsers } from "./watched_users.js";
 
 /** Calls of the application that share one transaction. */
@@ -27,6 +27,11 @@ interface QueuedCall {
   reject: (error: unknown) => void;
 }
 
+type TransferResult = { number: number } & (
+  | { data: Uint8Array<ArrayBuffer> }
+  | { code: MessengerErrorCode; message: string }
+);
+
 export class Device {
   readonly #core: DeviceCore;
   readonly #user: string;
@@ -40,6 +45,9 @@ export class Device {
   #task: Promise<unknown> | undefined;
   #pushToken: string | undefined;
   #calls: QueuedCall[] = [];
+  /** The requests about files in flight, by their number. */
+  readonly #transfers = new Map<number, (result: Uint8Array<ArrayBuffer> | Error) => void>();
+  #lastTransfer = 0;
   #isRunning = false;
   #isClosed = false;
   #hasStorageFailed = false;
@@ -65,7 +73,10 @@ export class Device {
     this.#connection = new Connection(core, {
       WebSocket,
       token: options.token,
-      onInput: () => void this.#run(),
+      onInput: () => {
+        this.#settleTransfers();
+        void this.#run();
+      },
       onEvent: (event) => this.#emit(event),
     });
     database.onLost = (reason) => {
@@ -117,7 +128,17 @@ export class Device {
     clearTimeout(this.#timer);
     this.#connection.close();
     for (const call of this.#calls.splice(0)) call.reject(new OwnerChangedError());
+    for (const settle of this.#transfers.values()) settle(new OwnerChangedError());
     return this.#database.close();
+  }
+
+  #settleTransfers(): void {
+    const next = () => this.#core.takeTransfer() as TransferResult | undefined;
+    for (let result = next(); result; result = next()) {
+      const settle = this.#transfers.get(result.number);
+      this.#transfers.delete(result.number);
+      settle?.("data" in result ? result.data : new MessengerError(result.code, result.message));
+    }
   }
 
   #end(error: unknown): void {
@@ -146,6 +167,15 @@ export class Device {
         this.#onEvent({ type: "presenceAllowed", detail: { allowed: !!args[0] } });
       return result;
     },
+    step: (name, argument, id) =>
+      this.#store(() => this.#core.step(name, argument, id)) as Promise<Upload | undefined>,
+    transfer: (file, operation, index, chunk = new Uint8Array()) =>
+      new Promise((resolve, reject) => {
+        const number = ++this.#lastTransfer;
+        this.#transfers.set(number, (it) => (it instanceof Error ? reject(it) : resolve(it)));
+        this.#core.transfer(number, file, operation, index, chunk);
+        this.#connection.flush();
+      }),
     ask: (name, args) => this.#read(() => this.#core.call(name, args, "")),
     read: (name, args) =>
       this.#database.read((rows) => runTask(this.#core.call(name, args, "") as Task, rows)),

@@ -1,27 +1,41 @@
 /** The methods that an application calls, on all platforms. */
 import type { CoreChanges, CoreQueries, CoreReads } from "./api.js";
-import type { DeviceCalls, Promised } from "./device_calls.js";
+import type { DeviceCalls, Promised, StepName } from "./device_calls.js";
 import { MessengerError, toMessengerError } from "./errors.js";
+import {
+  download,
+  type FileOptions,
+  hashBlob,
+  passiveType,
+  type Transfer,
+  type TransferOptions,
+  upload,
+} from "./files.js";
 import type { Listeners } from "./listeners.js";
 import init from "./switchboard_web.js";
 import type {
   AccessList,
   AccessPolicy,
   Activity,
+  Attachment,
   Conversation,
+  ConversationSettings,
   Listener,
   Message,
   MessageDetails,
   MessengerEvents,
   MessengerOptions,
   Page,
+  RecoveryStatus,
   ReportSummary,
   Status,
+  Upload,
 } from "./types.js";
 import { WATCHED_USERS_MAX } from "./watched_users.js";
 
 /** The limit of the gateway. */
 const PUSH_TOKEN_BYTES_MAX = 4_096;
+const RECOVERY_CHECK_INTERVAL_MS = 50;
 
 /** Passes calls to a device, which may run in another tab. */
 export interface DeviceHost {
@@ -85,7 +99,7 @@ export function newMessageId(): string {
 }
 
 /** The compiler names each call of the core that has no method. These have other signatures. */
-type OwnSignatures = "sendData" | "sendWithDetails" | "link" | "history";
+type OwnSignatures = "sendData" | "sendWithDetails" | "link" | "history" | "sendCustom";
 type CoreMethods = Promised<Omit<CoreChanges & CoreQueries & CoreReads, OwnSignatures>>;
 
 export class BaseMessenger implements CoreMethods {
@@ -128,6 +142,150 @@ export class BaseMessenger implements CoreMethods {
     }
     if (details === undefined || details === null) return this.#change("send", to, body);
     return this.#change("sendWithDetails", to, body, details);
+  }
+
+  /**
+   * Sends content of the application. Clients that do not know the kind show `fallback`. Content
+   * that is not `stored` is the event `transient` on the devices that get it within a minute.
+   */
+  sendCustom(
+    to: string,
+    kind: string,
+    data: Uint8Array,
+    { fallback = "", unread = true, wakes = true, stored = true } = {},
+  ): Promise<string> {
+    return this.#change("sendCustom", to, kind, data, fallback, unread, wakes, stored);
+  }
+
+  /** Reacts to a message of `author`. An empty `emoji` takes the reaction back. */
+  react(author: string, id: string, emoji: string): Promise<string> {
+    return this.#change("react", author, id, emoji);
+  }
+
+  /** Replaces the text or the caption of a message of this user. */
+  edit(id: string, text: string): Promise<string> {
+    return this.#change("edit", id, text);
+  }
+
+  /** Replaces a message of this user with a placeholder, for both users. */
+  deleteForEveryone(id: string): Promise<string> {
+    return this.#change("deleteForEveryone", id);
+  }
+
+  /** Deletes a message of `author` on all devices of this user. */
+  deleteForMe(author: string, id: string): Promise<void> {
+    return this.#change("deleteForMe", author, id);
+  }
+
+  /** Like `deleteForMe`, for all messages that this device has with `user`. */
+  deleteConversation(user: string): Promise<void> {
+    return this.#change("deleteConversation", user);
+  }
+
+  /** Lets new messages of both users disappear this long after they were written; 0: never. */
+  async setTimer(user: string, seconds: number): Promise<string> {
+    if (seconds !== seconds >>> 0) throw new MessengerError("invalid", "invalid timer: use whole seconds");
+    return this.#change("setTimer", user, seconds);
+  }
+
+  /** Mutes a conversation on all devices of this user, or ends that. */
+  setMuted(user: string, muted: boolean): Promise<void> {
+    return this.#change("setMuted", user, muted);
+  }
+
+  /** The event `settingsChanged` says when to ask again. */
+  conversationSettings(user: string): Promise<ConversationSettings> {
+    return this.#read("conversationSettings", user);
+  }
+
+  /** A message of `author`, for example one that a reply names. */
+  message(author: string, id: string): Promise<Message | undefined> {
+    return this.#read("message", author, id);
+  }
+
+  /**
+   * Uploads a file of up to 2 GiB, and then writes its message. Resolves with the id of that. After
+   * a restart, a call with the same recipient, name and content resumes the upload.
+   */
+  async sendFile(to: string, blob: Blob, options: FileOptions = {}): Promise<string> {
+    const { signal, onProgress, details, ...fields } = options;
+    const digest = await hashBlob(blob, signal);
+    const name = fields.name ?? (blob as File).name ?? "file";
+    const mediaType = blob.type || "application/octet-stream";
+    const begin = { ...fields, details: withoutProxies(details), to, name, mediaType, digest, bytes: blob.size };
+    const { id, file } = (await this.#host.call("step", ["beginUpload", begin, newMessageId()])) as Upload;
+    try {
+      await upload(this.#transfer, file, blob, { signal, onProgress });
+    } catch (error) {
+      if (signal?.aborted) await this.cancelUpload(id);
+      throw error;
+    }
+    await this.#call("step", "finishUpload", undefined, id);
+    return id;
+  }
+
+  /** The files that are being uploaded, or whose upload was interrupted. */
+  uploads(): Promise<Upload[]> {
+    return this.#ask("uploads");
+  }
+
+  /** Gives up on an upload, and frees its quota. */
+  cancelUpload(id: string): Promise<void> {
+    return this.#change("cancelUpload", id);
+  }
+
+  /** Yields the authentic bytes of an attachment from `offset` on. It waits for a connection. */
+  readFile(
+    file: Attachment,
+    options: TransferOptions & { offset?: number } = {},
+  ): AsyncGenerator<Uint8Array<ArrayBuffer>> {
+    return download(this.#transfer, file, options.offset ?? 0, options);
+  }
+
+  /** A whole attachment. Only pictures, audio and video keep their type, so no HTML or SVG can run. */
+  async downloadFile(file: Attachment, options: TransferOptions = {}): Promise<Blob> {
+    // A browser can move blobs to its disk.
+    const parts = [];
+    for await (const chunk of this.readFile(file, options)) parts.push(new Blob([chunk]));
+    return new Blob(parts, { type: passiveType(file.mediaType) });
+  }
+
+  readonly #transfer: Transfer = ({ reference, bytes }, ...args) =>
+    this.#call("transfer", { reference, bytes }, ...args);
+
+  /**
+   * Turns recovery on, or brings the backup up to date. Resolves with the recovery key when the
+   * server has the backup. With `newKey`, the previous key no longer opens it.
+   */
+  async backUp({ newKey = false } = {}): Promise<string> {
+    const key = await this.#recover("backUp", newKey);
+    if (!key) throw new MessengerError("recovery", "another device has turned recovery off");
+    return key;
+  }
+
+  /** Turns recovery off on all devices of the user, and deletes the backup. */
+  async deleteBackup(): Promise<void> {
+    await this.#recover("deleteBackup");
+  }
+
+  /** Joins the account without another device. Resolves when this one has the history. */
+  async restore(recoveryKey: string): Promise<void> {
+    await this.#recover("restore", recoveryKey);
+  }
+
+  /** The event `recoveryChanged` says when to ask again. */
+  recoveryStatus(): Promise<RecoveryStatus> {
+    return this.#ask("recoveryStatus");
+  }
+
+  async #recover(step: StepName, argument?: unknown): Promise<string | undefined> {
+    await this.#call("step", step, argument, newMessageId());
+    for (;;) {
+      const { busy, failure, key } = await this.recoveryStatus();
+      if (failure) throw new MessengerError("recovery", failure);
+      if (!busy) return key;
+      await new Promise((resolve) => setTimeout(resolve, RECOVERY_CHECK_INTERVAL_MS));
+    }
   }
 
   /** Sends a failed message again. Does nothing for any other message. */

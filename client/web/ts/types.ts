@@ -5,12 +5,18 @@ import type { CoreEvents, Message } from "./api.js";
 export type {
   AccessList,
   AccessPolicy,
+  Attachment,
   Conversation,
+  ConversationSettings,
+  CustomContent,
   HistoryPage as Page,
   Message,
   MessageDetails,
   MessageState,
+  Reaction,
+  RecoveryStatus,
   ReportSummary,
+  Upload,
 } from "./api.js";
 
 export type ConnectionState =

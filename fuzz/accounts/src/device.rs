@@ -5,7 +5,7 @@ use std::{num::NonZeroUsize, sync::mpsc, time::Duration};
 use futures::FutureExt as _;
 use switchboard_api::device::v1::ServerFrame;
 use switchboard_core::{
-    MessengerState,
+    ConversationSettings, MessengerState,
     messenger::MessengerEvent,
     protocol::{DeviceProtocol, Disconnect, Login},
     runtime::{Call, Input, Runtime, RuntimeEvent},
@@ -79,6 +79,10 @@ impl Device {
 
     pub(crate) fn page(&self, user: &str) -> Page {
         complete(Store::new(&self.rows, None).page(user.as_bytes(), None, usize::MAX))
+    }
+
+    pub(crate) fn settings(&self, user: &str) -> ConversationSettings {
+        complete(Store::new(&self.rows, None).settings(user.as_bytes()))
     }
 
     pub(crate) fn is_online(&self) -> bool {

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //!  history   what happens, chosen by a seed
+//!  conversations   the same for kinds of content and recovery, with a model of the result
 //!  world     what people and operators can do ──▶ oracle: what they have seen
 //!  device    the real runtime and protocol, on rows in memory
 //!  server    the real engine, behind the rules of a gateway
@@ -11,6 +12,7 @@
 
 #![forbid(unsafe_code)]
 
+mod conversations;
 mod device;
 mod history;
 mod oracle;
@@ -18,6 +20,7 @@ mod rows;
 mod server;
 mod world;
 
+pub use conversations::run_conversation;
 pub use device::DeviceIndex;
 pub use history::run_history;
 pub use oracle::Tally;

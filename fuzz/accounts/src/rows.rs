@@ -21,6 +21,14 @@ impl MemoryRows {
         self.messages.borrow().len()
     }
 
+    pub(crate) fn contains(&self, text: &[u8]) -> bool {
+        let (records, messages) = (self.records.borrow(), self.messages.borrow());
+        records
+            .values()
+            .chain(messages.values().map(|row| &row.content))
+            .any(|bytes| bytes.windows(text.len()).any(|it| it == text))
+    }
+
     pub(crate) fn record_bytes(&self) -> usize {
         self.records.borrow().values().map(Vec::len).sum()
     }

@@ -1,6 +1,7 @@
 //! One shard of the real engine on a simulated disk. `server/frames.rs` plays the gateway, the chat
 //! process and the store's services.
 
+mod backups;
 mod blocks;
 mod frames;
 
@@ -30,6 +31,7 @@ pub enum PlantedBug {
 #[derive(Clone, Default)]
 pub(crate) struct ServerBackup {
     entries: Vec<EntryPayload>,
+    indexes: backups::Indexes,
     /// The devices whose login tokens are refused.
     pub(crate) revoked: BTreeSet<(Vec<u8>, u16)>,
 }
@@ -38,6 +40,8 @@ pub(crate) struct Server {
     pub(crate) state: ServerBackup,
     pub(crate) now_ms: u64,
     generation: u8,
+    /// They lie outside the store, so its restore leaves them alone.
+    pub(crate) parts: backups::Parts,
     planted: Option<PlantedBug>,
     log: Log,
     shard: Shard,
@@ -62,13 +66,15 @@ impl Server {
         let log = Log::open(files.clone(), path, options).expect("the disk is empty");
         let shard = Shard::open(log.clone(), files, path, GROUP, ShardOptions::default());
         let (state, shard) = (ServerBackup::default(), shard.expect("the disk is empty"));
-        Self { state, now_ms, generation: 0, planted, log, shard }
+        Self { state, now_ms, generation: 0, planted, parts: <_>::default(), log, shard }
     }
 
     pub(crate) fn restore(&mut self, backup: &ServerBackup) {
         let generation = self.generation + 1;
-        *self = Self { generation, ..Self::empty(self.now_ms, self.planted) };
+        let parts = std::mem::take(&mut self.parts);
+        *self = Self { generation, parts, ..Self::empty(self.now_ms, self.planted) };
         backup.entries.iter().for_each(|entry| drop(self.append(entry)));
+        self.state.indexes.clone_from(&backup.indexes);
         self.state.revoked.clone_from(&backup.revoked);
         self.apply(&Command::Init(Init {
             generation,

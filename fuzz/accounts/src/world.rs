@@ -5,9 +5,9 @@ use std::num::NonZeroUsize;
 use bytes::Bytes;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use switchboard_core::{
-    MessengerState,
+    ConversationSettings, MessengerState,
     messenger::{LocalMessage, MessageBody, MessageState, MessengerEvent},
-    runtime::Call,
+    runtime::{Call, ContentCall},
     store::Page,
 };
 use switchboard_engine::{Command, DeviceId, Enqueue, Erase, MessageKind, Purge, Rules};
@@ -212,13 +212,62 @@ impl World {
         body: MessageBody,
     ) -> [u8; 16] {
         let text = body.text().unwrap_or_default();
+        let message_id = self.new_message_id();
+        self.oracle.add_message(message_id, from, &self.devices[from], to, text);
+        self.call(from, Call::Send { message_id, to_user: to.into(), body });
+        message_id
+    }
+
+    fn new_message_id(&mut self) -> [u8; 16] {
         let mut message_id: [u8; 16] = self.rng.random();
         message_id[..6].copy_from_slice(&self.server.now_ms.to_be_bytes()[2..]);
         message_id[6] = 0x70;
         self.server.now_ms += 1;
-        self.oracle.add_message(message_id, from, &self.devices[from], to, text);
-        self.call(from, Call::Send { message_id, to_user: to.into(), body });
         message_id
+    }
+
+    /// Makes a call about content or recovery, and lets all devices work.
+    pub fn change(&mut self, index: DeviceIndex, call: ContentCall) {
+        let id = self.new_message_id();
+        self.call(index, Call::Content(id, call));
+    }
+
+    /// Connects, brings the backup up to date, and returns the recovery key.
+    ///
+    /// # Panics
+    /// If the backup fails.
+    pub fn back_up(&mut self, index: DeviceIndex) -> String {
+        self.connect(index);
+        self.change(index, ContentCall::BackUp { new_key: false });
+        let status = self.state(index).recovery_status();
+        assert_eq!((status.is_busy, status.failure), (false, None));
+        status.key.expect("recovery is on")
+    }
+
+    /// Installs the application, and enters a recovery key before the first login.
+    pub fn recover(&mut self, user: &'static str, number: Option<u16>, key: &str) -> DeviceIndex {
+        let number = number.unwrap_or(1_000 + self.devices.len() as u16);
+        let mut device = self.open_device(user, number, MemoryRows::default());
+        let restore = Call::Content(self.new_message_id(), ContentCall::Restore(key.to_owned()));
+        device.transact(Some(restore), self.server.now_ms);
+        self.add_device(device)
+    }
+
+    /// The settings of a conversation on a device.
+    #[must_use]
+    pub fn settings(&self, index: DeviceIndex, user: &str) -> ConversationSettings {
+        self.devices[index].settings(user)
+    }
+
+    /// Whether any row or record of a device has a text.
+    #[must_use]
+    pub fn stores(&self, index: DeviceIndex, text: &str) -> bool {
+        self.devices[index].rows.contains(text.as_bytes())
+    }
+
+    /// The encrypted parts of all backups, by their ids.
+    pub fn backup_parts(&mut self) -> &mut std::collections::BTreeMap<Bytes, Bytes> {
+        &mut self.server.parts
     }
 
     /// Stores a body for all devices of a user, as a back end or a faulty client does.

@@ -1,5 +1,6 @@
 //! The configuration of a gateway process.
 
+mod attachments;
 mod budgets;
 
 use std::{
@@ -18,7 +19,7 @@ use switchboard_process::{
     traces::TracesConfig,
 };
 
-pub use self::budgets::BudgetsConfig;
+pub use self::{attachments::AttachmentsConfig, budgets::BudgetsConfig};
 use crate::limits;
 
 /// Issuers at which anybody can register an application and get the tokens of its users.
@@ -140,6 +141,8 @@ pub struct GatewayConfig {
     pub allowed_origins: Vec<String>,
     /// What one user may do in an hour.
     pub budgets: BudgetsConfig,
+    /// Where attachments and backups of devices are stored.
+    pub attachments: AttachmentsConfig,
     /// Logging.
     pub log: LogConfig,
     /// Which messages are traced, and where their spans go.
@@ -185,6 +188,7 @@ impl Default for GatewayConfig {
             trusted_proxies: Vec::new(),
             allowed_origins: Vec::new(),
             budgets: BudgetsConfig::default(),
+            attachments: AttachmentsConfig::default(),
             log: LogConfig::default(),
             traces: TracesConfig::default(),
         }
@@ -252,6 +256,7 @@ impl Config for GatewayConfig {
             faults.check(is_origin(origin), "allowed_origins", &message);
         }
         self.budgets.validate(faults);
+        self.attachments.validate(self.insecure, faults);
         self.log.validate("log", faults);
         self.traces.validate(self.insecure, faults);
     }

@@ -1,6 +1,6 @@
 //! State shared by all connections of a gateway.
 
-use std::{sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use switchboard_api::v1::{DeviceRef, ItemStatus, SessionInfo};
 use switchboard_sdk::{Client, Lease};
@@ -13,6 +13,7 @@ use crate::{
     clock::now,
     config::GatewayConfig,
     connection::{ConnectionEvent, ConnectionHandle, ConnectionTable},
+    files::FileService,
     metrics::GatewayMetrics,
     route::ChatStreams,
     sessions::{
@@ -29,6 +30,7 @@ pub(crate) struct Gateway {
     pub(crate) connections: Arc<ConnectionTable>,
     pub(crate) chat_streams: Arc<ChatStreams>,
     pub(crate) store: Arc<StoreRequests>,
+    pub(crate) files: Arc<FileService>,
     pub(crate) ack_schedule: AckSchedule,
     pub(crate) notices: ReplacementNotifier,
     pub(crate) signals: SignalRelay,
@@ -53,7 +55,8 @@ impl Gateway {
         connections: Arc<ConnectionTable>,
         tokens: Arc<TokenChecker>,
         stop: &CancellationToken,
-    ) -> Arc<Self> {
+    ) -> io::Result<Arc<Self>> {
+        let files = Arc::new(FileService::new(&config.attachments, client.clone())?);
         let (metrics, chat_stream_ended) = (Arc::new(GatewayMetrics::new()), Arc::default());
         let chat_streams = ChatStreams::start(
             client,
@@ -63,8 +66,9 @@ impl Gateway {
             stop.clone(),
         );
         let ack_schedule = AckSchedule::new(Duration::from_millis(config.ack_delay_ms), now());
-        Arc::new(Self {
+        Ok(Arc::new(Self {
             ack_schedule,
+            files,
             reports: ChatReports::start(chat_streams.clone(), stop),
             chat_streams,
             store: Arc::new(StoreRequests::start(client.clone(), ack_schedule.store_wait(), stop)),
@@ -85,7 +89,7 @@ impl Gateway {
             connections,
             metrics,
             chat_stream_ended,
-        })
+        }))
     }
 
     /// Adds a connection to the table. Dropping the returned guard removes the connection.
@@ -233,7 +237,8 @@ pub(crate) mod tests {
                 Arc::default(),
                 tokens,
                 &stop,
-            ),
+            )
+            .unwrap(),
             store,
         )
     }

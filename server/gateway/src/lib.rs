@@ -8,6 +8,7 @@
 //! | `connection_task` | the task of one connection: its I/O |
 //! | `connection` | the protocol with a device: delivery, acknowledgements, receipts, sends |
 //! | `user_limits` | the budgets and rates of each user |
+//! | `files` | attachments and backups, in a directory or in S3 |
 //! | `route` | sends and receipts travel to chats |
 //! | `reachability` | finds out whether gateway and chats reach each other |
 //! | `sessions` | claims, releases, lease, pushes, reconciliation, drain |
@@ -29,6 +30,7 @@ mod clock;
 mod config;
 mod connection;
 mod connection_task;
+mod files;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod gateway;
@@ -48,7 +50,7 @@ mod tokens;
 mod transport;
 mod user_limits;
 
-pub use config::{BudgetsConfig, GatewayConfig};
+pub use config::{AttachmentsConfig, BudgetsConfig, GatewayConfig};
 pub use server::{GatewayServer, start, start_in, start_with};
 pub use start_error::GatewayStartError;
 pub use tokens::{

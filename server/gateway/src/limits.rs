@@ -129,6 +129,19 @@ pub(crate) const PAGE_BYTES_MAX: usize = 256 * 1024;
 /// Maximum number of public-key requests in flight, over all connections. Further requests are
 /// refused.
 pub(crate) const KEY_REQUESTS_IN_FLIGHT_MAX: usize = 1_024;
+/// Requests about files in flight, over all connections. Each holds at most one chunk.
+pub(crate) const FILE_REQUESTS_IN_FLIGHT_MAX: usize = 256;
+/// A smaller file takes this much of the quota, because its record takes memory at the store.
+pub(crate) const FILE_QUOTA_BYTES_MIN: u64 = 256 * 1024;
+/// How long a part of a backup is kept if no index names it.
+pub(crate) const UNLISTED_PART_LIFE: Duration = Duration::from_secs(86_400);
+/// How long a file takes its quota if the gateway dies before it has admitted the file.
+pub(crate) const FILE_RESERVATION_LIFE: Duration = Duration::from_secs(300);
+/// Records of files in one request to the store.
+pub(crate) const FILE_RECORDS_PER_CALL_MAX: usize = 1_024;
+pub(crate) const S3_TIMEOUT: Duration = Duration::from_secs(30);
+/// A page of a listing is the largest response.
+pub(crate) const S3_RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of key requests in flight for one user.
 pub(crate) const KEY_REQUESTS_PER_USER_MAX: u32 = 32;
 /// The same while more than half of all slots are taken.

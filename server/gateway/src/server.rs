@@ -129,7 +129,8 @@ fn launch(
     let local_streams = local.listen(&advertise);
     let registration = Registration::start(client.clone(), &name, &advertise, Kind::Gateway, load)?;
     let lease = registration.lease();
-    let gateway = Gateway::start(config, &client, local, lease, connections, tokens, &stop);
+    let gateway = Gateway::start(config, &client, local, lease, connections, tokens, &stop)
+        .map_err(GatewayStartError::Attachments)?;
     let inbound = Arc::default();
     let delivery = Arc::new(DeliveryServer {
         connections: gateway.connections.clone(),
@@ -163,6 +164,8 @@ fn spawn_background_tasks(gateway: &Gateway, client: Client, stop: &Cancellation
     );
     spawn_until(stop, close_overdue_connections(connections.clone(), gateway.config.keepalive()));
     spawn_until(stop, charging::run(gateway.user_limits.clone(), client.clone()));
+    let sweep_interval = Duration::from_millis(gateway.config.attachments.sweep_ms);
+    spawn_until(stop, gateway.files.clone().sweep_regularly(sweep_interval));
     let reload_interval = Duration::from_millis(gateway.config.tls_reload_ms);
     spawn_until(stop, gateway.tokens.clone().keep_keys_current(reload_interval));
     spawn_until(

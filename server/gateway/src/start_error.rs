@@ -46,6 +46,9 @@ pub enum GatewayStartError {
     /// Login tokens cannot be checked as configured.
     #[error(transparent)]
     Tokens(#[from] TokenCheckerError),
+    /// The storage of attachments cannot be used as configured.
+    #[error("cannot set up `attachments`: {0}")]
+    Attachments(io::Error),
     /// The local address of a listener cannot be read.
     #[error("cannot read the address of a listener: {0}")]
     Listener(#[from] io::Error),

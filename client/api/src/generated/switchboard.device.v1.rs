@@ -164,7 +164,7 @@ pub struct Renew {
     #[prost(string, tag = "1")]
     pub token: ::prost::alloc::string::String,
 }
-/// A request about public keys, the access list or a report. The answer is a KeyResponse with the same
+/// A request about keys, the access list, a report or a file. The answer is a KeyResponse with the same
 /// id. The gateway fills in who asks: `device` in `publish`, `claimer` in `claim`, the user of `device`
 /// in `remove`, `user` in `change_access` and `get_access`, and `reporter` in `report`.
 #[derive(Eq, Hash)]
@@ -172,7 +172,7 @@ pub struct Renew {
 pub struct KeyRequest {
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    #[prost(oneof = "key_request::Request", tags = "2, 3, 4, 5, 7, 8, 9")]
+    #[prost(oneof = "key_request::Request", tags = "2, 3, 4, 5, 7, 8, 9, 10")]
     pub request: ::core::option::Option<key_request::Request>,
 }
 /// Nested message and enum types in `KeyRequest`.
@@ -194,6 +194,157 @@ pub mod key_request {
         GetAccess(super::super::super::v1::GetAccessRequest),
         #[prost(message, tag = "9")]
         Report(super::super::super::v1::Report),
+        #[prost(message, tag = "10")]
+        File(super::FileRequest),
+    }
+}
+/// A request about an encrypted file: an attachment, or a part of a backup. A file consists of chunks of
+/// 122,896 bytes; the last one may be shorter. Every request can be repeated.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FileRequest {
+    #[prost(enumeration = "file_request::Operation", tag = "1")]
+    pub operation: i32,
+    /// 16 random bytes.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub id: ::prost::bytes::Bytes,
+    /// Only for READ. All other operations are about files of the device's own user.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub owner: ::prost::bytes::Bytes,
+    #[prost(uint32, tag = "4")]
+    pub index: u32,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub data: ::prost::bytes::Bytes,
+    #[prost(uint64, tag = "6")]
+    pub bytes: u64,
+    /// 0: there is no index.
+    #[prost(uint64, tag = "7")]
+    pub version: u64,
+    /// The ids of the files that the index names, 16 bytes each. They do not expire.
+    #[prost(bytes = "bytes", tag = "8")]
+    pub parts: ::prost::bytes::Bytes,
+    /// For READ and WRITE: the file is a part of the user's backup. A part has one chunk and needs no
+    /// CREATE. It expires after a day unless the index names it.
+    #[prost(bool, tag = "9")]
+    pub is_backup: bool,
+}
+/// Nested message and enum types in `FileRequest`.
+pub mod file_request {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Operation {
+        /// Returns the chunk `index`. Any user who knows `owner` and `id` may read it.
+        Read = 0,
+        /// Reserves `bytes` of the user's quota, and returns the chunks that are durable already.
+        Create = 1,
+        /// Stores `data` as the chunk `index`. It is durable when the answer comes.
+        Write = 2,
+        Delete = 3,
+        /// Returns the user's backup index.
+        ReadIndex = 4,
+        /// Replaces the backup index with `data`, if it has `version`. Parts of the backup that are not in
+        /// `parts` are deleted.
+        WriteIndex = 5,
+    }
+    impl Operation {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Read => "READ",
+                Self::Create => "CREATE",
+                Self::Write => "WRITE",
+                Self::Delete => "DELETE",
+                Self::ReadIndex => "READ_INDEX",
+                Self::WriteIndex => "WRITE_INDEX",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "READ" => Some(Self::Read),
+                "CREATE" => Some(Self::Create),
+                "WRITE" => Some(Self::Write),
+                "DELETE" => Some(Self::Delete),
+                "READ_INDEX" => Some(Self::ReadIndex),
+                "WRITE_INDEX" => Some(Self::WriteIndex),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FileResponse {
+    #[prost(enumeration = "file_response::Outcome", tag = "1")]
+    pub outcome: i32,
+    /// The chunk or the index. For CREATE, one byte for each chunk: 1 if it is durable. For a
+    /// WRITE_INDEX with NOT_FOUND, the ids of the parts that the server lacks.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub data: ::prost::bytes::Bytes,
+    /// Of the index.
+    #[prost(uint64, tag = "3")]
+    pub version: u64,
+}
+/// Nested message and enum types in `FileResponse`.
+pub mod file_response {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Outcome {
+        Done = 0,
+        /// The file or chunk has expired, was deleted, or never existed.
+        NotFound = 1,
+        QuotaExceeded = 2,
+        /// The disk of the server is full.
+        StorageFull = 3,
+        /// The index has another version.
+        Conflict = 4,
+    }
+    impl Outcome {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Done => "DONE",
+                Self::NotFound => "NOT_FOUND",
+                Self::QuotaExceeded => "QUOTA_EXCEEDED",
+                Self::StorageFull => "STORAGE_FULL",
+                Self::Conflict => "CONFLICT",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "DONE" => Some(Self::Done),
+                "NOT_FOUND" => Some(Self::NotFound),
+                "QUOTA_EXCEEDED" => Some(Self::QuotaExceeded),
+                "STORAGE_FULL" => Some(Self::StorageFull),
+                "CONFLICT" => Some(Self::Conflict),
+                _ => None,
+            }
+        }
     }
 }
 /// Sends a signal, such as "is typing", to the connected devices of a user. A signal is never
@@ -249,7 +400,7 @@ pub struct Welcome {
 pub struct KeyResponse {
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    #[prost(oneof = "key_response::Response", tags = "2, 3, 4, 5, 6, 7, 8, 9")]
+    #[prost(oneof = "key_response::Response", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10")]
     pub response: ::core::option::Option<key_response::Response>,
 }
 /// Nested message and enum types in `KeyResponse`.
@@ -274,6 +425,8 @@ pub mod key_response {
         GetAccess(super::super::super::v1::GetAccessResponse),
         #[prost(message, tag = "9")]
         Report(super::super::super::v1::SubmitReportResponse),
+        #[prost(message, tag = "10")]
+        File(super::FileResponse),
     }
 }
 /// Few one-time keys of this device are left. The device should publish new ones.

@@ -1,12 +1,13 @@
 //! Carries out the calls of the definition. An error is a text for the application.
 
 use super::{
-    AccessList, AccessPolicy, Conversation, HistoryPage, Message, ReportSummary, convert_all,
+    AccessList, AccessPolicy, Conversation, ConversationSettings, HistoryPage, Message,
+    RecoveryStatus, ReportSummary, Upload,
 };
 use crate::{
-    MessageDetails, MessengerState,
-    messenger::{AccessChange, MessageBody},
-    runtime::{Call, CallOutput},
+    CustomContent, MessageDetails, MessengerState,
+    messenger::{AccessChange, LocalMessage, MessageBody, MessageKey},
+    runtime::{Call, CallOutput, ContentCall},
     store::{Rows, Store},
     text_ids::{format_message_id, parse_message_id, parse_valid_user},
 };
@@ -58,6 +59,17 @@ fn parse_all<T>(texts: &[String], parse: fn(&str) -> Result<T, String>) -> Resul
     texts.iter().map(|text| parse(text)).collect()
 }
 
+fn parse_key(author: &str, id: &str) -> Result<MessageKey, String> {
+    Ok(MessageKey { from_user: parse_valid_user(author)?, message_id: parse_message_id(id)? })
+}
+
+async fn annotate<R: Rows>(
+    store: &Store<'_, R>,
+    message: LocalMessage,
+) -> Result<Message, R::Error> {
+    Ok(store.find_annotated(&message.key).await?.unwrap_or((message, <_>::default())).into())
+}
+
 fn write(message_id: [u8; 16], to: &str, body: MessageBody) -> Result<Call, String> {
     Ok(Call::Send { message_id, to_user: parse_valid_user(to)?, body })
 }
@@ -72,6 +84,7 @@ macro_rules! define_calls {
     };
     (@changes($id:ident) [$($doc:tt)*] $name:ident($($arguments:tt)*) [$($output:ty)?] $body:block) => {
         $(#[doc = $doc])*
+        #[allow(clippy::too_many_arguments, reason = "other languages name them")]
         pub fn $name(#[allow(unused)] $id: [u8; 16], $($arguments)*) -> Result<PreparedChange<$($output)?>, String> {
             Ok(($body, ChangeResult::from_output))
         }

@@ -33,6 +33,70 @@ macro_rules! with_api_definition {
                 Reply { user: String, id: String },
             }
 
+            /// A reaction to a message.
+            struct Reaction {
+                /// The user who has reacted.
+                user: String,
+                /// Any short text.
+                emoji: String,
+            }
+
+            /// A file that belongs to a message.
+            struct Attachment {
+                /// Safe to use as the name of a file.
+                name: String,
+                /// As the sender claims. Do not open a file as HTML or SVG because it says so.
+                media_type: String,
+                /// The size.
+                bytes: u64,
+                /// The text that the sender has written; empty if there is none.
+                caption: String,
+                /// A small picture.
+                thumbnail: Option<Vec<u8>>,
+                /// In pixels; 0 if unknown.
+                width: u32,
+                /// Like `width`.
+                height: u32,
+                /// Secret: it finds and decrypts the file.
+                reference: String,
+            }
+
+            /// Content of a kind that the application defines.
+            struct CustomContent {
+                /// A name such as `org.example.poll`.
+                kind: String,
+                /// Opaque to Switchboard.
+                data: Vec<u8>,
+            }
+
+            /// A file that is being uploaded, or whose upload was interrupted.
+            struct Upload {
+                /// The id that its message will have.
+                id: String,
+                /// The recipient.
+                to: String,
+                /// Send the same bytes with the same name to resume the upload.
+                file: Attachment,
+            }
+
+            /// The settings of a conversation.
+            struct ConversationSettings {
+                /// Whether the application should show no notifications.
+                muted: bool,
+                /// New messages disappear this long after they were written; 0: never.
+                timer_seconds: u32,
+            }
+
+            /// The state of recovery on this device.
+            struct RecoveryStatus {
+                /// The recovery key. Unset while recovery is off.
+                key: Option<String>,
+                /// Whether a backup or a restore that the application has asked for is running.
+                busy: bool,
+                /// Why the last backup or restore has failed.
+                failure: Option<String>,
+            }
+
             /// A message in the database of this device.
             struct Message {
                 /// Unique among the messages of its sender.
@@ -58,6 +122,20 @@ macro_rules! with_api_definition {
                 data: Option<Vec<u8>>,
                 /// Unset for a plain text, and for a kind that this release does not know.
                 details: Option<MessageDetails> = None,
+                /// True if the text is that of an edit.
+                edited: Option<bool> = None,
+                /// True if the author has deleted it for everyone. The text is a placeholder.
+                deleted: Option<bool> = None,
+                /// At most one of each user. Unset if there are none.
+                reactions: Option<Vec<Reaction>> = None,
+                /// When the message disappears.
+                expires_at: Option<SystemTime> = None,
+                /// The message says that its sender has set the timer to this; 0: off.
+                timer_seconds: Option<u32> = None,
+                /// The attachment. The text is its caption, or else names the file.
+                file: Option<Attachment> = None,
+                /// Content of the application. The text is its fallback.
+                custom: Option<CustomContent> = None,
             }
 
             /// A part of a conversation.
@@ -80,6 +158,8 @@ macro_rules! with_api_definition {
                 newest: Message,
                 /// Number of messages that were not shown.
                 unread: u64,
+                /// True if the conversation is muted.
+                muted: Option<bool> = None,
             }
 
             /// Who may write to a user.
@@ -194,6 +274,17 @@ macro_rules! with_api_definition {
                 Reported { user: String },
                 /// The server has refused a report. It is sent again after an hour, or after a restart.
                 ReportDelayed { user: String, reason: String },
+                /// A message was edited, deleted for everyone, or has other reactions. It also
+                /// follows a new message that has any of these, or that will disappear.
+                MessageChanged { message: Message },
+                /// A message was deleted for this user, or has disappeared.
+                MessageRemoved { conversation: String, from_user: String, id: String },
+                /// The timer or the muting of a conversation may have changed.
+                SettingsChanged { conversation: String },
+                /// Content of the application that is not stored.
+                Transient { message: Message },
+                /// The status of recovery has changed.
+                RecoveryChanged,
             }
         }
     };
@@ -225,6 +316,50 @@ macro_rules! with_call_definition {
                 }
                 /// Like `send`, with data of the application.
                 fn send_data(to: String, data: Vec<u8>) -> String { write(new_id, &to, MessageBody::Data(data))? }
+                /// Sends content of the application. Clients that do not know the kind show
+                /// `fallback`. Content that is not `stored` is an event on the devices that get it
+                /// within a minute.
+                fn send_custom(to: String, kind: String, data: Vec<u8>, fallback: String,
+                    unread: bool, wakes: bool, stored: bool)
+                    default(fallback = "", unread = true, wakes = true, stored = true) -> String {
+                    let content = CustomContent {
+                        kind, data, is_never_unread: !unread, is_silent: !wakes, is_transient: !stored,
+                    };
+                    let to_user = parse_valid_user(&to)?;
+                    Call::Content(new_id, ContentCall::SendCustom { to_user, content, fallback })
+                }
+                /// Reacts to a message of `author`. An empty `emoji` takes the reaction back.
+                fn react(author: String, id: String, emoji: String) -> String {
+                    Call::Content(new_id, ContentCall::React(parse_key(&author, &id)?, emoji))
+                }
+                /// Replaces the text or the caption of a message of this user.
+                fn edit(id: String, text: String) -> String {
+                    Call::Content(new_id, ContentCall::Edit(parse_message_id(&id)?, text))
+                }
+                /// Replaces a message of this user with a placeholder, for both users.
+                fn delete_for_everyone(id: String) -> String {
+                    Call::Content(new_id, ContentCall::DeleteForEveryone(parse_message_id(&id)?))
+                }
+                /// Deletes a message of `author` on all devices of this user.
+                fn delete_for_me(author: String, id: String) {
+                    Call::Content(new_id, ContentCall::DeleteForMe(parse_key(&author, &id)?))
+                }
+                /// Like `delete_for_me`, for all messages that this device has with `user`.
+                fn delete_conversation(user: String) {
+                    Call::Content(new_id, ContentCall::DeleteConversation(parse_valid_user(&user)?))
+                }
+                /// Lets new messages of both users disappear after this time; 0: never.
+                fn set_timer(user: String, seconds: u32) -> String {
+                    Call::Content(new_id, ContentCall::SetTimer(parse_valid_user(&user)?, seconds))
+                }
+                /// Mutes a conversation on all devices of this user, or ends that.
+                fn set_muted(user: String, muted: bool) {
+                    Call::Content(new_id, ContentCall::SetMuted(parse_valid_user(&user)?, muted))
+                }
+                /// Gives up on an upload, and frees its quota.
+                fn cancel_upload(id: String) {
+                    Call::Content(parse_message_id(&id)?, ContentCall::CancelUpload)
+                }
                 /// Sends a failed message again. Does nothing for any other message.
                 fn retry(id: String) { Call::Retry(parse_message_id(&id)?) }
                 /// Makes a waiting message fail, unless it has left this device. An event reports it.
@@ -291,6 +426,14 @@ macro_rules! with_call_definition {
                 fn is_linked() -> bool { state.is_linked() }
                 /// Who may write to this user. It works without a connection.
                 fn access_list() -> AccessList { state.access_list().into() }
+                /// The files that are being uploaded, or whose upload was interrupted.
+                fn uploads() -> Vec<Upload> {
+                    state.uploads().iter().map(Upload::from).collect()
+                }
+                /// Whether recovery is on, and how the last backup or restore has ended.
+                fn recovery_status() -> RecoveryStatus {
+                    state.recovery_status().into()
+                }
                 /// The number of reports that the server does not have yet.
                 fn unsent_reports() -> u32 { state.unsent_reports() as u32 }
             }
@@ -304,10 +447,30 @@ macro_rules! with_call_definition {
                     store.page(&user, before, count as usize).await?.into()
                 }
                 /// All conversations, the one with the newest message first.
-                fn conversations() -> Vec<Conversation> { convert_all(store.conversations().await?) }
+                fn conversations() -> Vec<Conversation> { let mut found = Vec::new();
+                    for (newest, unread) in store.conversations().await? {
+                        let muted = store.settings(&newest.conversation).await?.is_muted.then_some(true);
+                        let newest = annotate(store, newest).await?;
+                        found.push(Conversation { user: newest.conversation.clone(), newest, unread, muted });
+                    }
+                    found
+                }
+                /// A message of `author`, for example one that a reply names.
+                fn message(author: String, id: String) -> Option<Message> {
+                    let key = parse_key(&author, &id).map_err(ReadError::Invalid)?;
+                    store.find_annotated(&key).await?.map(Message::from)
+                }
+                /// The settings of the conversation with `user`.
+                fn conversation_settings(user: String) -> ConversationSettings {
+                    store.settings(&parse_valid_user(&user).map_err(ReadError::Invalid)?).await?.into()
+                }
                 /// The newest messages that contain a text in any letter case, newest first.
                 fn search(text: String, count: u32) default(count = 50) -> Vec<Message> {
-                    convert_all(store.search(&text, count as usize, to_lowercase).await?)
+                    let mut found = Vec::new();
+                    for message in store.search(&text, count as usize, to_lowercase).await? {
+                        found.push(annotate(store, message).await?);
+                    }
+                    found
                 }
             }
         }

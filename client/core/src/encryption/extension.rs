@@ -44,6 +44,9 @@ pub(crate) struct Stamp {
     /// How often the device that wrote the message has retried it after a failure.
     #[prost(uint32, tag = "7")]
     pub(crate) retries: u32,
+    /// When the message disappears, by the servers' clock; 0: never.
+    #[prost(uint64, tag = "8")]
+    pub(crate) expires_at_ms: u64,
 }
 
 impl Stamp {

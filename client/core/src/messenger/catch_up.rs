@@ -116,6 +116,7 @@ impl MessengerState {
             let has_losses = history.losses != last.losses || !history.has_keys;
             if is_restored {
                 self.doubt_deliveries(None);
+                self.backup.note_change();
             }
             if is_restored || is_old_copy {
                 self.key_status.one_time_keys = 0;

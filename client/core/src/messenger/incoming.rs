@@ -1,6 +1,6 @@
 //! Decrypts received messages, and stores them.
 
-use switchboard_api::back_end_copy;
+use switchboard_api::{back_end_copy, silent_message};
 
 use super::{
     Action, Change, LocalMessage, MessageBody, MessageKey, MessageState, MessengerEvent,
@@ -49,6 +49,14 @@ impl MessengerState {
         }
         match self.decrypt(&message) {
             Ok(decrypted) => self.accept_decrypted(message, decrypted, tag),
+            // A private amendment goes to all devices of the user, also to the one that has sent it.
+            Err(OpenError::NotForThisDevice)
+                if message.from_user == self.user
+                    && message.from_device == self.device()
+                    && silent_message::mark(message.message_id) == message.message_id =>
+            {
+                self.acknowledge_unreadable(&message)
+            }
             Err(_) if self.mailbox.has_handled(&message) => self.acknowledge_unreadable(&message),
             Err(
                 OpenError::NoSession
@@ -185,7 +193,12 @@ impl MessengerState {
             .previous_for(false)
             .filter(|_| !self.is_before_unblock(sender, stamp.previous_at_ms));
         let previous = previous.map(Vec::from).unwrap_or_default();
-        Some(Stamp { previous, proof: proof.unwrap_or_default(), ..Stamp::default() })
+        Some(Stamp {
+            previous,
+            proof: proof.unwrap_or_default(),
+            expires_at_ms: stamp.expires_at_ms,
+            ..Stamp::default()
+        })
     }
 
     /// Handles a message from an unverified device: only the server claims that the device belongs
@@ -327,6 +340,12 @@ impl MessengerState {
     }
 
     fn store_message(&mut self, message: LocalMessage) {
+        if let until_ms @ 1.. = message.body.extras().transient_until_ms {
+            if message.is_encrypted && self.server_time_ms() <= until_ms {
+                self.output.events.push(MessengerEvent::Transient(message));
+            }
+            return;
+        }
         self.forget_missing(&message.key);
         self.unsupported.remove(&message.key);
         if message.is_encrypted {

@@ -34,6 +34,9 @@ pub(super) enum KeyRequestPurpose {
     ChangeAccess(v1::change_access_request::Item),
     /// Submits the report with this id.
     Report(bytes::Bytes),
+    Backup,
+    Recovery,
+    DeleteFile,
 }
 
 impl MessengerState {
@@ -79,6 +82,12 @@ impl MessengerState {
                 other => other,
             };
             match (purpose, response) {
+                (KeyRequestPurpose::Backup, response) => {
+                    messenger.receive_backup_response(id, response)
+                }
+                (KeyRequestPurpose::Recovery, response) => {
+                    messenger.receive_recovery_response(id, response)
+                }
                 (KeyRequestPurpose::ReadAccess(reading), response) => {
                     messenger.receive_access_page(reading, response);
                 }

@@ -2,7 +2,10 @@
 
 use prost::Message as _;
 
-use crate::encryption::{Content, ContentKind, Stamp};
+use crate::{
+    content::Amendment,
+    encryption::{Content, ContentKind, Stamp},
+};
 
 /// A message with its stamp. Messages of release 0.2 and those that are not encrypted have none.
 pub(crate) type StampedMessage = (LocalMessage, Option<Stamp>);
@@ -124,7 +127,7 @@ struct MessageRecord {
     body: Option<BodyRecord>,
     #[prost(string, optional, tag = "10")]
     refusal: Option<String>,
-    // Tags 11 to 19 belong to `store::stored_message::ProgressRecord`.
+    // Tags 11 to 21 belong to `store::stored_message::ProgressRecord`.
 }
 
 #[derive(Clone, PartialEq, prost::Oneof)]
@@ -193,6 +196,11 @@ impl LocalMessage {
                 BodyRecord::Unreadable(body) => MessageBody::Unreadable(body),
             },
         })
+    }
+
+    /// The server can forge a message that is not encrypted, so that amends nothing.
+    pub(crate) fn amendment(&self) -> Option<Amendment> {
+        self.body.extras().amendment.filter(|_| self.is_encrypted)
     }
 
     /// The content to encrypt. `None` for a body that this device could not read.

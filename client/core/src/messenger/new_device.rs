@@ -75,7 +75,7 @@ fn state_at_new_device(state: MessageState) -> MessageState {
 
 /// Encodes a message with its state. Returns an empty entry, which the new device skips, if the
 /// message is too long. Only unencrypted messages can be that long.
-fn encode_for_history((message, stamp): &StampedMessage) -> Vec<u8> {
+pub(super) fn encode_for_history((message, stamp): &StampedMessage) -> Vec<u8> {
     let mut encoded = message.encode();
     encoded.extend(Extension { stamp: stamp.clone(), notice: None }.encode_to_vec());
     encoded.push(state_at_new_device(message.state) as u8);
@@ -294,6 +294,17 @@ impl MessengerState {
     /// Stores a part of the history that another device of this user has sent.
     pub(super) fn receive_history(&mut self, part: &HistoryPart, from_device: u16) {
         part.contacts.iter().for_each(|contact| self.learn_contact(contact.clone()));
+        self.import_messages(part, false);
+        if part.is_last {
+            self.account.set_history_source(None);
+            self.catch_up_after_history(from_device);
+        }
+        self.report_history(self.device(), part);
+        self.send_all_waiting();
+    }
+
+    /// A backup has its contacts in earlier parts, and its messages have no positions.
+    pub(super) fn import_messages(&mut self, part: &HistoryPart, is_backup: bool) {
         let first = (part.messages_sent + 1).saturating_sub(part.messages.len() as u64);
         for (position, bytes) in (first..).zip(&part.messages) {
             let Some((state, message)) = bytes.split_last() else { continue };
@@ -306,7 +317,9 @@ impl MessengerState {
                 let is_confirmed =
                     part.contacts.iter().any(|it| it.user == *user && !it.has_changed_key);
                 // A confirmation on the other device is about the key that it knows.
-                let is_confirmed = is_confirmed && !self.has_changed_key(user);
+                let is_confirmed = (is_confirmed
+                    || (is_backup && self.devices(user).next().is_some()))
+                    && !self.has_changed_key(user);
                 self.learn_written_for(user, &stamp.user_key, is_confirmed);
                 self.store_stamp(message.key.clone(), stamp);
             }
@@ -319,17 +332,12 @@ impl MessengerState {
                 self.unsupported.insert(message.key.clone());
             }
             self.remember_recipient(&message);
+            let position = if is_backup { 1 } else { position };
             self.output.changes.push(Change::AddHistory { position, message });
         }
-        if part.is_last {
-            self.account.set_history_source(None);
-            self.catch_up_after_history(from_device);
-        }
-        self.report_history(self.device(), part);
-        self.send_all_waiting();
     }
 
-    fn learn_contact(&mut self, known: KnownContact) {
+    pub(super) fn learn_contact(&mut self, known: KnownContact) {
         let user = known.user.clone();
         if user == self.user {
             return;

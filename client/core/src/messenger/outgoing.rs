@@ -4,6 +4,7 @@ mod answers;
 mod own_copies;
 mod sessions;
 mod stamps;
+mod transient;
 
 use std::collections::{HashSet, VecDeque};
 
@@ -104,6 +105,17 @@ impl MessengerState {
         body: MessageBody,
         now_ms: u64,
     ) -> Result<MessengerOutput, WriteError> {
+        self.send_expiring(message_id, to_user, body, 0, now_ms)
+    }
+
+    pub(crate) fn send_expiring(
+        &mut self,
+        message_id: [u8; 16],
+        to_user: &[u8],
+        body: MessageBody,
+        expires_at_ms: u64,
+        now_ms: u64,
+    ) -> Result<MessengerOutput, WriteError> {
         let length = body.as_bytes().len();
         if length > MESSAGE_BYTES_MAX {
             return Err(WriteError::TooLong { length });
@@ -119,7 +131,10 @@ impl MessengerState {
             body,
         };
         Ok(self.call(now_ms, |messenger| {
-            messenger.stamp_new_message(to_user, message_id);
+            if message.body.extras().transient_until_ms != 0 {
+                return messenger.send_transient(&message);
+            }
+            messenger.stamp_new_message(to_user, message_id, expires_at_ms);
             messenger.queue_stored(&message);
             messenger.remember_recipient(&message);
             messenger.signals.end_own_typing(to_user, now_ms);
@@ -146,11 +161,25 @@ impl MessengerState {
         let ids: HashSet<[u8; 16]> = stored.clone().map(|it| it.key.message_id).collect();
         let mut known = HashSet::new();
         for queue in self.outgoing.values_mut() {
-            queue.waiting.retain(|message| ids.contains(&message.message_id));
+            queue.waiting.retain(|message| {
+                ids.contains(&message.message_id) || message.transient_until_ms().is_some()
+            });
             known.extend(queue.waiting.iter().chain(&queue.in_flight).map(|it| it.message_id));
         }
+        stored.clone().filter(|it| it.amendment().is_some()).for_each(|it| self.replace_unsent(it));
         let new = stored.filter(|message| !known.contains(&message.key.message_id));
         new.for_each(|message| self.queue_stored(message));
+    }
+
+    /// Keeps a text that was deleted before it left from leaving.
+    pub(crate) fn replace_unsent(&mut self, tombstone: &LocalMessage) {
+        if let Some(queue) = self.outgoing.get_mut(&tombstone.conversation)
+            && let Some(unsent) =
+                queue.waiting.iter_mut().find(|it| it.message_id == tombstone.key.message_id)
+            && let Some(content) = tombstone.content()
+        {
+            unsent.content = content;
+        }
     }
 
     /// Queues a message to one device. The message is not in the database.
@@ -325,8 +354,10 @@ impl MessengerState {
         };
         let extension = self.prepare_extension(user, &mut message, readers);
         let is_for_one = to_device.is_some();
+        // A device that cannot decrypt such an envelope leaves no gap for it.
+        let has_no_row = is_for_one || message.transient_until_ms().is_some();
         let sealed =
-            self.keyring.seal_extended(&header, &message.content, &extension, readers, is_for_one);
+            self.keyring.seal_extended(&header, &message.content, &extension, readers, has_no_row);
         let body = match sealed {
             Ok(body) if body.len() <= BODY_BYTES_MAX => body,
             Ok(body) => {

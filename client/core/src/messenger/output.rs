@@ -3,7 +3,7 @@
 use switchboard_api::device::v1::key_request;
 
 use super::local_message::{LocalMessage, MessageKey, MessageState};
-use crate::encryption::StoredRecord;
+use crate::{content::Annotations, encryption::StoredRecord};
 
 /// The result of a call. First store all changes in one transaction, then carry out the actions in
 /// order, then show the events. If the transaction fails, do not carry out the actions or show the
@@ -290,6 +290,25 @@ pub enum MessengerEvent {
         /// The reason as text.
         reason: String,
     },
+    /// A message was edited, deleted for everyone, or has other reactions. It also follows a new
+    /// message that has annotations.
+    MessageChanged(LocalMessage, Annotations),
+    /// A message was deleted for this user, or has disappeared.
+    MessageRemoved {
+        /// The other user of the conversation.
+        conversation: Vec<u8>,
+        /// The message.
+        key: MessageKey,
+    },
+    /// The timer or the muting of a conversation may have changed.
+    SettingsChanged {
+        /// The other user of the conversation.
+        conversation: Vec<u8>,
+    },
+    /// Content of the application that is not stored.
+    Transient(LocalMessage),
+    /// The [`RecoveryStatus`](super::RecoveryStatus) has changed.
+    RecoveryChanged,
     /// The server has all reports of this device about a user.
     Reported {
         /// The reported user.

@@ -147,7 +147,7 @@ impl MessengerState {
 
     /// Publishes a list of the known devices and this one. Called when the user's list is missing
     /// or outdated at the store.
-    fn create_list(&mut self) {
+    pub(super) fn create_list(&mut self) {
         let identity = self.keyring.identity();
         let mut devices = self.own_devices();
         // A list keeps its version. This device may have been removed without knowing it, and a new
@@ -220,6 +220,9 @@ impl MessengerState {
         if self.account.new_user_key().is_some() {
             return self.continue_reset(signed.as_ref());
         }
+        if self.join_with_backup(signed.as_ref()) {
+            return;
+        }
         let identity = self.keyring.identity();
         let own_key = self.account.user_key().map(UserKey::public_key);
         let was_linked = self.is_linked();
@@ -290,6 +293,9 @@ impl MessengerState {
         let list = match purpose {
             KeyRequestPurpose::ReadAccess(_)
             | KeyRequestPurpose::ChangeAccess(_)
+            | KeyRequestPurpose::Backup
+            | KeyRequestPurpose::Recovery
+            | KeyRequestPurpose::DeleteFile
             | KeyRequestPurpose::Report(_) => return,
             // A refused request is repeated at the next tick.
             KeyRequestPurpose::Devices { user } => {
@@ -334,6 +340,7 @@ impl MessengerState {
             (status, list) => {
                 if list.is_some() && failure.is_some() {
                     self.account.cancel_reset();
+                    self.fail_join();
                 }
                 let reason = failure.unwrap_or_else(|| status.as_str_name().to_owned());
                 self.output.events.push(MessengerEvent::InvalidKeys { user, reason });

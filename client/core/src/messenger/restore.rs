@@ -10,12 +10,14 @@ use prost::Message as _;
 use switchboard_api::v1::Report;
 
 use super::{
-    HeldMessages, LocalMessage, MessageKey, MessageState, MessengerState,
+    HeldMessages, LocalMessage, MessageKey, MessageState, MessengerState, Upload,
     access::{self, AccessState},
     account::AccountState,
+    backup::{self, BackupState},
     catch_up::MailboxMemory,
     contact::Contact,
     contact_keys::ContactKeys,
+    expiries::{self, Expiry},
     missing_messages::{self, SentRequests},
     new_device::NewDeviceSetup,
     presence_consent::PresenceConsent,
@@ -23,6 +25,7 @@ use super::{
     reports,
     resends::ResendRequest,
     undelivered::UndeliveredMessages,
+    uploads,
 };
 use crate::encryption::{Keyring, StoredRecord, StoredStateError};
 
@@ -44,6 +47,8 @@ impl MessengerState {
             (UndeliveredMessages::default(), MailboxMemory::default());
         let (mut contact_keys, mut requests) = (Vec::new(), Vec::new());
         let (mut access, mut reports) = (AccessState::default(), Vec::new());
+        let (mut backup, mut expiries, mut uploads) =
+            (BackupState::default(), Vec::new(), Vec::new());
         for record in records {
             let damaged = || StoredStateError::Damaged { name: record.name.clone() };
             if Contact::matches_record(&record) {
@@ -70,6 +75,12 @@ impl MessengerState {
                 access = AccessState::from_record(&record).ok_or_else(damaged)?;
             } else if record.name.starts_with(reports::RECORD_PREFIX) {
                 reports.push(Report::decode(&record.value[..]).map_err(|_| damaged())?);
+            } else if record.name == backup::RECORD_NAME {
+                backup.stored.merge(&record.value[..]).map_err(|_| damaged())?;
+            } else if record.name.starts_with(expiries::RECORD_PREFIX) {
+                Expiry::decode(&record.value).ok_or_else(damaged)?.insert_into(&mut expiries);
+            } else if record.name.starts_with(uploads::RECORD_PREFIX) {
+                uploads.push(Upload::decode(&record.value).ok_or_else(damaged)?);
             } else {
                 keyring.push(record);
             }
@@ -78,6 +89,7 @@ impl MessengerState {
         let mut messenger = Self::with_keys(Keyring::restore(keyring)?, account);
         (messenger.contacts, messenger.setups) = (contacts, setups);
         messenger.resend_requests = resend_requests;
+        (messenger.backup, messenger.expiries, messenger.uploads) = (backup, expiries, uploads);
         (messenger.undelivered, messenger.mailbox) = (undelivered, mailbox);
         (messenger.access, messenger.reports.stored) = (access, reports);
         for keys in contact_keys {
@@ -176,6 +188,8 @@ impl MessengerState {
         self.read_notices.retain(|id, _| stored.read_notices.contains_key(id));
         insert_missing(&mut self.read_notices, stored.read_notices);
         self.presence_consent = stored.presence_consent;
+        (self.expiries, self.uploads) = (stored.expiries, stored.uploads);
+        self.backup.refresh(stored.backup);
         self.access = stored.access.continuing(&self.access);
         self.reports.stored = stored.reports.stored;
         let in_state =

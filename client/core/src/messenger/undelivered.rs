@@ -99,7 +99,7 @@ fn record_name(id: [u8; 16]) -> String {
 }
 
 impl MessengerState {
-    pub(super) fn own_key(&self, message_id: [u8; 16]) -> MessageKey {
+    pub(crate) fn own_key(&self, message_id: [u8; 16]) -> MessageKey {
         MessageKey { from_user: self.user.clone(), message_id }
     }
 

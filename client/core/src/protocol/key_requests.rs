@@ -1,13 +1,17 @@
 //! Requests about public keys. They are repeated until a gateway has answered them.
+//!
+//! Chunks of files are such requests too. They leave after all other frames, and so few are in flight
+//! that a message waits for little more than one of them.
 
 use std::{collections::VecDeque, time::Duration};
 
 use switchboard_api::device::v1::{
-    KeyRequest, KeyResponse, error::Code, key_request::Request, key_response::Response,
+    KeyRequest, KeyResponse, error::Code, file_request::Operation, key_request::Request,
+    key_response::Response,
 };
 
 use super::{Callback, disconnect::retry_after, event::SendError};
-use crate::limits::ANSWER_TIMEOUT;
+use crate::limits::{ANSWER_TIMEOUT, CHUNK_DELAY_MAX, CHUNKS_IN_FLIGHT_MAX};
 
 #[derive(Debug)]
 struct PendingRequest {
@@ -16,6 +20,7 @@ struct PendingRequest {
     /// The time at which the request is sent, or sent again. Zero for a request that was not sent
     /// on this connection.
     due_at: Duration,
+    is_chunk: bool,
 }
 
 /// The requests that no gateway has answered.
@@ -23,6 +28,8 @@ struct PendingRequest {
 pub(super) struct KeyRequests {
     pending: VecDeque<PendingRequest>,
     last_id: u64,
+    /// How many chunks may be in flight beside the first one.
+    further_chunks: usize,
 }
 
 impl KeyRequests {
@@ -32,17 +39,28 @@ impl KeyRequests {
         on_response: Callback<Result<Response, SendError>>,
     ) {
         self.last_id += 1;
+        let is_chunk = matches!(&request, Request::File(it) if matches!(it.operation(), Operation::Read | Operation::Write));
         let request = KeyRequest { id: self.last_id, request: Some(request) };
-        self.pending.push_back(PendingRequest { request, on_response, due_at: Duration::ZERO });
+        self.pending.push_back(PendingRequest {
+            request,
+            on_response,
+            due_at: Duration::ZERO,
+            is_chunk,
+        });
     }
 
     /// Marks all requests to be sent again on a new connection.
     pub(super) fn restart(&mut self) {
+        self.further_chunks = 0;
         self.pending.iter_mut().for_each(|pending| pending.due_at = Duration::ZERO);
     }
 
-    pub(super) fn next_to_send(&mut self, now: Duration) -> Option<KeyRequest> {
-        let due = self.pending.iter_mut().find(|pending| pending.due_at <= now)?;
+    pub(super) fn next_to_send(&mut self, is_chunk: bool, now: Duration) -> Option<KeyRequest> {
+        let in_flight = self.pending.iter().filter(|it| it.is_chunk && !it.due_at.is_zero());
+        let has_room = !is_chunk || in_flight.count() <= self.further_chunks;
+        let due = self.pending.iter_mut().find(|it| {
+            it.is_chunk == is_chunk && it.due_at <= now && (has_room || !it.due_at.is_zero())
+        })?;
         due.due_at = now + ANSWER_TIMEOUT;
         Some(due.request.clone())
     }
@@ -72,6 +90,14 @@ impl KeyRequests {
             }
         };
         if let Some(answered) = self.pending.remove(position) {
+            if answered.is_chunk {
+                self.further_chunks = match (now + ANSWER_TIMEOUT).saturating_sub(answered.due_at)
+                    > CHUNK_DELAY_MAX
+                {
+                    true => self.further_chunks / 2,
+                    false => (self.further_chunks + 1).min(CHUNKS_IN_FLIGHT_MAX - 1),
+                };
+            }
             answered.on_response.call(result);
         }
     }

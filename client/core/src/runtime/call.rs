@@ -4,13 +4,15 @@ use switchboard_api::validate::ValidationError;
 use thiserror::Error;
 
 use crate::{
+    content::{AmendmentKind, ContentError},
+    encryption::random_bytes,
     limits::{LATEST_REPORTED_MAX, SCANNED_MESSAGES_MAX},
     messenger::{
         AccessChange, LinkCodeError, MessageBody, MessageKey, MessageState, MessengerEvent,
-        RemoveDeviceError, ReportSummary, StampedMessage, WatchPresenceError, WriteError,
+        RemoveDeviceError, ReportSummary, StampedMessage, Upload, WatchPresenceError, WriteError,
         device_in_link_code,
     },
-    runtime::{Runtime, RuntimeEvent},
+    runtime::{ContentCall, Runtime, RuntimeEvent},
     store::{Rows, Store},
 };
 
@@ -45,6 +47,8 @@ pub enum Call {
     /// Gives up on a message that has not left the device. Does nothing for any other one.
     Cancel([u8; 16]),
     ChangeAccess(AccessChange),
+    /// The id is for the message that the call writes. A caller may repeat it with the same id.
+    Content([u8; 16], ContentCall),
     /// Without `message_ids`, reports the latest messages. A caller may repeat it with the same `id`.
     Report {
         id: [u8; 16],
@@ -63,6 +67,10 @@ pub struct CallOutput {
     pub device: u16,
     /// Of [`Call::Report`].
     pub report: ReportSummary,
+    /// Of [`ContentCall::BeginUpload`].
+    pub upload: Option<Box<Upload>>,
+    /// Why a [`ContentCall`] has changed nothing.
+    pub refusal: Option<ContentError>,
 }
 
 /// Why a call was refused. It has changed nothing, and the transaction continues.
@@ -87,6 +95,21 @@ impl Runtime {
         store: &Store<'_, R>,
         call: Call,
     ) -> Result<Result<CallOutput, CallError>, R::Error> {
+        if let Call::ConfirmKey(user) = &call
+            && self.messenger.has_changed_key(user)
+            && let seconds @ 1.. = store.settings(user).await?.timer_seconds
+        {
+            // A user with a new key has lost the history, and with it the timer.
+            let random = random_bytes().first_chunk().copied().unwrap_or_default();
+            let id = uuid::Builder::from_unix_timestamp_millis(self.now_ms, &random).into_uuid();
+            let _ = self
+                .handle_content_call(
+                    store,
+                    id.into_bytes(),
+                    ContentCall::SetTimer(user.clone(), seconds),
+                )
+                .await?;
+        }
         let (messenger, now_ms) = (&mut self.messenger, self.now_ms);
         let user = messenger.user().to_vec();
         let own_key = |message_id| MessageKey { from_user: user.clone(), message_id };
@@ -94,10 +117,15 @@ impl Runtime {
         let output = match call {
             Call::Send { message_id, to_user, body } => {
                 result.message_id = message_id;
-                if store.find(&own_key(message_id)).await?.is_some() {
-                    return Ok(Ok(result));
+                let written = self.write(store, message_id, &to_user, body).await?;
+                return Ok(written.map(|()| result).map_err(CallError::Write));
+            }
+            Call::Content(id, call) => {
+                match self.handle_content_call(store, id, call).await? {
+                    Ok(output) => (result.message_id, result.upload) = output,
+                    Err(error) => result.refusal = Some(error),
                 }
-                messenger.send(message_id, &to_user, body, now_ms).map_err(CallError::Write)
+                Ok(self.messenger.take_output())
             }
             Call::Show { from_user, message_ids, on_all_devices } => {
                 let mut ids = Vec::new();
@@ -187,6 +215,16 @@ async fn load_reported<R: Rows>(
         if messages.iter().all(|(id, _)| *id != message_id) {
             let key = MessageKey { from_user: user.to_vec(), message_id };
             messages.push((message_id, store.find_stamped(&key).await?));
+            // The reporter has seen the text of the last edit.
+            let amendments = store.amendments(user, &key).await?;
+            if let Some(&message_id) =
+                amendments.get(AmendmentKind::Edit).and_then(|it| it.ids.first_chunk())
+            {
+                messages.push((
+                    message_id,
+                    store.find_stamped(&MessageKey { message_id, ..key }).await?,
+                ));
+            }
         }
     }
     Ok(messages)

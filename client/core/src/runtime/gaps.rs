@@ -54,7 +54,7 @@ impl Runtime {
         };
         if row.has_filled_gap {
             self.report(MessengerEvent::GapFilled { conversation: conversation.clone() });
-        } else if row.visible.is_none() {
+        } else if !row.has_text {
             self.report(MessengerEvent::GapOpened { conversation: conversation.clone() });
         }
         if let Some(previous) = previous {

@@ -36,7 +36,9 @@ impl<R: Rows> Store<'_, R> {
         let row = self.rows.find_message(&self.row_key(key)).await?;
         // The conversation of an own message without text is not known.
         Ok(row.is_some_and(|row| {
-            !is_without_text(row.state) && row.conversation != self.row_name(user)
+            !is_without_text(row.state)
+                && row.conversation != self.row_name(user)
+                && row.conversation != self.hidden_row_name(user)
         }))
     }
 
@@ -126,7 +128,15 @@ impl<R: Rows> Store<'_, R> {
         for _ in 0..HEAD_SEARCH_ROWS_MAX / SCANNED_MESSAGES_MAX {
             let rows =
                 self.rows.messages_before(conversation.as_deref(), before, SCANNED_MESSAGES_MAX);
-            let rows = rows.await?;
+            let mut rows = rows.await?;
+            if let Some(hidden) = user.map(|user| self.hidden_row_name(user)) {
+                for row in
+                    self.rows.messages_before(Some(&hidden), before, SCANNED_MESSAGES_MAX).await?
+                {
+                    rows.insert(rows.partition_point(|it| it.id > row.id), row);
+                }
+                rows.truncate(SCANNED_MESSAGES_MAX);
+            }
             let Some(oldest) = rows.last() else { break };
             before = oldest.id;
             let stored = rows.iter().filter_map(|row| self.decode(row));

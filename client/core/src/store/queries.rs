@@ -5,6 +5,7 @@ use super::{
     stored_message::{Note, StoredMessage},
 };
 use crate::{
+    content::Annotations,
     limits::SCANNED_MESSAGES_MAX,
     messenger::{LocalMessage, MessageKey, MessageState, StampedMessage},
 };
@@ -20,6 +21,8 @@ pub struct Page {
     pub before: Option<u64>,
     /// Oldest first.
     pub marks: Vec<Mark>,
+    /// One for each message.
+    pub annotations: Vec<Annotations>,
 }
 
 /// Something that an application shows between the messages of a conversation.
@@ -55,7 +58,13 @@ impl Page {
         let kind = match stored.note {
             Some(Note::Withdrawn) => return,
             Some(Note::KeyChange) => MarkKind::KeyChange,
-            None if stored.has_text() => return self.messages.push(stored.message),
+            None if stored.has_text() => {
+                if let Some((message, annotations)) = stored.into_annotated() {
+                    self.messages.push(message);
+                    self.annotations.push(annotations);
+                }
+                return;
+            }
             None => MarkKind::Gap,
         };
         let mark = Mark { position: self.messages.len(), kind };
@@ -66,6 +75,7 @@ impl Page {
 
     fn finish(mut self) -> Self {
         self.messages.reverse();
+        self.annotations.reverse();
         self.marks.reverse();
         self.marks.iter_mut().for_each(|mark| mark.position = self.messages.len() - mark.position);
         self
@@ -81,7 +91,42 @@ impl<R: Rows> Store<'_, R> {
 
     /// `None` if the row is damaged, or is no message.
     pub fn to_message(&self, row: &MessageRow) -> Option<LocalMessage> {
-        self.decode(row).filter(|stored| stored.note.is_none()).map(|stored| stored.message)
+        let stored = self.decode(row).filter(|stored| stored.note.is_none())?;
+        // A waiting message is sent with its first text.
+        let is_plain = stored.amendments.0.is_empty()
+            || stored.is_hidden()
+            || stored.message.state == MessageState::Waiting;
+        if is_plain { Some(stored.message) } else { stored.into_visible() }
+    }
+
+    /// A message as the application sees it.
+    pub async fn find_annotated(
+        &self,
+        key: &MessageKey,
+    ) -> Result<Option<(LocalMessage, Annotations)>, R::Error> {
+        Ok(self.find_stored(key).await?.and_then(|(_, stored)| stored.into_annotated()))
+    }
+
+    /// Passes the messages with these row ids to `take`, newest first, until it returns false.
+    pub(crate) async fn scan(
+        &self,
+        mut ids: std::ops::Range<u64>,
+        mut take: impl FnMut(u64, StampedMessage) -> bool,
+    ) -> Result<(), R::Error> {
+        loop {
+            let rows =
+                self.rows.messages_before(None, ids.end.min(ID_END), SCANNED_MESSAGES_MAX).await?;
+            let Some(oldest) = rows.last() else { return Ok(()) };
+            ids.end = oldest.id;
+            for row in &rows {
+                let stored = self.decode(row).filter(|it| it.note.is_none());
+                if row.id < ids.start
+                    || stored.is_some_and(|it| !take(row.id, (it.message, it.stamp)))
+                {
+                    return Ok(());
+                }
+            }
+        }
     }
 
     /// The messages in some of [`MessageRow::UNFINISHED_STATES`], by state and then oldest first.
@@ -155,7 +200,7 @@ impl<R: Rows> Store<'_, R> {
     pub async fn conversations(&self) -> Result<Vec<(LocalMessage, u64)>, R::Error> {
         let mut found = Vec::new();
         for (conversation, unread) in self.rows.conversations().await? {
-            let mut before = Some(ID_END);
+            let mut before = (conversation.len() <= self.row_name_bytes_max()).then_some(ID_END);
             while before.is_some() {
                 let mut page = self.page_of_rows(&conversation, before, 1).await?;
                 before = page.before;
@@ -186,6 +231,7 @@ impl<R: Rows> Store<'_, R> {
             let Some(oldest) = rows.last() else { break };
             before = oldest.id;
             let stored = rows.iter().filter_map(|row| self.decode(row));
+            let stored = stored.filter(|it| !it.amendments.is_deleted());
             let matches = stored.filter_map(StoredMessage::into_visible).filter(is_match);
             found.extend(matches.take(count - found.len()));
         }

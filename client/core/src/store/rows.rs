@@ -72,6 +72,10 @@ pub trait Rows {
     /// Replaces the row with the same id.
     async fn put_message(&self, row: MessageRow) -> Result<(), Self::Error>;
 
+    /// This transaction replaces a deleted text in the row `id`. The platform removes old copies of
+    /// the row from its files, as far as it can.
+    async fn purge_message(&self, _id: u64) {}
+
     /// The number of rows.
     async fn count_messages(&self) -> Result<u64, Self::Error>;
 

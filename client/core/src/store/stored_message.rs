@@ -6,6 +6,7 @@
 use prost::Message as _;
 
 use crate::{
+    content::{Amendment, AmendmentKind, Amendments, Annotations, DELETED_TEXT},
     encryption::Stamp,
     messenger::{LocalMessage, MessageBody, MessageState},
 };
@@ -22,6 +23,8 @@ struct ProgressRecord {
     stamp: Option<Stamp>,
     #[prost(bool, tag = "19")]
     is_key_change: bool,
+    #[prost(message, repeated, tag = "21")]
+    amendments: Vec<Amendment>,
 }
 
 /// What a row stands for if it is no message.
@@ -38,6 +41,8 @@ pub(super) struct StoredMessage {
     pub(super) message: LocalMessage,
     pub(super) stamp: Option<Stamp>,
     pub(super) note: Option<Note>,
+    /// `message` keeps its first text, which repeats and reports need.
+    pub(super) amendments: Amendments,
     progress_without_text: Option<MessageState>,
 }
 
@@ -57,7 +62,13 @@ impl StoredMessage {
                 if body.is_empty() { MessageState::Missing } else { MessageState::Unsupported };
             progress_without_text = Some(std::mem::replace(&mut message.state, reason));
         }
-        Self { message, stamp: None, note: None, progress_without_text }
+        Self {
+            message,
+            stamp: None,
+            note: None,
+            amendments: Amendments::default(),
+            progress_without_text,
+        }
     }
 
     pub(super) fn row_state(&self) -> u8 {
@@ -85,25 +96,60 @@ impl StoredMessage {
 
     /// The application sees only messages that have their text.
     pub(super) fn into_visible(self) -> Option<LocalMessage> {
-        self.has_text().then_some(self.message)
+        self.into_annotated().map(|(message, _)| message)
+    }
+
+    pub(super) fn into_annotated(mut self) -> Option<(LocalMessage, Annotations)> {
+        if !self.has_text() || self.is_hidden() {
+            return None;
+        }
+        if self.amendments.is_deleted() {
+            self.message.body = MessageBody::Text(DELETED_TEXT.to_owned());
+        } else if let Some(edit) = self.amendments.get(AmendmentKind::Edit) {
+            self.message.body = self.message.body.with_text(edit.text());
+        }
+        let annotations = Annotations::new(&self.amendments, self.expires_at_ms());
+        Some((self.message, annotations))
+    }
+
+    pub(super) fn expires_at_ms(&self) -> Option<u64> {
+        self.stamp.as_ref().map(|it| it.expires_at_ms).filter(|at_ms| *at_ms != 0)
+    }
+
+    /// An amendment that has failed is visible, so that its sender can retry it.
+    pub(super) fn is_hidden(&self) -> bool {
+        self.message.key.from_user.is_empty()
+            || self.amendments.is_removed()
+            || self.message.amendment().is_some_and(|it| match it.kind() {
+                AmendmentKind::Timer => false,
+                AmendmentKind::Tombstone => !self.amendments.is_deleted(),
+                _ => self.message.state != MessageState::Refused,
+            })
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
         let progress = self.progress_without_text.map(|state| state as u32);
         let mut content = self.message.encode();
         let (stamp, is_key_change) = (self.stamp.clone(), self.note == Some(Note::KeyChange));
-        content.extend(ProgressRecord { progress, stamp, is_key_change }.encode_to_vec());
+        let amendments = self.amendments.0.clone();
+        content
+            .extend(ProgressRecord { progress, stamp, is_key_change, amendments }.encode_to_vec());
         content
     }
 
     pub(super) fn decode(content: &[u8], state: u8) -> Option<Self> {
-        let ProgressRecord { progress, stamp, is_key_change } =
+        let ProgressRecord { progress, stamp, is_key_change, amendments } =
             ProgressRecord::decode(content).ok()?;
         let kind = if is_key_change { Note::KeyChange } else { Note::Withdrawn };
         let note = (state == NOTE_STATE).then_some(kind);
         let state =
             note.map_or(MessageState::from_number(state), |_| Some(MessageState::Missing))?;
-        let mut stored = Self { stamp, note, ..Self::new(LocalMessage::decode(content, state)?) };
+        let mut stored = Self {
+            stamp,
+            note,
+            amendments: Amendments(amendments),
+            ..Self::new(LocalMessage::decode(content, state)?)
+        };
         if !stored.has_text()
             && let Some(progress) = progress
         {

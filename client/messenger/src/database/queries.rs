@@ -1,6 +1,7 @@
 //! Reads messages: by key, by state, by conversation and by text.
 
 use switchboard_core::{
+    Annotations,
     messenger::{LocalMessage, MessageKey, MessageState},
     store::{Mark, Page},
 };
@@ -26,6 +27,8 @@ pub struct Timeline {
     pub page: HistoryPage,
     /// Gaps and changes of keys, oldest first.
     pub marks: Vec<Mark>,
+    /// One for each message of the page.
+    pub annotations: Vec<Annotations>,
 }
 
 /// A conversation, with its newest message.
@@ -80,10 +83,10 @@ impl Database {
         count: usize,
     ) -> Result<Timeline, DatabaseError> {
         let before = before.map(|id| id.max(0).cast_unsigned());
-        let Page { messages, damaged, before, marks } =
+        let Page { messages, damaged, before, marks, annotations } =
             complete(self.store().page(user, before, count))?;
         let page = HistoryPage { messages, damaged, before: before.map(u64::cast_signed) };
-        Ok(Timeline { page, marks })
+        Ok(Timeline { page, marks, annotations })
     }
 
     /// All conversations, the one with the newest message first.

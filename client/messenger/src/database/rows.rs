@@ -1,6 +1,7 @@
 //! The rows of a device in SQLite.
 
 use std::{
+    cell::Cell,
     pin::pin,
     task::{Context, Poll, Waker},
 };
@@ -47,6 +48,7 @@ pub struct SqliteRows<'a> {
     pub(super) connection: &'a Connection,
     /// The name of a record that belongs to the database, not to the device.
     pub(super) hidden_record: Vec<u8>,
+    pub(super) needs_purge: &'a Cell<bool>,
 }
 
 impl SqliteRows<'_> {
@@ -117,6 +119,10 @@ impl Rows for SqliteRows<'_> {
             VALUES (?1, ?2, ?3, ?4, ?5)
             ON CONFLICT (id) DO UPDATE SET key = ?2, conversation = ?3, state = ?4, content = ?5";
         self.execute(sql, values)
+    }
+
+    async fn purge_message(&self, _: u64) {
+        self.needs_purge.set(true);
     }
 
     async fn count_messages(&self) -> Result<u64, DatabaseError> {

@@ -21,9 +21,13 @@ fn field(name: &str, rust: &str, default: &str) -> String {
     format!("{}{optional}: {}", script_name(name), script_type(rust))
 }
 
-fn argument(name: &str, rust: &str) -> String {
+fn value_type(rust: &str) -> String {
     let optional = if rust.starts_with("Option") { " | undefined" } else { "" };
-    format!("{}: {}{optional}", script_name(name), script_type(rust))
+    script_type(rust) + optional
+}
+
+fn argument(name: &str, rust: &str) -> String {
+    format!("{}: {}", script_name(name), value_type(rust))
 }
 
 fn member(comment: &str, declaration: &str) -> String {
@@ -87,7 +91,7 @@ macro_rules! declare_calls {
             let mut methods = String::new();
             $(if section == stringify!($section) {
                 let arguments: &[String] = &[$(argument(stringify!($argument), stringify!($type))),*];
-                let (name, output) = (script_name(stringify!($name)), script_type(stringify!($($output)?)));
+                let (name, output) = (script_name(stringify!($name)), value_type(stringify!($($output)?)));
                 methods += &member(concat!($($doc),*), &format!("{name}({}): {output};", arguments.join(", ")));
             })*
             methods

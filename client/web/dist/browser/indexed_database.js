@@ -162,6 +162,7 @@ class IndexedTransaction {
             unreadIn: isUnread ? row.conversation : undefined,
         });
     }
+    async purgeMessage() { }
     countMessages() {
         return result(this.#messages.count());
     }

@@ -18,6 +18,7 @@ export declare class LevelTransaction implements Transaction {
     constructor(level: Level);
     /** Writes and syncs the changes. Returns whether there were any. */
     commit(id: string): Promise<boolean>;
+    purgeMessage(id: number): Promise<void>;
     records(): Promise<{
         name: string;
         value: Uint8Array;

@@ -13,6 +13,7 @@ function indexKeys(row, isUnfinished, isUnread) {
 export class LevelTransaction {
     #level;
     #changes = new Map();
+    #purged;
     constructor(level) {
         this.#level = level;
     }
@@ -20,6 +21,7 @@ export class LevelTransaction {
         if (this.#changes.size === 0)
             return false;
         await this.putSetting("lastCommit", id);
+        await this.#compactPurged();
         const batch = this.#level.batch();
         for (const [key, value] of this.#changes) {
             if (value)
@@ -28,7 +30,18 @@ export class LevelTransaction {
                 batch.del(key);
         }
         await batch.write({ sync: true });
+        await this.#compactPurged();
         return true;
+    }
+    async #compactPurged() {
+        if (!this.#purged)
+            return;
+        const [first, last] = this.#purged;
+        await this.#level.compactRange(`message/${encodeId(first)}`, `message/${encodeId(last + 1)}`);
+    }
+    async purgeMessage(id) {
+        const [first, last] = this.#purged ?? [id, id];
+        this.#purged = [Math.min(first, id), Math.max(last, id)];
     }
     async records() {
         const names = await this.#list("record/");

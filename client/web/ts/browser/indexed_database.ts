@@ -201,6 +201,9 @@ class IndexedTransaction implements Transaction {
     });
   }
 
+  /** A page cannot make the browser compact its files. */
+  async purgeMessage(): Promise<void> {}
+
   countMessages(): Promise<number> {
     return result(this.#messages.count());
   }

@@ -41,6 +41,8 @@ export class LevelTransaction implements Transaction {
   /** `undefined` deletes the key. */
   readonly #changes = new Map<string, Buffer | undefined>();
 
+  #purged: [first: number, last: number] | undefined;
+
   constructor(level: Level) {
     this.#level = level;
   }
@@ -49,13 +51,27 @@ export class LevelTransaction implements Transaction {
   async commit(id: string): Promise<boolean> {
     if (this.#changes.size === 0) return false;
     await this.putSetting("lastCommit", id);
+    // LevelDB drops an old value only when it merges two files, so that value needs a file first.
+    await this.#compactPurged();
     const batch = this.#level.batch();
     for (const [key, value] of this.#changes) {
       if (value) batch.put(key, value);
       else batch.del(key);
     }
     await batch.write({ sync: true });
+    await this.#compactPurged();
     return true;
+  }
+
+  async #compactPurged(): Promise<void> {
+    if (!this.#purged) return;
+    const [first, last] = this.#purged;
+    await this.#level.compactRange(`message/${encodeId(first)}`, `message/${encodeId(last + 1)}`);
+  }
+
+  async purgeMessage(id: number): Promise<void> {
+    const [first, last] = this.#purged ?? [id, id];
+    this.#purged = [Math.min(first, id), Math.max(last, id)];
   }
 
   async records(): Promise<{ name: string; value: Uint8Array }[]> {

@@ -272,6 +272,9 @@ impl Server {
             }
             Request::ChangeAccess(item) => Response::ChangeAccess(self.change_blocks(&item)),
             Request::GetAccess(_) => Response::GetAccess(self.read_blocks(&from.user)),
+            Request::File(request) => {
+                Response::File(self.answer_backup_request(&from.user, request))
+            }
             Request::Report(_) => panic!("no simulated user reports"),
             Request::Devices(v1::DevicesRequest { user }) => {
                 let list = self.shard.device_list(&user);

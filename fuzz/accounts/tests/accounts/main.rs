@@ -1,8 +1,10 @@
 //! Situations in which people have lost messages with other messengers, and random histories.
 
 mod catching_up;
+mod content;
 mod failed_messages;
 mod public_reports;
+mod recovery;
 
 use switchboard_accounts::{DeviceIndex, PlantedBug, Tally, World, run_history};
 use switchboard_core::{

@@ -1,12 +1,12 @@
-//! Answers the requests of a device about public keys, its access list and reports. The store has the
+//! Answers the requests of a device about public keys, its access list, reports and files. The store has the
 //! data; the gateway only makes sure that a device acts for its own user, within the user's limits.
 
-use std::time::Duration;
+use std::{io::ErrorKind, time::Duration};
 
 use switchboard_api::{
     device::v1::{
-        Error, KeyRequest, KeyResponse, error::Code, key_request::Request, key_response::Response,
-        server_frame::Frame,
+        Error, FileResponse, KeyRequest, KeyResponse, error::Code, key_request::Request,
+        key_response::Response, server_frame::Frame,
     },
     limits::ACCESS_USERS_MAX,
     v1::{DeviceRef, ItemStatus},
@@ -22,6 +22,7 @@ use super::ConnectionTask;
 use crate::{
     clock::now,
     connection::ConversationInput,
+    files::FileRequestError,
     gateway::Gateway,
     limits::{BUDGET_PAUSE_MAX, KEY_REQUEST_RETRY_AFTER},
     sessions::store_requests::needs_upgrade,
@@ -63,11 +64,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
     fn admit_key_request(&self, request: &Request) -> Result<OwnedSemaphorePermit, Duration> {
         let (store, limits) = (&self.gateway().store, &self.gateway().user_limits);
         let (device @ (user, _), now) = (self.handle().user_and_device(), now());
-        let permit = store.acquire_key_request_permit().ok_or(KEY_REQUEST_RETRY_AFTER)?;
-        if !limits.begin_key_request(user, store.is_busy_with_key_requests(), now) {
+        let (files, is_file) = (&self.gateway().files, matches!(request, Request::File(_)));
+        let (permit, is_busy) = match is_file {
+            true => (files.acquire_permit(), files.is_busy()),
+            false => (store.acquire_key_request_permit(), store.is_busy_with_key_requests()),
+        };
+        let permit = permit.ok_or(KEY_REQUEST_RETRY_AFTER)?;
+        if !limits.begin_key_request(user, is_busy, now) {
             return Err(KEY_REQUEST_RETRY_AFTER);
         }
-        let Some(pause) = limits.admit(device, &Demand::of_request(user, request), now) else {
+        let demand = Demand::of_request(user, request);
+        if is_file && demand.is_empty() {
+            // Chunks leave the device's rate to its messages. The read throttle counts their bytes.
+            return Ok(permit);
+        }
+        let Some(pause) = limits.admit(device, &demand, now) else {
             return Ok(permit);
         };
         limits.end_key_request(user, now);
@@ -123,6 +134,9 @@ async fn ask_store(
                 result => build_refusal(result.map(|it| it.status())),
             }
         }
+        Request::File(request) => Box::pin(gateway.files.answer(device.user, request))
+            .await
+            .map_or_else(response_from_file_error, Response::File),
         Request::GetAccess(mut request) => {
             request.user = device.user;
             Response::GetAccess(client.get_access(request).await?)
@@ -150,6 +164,33 @@ fn build_refusal(status: Option<ItemStatus>) -> Response {
         }
         _ => build_error(Code::Unavailable, "the store did not answer", Duration::from_secs(1)),
     })
+}
+
+fn response_from_file_error(error: FileRequestError) -> Response {
+    match error {
+        FileRequestError::Refused(outcome) => {
+            Response::File(FileResponse { outcome: outcome.into(), ..<_>::default() })
+        }
+        FileRequestError::Invalid(_) => {
+            Response::Error(build_error(Code::Invalid, &error.to_string(), Duration::ZERO))
+        }
+        FileRequestError::Store(error) => response_from_store_error(&error),
+        FileRequestError::Chunks(error) => {
+            tracing::warn!(%error, "the storage of `attachments` has failed");
+            let code = match error.kind() {
+                ErrorKind::PermissionDenied
+                | ErrorKind::ReadOnlyFilesystem
+                | ErrorKind::NotADirectory
+                | ErrorKind::NotFound => Code::Internal,
+                _ => Code::Unavailable,
+            };
+            Response::Error(build_error(
+                code,
+                "the storage of files has failed",
+                Duration::from_secs(2),
+            ))
+        }
+    }
 }
 
 fn response_from_store_error(failure: &StoreError) -> Response {

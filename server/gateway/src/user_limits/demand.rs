@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message as _;
 use switchboard_api::{
-    device::v1::{client_frame::Frame, key_request::Request},
+    device::v1::{client_frame::Frame, file_request::Operation, key_request::Request},
     limits::BUDGETS,
     v1::{Budget, charge_request::Recipient},
 };
@@ -42,9 +42,19 @@ impl Demand {
             Request::Remove(_) => (Budget::AccountChanges, DEVICE_REMOVAL_CHANGES),
             Request::ChangeAccess(change) => (Budget::AccountChanges, change.entries.len().max(1)),
             Request::Report(_) => (Budget::Reports, 1),
+            Request::File(it) => match it.operation() {
+                Operation::Read | Operation::ReadIndex => return Self::default(),
+                Operation::Write if !it.is_backup => return Self::default(),
+                // These write records to the store.
+                _ => (Budget::AccountChanges, 1),
+            },
             Request::Devices(_) | Request::GetAccess(_) => return Self::default(),
         };
         Self::default().and(budget, amount)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.amounts == [0; BUDGETS]
     }
 
     fn with_recipient(user: &Bytes, is_automatic: bool) -> Self {

@@ -113,6 +113,7 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
         .await
         .map_err(|error| start_error("chat", &error, error.is_configuration_error()))?;
     let mut gateway_config = config.gateway();
+    gateway_config.attachments.directory.get_or_insert_with(|| data.join("attachments"));
     let (certificate, key) = match gateway_config.tls_cert.take().zip(gateway_config.tls_key.take())
     {
         Some(configured) => configured,

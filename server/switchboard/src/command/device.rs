@@ -4,6 +4,7 @@ mod access;
 mod account;
 mod chat;
 mod connection_notice;
+mod content;
 mod encrypted;
 mod encrypted_message;
 mod plain_conversation;
@@ -93,6 +94,11 @@ enum DeviceSubcommand {
     Reset(account::DeviceResetArgs),
     Search(account::DeviceSearchArgs),
     Confirm(account::DeviceConfirmArgs),
+    History(content::DeviceHistoryArgs),
+    #[command(flatten)]
+    Change(content::DeviceChangeCommand),
+    Backup(account::DeviceBackupArgs),
+    Restore(account::DeviceRestoreArgs),
     Block(access::DeviceBlockArgs),
     Unblock(access::DeviceUnblockArgs),
     Report(access::DeviceReportArgs),
@@ -121,6 +127,10 @@ impl DeviceCommand {
                 DeviceSubcommand::Reset(_) => device.reset(output).await,
                 DeviceSubcommand::Search(search) => device.search(search).await,
                 DeviceSubcommand::Confirm(confirm) => device.confirm(confirm, output).await,
+                DeviceSubcommand::History(history) => device.history(history).await,
+                DeviceSubcommand::Change(change) => device.change(change, output).await,
+                DeviceSubcommand::Backup(backup) => device.backup(backup, output).await,
+                DeviceSubcommand::Restore(restore) => device.restore(restore, output).await,
                 DeviceSubcommand::Block(it) => device.run_access(it.into(), output).await,
                 DeviceSubcommand::Unblock(it) => device.run_access(it.into(), output).await,
                 DeviceSubcommand::Report(it) => device.run_access(it.into(), output).await,
@@ -131,6 +141,15 @@ impl DeviceCommand {
                 "USER/auto needs --data, where the device keeps its number",
             )),
             DeviceSubcommand::Confirm(_)
+            | DeviceSubcommand::History(_)
+            | DeviceSubcommand::Change(_)
+            | DeviceSubcommand::Backup(_)
+            | DeviceSubcommand::Restore(_)
+            | DeviceSubcommand::Send(
+                send::DeviceSendArgs { file: Some(_), .. }
+                | send::DeviceSendArgs { reply_to: Some(_), .. },
+            )
+            | DeviceSubcommand::Recv(recv::DeviceRecvArgs { save_to: Some(_), .. })
             | DeviceSubcommand::Link(_)
             | DeviceSubcommand::Remove(_)
             | DeviceSubcommand::Reset(_)

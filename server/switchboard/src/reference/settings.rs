@@ -17,6 +17,7 @@ const SOURCES: &[&str] = &[
     "server/chat/src/config/native_push.rs",
     "server/chat/src/config/push.rs",
     "server/gateway/src/config.rs",
+    "server/gateway/src/config/attachments.rs",
     "server/gateway/src/config/budgets.rs",
     "server/process/src/telemetry.rs",
     "server/process/src/tls/credential_files.rs",

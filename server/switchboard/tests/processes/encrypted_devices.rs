@@ -8,14 +8,18 @@ use crate::support::{TestProcess, run, run_successfully, text};
 /// A server, and a directory for the databases of devices.
 pub(crate) struct LinkedDevices {
     pub(crate) dev: DevServer,
-    server_data: tempfile::TempDir,
+    pub(crate) server_data: tempfile::TempDir,
     pub(crate) data: tempfile::TempDir,
 }
 
 impl LinkedDevices {
     pub(crate) fn start() -> Self {
+        Self::start_with(&[])
+    }
+
+    pub(crate) fn start_with(flags: &[&str]) -> Self {
         let (server_data, data) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-        Self { dev: DevServer::start(server_data.path()), server_data, data }
+        Self { dev: DevServer::start_with(server_data.path(), flags), server_data, data }
     }
 
     /// The arguments of a `device` command with the database of this device.

@@ -4,6 +4,7 @@
 
 mod abuse;
 mod blocking;
+mod conversations;
 mod dev;
 mod encrypted_devices;
 mod encrypted_kills;

@@ -10,7 +10,10 @@ use crate::{
 
 impl UnsentMessage {
     pub(super) fn is_readable_by(&self, recipient: &Contact) -> bool {
-        self.extension.stamp.as_ref().is_none_or(|stamp| recipient.may_read(&stamp.user_key))
+        match &self.extension.stamp {
+            Some(stamp) => recipient.may_read(&stamp.user_key),
+            None => self.transient_until_ms().is_none() || !recipient.has_changed_key(),
+        }
     }
 }
 
@@ -25,11 +28,16 @@ impl MessengerState {
     }
 
     /// Appends a message that was just written to its chain.
-    pub(super) fn stamp_new_message(&mut self, to_user: &[u8], message_id: [u8; 16]) {
+    pub(super) fn stamp_new_message(
+        &mut self,
+        to_user: &[u8],
+        message_id: [u8; 16],
+        expires_at_ms: u64,
+    ) {
         let contact = self.contacts.entry(to_user.to_vec()).or_default();
         let stamp = contact.keys.stamp(message_id, contact.key_prefix(), self.now_ms);
         self.output.changes.push(Change::PutRecord(contact.keys.to_record(to_user)));
-        self.keep_until_delivered(to_user, message_id, stamp);
+        self.keep_until_delivered(to_user, message_id, Stamp { expires_at_ms, ..stamp });
     }
 
     /// Takes the oldest waiting message that the user's present key may read. Later messages pass

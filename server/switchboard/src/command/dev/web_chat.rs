@@ -68,6 +68,7 @@ files! {
         "device.js",
         "errors.js",
         "exports.js",
+        "files.js",
         "index.js",
         "listeners.js",
         "messenger.js",

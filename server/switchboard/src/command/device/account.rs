@@ -1,4 +1,4 @@
-//! `device --data DIR link|remove|reset|confirm|search`: the arguments of commands that need a database.
+//! The arguments of the commands about the account, and of `search`. They need `--data`.
 
 use clap::Args;
 
@@ -61,4 +61,32 @@ pub(super) struct DeviceSearchArgs {
     /// Maximum number of messages
     #[arg(long, value_name = "N", default_value_t = 100)]
     pub(super) limit: usize,
+}
+
+/// Turn recovery on or bring the backup up to date, and print the recovery key
+///
+/// All devices of the user then keep the backup up to date. Whoever has the key and a login of the
+/// user can read the history and join the account.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  switchboard device --as alice --data ./alice backup")]
+pub(super) struct DeviceBackupArgs {
+    /// Replace the recovery key; the previous one no longer opens the backup
+    #[arg(long)]
+    pub(super) new_key: bool,
+    /// Turn recovery off, and delete the backup
+    #[arg(long, conflicts_with = "new_key")]
+    pub(super) delete: bool,
+}
+
+/// Join the account with the recovery key, without another device
+///
+/// Contacts see no change of keys. A device with the same number is replaced.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  switchboard device --as alice --data ./new restore --recovery-key 5c1e-90ab-…")]
+pub(super) struct DeviceRestoreArgs {
+    /// Key that `backup` has printed
+    #[arg(long, value_name = "KEY", env = "SWITCHBOARD_RECOVERY_KEY", hide_env_values = true)]
+    pub(super) recovery_key: String,
 }

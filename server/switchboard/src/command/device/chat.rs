@@ -20,7 +20,11 @@ use tokio::time::{Instant, sleep_until};
 
 use self::chat_line::{ChatLine, format_help};
 use self::console::UserInput;
-pub(super) use self::{chat_line::DatabaseCommand, chat_message::ChatMessage, console::Console};
+pub(super) use self::{
+    chat_line::{ContentCommand, DatabaseCommand},
+    chat_message::ChatMessage,
+    console::Console,
+};
 use super::access::AccessAction;
 use crate::command::format::DeviceName;
 use crate::output::CommandError;

@@ -6,13 +6,17 @@
 mod access;
 mod account;
 mod connection_lock;
+mod content;
 mod conversation;
 mod error;
+mod files;
 mod key_file;
 mod messages;
 mod notice;
+mod recovery;
 
 use std::{
+    collections::VecDeque,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -44,10 +48,15 @@ pub(super) struct EncryptedDevice {
     turn: ConnectionLock,
     /// Whether the device connects again after a failure. Otherwise, the command fails.
     reconnects: bool,
+    is_restoring: bool,
+    /// Attachments that were damaged or gone.
+    unsaved_files: usize,
     connection_notice: ConnectionNotice,
     last_notice: String,
     /// Lines for the user that are not shown yet.
     notices: Vec<String>,
+    /// Updates that have arrived during [`Self::drive`].
+    postponed: VecDeque<Update>,
 }
 
 impl EncryptedDevice {
@@ -66,15 +75,36 @@ impl EncryptedDevice {
             data: data.to_owned(),
             turn,
             reconnects: false,
+            is_restoring: false,
+            unsaved_files: 0,
             connection_notice: ConnectionNotice::default(),
             last_notice: String::new(),
             notices: Vec::new(),
+            postponed: VecDeque::new(),
         })
     }
 
     /// Returns the next update, and prints a notice if the user should know about it. Fails if the
     /// device cannot continue. Cancel safe.
     async fn next_update(&mut self) -> Result<Update, CommandError> {
+        match self.postponed.pop_front() {
+            Some(update) => Ok(update),
+            None => self.next_new_update().await,
+        }
+    }
+
+    /// Keeps the connection going until `work` has ended.
+    async fn drive<T>(&mut self, work: impl Future<Output = T>) -> Result<T, CommandError> {
+        let mut work = Box::pin(work);
+        loop {
+            tokio::select! {
+                result = &mut work => return Ok(result),
+                update = self.next_new_update() => self.postponed.push_back(update?),
+            }
+        }
+    }
+
+    async fn next_new_update(&mut self) -> Result<Update, CommandError> {
         let update = self.receive_update().await;
         self.notices.drain(..).for_each(|notice| telemetry::print(&notice));
         update

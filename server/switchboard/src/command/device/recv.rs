@@ -1,5 +1,7 @@
 //! `device recv`
 
+use std::path::PathBuf;
+
 use clap::Args;
 use serde::Serialize;
 use switchboard_core::is_envelope;
@@ -26,6 +28,22 @@ pub(super) struct DeviceRecvArgs {
     /// Keep running and print new messages until interrupted
     #[arg(long, short)]
     pub(super) follow: bool,
+    /// Also save the attachments in this directory; needs --data
+    #[arg(long, value_name = "DIR")]
+    pub(super) save_to: Option<PathBuf>,
+}
+
+/// Field names are JSON keys.
+#[derive(Debug, Serialize)]
+pub(super) struct PrintedFile {
+    name: String,
+    bytes: u64,
+    media_type: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) path: Option<String>,
+    /// Why the file was not saved.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) error: Option<String>,
 }
 
 /// A line of output. Field names are JSON keys.
@@ -44,6 +62,13 @@ pub(super) struct PrintedMessage {
     #[serde(skip_serializing_if = "Option::is_none")]
     body_base64: Option<String>,
     encrypted: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reply_to: Option<String>,
+    /// A kind of the application. `body_base64` has its data.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kind: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) file: Option<PrintedFile>,
 }
 
 impl PrintedMessage {
@@ -60,15 +85,19 @@ impl PrintedMessage {
             text: text.map(str::to_owned),
             body_base64: text.is_none().then(|| encode_base64(&message.body)),
             encrypted: false,
+            reply_to: None,
+            kind: None,
+            file: None,
         }
     }
 
     /// Converts a message from the device's database. The database does not store the seq.
     pub(super) fn from_stored(message: &LocalMessage) -> PrintedMessage {
         let text = message.body.text().map(str::to_owned);
+        let (kind, custom_data) = message.body.custom().map(|it| (it.kind, it.data)).unzip();
         let data = match &message.body {
             MessageBody::Data(data) | MessageBody::Unreadable(data) if text.is_none() => Some(data),
-            _ => None,
+            _ => custom_data.as_ref(),
         };
         PrintedMessage {
             message_id: format_id(&message.key.message_id),
@@ -80,6 +109,19 @@ impl PrintedMessage {
             text,
             body_base64: data.map(|data| encode_base64(data)),
             encrypted: message.is_encrypted,
+            reply_to: message
+                .body
+                .details()
+                .and_then(|it| it.replies_to())
+                .map(|it| format_id(&it.message_id)),
+            kind,
+            file: message.body.file().map(|it| PrintedFile {
+                name: it.name,
+                bytes: it.bytes,
+                media_type: it.media_type,
+                path: None,
+                error: None,
+            }),
         }
     }
 }

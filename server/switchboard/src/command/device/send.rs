@@ -1,9 +1,10 @@
 //! `device send TO TEXT`
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
 use switchboard_api::limits::BODY_BYTES_MAX;
+use switchboard_core::text_ids::parse_message_id;
 use switchboard_device::{Outgoing, new_message_id};
 use switchboard_process::traces::always_traced_id;
 use tokio::time::timeout;
@@ -26,8 +27,14 @@ pub(super) struct DeviceSendArgs {
     #[arg(value_name = "TO")]
     pub(super) to: DeviceName,
     /// Text of the message
-    #[arg(value_name = "TEXT")]
-    pub(super) text: String,
+    #[arg(value_name = "TEXT", required_unless_present = "file")]
+    pub(super) text: Option<String>,
+    /// Attach a file of up to 2 GiB; needs --data. The same command resumes an interrupted upload
+    #[arg(long, value_name = "PATH")]
+    pub(super) file: Option<PathBuf>,
+    /// Answer the message with this id; needs --data
+    #[arg(long, value_name = "ID", value_parser = parse_message_id)]
+    pub(super) reply_to: Option<[u8; 16]>,
     /// How long the message may wait for the recipient, in seconds; 0: the default of 30 days
     #[arg(long, value_name = "S", default_value_t = 0)]
     pub(super) ttl: u32,
@@ -45,10 +52,11 @@ impl DeviceSendArgs {
         login: DeviceLogin,
         output: OutputFormat,
     ) -> Result<(), CommandError> {
-        if self.text.len() > BODY_BYTES_MAX {
+        let text = self.text.unwrap_or_default();
+        if text.len() > BODY_BYTES_MAX {
             return Err(CommandError::usage(format!(
                 "the message has {} bytes, and at most {BODY_BYTES_MAX} are allowed",
-                self.text.len()
+                text.len()
             )));
         }
         let (device, mut events) = connect(login).await?;
@@ -61,7 +69,7 @@ impl DeviceSendArgs {
             to_user: self.to.user,
             to_device: self.to.device.unwrap_or(0),
             ttl_ms: u64::from(self.ttl) * 1_000,
-            body: self.text.into(),
+            body: text.into(),
         });
         let accepted = timeout(Duration::from_secs(self.timeout.into()), answer).await;
         device.shutdown().await;

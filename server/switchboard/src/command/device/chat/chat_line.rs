@@ -10,6 +10,12 @@ const LINK_CODE_PREFIX: &str = "switchboard-link:";
 const DATABASE_HELP: &str = "\
 /history      earlier messages; again for those before
 /search TEXT  messages of all chats that contain the text
+/reply TEXT   answers the other user's last message
+/react EMOJI  reacts to it
+/edit TEXT    replaces your last message
+/delete       deletes it for everyone
+/file PATH    sends a file
+/save DIR     saves the last file of this chat
 /safety       the safety number: compare it with the other user's
 /confirm      accepts the other user's new key
 /retry        sends the failed messages again
@@ -41,6 +47,17 @@ pub(super) enum ChatLine<'a> {
     Database(DatabaseCommand<'a>),
 }
 
+/// A command about the last message, or about a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in super::super) enum ContentCommand {
+    Reply,
+    React,
+    Edit,
+    Delete,
+    File,
+    Save,
+}
+
 /// A command that needs `--data`.
 #[derive(Debug, PartialEq, Eq)]
 pub(in super::super) enum DatabaseCommand<'a> {
@@ -53,6 +70,7 @@ pub(in super::super) enum DatabaseCommand<'a> {
     Devices,
     Link(&'a str),
     Remove(u16),
+    Content(ContentCommand, &'a str),
 }
 
 impl<'a> ChatLine<'a> {
@@ -82,6 +100,17 @@ impl<'a> ChatLine<'a> {
             ("/retry", _) => DatabaseCommand::Retry,
             ("/cancel", _) => DatabaseCommand::Cancel,
             ("/devices", _) => DatabaseCommand::Devices,
+            ("/reply" | "/edit" | "/react", _) if line.contains(LINK_CODE_PREFIX) => {
+                return text_to_send(line).map(Self::Message);
+            }
+            ("/reply" | "/edit", "") => return Err(format!("{command} needs a text")),
+            ("/file" | "/save", "") => return Err(format!("{command} needs a path")),
+            ("/reply", text) => DatabaseCommand::Content(ContentCommand::Reply, text),
+            ("/react", emoji) => DatabaseCommand::Content(ContentCommand::React, emoji),
+            ("/edit", text) => DatabaseCommand::Content(ContentCommand::Edit, text),
+            ("/delete", "") => DatabaseCommand::Content(ContentCommand::Delete, ""),
+            ("/file", path) => DatabaseCommand::Content(ContentCommand::File, path),
+            ("/save", path) => DatabaseCommand::Content(ContentCommand::Save, path),
             ("/search", "") => return Err("/search needs a text".to_owned()),
             ("/search", text) => DatabaseCommand::Search(text),
             ("/link", "") => {
@@ -125,7 +154,7 @@ pub(super) fn format_help(has_database: bool, is_terminal: bool) -> Vec<String> 
 mod tests {
     use super::ChatLine::{Access, Database, Empty, Help, Message, Quit};
     use super::DatabaseCommand::{
-        Cancel, Confirm, Devices, History, Link, Remove, Retry, Safety, Search,
+        Cancel, Confirm, Content, Devices, History, Link, Remove, Retry, Safety, Search,
     };
     use super::*;
 
@@ -159,7 +188,7 @@ mod tests {
         let is_in_help = |line: &ChatLine<'_>| match line {
             Empty | Help => false,
             Database(History | Search(_) | Safety | Confirm | Retry | Cancel)
-            | Database(Devices | Link(_) | Remove(_))
+            | Database(Devices | Link(_) | Remove(_) | Content(..))
             | Access(..)
             | Quit
             | Message(_) => true,
@@ -167,6 +196,12 @@ mod tests {
         let expected = [
             Database(History),
             Database(Search("TEXT")),
+            Database(Content(ContentCommand::Reply, "TEXT")),
+            Database(Content(ContentCommand::React, "EMOJI")),
+            Database(Content(ContentCommand::Edit, "TEXT")),
+            Database(Content(ContentCommand::Delete, "")),
+            Database(Content(ContentCommand::File, "PATH")),
+            Database(Content(ContentCommand::Save, "DIR")),
             Database(Safety),
             Database(Confirm),
             Database(Retry),

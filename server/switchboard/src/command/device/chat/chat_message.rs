@@ -1,6 +1,6 @@
 //! A message as a chat shows it.
 
-use switchboard_messenger::{LocalMessage, MessageBody, MessageKey, MessageState};
+use switchboard_messenger::{Annotations, LocalMessage, MessageBody, MessageKey, MessageState};
 use switchboard_process::telemetry;
 
 use crate::command::format::{format_minute, format_user};
@@ -52,15 +52,29 @@ impl ChatMessage {
         Self::stored_with_sender(&format!("{time}  {from} to {to}"), message)
     }
 
+    /// A message that was edited or deleted, or has other reactions.
+    pub(in super::super) fn changed(message: &LocalMessage, annotations: &Annotations) -> Self {
+        let mut changed = Self::stored(message);
+        changed.heading += if annotations.is_edited { " (edited)" } else { " (earlier)" };
+        for reaction in &annotations.reactions {
+            changed.text +=
+                &format!("\n{} reacted with {}", format_user(&reaction.user), reaction.emoji);
+        }
+        changed
+    }
+
     fn stored_with_sender(sender: &str, message: &LocalMessage) -> Self {
         let warning = if message.is_encrypted { "" } else { " (not encrypted)" };
-        let text = match &message.body {
+        let mut text = match &message.body {
             MessageBody::Text(text) => text.clone(),
             MessageBody::Data(data) | MessageBody::Unreadable(data) => {
                 let size = || format!("({} bytes of data)", data.len());
                 message.body.text().map_or_else(size, str::to_owned)
             }
         };
+        if let Some(file) = message.body.file().filter(|it| it.fallback_text() != text) {
+            text += &format!(" {}", file.fallback_text());
+        }
         Self {
             key: message.key.clone(),
             heading: format!("{sender}{warning}"),

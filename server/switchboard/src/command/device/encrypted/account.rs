@@ -131,6 +131,7 @@ impl EncryptedDevice {
             Ok::<(), CommandError>(())
         };
         let _ = timeout(STORE_TIMEOUT, sent).await;
+        self.update_backup().await;
         self.messenger.shutdown().await;
     }
 
@@ -150,6 +151,15 @@ impl EncryptedDevice {
         self.connect().await?;
         while !self.messenger.is_linked().await? {
             self.next_account_update().await?;
+        }
+        Ok(())
+    }
+
+    /// Also waits until the mailbox has arrived.
+    pub(super) async fn catch_up_with_account(&mut self) -> Result<(), CommandError> {
+        let mut is_drained = false;
+        while !is_drained || !self.messenger.is_linked().await? {
+            is_drained |= self.next_account_update().await? == Update::Drained;
         }
         Ok(())
     }

@@ -3,6 +3,8 @@
 //! The chat shows one conversation from the database, including messages sent or received by other
 //! commands that share the directory.
 
+mod content;
+
 use std::{collections::BTreeSet, time::Duration};
 
 use bytes::Bytes;
@@ -10,7 +12,7 @@ use switchboard_messenger::{
     HistoryPage, LocalMessage, Mark, MarkKind, MessageKey, MessageState, Messenger, MessengerEvent,
     Timeline, Update,
 };
-use tokio::time::Instant;
+use tokio::{task::JoinSet, time::Instant};
 
 use super::{
     super::access::{AccessAction, AccessCommand},
@@ -45,6 +47,10 @@ pub(in super::super) struct EncryptedConversation {
     progress_at: Instant,
     /// Whether the user has changed a block or made a report in this chat.
     has_protected: bool,
+    /// Uploads and downloads. Each ends with a notice.
+    transfers: JoinSet<String>,
+    /// Whether a command has written a message.
+    has_changed: bool,
 }
 
 impl EncryptedDevice {
@@ -63,6 +69,8 @@ impl EncryptedDevice {
             earlier: None,
             is_stalled: false,
             has_protected: false,
+            transfers: JoinSet::new(),
+            has_changed: false,
             progress_at: Instant::now(),
         })
     }
@@ -105,7 +113,13 @@ impl Conversation for EncryptedConversation {
     }
 
     async fn next_event(&mut self) -> Result<Update, CommandError> {
-        self.device.receive_update().await
+        tokio::select! {
+            update = self.device.receive_update() => update,
+            Some(Ok(notice)) = self.transfers.join_next() => {
+                self.device.notify(notice);
+                Ok(Update::Changed)
+            }
+        }
     }
 
     async fn show_event(
@@ -142,6 +156,10 @@ impl Conversation for EncryptedConversation {
 
     async fn execute(&mut self, command: DatabaseCommand<'_>) -> Result<Vec<String>, CommandError> {
         Ok(match command {
+            DatabaseCommand::Content(command, argument) => {
+                self.run_content_command(command, argument).await?;
+                Vec::new()
+            }
             DatabaseCommand::History => self.load_earlier_messages().await?,
             DatabaseCommand::Search(text) => {
                 let found = self.messenger().search(text, FOUND_SHOWN).await?;
@@ -226,6 +244,7 @@ impl Conversation for EncryptedConversation {
                 self.device.wait_for_server(is_report).await?;
             }
         }
+        self.finish_content_commands().await?;
         self.messenger().shutdown().await;
         match unsent {
             0 => Ok(()),
@@ -299,7 +318,17 @@ impl EncryptedConversation {
                 return Ok(Some(message));
             }
             MessengerEvent::Message(message) if message.state == MessageState::Unread => {
-                self.device.notify(unread_notice(&message.conversation));
+                let settings =
+                    self.messenger().conversation_settings(&message.conversation[..]).await?;
+                if !settings.is_muted {
+                    self.device.notify(unread_notice(&message.conversation));
+                }
+            }
+            MessengerEvent::MessageChanged(message, it)
+                if message.conversation == self.with
+                    && (it.is_edited || it.is_deleted || !it.reactions.is_empty()) =>
+            {
+                console.print(&ChatMessage::changed(&message, &it))?;
             }
             MessengerEvent::State { conversation, message_id, .. }
             | MessengerEvent::NotSent { conversation, message_id, .. }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use switchboard_messenger::{DatabaseError, MessengerError};
+use switchboard_messenger::{ConversationError, DatabaseError, MessengerError};
 
 use crate::output::CommandError;
 
@@ -15,6 +15,16 @@ impl From<MessengerError> for CommandError {
             _ => CommandError::new(&error),
         };
         with_advice(result, &error)
+    }
+}
+
+impl From<ConversationError> for CommandError {
+    fn from(error: ConversationError) -> CommandError {
+        match error {
+            ConversationError::Messenger(error) => error.into(),
+            ConversationError::Content(error) => CommandError::usage(error),
+            error => CommandError::new(error),
+        }
     }
 }
 

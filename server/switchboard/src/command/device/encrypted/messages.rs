@@ -1,9 +1,11 @@
 //! `device --data DIR send|recv|search`.
 
-use std::time::Duration;
+use std::{path::Path, time::Duration};
 
 use serde::Serialize;
-use switchboard_messenger::{LocalMessage, MessageState, MessengerEvent, Update};
+use switchboard_messenger::{
+    FileOptions, LocalMessage, MessageBody, MessageDetails, MessageState, MessengerEvent, Update,
+};
 use switchboard_process::telemetry;
 use tokio::time::timeout;
 
@@ -45,12 +47,46 @@ impl EncryptedDevice {
         if send.trace {
             return Err(CommandError::usage("--trace works only without --data"));
         }
-        let id = self.messenger.send(send.to.user.to_vec(), send.text).await?;
-        let wait = Duration::from_secs(send.timeout.into());
+        let (to, text, wait) = (
+            send.to.user.to_vec(),
+            send.text.unwrap_or_default(),
+            Duration::from_secs(send.timeout.into()),
+        );
+        let details = match send.reply_to {
+            Some(id) => Some(MessageDetails::reply(&self.find_key(&to, id).await?)),
+            None => None,
+        };
+        let id = match (send.file, details) {
+            (Some(path), details) => {
+                let mut options = FileOptions::default();
+                (options.caption, options.details) = (text, details);
+                self.upload(to, &path, options, wait).await?
+            }
+            (None, Some(details)) => {
+                self.messenger
+                    .send_body(
+                        to,
+                        MessageBody::with_details(&text, &details).map_err(CommandError::usage)?,
+                    )
+                    .await?
+            }
+            (None, None) => self.messenger.send(to, text).await?,
+        };
+        self.report_sent(id, wait, output).await
+    }
+
+    /// Waits until the store has a message, prints its id, and disconnects.
+    pub(super) async fn report_sent(
+        mut self,
+        id: [u8; 16],
+        wait: Duration,
+        output: OutputFormat,
+    ) -> Result<(), CommandError> {
         let answered = timeout(wait, self.wait_until_answered(id)).await.unwrap_or_else(|_| {
-            Err(CommandError::new(format!("the message was not sent within {} s", send.timeout)))
+            Err(CommandError::new(format!("the message was not sent within {} s", wait.as_secs())))
         });
         let message = answered.map_err(|error| error.with_help(WAITING_ADVICE))?;
+        self.update_backup().await;
         self.messenger.shutdown().await;
         if let Some(reason) = message.refusal {
             return Err(CommandError::new(format!("the message was refused: {reason}")));
@@ -85,20 +121,28 @@ impl EncryptedDevice {
         mut self,
         receive: DeviceRecvArgs,
     ) -> Result<(), CommandError> {
-        self.print_unread().await?;
+        let save_to = receive.save_to.as_deref();
+        self.print_unread(save_to).await?;
         let result = if receive.follow || self.wait_for_turn().await {
-            self.receive_until_done(receive.follow).await
+            self.receive_until_done(receive.follow, save_to).await
         } else {
             telemetry::print("  another command with this directory receives the messages");
-            self.print_unread().await
+            self.print_unread(save_to).await
         };
+        if result.is_ok() && !receive.follow {
+            self.update_backup().await;
+        }
         self.messenger.shutdown().await;
-        result
+        result.and_then(|()| self.check_saved_files())
     }
 
     /// Prints messages until the command is interrupted. Without `follow`, returns once the mailbox
     /// is empty and the device is linked. A newly linked device also waits for its message history.
-    async fn receive_until_done(&mut self, follow: bool) -> Result<(), CommandError> {
+    async fn receive_until_done(
+        &mut self,
+        follow: bool,
+        save_to: Option<&Path>,
+    ) -> Result<(), CommandError> {
         let (mut is_mailbox_read, mut awaits_history) = (false, false);
         while follow || !is_mailbox_read || awaits_history || !self.messenger.is_linked().await? {
             let update = tokio::select! {
@@ -117,19 +161,22 @@ impl EncryptedDevice {
                 Update::Messenger(MessengerEvent::History { is_complete, .. }) => {
                     awaits_history = !is_complete;
                 }
+                Update::Messenger(MessengerEvent::Transient(message)) => {
+                    print_json_line(&PrintedMessage::from_stored(&message))?
+                }
                 // Another command may have received messages.
                 Update::Messenger(MessengerEvent::Message(_)) | Update::Changed => {
-                    self.print_unread().await?;
+                    self.print_unread(save_to).await?;
                 }
                 _ => {}
             }
         }
-        self.print_unread().await
+        self.print_unread(save_to).await
     }
 
-    async fn print_unread(&self) -> Result<(), CommandError> {
+    async fn print_unread(&mut self, save_to: Option<&Path>) -> Result<(), CommandError> {
         for message in self.messenger.unread().await? {
-            print_json_line(&PrintedMessage::from_stored(&message))?;
+            print_json_line(&self.save_attachment(&message, save_to).await?)?;
             // `recv` on another device of the user prints the message too.
             let key = message.key;
             self.messenger.show_on_this_device(key.from_user, vec![key.message_id]).await?;
@@ -157,7 +204,7 @@ impl EncryptedDevice {
 
 /// Returns the name of `state` in JSON output. A message that this user has sent is `read` when its
 /// recipient has read it.
-fn state_name(state: MessageState) -> &'static str {
+pub(super) fn state_name(state: MessageState) -> &'static str {
     match state {
         MessageState::Waiting => "waiting",
         MessageState::Sent => "sent",

@@ -34,7 +34,7 @@ impl EncryptedDevice {
             MessengerEvent::UpdateNeeded { from_user } => {
                 format!("a message from {} needs a newer release", format_user(from_user))
             }
-            MessengerEvent::NotLinked { code, is_number_taken } => {
+            MessengerEvent::NotLinked { code, is_number_taken } if !self.is_restoring => {
                 let user = self.messenger.user();
                 not_linked_notice(user, self.device, &self.data, code, *is_number_taken)
             }
@@ -101,7 +101,8 @@ fn not_linked_notice(
          directory of that device:\n  \
          switchboard device --as {other_device} --data DIR link {code}\n  \
          If all other devices are lost:\n  \
-         switchboard device --as {this_device} --data {data} reset"
+         switchboard device --as {this_device} --data {data} reset\n  \
+         With a recovery key, use `restore --recovery-key KEY` instead: it keeps the history"
     )
 }
 

@@ -1,4 +1,4 @@
-//! Encrypts what the database stores.
+//! Encrypts what the database and the backup store.
 //!
 //! Names and ids are stored as keyed hashes, so that they can be looked up. Everything else is
 //! encrypted with XChaCha20-Poly1305 and a random nonce.
@@ -10,7 +10,6 @@ use chacha20poly1305::{
 use sha2::{Digest as _, Sha256};
 
 const NONCE_BYTES: usize = 24;
-const HASH_BYTES: usize = 16;
 
 /// See the module documentation.
 pub struct Cipher {
@@ -19,6 +18,8 @@ pub struct Cipher {
 }
 
 impl Cipher {
+    pub(crate) const HASH_BYTES: usize = 16;
+
     /// `key` has secret random bytes.
     #[must_use]
     pub fn new(key: &[u8; 32]) -> Self {
@@ -35,11 +36,11 @@ impl Cipher {
             hasher.update((part.len() as u64).to_le_bytes());
             hasher.update(part);
         }
-        hasher.finalize()[..HASH_BYTES].to_vec()
+        hasher.finalize()[..Self::HASH_BYTES].to_vec()
     }
 
     /// Encrypts a value for a row. It can be decrypted only as a value of this row.
-    pub(super) fn encrypt(&self, row: &[u8], value: &[u8]) -> Vec<u8> {
+    pub(crate) fn encrypt(&self, row: &[u8], value: &[u8]) -> Vec<u8> {
         let random = [uuid::Uuid::new_v4().into_bytes(), uuid::Uuid::new_v4().into_bytes()];
         let mut nonce = [0; NONCE_BYTES];
         nonce.copy_from_slice(&random.as_flattened()[..NONCE_BYTES]);
@@ -51,7 +52,7 @@ impl Cipher {
     }
 
     /// `None` if the value was changed, or was encrypted with another key or for another row.
-    pub(super) fn decrypt(&self, row: &[u8], value: &[u8]) -> Option<Vec<u8>> {
+    pub(crate) fn decrypt(&self, row: &[u8], value: &[u8]) -> Option<Vec<u8>> {
         let (nonce, encrypted) = value.split_first_chunk::<NONCE_BYTES>()?;
         let payload = Payload { msg: encrypted, aad: row };
         self.aead.decrypt(&XNonce::from(*nonce), payload).ok()

@@ -1,0 +1,107 @@
+//! Sends and saves attachments.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use switchboard_core::text_ids::{format_message_id, parse_hex};
+use switchboard_messenger as native;
+
+use super::Messenger;
+use crate::{
+    error::{TransferError, parse_user},
+    event::{Attachment, Convert as _, MessageDetails},
+    runtime::run_transfer,
+};
+
+/// What a message says about its file.
+#[derive(Default, uniffi::Record)]
+pub struct FileOptions {
+    /// Default: the last part of the path.
+    #[uniffi(default = None)]
+    pub name: Option<String>,
+    /// Default: guessed from the name.
+    #[uniffi(default = None)]
+    pub media_type: Option<String>,
+    /// The text of the message.
+    #[uniffi(default = "")]
+    pub caption: String,
+    /// For example those of a reply.
+    #[uniffi(default = None)]
+    pub details: Option<MessageDetails>,
+    /// A picture of up to 32 KiB, which travels in the message.
+    #[uniffi(default = None)]
+    pub thumbnail: Option<Vec<u8>>,
+    /// In pixels; 0 if unknown.
+    #[uniffi(default = 0)]
+    pub width: u32,
+    /// Like `width`.
+    #[uniffi(default = 0)]
+    pub height: u32,
+}
+
+/// The progress of an upload or a download. Any thread may read it meanwhile.
+#[derive(Default, uniffi::Object)]
+pub struct TransferProgress(Mutex<(u64, u64)>);
+
+#[uniffi::export]
+impl TransferProgress {
+    /// Both numbers are 0 until the transfer begins.
+    #[uniffi::constructor]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// The bytes that are finished.
+    pub fn done(&self) -> u64 {
+        self.0.lock().0
+    }
+
+    /// The size of the file.
+    pub fn total(&self) -> u64 {
+        self.0.lock().1
+    }
+}
+
+fn report_to(progress: Option<Arc<TransferProgress>>) -> impl FnMut(u64, u64) {
+    let progress = progress.unwrap_or_default();
+    move |done, total| *progress.0.lock() = (done, total)
+}
+
+#[uniffi::export]
+impl Messenger {
+    /// Uploads a file of up to 2 GiB, and then writes its message. Returns the id of that. After an
+    /// interruption, a call with the same recipient, name and content resumes the upload.
+    #[uniffi::method(default(options = None, progress = None))]
+    pub async fn send_file(
+        &self,
+        to: String,
+        path: String,
+        options: Option<FileOptions>,
+        progress: Option<Arc<TransferProgress>>,
+    ) -> Result<String, TransferError> {
+        let FileOptions { name, media_type, caption, details, thumbnail, width, height } =
+            options.unwrap_or_default();
+        let mut options = native::FileOptions::default();
+        (options.name, options.media_type, options.caption) = (name, media_type, caption);
+        (options.details, options.thumbnail) = (details.convert(), thumbnail.unwrap_or_default());
+        (options.width, options.height) = (width, height);
+        run_transfer(self.native()?.send_file(parse_user(&to)?, path, options, report_to(progress)))
+            .await
+            .map(format_message_id)
+    }
+
+    /// Downloads an attachment. It replaces `path` when it is whole and authentic. After an
+    /// interruption, a call with the same directory resumes the download.
+    #[uniffi::method(default(progress = None))]
+    pub async fn save_file(
+        &self,
+        file: Attachment,
+        path: String,
+        progress: Option<Arc<TransferProgress>>,
+    ) -> Result<(), TransferError> {
+        let mut source = native::Attachment::default();
+        (source.bytes, source.reference) =
+            (file.bytes, parse_hex(&file.reference).unwrap_or_default());
+        run_transfer(self.native()?.save_file(&source, path, report_to(progress))).await
+    }
+}

@@ -1,0 +1,96 @@
+//! The index and the parts of a backup. `docs/recovery.md` has a table of the bytes.
+
+use prost::Message as _;
+
+use crate::{
+    encryption::{Cipher, Content, ContentKind, HistoryPart, KnownContact},
+    limits::BACKUP_PART_BYTES_MAX,
+    messenger::{MessageState, StampedMessage, new_device::encode_for_history},
+};
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(in crate::messenger) struct BackupIndex {
+    /// The private key.
+    #[prost(bytes = "vec", tag = "1")]
+    pub(in crate::messenger) user_key: Vec<u8>,
+    /// The newest one first.
+    #[prost(message, repeated, tag = "2")]
+    pub(in crate::messenger) sections: Vec<DeviceSection>,
+}
+
+/// All that one device has.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(in crate::messenger) struct DeviceSection {
+    #[prost(uint32, tag = "1")]
+    pub(super) device: u32,
+    /// The version of the index that the device has replaced.
+    #[prost(uint64, tag = "2")]
+    pub(super) replaced_version: u64,
+    /// 16 bytes each: first the contacts, then the messages from the oldest on.
+    #[prost(bytes = "vec", tag = "3")]
+    pub(in crate::messenger) parts: Vec<u8>,
+}
+
+/// The version of the recovery key precedes the index. A deleted backup consists of it alone.
+pub(in crate::messenger) fn key_version_of(stored: &[u8]) -> u64 {
+    stored.first_chunk().map_or(0, |it| u64::from_le_bytes(*it))
+}
+
+impl BackupIndex {
+    pub(in crate::messenger) fn open(cipher: &Cipher, stored: &[u8]) -> Option<Self> {
+        let (key_version, encrypted) = stored.split_at_checked(8)?;
+        Self::decode(&cipher.decrypt(key_version, encrypted)?[..]).ok()
+    }
+
+    pub(in crate::messenger) fn parts(&self) -> Vec<u8> {
+        let mut parts = Vec::new();
+        self.sections.iter().for_each(|it| parts.extend_from_slice(&it.parts));
+        parts
+    }
+}
+
+/// A part has the form of a part of the history.
+pub(super) fn encode_part(contacts: Vec<KnownContact>, messages: Vec<Vec<u8>>) -> Vec<u8> {
+    let part =
+        HistoryPart { messages_sent: 0, messages_total: 0, messages, contacts, is_last: false };
+    Content::new(&[][..], 0, ContentKind::History(part)).encode()
+}
+
+/// Collects the rows of one part, newest first. If they do not fit, the part takes half as many as
+/// would fit, so that it can grow.
+#[derive(Default)]
+pub(crate) struct PartRows {
+    entries: Vec<Vec<u8>>,
+    bytes: usize,
+    /// The number of entries in the first half, and the lowest row id among them.
+    half: (usize, u64),
+}
+
+impl PartRows {
+    /// Returns whether there is room for more.
+    pub(crate) fn add(&mut self, row_id: u64, mut stamped: StampedMessage) -> bool {
+        let message = &mut stamped.0;
+        if message.state == MessageState::Waiting && message.conversation != message.key.from_user {
+            // A restored device must not show it as sent. Its user can retry it.
+            (message.state, message.refusal) =
+                (MessageState::Refused, Some("not sent before the backup".to_owned()));
+        }
+        let entry = encode_for_history(&stamped);
+        self.bytes += entry.len() + 8;
+        self.entries.push(entry);
+        if self.bytes <= BACKUP_PART_BYTES_MAX / 2 {
+            self.half = (self.entries.len(), row_id);
+        }
+        self.bytes <= BACKUP_PART_BYTES_MAX
+    }
+
+    /// Returns the part, and its first row id if earlier rows are left over.
+    pub(super) fn finish(mut self) -> (Vec<u8>, Option<u64>) {
+        let is_split = self.bytes > BACKUP_PART_BYTES_MAX;
+        if is_split {
+            self.entries.truncate(self.half.0);
+        }
+        self.entries.reverse();
+        (encode_part(Vec::new(), self.entries), is_split.then_some(self.half.1))
+    }
+}

@@ -1,0 +1,274 @@
+//! The calls about kinds of content, attachments and recovery.
+
+use switchboard_api::silent_message;
+
+use super::Runtime;
+use crate::{
+    content::{
+        Amendment, AmendmentKind, Attachment, ContentError, CustomContent, Extras, MessageDetails,
+    },
+    limits::{DELETED_IDS_MAX, NAME_BYTES_MAX, TRANSIENT_LIFE_MS},
+    messenger::{MessageBody, MessageKey, Upload, WriteError},
+    store::{Rows, Store, settings_key},
+};
+
+/// A user is the other user of a conversation. A bare id is that of a message of this user.
+#[derive(Clone, Debug)]
+#[allow(missing_docs, reason = "the definition of the API describes them")]
+pub enum ContentCall {
+    React(MessageKey, String),
+    Edit([u8; 16], String),
+    DeleteForEveryone([u8; 16]),
+    DeleteForMe(MessageKey),
+    DeleteConversation(Vec<u8>),
+    SetTimer(Vec<u8>, u32),
+    SetMuted(Vec<u8>, bool),
+    SendCustom {
+        to_user: Vec<u8>,
+        content: CustomContent,
+        fallback: String,
+    },
+    BeginUpload(Box<NewUpload>),
+    /// Call it with the id of the upload, when all chunks are durable.
+    FinishUpload,
+    /// Call it with the id of the upload.
+    CancelUpload,
+    BackUp {
+        new_key: bool,
+    },
+    DeleteBackup,
+    Restore(String),
+}
+
+/// A file to send.
+#[derive(Clone, Debug)]
+#[allow(missing_docs, reason = "the fields are those of a message")]
+pub struct NewUpload {
+    pub to_user: Vec<u8>,
+    pub file: Attachment,
+    pub caption: String,
+    pub details: Option<MessageDetails>,
+    /// Any cryptographic hash of the content.
+    pub digest: [u8; 32],
+}
+
+/// What a call has to write.
+enum Draft {
+    Nothing,
+    Upload(Box<Upload>),
+    Message(Vec<u8>, MessageBody),
+    /// With its text. The target is [`settings_key`] for an amendment of the conversation.
+    Amendment((Amendment, String), MessageKey),
+    Deletions(Vec<u8>),
+}
+
+/// The id of the message that a call has written, and the upload that it has begun.
+pub(super) type ContentOutput = Result<([u8; 16], Option<Box<Upload>>), ContentError>;
+
+impl Runtime {
+    /// Does nothing if the message is stored already.
+    pub(super) async fn write<R: Rows>(
+        &mut self,
+        store: &Store<'_, R>,
+        message_id: [u8; 16],
+        to_user: &[u8],
+        body: MessageBody,
+    ) -> Result<Result<(), WriteError>, R::Error> {
+        if store.find(&self.messenger.own_key(message_id)).await?.is_some() {
+            return Ok(Ok(()));
+        }
+        let life_ms = u64::from(store.settings(to_user).await?.timer_seconds) * 1_000;
+        let expires = life_ms != 0 && body.extras().amendment.is_none();
+        let expires_at_ms = if expires { self.messenger.server_time_ms() + life_ms } else { 0 };
+        match self.messenger.send_expiring(message_id, to_user, body, expires_at_ms, self.now_ms) {
+            Ok(output) => self.store_output(store, output).await.map(Ok),
+            Err(error) => Ok(Err(error)),
+        }
+    }
+
+    pub(super) async fn handle_content_call<R: Rows>(
+        &mut self,
+        store: &Store<'_, R>,
+        mut id: [u8; 16],
+        call: ContentCall,
+    ) -> Result<ContentOutput, R::Error> {
+        let is_silent = match &call {
+            ContentCall::SendCustom { content, .. } => content.is_silent,
+            ContentCall::BeginUpload(_) | ContentCall::FinishUpload | ContentCall::CancelUpload => {
+                false
+            }
+            _ => true,
+        };
+        if is_silent {
+            id = silent_message::mark(id);
+        }
+        if store.find(&self.messenger.own_key(id)).await?.is_some() {
+            return Ok(Ok((id, None)));
+        }
+        let messages = match self.draft(id, call) {
+            Ok(Draft::Nothing) => Vec::new(),
+            Ok(Draft::Upload(upload)) => {
+                return Ok(Ok((upload.message.key.message_id, Some(upload))));
+            }
+            Ok(Draft::Message(to_user, body)) => vec![(to_user, body)],
+            Ok(Draft::Deletions(user)) => self.delete_all(store, &user).await?,
+            Ok(Draft::Amendment(mut draft, target)) => {
+                match self.aim(store, &mut draft.0, target).await? {
+                    Ok(()) => vec![self.address(draft)],
+                    Err(error) => return Ok(Err(error)),
+                }
+            }
+            Err(error) => return Ok(Err(error)),
+        };
+        let mut next_id = id;
+        for (to_user, body) in messages {
+            if self.write(store, next_id, &to_user, body).await?.is_err() {
+                return Ok(Err(ContentError::TooLong));
+            }
+            next_id = silent_message::mark(
+                u128::from_be_bytes(next_id).wrapping_add(1 << 8).to_be_bytes(),
+            );
+        }
+        Ok(Ok((id, None)))
+    }
+
+    fn draft(&mut self, id: [u8; 16], call: ContentCall) -> Result<Draft, ContentError> {
+        let messenger = &mut self.messenger;
+        let setting = |conversation, mut draft: (Amendment, String)| {
+            draft.0.conversation = conversation;
+            Draft::Amendment(draft, settings_key())
+        };
+        Ok(match call {
+            ContentCall::React(key, emoji) => Draft::Amendment(Amendment::reaction(&emoji)?, key),
+            ContentCall::Edit(id, text) => {
+                Draft::Amendment(Amendment::edit(&text), messenger.own_key(id))
+            }
+            ContentCall::DeleteForEveryone(id) => Draft::Amendment(
+                Amendment::deletion(AmendmentKind::DeleteForEveryone),
+                messenger.own_key(id),
+            ),
+            ContentCall::DeleteForMe(key) => {
+                Draft::Amendment(Amendment::deletion(AmendmentKind::DeleteForMe), key)
+            }
+            ContentCall::DeleteConversation(user) => Draft::Deletions(user),
+            ContentCall::SetTimer(user, seconds) => setting(user, Amendment::timer(seconds)),
+            ContentCall::SetMuted(user, is_muted) => setting(user, Amendment::mute(is_muted)),
+            ContentCall::SendCustom { to_user, content, fallback } => {
+                if !(1..=NAME_BYTES_MAX).contains(&content.kind.len()) {
+                    return Err(ContentError::InvalidKind);
+                }
+                let text =
+                    if fallback.is_empty() { format!("({})", content.kind) } else { fallback };
+                let until_ms = messenger.server_time_ms() + TRANSIENT_LIFE_MS;
+                let transient_until_ms = if content.is_transient { until_ms } else { 0 };
+                let extras = Extras { custom: Some(content), transient_until_ms, ..<_>::default() };
+                Draft::Message(to_user, MessageBody::Data(extras.pack(&text)))
+            }
+            ContentCall::BeginUpload(new) => {
+                let details = new.details.as_ref().map(MessageDetails::to_json).unwrap_or_default();
+                let extras = Extras { file: Some(new.file), details, ..<_>::default() };
+                Draft::Upload(
+                    messenger
+                        .begin_upload(id, new.to_user, &new.caption, extras, new.digest)?
+                        .into(),
+                )
+            }
+            ContentCall::FinishUpload => {
+                let message = messenger.take_upload(id).ok_or(ContentError::Cancelled)?.message;
+                Draft::Message(message.conversation, message.body)
+            }
+            ContentCall::CancelUpload => {
+                messenger.cancel_upload(id);
+                Draft::Nothing
+            }
+            ContentCall::BackUp { new_key } => self.draft_recovery_key(true, new_key),
+            ContentCall::DeleteBackup => self.draft_recovery_key(false, true),
+            ContentCall::Restore(key) => {
+                messenger.begin_recovery(&key);
+                Draft::Nothing
+            }
+        })
+    }
+
+    fn draft_recovery_key(&mut self, is_on: bool, new_key: bool) -> Draft {
+        let Some(amendment) = self.messenger.request_backup(is_on, new_key) else {
+            return Draft::Nothing;
+        };
+        let (to_user, body) = self.address((amendment, "(changed the recovery key)".to_owned()));
+        Draft::Message(to_user, body)
+    }
+
+    /// Gives an amendment its target and its version.
+    async fn aim<R: Rows>(
+        &self,
+        store: &Store<'_, R>,
+        amendment: &mut Amendment,
+        target: MessageKey,
+    ) -> Result<Result<(), ContentError>, R::Error> {
+        let kind = amendment.kind();
+        if !matches!(kind, AmendmentKind::Timer | AmendmentKind::Mute) {
+            let Some((message, annotations)) = store.find_annotated(&target).await? else {
+                let needs_author =
+                    matches!(kind, AmendmentKind::Edit | AmendmentKind::DeleteForEveryone);
+                return Ok(Err(if needs_author {
+                    ContentError::NotAuthor
+                } else {
+                    ContentError::NoSuchMessage
+                }));
+            };
+            if annotations.is_deleted && kind != AmendmentKind::DeleteForMe {
+                return Ok(Err(ContentError::NoSuchMessage));
+            }
+            let is_text = message.body.text().is_some()
+                && message.amendment().is_none()
+                && message.body.custom().is_none();
+            if kind == AmendmentKind::Edit && !is_text {
+                return Ok(Err(ContentError::NotEditable));
+            }
+            amendment.conversation = message.conversation;
+        }
+        let known = store.amendments(&amendment.conversation, &target).await?;
+        amendment.version =
+            known.next_version(kind, self.messenger.user(), self.messenger.server_time_ms());
+        (amendment.user, amendment.ids) = (target.from_user, target.message_id.to_vec());
+        Ok(Ok(()))
+    }
+
+    /// Returns the recipient and the body.
+    fn address(&self, (mut amendment, text): (Amendment, String)) -> (Vec<u8>, MessageBody) {
+        let to_user = match amendment.kind().is_private() {
+            true => self.messenger.user().to_vec(),
+            false => std::mem::take(&mut amendment.conversation),
+        };
+        (
+            to_user,
+            MessageBody::Data(Extras { amendment: Some(amendment), ..<_>::default() }.pack(&text)),
+        )
+    }
+
+    /// Names each message, so that no clock decides, and a message that this device has not seen stays.
+    async fn delete_all<R: Rows>(
+        &self,
+        store: &Store<'_, R>,
+        user: &[u8],
+    ) -> Result<Vec<(Vec<u8>, MessageBody)>, R::Error> {
+        let (mut deletions, mut before) = (Vec::new(), None);
+        loop {
+            let mut page = store.page(user, before, DELETED_IDS_MAX).await?;
+            while let Some(first) = page.messages.first() {
+                let (mut amendment, text) = Amendment::deletion(AmendmentKind::DeleteForMe);
+                (amendment.conversation, amendment.user) =
+                    (user.to_vec(), first.key.from_user.clone());
+                for message in page.messages.extract_if(.., |it| it.key.from_user == amendment.user)
+                {
+                    amendment.ids.extend_from_slice(&message.key.message_id);
+                }
+                deletions.push(self.address((amendment, text)));
+            }
+            before = page.before;
+            if before.is_none() {
+                return Ok(deletions);
+            }
+        }
+    }
+}

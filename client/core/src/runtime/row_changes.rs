@@ -1,0 +1,78 @@
+//! What follows from the rows that a transaction has written: events, expiries and the backup.
+
+use super::{Runtime, RuntimeEvent};
+use crate::{
+    messenger::{MessageKey, MessengerEvent, PartRows},
+    store::{RowChange, Rows, Store},
+};
+
+impl Runtime {
+    pub(super) async fn follow_row_changes<R: Rows>(
+        &mut self,
+        store: &Store<'_, R>,
+    ) -> Result<(), R::Error> {
+        let mut amended = Vec::new();
+        loop {
+            for key in self.messenger.take_expired() {
+                store.expire(&key).await?;
+            }
+            let changes = store.take_changes();
+            if changes.is_empty() {
+                break;
+            }
+            for change in changes {
+                match change {
+                    RowChange::Written(id) => self.messenger.note_written_row(id),
+                    RowChange::Expires(key, at_ms) => self.messenger.add_expiry(key, at_ms),
+                    RowChange::Unsent(tombstone) => self.messenger.replace_unsent(&tombstone),
+                    RowChange::FileDeleted(file) => self.messenger.delete_file(&file),
+                    RowChange::RecoveryKey(it) => {
+                        self.messenger.adopt_recovery_key(it.version, it.value)
+                    }
+                    RowChange::Settings(conversation) => {
+                        self.report(MessengerEvent::SettingsChanged { conversation })
+                    }
+                    RowChange::Forbidden(from_user) => {
+                        self.report(MessengerEvent::Forged { from_user })
+                    }
+                    RowChange::Amended(conversation, key) => amended.push((conversation, key)),
+                }
+            }
+        }
+        let mut events = Vec::new();
+        for (conversation, key) in amended {
+            events.push(RuntimeEvent::Messenger(
+                self.describe_amended(store, conversation, key).await?,
+            ));
+        }
+        self.effects.events.append(&mut events);
+        if let Some(row_ids) = self.messenger.continue_backup() {
+            let mut rows = PartRows::default();
+            store.scan(row_ids, |id, message| rows.add(id, message)).await?;
+            self.messenger.upload_rows(rows);
+        }
+        let output = self.messenger.take_output();
+        self.store_output(store, output).await
+    }
+
+    /// Also corrects the event of a message that has just arrived, so that no notification shows a
+    /// text that is deleted already.
+    async fn describe_amended<R: Rows>(
+        &mut self,
+        store: &Store<'_, R>,
+        conversation: Vec<u8>,
+        key: MessageKey,
+    ) -> Result<MessengerEvent, R::Error> {
+        let found = store.find_annotated(&key).await?;
+        self.effects.events.retain_mut(|event| match event {
+            RuntimeEvent::Messenger(MessengerEvent::Message(message)) if message.key == key => {
+                found.as_ref().map(|(shown, _)| *message = shown.clone()).is_some()
+            }
+            _ => true,
+        });
+        Ok(match found {
+            Some((message, annotations)) => MessengerEvent::MessageChanged(message, annotations),
+            None => MessengerEvent::MessageRemoved { conversation, key },
+        })
+    }
+}

@@ -1,0 +1,112 @@
+//! The steps of uploads, downloads and recovery. `ts/files.ts` and `ts/messenger.ts` put them together.
+#![allow(missing_docs)]
+
+use sha2::{Digest as _, Sha256};
+use switchboard_api::device::v1::file_request::Operation;
+use switchboard_core::{
+    Attachment, FileError,
+    api::Upload,
+    protocol::{Callback, SendError},
+    runtime::{Call, CallOutput, ContentCall, NewUpload},
+    text_ids::{parse_hex, parse_message_id, parse_valid_user},
+};
+use wasm_bindgen::prelude::{JsError, JsValue, wasm_bindgen};
+
+use crate::{
+    DeviceCore,
+    calls::FromScript,
+    convert::{bytes_to_js, new_object},
+    rows::{bytes_field, field, text_field, to_number},
+};
+
+/// Extends the digest of a file. The Web Crypto API cannot stream, and needs TLS.
+#[wasm_bindgen(js_name = hashChunk)]
+pub fn hash_chunk(digest: &[u8], chunk: &[u8]) -> Vec<u8> {
+    Sha256::new_with_prefix(digest).chain_update(chunk).finalize().to_vec()
+}
+
+fn to_attachment(value: &JsValue) -> Attachment {
+    let (mut file, number) =
+        (Attachment::default(), |name| to_number(&field(value, name)).unwrap_or(0));
+    (file.name, file.media_type) = (text_field(value, "name"), text_field(value, "mediaType"));
+    (file.bytes, file.width, file.height) =
+        (number("bytes"), number("width") as u32, number("height") as u32);
+    file.thumbnail = bytes_field(value, "thumbnail");
+    file.reference = parse_hex(&text_field(value, "reference")).unwrap_or_default();
+    file
+}
+
+fn to_call(step: &str, argument: JsValue, id: &str) -> Result<Call, String> {
+    let call = match step {
+        "beginUpload" => ContentCall::BeginUpload(Box::new(NewUpload {
+            to_user: parse_valid_user(&text_field(&argument, "to"))?,
+            file: to_attachment(&argument),
+            caption: text_field(&argument, "caption"),
+            details: FromScript::from_js(field(&argument, "details"))?,
+            digest: *bytes_field(&argument, "digest").first_chunk().ok_or("no digest")?,
+        })),
+        "finishUpload" => ContentCall::FinishUpload,
+        "backUp" => ContentCall::BackUp { new_key: argument.is_truthy() },
+        "deleteBackup" => ContentCall::DeleteBackup,
+        "restore" => ContentCall::Restore(String::from_js(argument)?),
+        _ => return Err("unknown step: reload all tabs".to_owned()),
+    };
+    Ok(Call::Content(parse_message_id(id)?, call))
+}
+
+#[wasm_bindgen]
+impl DeviceCore {
+    /// Like a change. The result of `beginUpload` is the upload.
+    pub fn step(&mut self, step: &str, argument: JsValue, id: &str) -> Result<(), JsError> {
+        let to_result: fn(CallOutput) -> _ = |output| output.upload.as_deref().map(Upload::from);
+        self.add_change(to_call(step, argument, id).map(|call| (call, to_result)))
+            .map(drop)
+            .map_err(|reason| JsError::new(&reason))
+    }
+
+    /// Sends a request about a file. `takeTransfer` returns its result with the same `number`.
+    pub fn transfer(
+        &mut self,
+        number: u32,
+        file: &JsValue,
+        operation: i32,
+        index: u32,
+        chunk: &[u8],
+    ) {
+        let (file, transfers) = (to_attachment(file), self.transfers.clone());
+        let operation = Operation::try_from(operation).unwrap_or_default();
+        let request = file.request(operation, index, chunk);
+        let on_response = Callback::new(move |response: Result<_, SendError>| {
+            let result =
+                file.read_response(operation, index, response.map_err(|it| it.to_string()));
+            if let Ok(mut transfers) = transfers.lock() {
+                transfers.push((number, result));
+            }
+        });
+        self.protocol.send_key_request(request, on_response);
+    }
+
+    #[wasm_bindgen(js_name = takeTransfer, unchecked_return_type = "unknown")]
+    pub fn take_transfer(&mut self) -> JsValue {
+        let Some((number, result)) = self.transfers.lock().ok().and_then(|mut it| it.pop()) else {
+            return JsValue::UNDEFINED;
+        };
+        let error = match result {
+            Ok(data) => {
+                return new_object(&[("number", number.into()), ("data", bytes_to_js(&data))]);
+            }
+            Err(error) => error,
+        };
+        let code = match error {
+            FileError::NotFound => "notFound",
+            FileError::Damaged { .. } => "damaged",
+            FileError::QuotaExceeded | FileError::StorageFull => "quota",
+            _ => "refused",
+        };
+        new_object(&[
+            ("number", number.into()),
+            ("code", code.into()),
+            ("message", error.to_string().into()),
+        ])
+    }
+}

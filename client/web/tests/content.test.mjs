@@ -1,0 +1,67 @@
+/** Kinds of content, attachments and recovery in the package. */
+import assert from "node:assert/strict";
+import { readdir, readFile } from "node:fs/promises";
+import { after, test } from "node:test";
+import { expectHistory, openDevice } from "./node_device.mjs";
+import { eventually, newDirectory, Server } from "./server.mjs";
+
+const server = await new Server().start();
+after(() => server.kill());
+
+test("a message is edited, gets a reaction, and leaves the files when it is deleted", async (t) => {
+  const directory = newDirectory();
+  const [bob, ada] = [await openDevice(t, server, "bob", { directory }), await openDevice(t, server, "ada")];
+  const isStored = async (/** @type {string} */ text) => {
+    const files = await Promise.all((await readdir(directory)).map((name) => readFile(`${directory}/${name}`)));
+    return files.some((bytes) => bytes.includes(text));
+  };
+  const id = await ada.send("bob", "QzXjWvKp");
+  await ada.edit(id, "JqZwYxVk");
+  await expectHistory(bob, "ada", ["JqZwYxVk"]);
+  await assert.rejects(bob.edit(id, "mine"), { code: "invalid" });
+  await bob.react("ada", id, "👍");
+  await bob.setMuted("ada", true);
+  await eventually(async () => {
+    const [{ newest, unread }] = await ada.conversations();
+    assert.deepEqual([newest.edited, newest.reactions, unread], [true, [{ user: "bob", emoji: "👍" }], 0]);
+  });
+  await eventually(async () => assert.ok(await isStored("QzXjWvKp")));
+  await ada.deleteForEveryone(id);
+  await eventually(async () => assert.ok((await bob.message("ada", id))?.deleted));
+  assert.deepEqual([await isStored("QzXjWvKp"), await isStored("JqZwYxVk")], [false, false]);
+  assert.deepEqual((await bob.conversations()).map(({ muted, unread }) => [muted, unread]), [[true, 0]]);
+  await bob.deleteConversation("ada");
+  assert.deepEqual(await bob.conversations(), []);
+});
+
+test("an upload resumes after a restart, and a restored device reads the file", async (t) => {
+  const directory = newDirectory();
+  const [dan, first] = [await openDevice(t, server, "dan"), await openDevice(t, server, "eve", { directory })];
+  const bytes = Buffer.alloc(1_500_000, "<svg onload=alert(1)>");
+  const blob = new Blob([bytes], { type: "image/svg+xml" });
+  const options = { name: "a.svg", caption: "Look", thumbnail: Uint8Array.of(1, 2) };
+  await assert.rejects(first.sendFile("dan", blob, { name: "../a" }), { code: "invalid" });
+  await assert.rejects(first.sendFile("dan", blob, { ...options, onProgress: () => assert.fail() }));
+  await first.close();
+
+  const eve = await openDevice(t, server, "eve", { directory });
+  const [{ id }] = await eve.uploads();
+  assert.deepEqual([await eve.sendFile("dan", blob, options), await eve.uploads()], [id, []]);
+  await expectHistory(dan, "eve", ["Look"]);
+  const [key, safetyNumber] = [await dan.backUp(), await dan.safetyNumber("eve")];
+  await dan.wipe();
+
+  const restored = await openDevice(t, server, "dan", { device: 0 });
+  await assert.rejects(restored.restore(await eve.backUp()), { code: "recovery" });
+  await restored.restore(key);
+  assert.equal(await restored.safetyNumber("eve"), safetyNumber);
+  const file = (await restored.message("eve", id))?.file ?? assert.fail();
+  const saved = await restored.downloadFile(file);
+  assert.deepEqual([saved.type, file.thumbnail], ["application/octet-stream", options.thumbnail]);
+  assert.ok(bytes.equals(Buffer.from(await saved.arrayBuffer())));
+  const { value: end } = await restored.readFile(file, { offset: bytes.length - 5 }).next();
+  assert.ok(bytes.subarray(-5).equals(end));
+  await assert.rejects(restored.downloadFile({ ...file, bytes: 120 * 1024 }), { code: "damaged" });
+  await eve.deleteForEveryone(id);
+  await eventually(() => assert.rejects(restored.downloadFile(file), { code: "notFound" }));
+});

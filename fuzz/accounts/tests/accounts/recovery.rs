@@ -1,0 +1,93 @@
+//! Backups, and devices that join with the recovery key.
+
+use switchboard_accounts::{DeviceIndex, World};
+use switchboard_core::{
+    messenger::{MessageBody, RecoveryError},
+    runtime::{Call, ContentCall},
+};
+
+use crate::{DAY_MS, marks, quick_friends};
+
+fn failure(world: &World, device: DeviceIndex) -> Option<RecoveryError> {
+    world.state(device).recovery_status().failure
+}
+
+#[test]
+fn a_restored_device_has_the_history_the_keys_and_what_has_waited() {
+    for (has_same_number, is_removed) in [(true, false), (false, false), (false, true)] {
+        let (mut world, alice, bob) = quick_friends(1, 100);
+        let (key, safety_number) = (world.back_up(bob), world.state(bob).safety_number(b"alice"));
+        world.send(bob, "alice", "backed up by itself");
+        world.wait(60_000);
+        world.send(alice, "bob", "after the last backup");
+        world.lose(bob);
+        world.send(alice, "bob", "waiting");
+        if is_removed {
+            world.remove_by_back_end(bob);
+        }
+        let typed = key.to_uppercase().replace('-', " ").replace('0', "O") + "\n";
+        let new = world.recover("bob", has_same_number.then(|| world.state(bob).device()), &typed);
+        assert_eq!(
+            world.texts(new, "alice"),
+            world.texts(alice, "bob"),
+            "{has_same_number} {is_removed}"
+        );
+        assert_eq!(
+            (failure(&world, new), world.state(new).safety_number(b"alice")),
+            (None, safety_number)
+        );
+        assert_eq!((marks(&world, alice, "bob"), marks(&world, new, "alice")), (vec![], vec![]));
+        assert_eq!(world.back_up(new), key);
+    }
+}
+
+#[test]
+fn a_key_that_is_wrong_replaced_or_deleted_links_nothing() {
+    let (mut world, alice, bob) = quick_friends(1, 100);
+    let (laptop, foreign, old) = (world.link(bob), world.back_up(alice), world.back_up(bob));
+    let expect = |world: &mut World, key: &str, error| {
+        let new = world.recover("bob", None, key);
+        assert_eq!((failure(world, new), world.state(new).is_linked()), (Some(error), false));
+    };
+    expect(&mut world, &old[1..], RecoveryError::MalformedKey);
+    expect(&mut world, &foreign, RecoveryError::WrongKey);
+    world.disconnect(laptop);
+    world.change(bob, ContentCall::BackUp { new_key: true });
+    let key = world.back_up(laptop);
+    expect(&mut world, &old, RecoveryError::WrongKey);
+    world.call(bob, Call::ResetAccount);
+    world.wait(DAY_MS);
+    expect(&mut world, &key, RecoveryError::AccountReset);
+    for device in [alice, bob] {
+        world.change(device, ContentCall::DeleteBackup);
+    }
+    expect(&mut world, &key, RecoveryError::NoBackup);
+    assert!(world.backup_parts().is_empty());
+}
+
+#[test]
+fn a_long_history_is_updated_in_parts_and_survives_the_loss_of_one() {
+    let (mut world, _, bob) = quick_friends(1, 100);
+    let ids: Vec<_> = (0..8)
+        .map(|it| world.send_body(bob, "bob", MessageBody::Text(format!("{it}").repeat(30_000))))
+        .collect();
+    let key = world.back_up(bob);
+    let before = world.backup_parts().clone();
+    world.change(bob, ContentCall::DeleteForEveryone(ids[0]));
+    world.wait(60_000);
+    let kept: Vec<_> = before
+        .into_iter()
+        .filter(|(id, part)| part.len() > 30_000 && world.backup_parts().contains_key(id))
+        .collect();
+    assert_eq!(kept.len(), 1, "the first and the last of three parts have changed");
+    world.lose(bob);
+    world.backup_parts().insert(kept[0].0.clone(), kept[0].1.slice(1..));
+    let new = world.recover("bob", None, &key);
+    assert_eq!(
+        (failure(&world, new), world.state(new).is_linked()),
+        (Some(RecoveryError::Incomplete), true)
+    );
+    let mut expected = world.texts(bob, "bob");
+    expected.drain(4..6);
+    assert!(world.texts(new, "bob") == expected);
+}

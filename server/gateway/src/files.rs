@@ -1,0 +1,129 @@
+//! Attachments and backups. Devices encrypt them, and transfer them in chunks.
+//!
+//! ```text
+//!  FileRequest ─┬─ records   values in the owner's shard: which files exist, and their sizes
+//!               └─ chunks    a directory or an S3 bucket ◀── sweep
+//! ```
+//! A file exists as long as its record does, or the backup index names it. Both are values, so they
+//! expire and are erased with their user. The sweep then deletes the chunks.
+
+mod backups;
+mod chunks;
+mod directory;
+mod error;
+mod name;
+mod records;
+mod s3;
+mod sweep;
+
+use std::{io, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use switchboard_api::{
+    device::v1::{FileRequest, FileResponse, file_request::Operation, file_response::Outcome},
+    files::{FILE_BYTES_MAX, SEALED_CHUNK_BYTES, sealed_bytes},
+};
+use switchboard_sdk::Client;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+pub(crate) use self::error::FileRequestError;
+use self::{chunks::ChunkStore, name::FileName, records::FileRecords};
+use crate::{config::AttachmentsConfig, limits::FILE_REQUESTS_IN_FLIGHT_MAX};
+
+pub(crate) struct FileService {
+    records: FileRecords,
+    chunks: ChunkStore,
+    retention: Duration,
+    slots: Arc<Semaphore>,
+}
+
+impl FileService {
+    pub(crate) fn new(config: &AttachmentsConfig, client: Client) -> io::Result<Self> {
+        Ok(Self {
+            records: FileRecords { client, quota_bytes: config.quota_bytes },
+            chunks: ChunkStore::new(config)?,
+            retention: Duration::from_secs(86_400) * config.retention_days,
+            slots: Arc::new(Semaphore::new(FILE_REQUESTS_IN_FLIGHT_MAX)),
+        })
+    }
+
+    /// Files have slots of their own, so that a slow disk delays no request about keys.
+    pub(crate) fn acquire_permit(&self) -> Option<OwnedSemaphorePermit> {
+        self.slots.clone().try_acquire_owned().ok()
+    }
+
+    pub(crate) fn is_busy(&self) -> bool {
+        self.slots.available_permits() < FILE_REQUESTS_IN_FLIGHT_MAX / 2
+    }
+
+    pub(crate) async fn answer(
+        &self,
+        user: Bytes,
+        request: FileRequest,
+    ) -> Result<FileResponse, FileRequestError> {
+        let operation = Operation::try_from(request.operation)
+            .or(Err(FileRequestError::Invalid("unknown operation")))?;
+        if request.data.len() > SEALED_CHUNK_BYTES {
+            return Err(FileRequestError::Invalid("the chunk is too large"));
+        }
+        let own = FileName::new(user.clone(), &request.id, request.is_backup);
+        let mut response = FileResponse::default();
+        match (operation, request.is_backup) {
+            (Operation::ReadIndex, _) => return self.read_index(&user).await,
+            (Operation::WriteIndex, _) => return self.write_index(&user, request).await,
+            (Operation::Read, true) => response.data = self.read_part(&own?).await?,
+            (Operation::Write, true) => self.write_part(&own?, request.data).await?,
+            (_, true) => {
+                return Err(FileRequestError::Invalid("a part can only be read or written"));
+            }
+            (Operation::Create, false) => response.data = self.create(&own?, request.bytes).await?,
+            (Operation::Write, false) => self.write(&own?, request.index, request.data).await?,
+            (Operation::Read, false) => {
+                let name = FileName::new(request.owner, &request.id, false)?;
+                self.records.size(&name).await?.ok_or(Outcome::NotFound)?;
+                response.data = self.chunks.read(&name, request.index).await?;
+            }
+            (Operation::Delete, false) => {
+                let name = own?;
+                self.records.delete(&name).await?;
+                self.chunks.delete(&name).await?;
+            }
+        }
+        Ok(response)
+    }
+
+    /// Returns a byte for each chunk, which is 1 if the chunk is durable.
+    async fn create(&self, name: &FileName, bytes: u64) -> Result<Bytes, FileRequestError> {
+        if !(1..=sealed_bytes(FILE_BYTES_MAX)).contains(&bytes) {
+            return Err(FileRequestError::Invalid("a file has at most 2 GiB"));
+        }
+        match self.records.size(name).await? {
+            None => self.records.reserve(name, bytes).await?,
+            Some(known) if known == bytes => {}
+            Some(_) => return Err(FileRequestError::Invalid("the file exists with another size")),
+        }
+        // An upload that is resumed gets the whole time again.
+        self.records.admit(name, bytes, self.retention).await?;
+        let mut durable = vec![0; bytes.div_ceil(SEALED_CHUNK_BYTES as u64) as usize];
+        for index in self.chunks.list_chunks(name).await? {
+            if let Some(flag) = durable.get_mut(index) {
+                *flag = 1;
+            }
+        }
+        Ok(durable.into())
+    }
+
+    async fn write(
+        &self,
+        name: &FileName,
+        index: u32,
+        data: Bytes,
+    ) -> Result<(), FileRequestError> {
+        let bytes = self.records.size(name).await?.ok_or(Outcome::NotFound)?;
+        let rest = bytes.saturating_sub(u64::from(index) * SEALED_CHUNK_BYTES as u64);
+        if rest == 0 || data.len() as u64 != rest.min(SEALED_CHUNK_BYTES as u64) {
+            return Err(FileRequestError::Invalid("the chunk does not fit the size of the file"));
+        }
+        Ok(self.chunks.write(name, index, data).await?)
+    }
+}
