@@ -55,6 +55,7 @@ mod body;
 mod catch_up;
 mod contact;
 mod contact_keys;
+mod device_set;
 mod expiries;
 mod heads;
 mod held_messages;
@@ -81,7 +82,7 @@ mod signals;
 mod undelivered;
 mod uploads;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use self::{
     access::AccessState, account::AccountState, allowances::HourCounter, catch_up::MailboxMemory,
@@ -138,7 +139,7 @@ pub struct MessengerState {
     unlinked_devices: Vec<u16>,
     missing: BTreeMap<MessageKey, MissingMessage>,
     /// The messages in the state [`MessageState::Unsupported`].
-    unsupported: BTreeSet<MessageKey>,
+    unsupported: HashSet<MessageKey>,
     /// Requests to resend a message, keyed by the id that the resent message gets.
     resend_requests: BTreeMap<[u8; 16], ResendRequest>,
     /// Keyed by the id of the message that carries the notice.
@@ -203,7 +204,7 @@ impl MessengerState {
             look_ups: HashSet::new(),
             unlinked_devices: Vec::new(),
             missing: BTreeMap::new(),
-            unsupported: BTreeSet::new(),
+            unsupported: HashSet::new(),
             resend_requests: BTreeMap::new(),
             read_notices: HashMap::new(),
             presence_consent: PresenceConsent::default(),

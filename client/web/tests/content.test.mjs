@@ -10,9 +10,14 @@ after(() => server.kill());
 
 test("a message is edited, gets a reaction, and leaves the files when it is deleted", async (t) => {
   const directory = newDirectory();
-  const [bob, ada] = [await openDevice(t, server, "bob", { directory }), await openDevice(t, server, "ada")];
+  const [bob, ada] = [
+    await openDevice(t, server, "bob", { directory }),
+    await openDevice(t, server, "ada"),
+  ];
   const isStored = async (/** @type {string} */ text) => {
-    const files = await Promise.all((await readdir(directory)).map((name) => readFile(`${directory}/${name}`)));
+    const files = await Promise.all(
+      (await readdir(directory)).map((name) => readFile(`${directory}/${name}`)),
+    );
     return files.some((bytes) => bytes.includes(text));
   };
   const id = await ada.send("bob", "QzXjWvKp");
@@ -23,25 +28,36 @@ test("a message is edited, gets a reaction, and leaves the files when it is dele
   await bob.setMuted("ada", true);
   await eventually(async () => {
     const [{ newest, unread }] = await ada.conversations();
-    assert.deepEqual([newest.edited, newest.reactions, unread], [true, [{ user: "bob", emoji: "👍" }], 0]);
+    assert.deepEqual(
+      [newest.edited, newest.reactions, unread],
+      [true, [{ user: "bob", emoji: "👍" }], 0],
+    );
   });
   await eventually(async () => assert.ok(await isStored("QzXjWvKp")));
   await ada.deleteForEveryone(id);
   await eventually(async () => assert.ok((await bob.message("ada", id))?.deleted));
   assert.deepEqual([await isStored("QzXjWvKp"), await isStored("JqZwYxVk")], [false, false]);
-  assert.deepEqual((await bob.conversations()).map(({ muted, unread }) => [muted, unread]), [[true, 0]]);
+  assert.deepEqual(
+    (await bob.conversations()).map(({ muted, unread }) => [muted, unread]),
+    [[true, 0]],
+  );
   await bob.deleteConversation("ada");
   assert.deepEqual(await bob.conversations(), []);
 });
 
 test("an upload resumes after a restart, and a restored device reads the file", async (t) => {
   const directory = newDirectory();
-  const [dan, first] = [await openDevice(t, server, "dan"), await openDevice(t, server, "eve", { directory })];
+  const [dan, first] = [
+    await openDevice(t, server, "dan"),
+    await openDevice(t, server, "eve", { directory }),
+  ];
   const bytes = Buffer.alloc(1_500_000, "<svg onload=alert(1)>");
   const blob = new Blob([bytes], { type: "image/svg+xml" });
   const options = { name: "a.svg", caption: "Look", thumbnail: Uint8Array.of(1, 2) };
   await assert.rejects(first.sendFile("dan", blob, { name: "../a" }), { code: "invalid" });
-  await assert.rejects(first.sendFile("dan", blob, { ...options, onProgress: () => assert.fail() }));
+  await assert.rejects(
+    first.sendFile("dan", blob, { ...options, onProgress: () => assert.fail() }),
+  );
   await first.close();
 
   const eve = await openDevice(t, server, "eve", { directory });

@@ -66,7 +66,9 @@ async function* mapChunks<T>(
 
 async function readChunk(blob: Blob, index: number): Promise<Uint8Array> {
   const slice = blob.slice(index * CHUNK_BYTES, (index + 1) * CHUNK_BYTES);
-  const buffer = await slice.arrayBuffer().catch((error) => Promise.reject(toMessengerError(error)));
+  const buffer = await slice
+    .arrayBuffer()
+    .catch((error) => Promise.reject(toMessengerError(error)));
   return new Uint8Array(buffer);
 }
 
@@ -75,13 +77,20 @@ export async function hashBlob(blob: Blob, signal: AbortSignal | undefined): Pro
     throw new MessengerError("invalid", "invalid file: use a Blob of up to 2 GiB");
   }
   let digest: Uint8Array = new Uint8Array(32);
-  for await (const chunk of mapChunks(blob.size, 0, { signal }, (index) => readChunk(blob, index))) {
+  for await (const chunk of mapChunks(blob.size, 0, { signal }, (index) =>
+    readChunk(blob, index),
+  )) {
     digest = hashChunk(digest, chunk);
   }
   return digest;
 }
 
-export async function upload(transfer: Transfer, file: FileReference, blob: Blob, options: TransferOptions) {
+export async function upload(
+  transfer: Transfer,
+  file: FileReference,
+  blob: Blob,
+  options: TransferOptions,
+) {
   const durable = await abortable(transfer(file, CREATE, 0), options.signal);
   const chunks = mapChunks(file.bytes, 0, options, async (index) => {
     if (!durable[index]) await transfer(file, WRITE, index, await readChunk(blob, index));

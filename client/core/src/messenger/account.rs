@@ -1,10 +1,9 @@
 //! The part of a user's account that one device stores.
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 use vodozemac::{Curve25519PublicKey, Ed25519PublicKey};
 
+use super::device_set::DeviceSet;
 use crate::encryption::{DeviceIdentity, StoredRecord, UserKey};
 
 const RECORD_NAME: &str = "messenger";
@@ -24,7 +23,7 @@ pub(super) struct AccountState {
     /// this device.
     published_at_ms: u64,
     /// Devices of the user that have to be removed.
-    removals: BTreeSet<u16>,
+    removals: DeviceSet,
     reset: Option<PendingReset>,
     /// The device that has linked this one, until it has sent the whole history.
     history_source: Option<DeviceIdentity>,
@@ -37,7 +36,7 @@ struct PendingReset {
     /// The key that will replace the current user key.
     user_key: UserKey,
     /// Devices to remove when the store has accepted the new key.
-    lost_devices: BTreeSet<u16>,
+    lost_devices: DeviceSet,
 }
 
 /// The stored form.
@@ -48,9 +47,9 @@ struct AccountRecord {
     link_secret: [u8; 16],
     fallback_key: [u8; 32],
     published_at_ms: u64,
-    removals: BTreeSet<u16>,
+    removals: DeviceSet,
     /// The new user key, and the lost devices.
-    reset: Option<([u8; 32], BTreeSet<u16>)>,
+    reset: Option<([u8; 32], DeviceSet)>,
     history_source: Option<Vec<u8>>,
 }
 
@@ -63,7 +62,7 @@ impl AccountState {
             link_secret,
             fallback_key,
             published_at_ms: 0,
-            removals: BTreeSet::new(),
+            removals: DeviceSet::default(),
             reset: None,
             history_source: None,
             is_changed: true,
@@ -136,7 +135,7 @@ impl AccountState {
     /// Creates a new key for the user. It replaces the current one in [`Self::finish_reset`].
     pub(super) fn begin_reset(&mut self) {
         // The store may have accepted an earlier reset whose answer was lost.
-        let lost_devices = self.reset.take().map_or_else(BTreeSet::new, |it| it.lost_devices);
+        let lost_devices = self.reset.take().map_or_else(DeviceSet::default, |it| it.lost_devices);
         self.reset = Some(PendingReset { user_key: UserKey::create(), lost_devices });
         self.is_changed = true;
     }
@@ -164,7 +163,7 @@ impl AccountState {
     pub(super) fn finish_reset(&mut self, signed_with: Ed25519PublicKey) -> bool {
         let reset = self.reset.take_if(|reset| reset.user_key.public_key() == signed_with);
         let Some(PendingReset { user_key, lost_devices }) = reset else { return false };
-        self.removals.extend(lost_devices);
+        self.removals.extend(lost_devices.iter().copied());
         self.set_user_key(user_key);
         true
     }

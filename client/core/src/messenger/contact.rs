@@ -1,13 +1,12 @@
 //! What a device knows of a user's devices.
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 use vodozemac::Ed25519PublicKey;
 
 use super::{
     allowances::{HourCounter, PeriodCounter},
     contact_keys::ContactKeys,
+    device_set::DeviceSet,
 };
 use crate::{
     encryption::{
@@ -43,9 +42,9 @@ pub(super) struct Contact {
     /// Whether a request is in flight that claims keys for new encryption sessions.
     pub(super) is_claiming: bool,
     /// Devices that have published no usable key.
-    pub(super) without_keys: BTreeSet<u16>,
+    pub(super) without_keys: DeviceSet,
     /// Devices with which a new session has to start, because the old one was lost.
-    pub(super) with_lost_session: BTreeSet<u16>,
+    pub(super) with_lost_session: DeviceSet,
     /// When the list was last looked up for undelivered messages, Unix milliseconds.
     pub(super) checked_at_ms: u64,
     repairs: HourCounter,

@@ -4,8 +4,7 @@ use switchboard_api::{back_end_copy, silent_message};
 
 use super::{
     Action, Change, LocalMessage, MessageBody, MessageKey, MessageState, MessengerEvent,
-    MessengerOutput, MessengerState, ReceivedMessage, SendAttempt, missing_messages::keys_of,
-    row_work::RowTask,
+    MessengerOutput, MessengerState, ReceivedMessage, SendAttempt, row_work::RowTask,
 };
 use crate::{
     encryption::{
@@ -87,7 +86,7 @@ impl MessengerState {
             }
             Err(OpenError::Version { .. } | OpenError::Content) => {
                 let from_user = message.from_user.clone();
-                let count = self.unsupported.range(keys_of(&from_user)).count();
+                let count = self.unsupported.iter().filter(|it| it.from_user == from_user).count();
                 if count < UNSUPPORTED_PER_USER_MAX || message.seq == 0 {
                     let stored = self.store_unreadable_body(message, MessageState::Unsupported);
                     self.forget_missing(&stored.key);

@@ -11,7 +11,7 @@ use crate::{
 pub(crate) type StampedMessage = (LocalMessage, Option<Stamp>);
 
 /// Identifies a message.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MessageKey {
     /// The user who sent it.
     pub from_user: Vec<u8>,

@@ -2,8 +2,6 @@
 //!
 //! A request is remembered when a gateway has accepted it, and is repeated after growing pauses.
 
-use std::collections::BTreeMap;
-
 use prost::Message as _;
 
 use super::{Change, LocalMessage, MessageKey, MessengerOutput, MessengerState};
@@ -66,7 +64,7 @@ pub(super) fn record_name(key: &MessageKey) -> String {
 }
 
 /// The keys of all messages of one sender.
-pub(super) fn keys_of(user: &[u8]) -> std::ops::RangeInclusive<MessageKey> {
+fn keys_of(user: &[u8]) -> std::ops::RangeInclusive<MessageKey> {
     let key = |byte| MessageKey { from_user: user.to_vec(), message_id: [byte; 16] };
     key(0)..=key(u8::MAX)
 }
@@ -127,7 +125,8 @@ impl MessengerState {
             return;
         }
         let (now_ms, awaits_history) = (self.server_clock.now_ms(), self.awaits_history());
-        let mut due = BTreeMap::<Vec<u8>, Vec<_>>::new();
+        // The keys are in the order of their senders.
+        let mut due = Vec::<(Vec<u8>, Vec<_>)>::new();
         for (key, missing) in &mut self.missing {
             let may_be_in_history = awaits_history && missing.from_device == 0;
             if !missing.is_queued
@@ -140,7 +139,10 @@ impl MessengerState {
                 missing.is_queued =
                     self.contacts.get(&key.from_user).is_some_and(|it| it.key().is_some());
                 let request = (missing.order, key.message_id, missing.from_device);
-                due.entry(key.from_user.clone()).or_default().push(request);
+                match due.last_mut().filter(|(user, _)| *user == key.from_user) {
+                    Some((_, requests)) => requests.push(request),
+                    None => due.push((key.from_user.clone(), vec![request])),
+                }
             }
         }
         for (user, mut requests) in due {

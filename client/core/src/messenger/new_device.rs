@@ -4,14 +4,13 @@
 //! Each step begins when the store has accepted the previous one, and the progress is stored. So
 //! the setup continues after a restart.
 
-use std::collections::BTreeSet;
-
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 
 use super::{
     Action, Change, LocalMessage, MessageState, MessengerEvent, MessengerOutput, MessengerState,
     SendAttempt, StampedMessage,
+    device_set::DeviceSet,
     link_code::{LinkCode, LinkCodeError},
 };
 use crate::{
@@ -160,8 +159,8 @@ impl MessengerState {
             return;
         }
         let user = self.user.clone();
-        let devices: BTreeSet<u16> = self.setups.keys().copied().collect();
-        for device in devices {
+        let devices: DeviceSet = self.setups.keys().copied().collect();
+        for &device in devices.iter() {
             let Some(setup) = self.setups.get(&device).filter(|setup| !setup.is_busy) else {
                 continue;
             };

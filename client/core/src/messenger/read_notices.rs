@@ -7,12 +7,12 @@
 //! notice, so that notices use little of this device's rate limit and little space in the other
 //! device's mailbox.
 
-use std::collections::BTreeSet;
-
 use serde::{Deserialize, Serialize};
 use switchboard_api::silent_message;
 
-use super::{Change, MessageKey, MessageState, MessengerEvent, MessengerState};
+use super::{
+    Change, MessageKey, MessageState, MessengerEvent, MessengerState, device_set::DeviceSet,
+};
 use crate::{
     encryption::{Content, ContentKind, Extension, StoredRecord},
     limits::READ_IDS_MAX,
@@ -94,7 +94,7 @@ impl MessengerState {
         }
         let (user, mut notices) = (self.user.clone(), std::mem::take(&mut self.read_notices));
         let queued = notices.values().filter(|notice| notice.is_queued);
-        let mut busy: BTreeSet<u16> = queued.map(|notice| notice.for_device).collect();
+        let mut busy: DeviceSet = queued.map(|notice| notice.for_device).collect();
         for (id, notice) in notices.iter_mut().filter(|(_, notice)| busy.insert(notice.for_device))
         {
             notice.is_queued = true;

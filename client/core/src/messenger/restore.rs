@@ -2,7 +2,7 @@
 //! process has changed the database.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, HashMap, HashSet},
     hash::Hash,
 };
 
@@ -194,7 +194,7 @@ impl MessengerState {
         self.reports.stored = stored.reports.stored;
         let in_state =
             |state: MessageState| unfinished.iter().filter(move |message| message.state == state);
-        let missing: BTreeSet<MessageKey> =
+        let missing: HashSet<MessageKey> =
             in_state(MessageState::Missing).map(|message| message.key.clone()).collect();
         self.missing.retain(|key, _| missing.contains(key));
         in_state(MessageState::Missing).for_each(|message| self.add_missing(message));

@@ -250,7 +250,7 @@ impl MessengerState {
         }
         let now_ms = self.server_clock.now_ms();
         let has_all_receipts = self.is_mailbox_drained && self.held.is_empty();
-        let (mut room, mut repeats) = (self.room_for_resends(user), BTreeMap::<u16, Vec<_>>::new());
+        let (mut room, mut repeats) = (self.room_for_resends(user), Vec::new());
         for (id, message) in self.undelivered.sent_to(user) {
             let Some(contact) = self.contacts.get(user) else { return };
             let has_expired =
@@ -265,10 +265,9 @@ impl MessengerState {
             let is_new = |it: &DeviceIdentity| !message.readers.contains(&reader_id(it));
             // The first receipt ends all repeats, and the other devices may have lost the message.
             let is_repeated = has_expired || devices.iter().any(is_new);
-            let lacking: Vec<u16> =
-                devices.iter().filter(|_| is_repeated).map(|it| it.device).collect();
+            let lacking = if is_repeated { devices.len() } else { 0 };
             // The next check continues here.
-            let Some(rest) = room.checked_sub(lacking.len()) else { break };
+            let Some(rest) = room.checked_sub(lacking) else { break };
             room = rest;
             self.change_undelivered(user, id, |message| {
                 message.readers = devices.iter().map(reader_id).collect();
@@ -278,10 +277,12 @@ impl MessengerState {
                 }
                 is_repeated
             });
-            lacking.into_iter().for_each(|device| repeats.entry(device).or_default().push(id));
+            repeats.extend(is_repeated.then_some(id));
         }
-        for (device, ids) in repeats {
-            self.accept_resend_requests(user, device, ids);
+        if !repeats.is_empty() {
+            for device in self.other_devices(user) {
+                self.accept_resend_requests(user, device, repeats.clone());
+            }
         }
     }
 

@@ -109,3 +109,49 @@ impl KeyRequests {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use switchboard_api::device::v1::{ServerFrame, client_frame::Frame, server_frame};
+
+    use super::*;
+    use crate::protocol::{DeviceProtocol, Outgoing};
+
+    /// Sends all that may leave, and answers the chunks after a delay. Returns their number.
+    fn exchange(protocol: &mut DeviceProtocol, now: &mut Duration, delay: Duration) -> usize {
+        let frames: Vec<_> = std::iter::from_fn(|| protocol.next_frame(*now)?.frame).collect();
+        *now += delay;
+        for frame in &frames {
+            let Frame::KeyRequest(KeyRequest { id, .. }) = *frame else { panic!("{frame:?}") };
+            let response = KeyResponse { id, response: Some(Response::File(<_>::default())) };
+            protocol
+                .receive_frame(
+                    ServerFrame { frame: Some(server_frame::Frame::KeyResponse(response)) },
+                    *now,
+                )
+                .unwrap();
+        }
+        frames.len()
+    }
+
+    #[test]
+    fn a_text_passes_waiting_chunks_and_a_slow_link_has_one_in_flight() {
+        let (mut protocol, mut now) = (DeviceProtocol::new(true, 16), Duration::ZERO);
+        protocol.start_connection(1, 0, 0);
+        (0..99).for_each(|_| {
+            protocol.send_key_request(Request::File(<_>::default()), Callback::new(drop))
+        });
+        let text = Outgoing {
+            message_id: [1; 16],
+            to_user: "bob".into(),
+            to_device: 0,
+            ttl_ms: 0,
+            body: "hi".into(),
+        };
+        protocol.send_encrypted(text, <_>::default());
+        assert!(matches!(protocol.next_frame(now).unwrap().frame, Some(Frame::Send(_))));
+        let in_flight = [9, 9, 9, 9, 900, 900, 900]
+            .map(|ms| exchange(&mut protocol, &mut now, Duration::from_millis(ms)));
+        assert_eq!(in_flight, [1, 2, 4, 8, 8, 1, 1]);
+    }
+}

@@ -48,7 +48,10 @@ impl Runtime {
         self.effects.events.append(&mut events);
         if let Some(row_ids) = self.messenger.continue_backup() {
             let mut rows = PartRows::default();
-            store.scan(row_ids, |id, message| rows.add(id, message)).await?;
+            // A restored device would show a message that has not left as sent.
+            store
+                .scan(row_ids, |id, it| self.messenger.is_held_back(&it.0) || rows.add(id, &it))
+                .await?;
             self.messenger.upload_rows(rows);
         }
         let output = self.messenger.take_output();

@@ -1,7 +1,7 @@
 //! Follows the chains of messages. Each stamped message names the previous one of its device, so a
 //! message is missing exactly if a row names it and no row has its key.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 
 use super::{
     ID_END, Placement, Rows, Store,
@@ -123,7 +123,7 @@ impl<R: Rows> Store<'_, R> {
         user: Option<&[u8]>,
     ) -> Result<[Vec<StampedMessage>; 2], R::Error> {
         let conversation = user.map(|user| self.row_name(user));
-        let (mut heads, mut followed, mut before) = (Vec::new(), BTreeSet::new(), ID_END);
+        let (mut heads, mut followed, mut before) = (Vec::new(), HashSet::new(), ID_END);
         let mut failed_or_retried = Vec::new();
         for _ in 0..HEAD_SEARCH_ROWS_MAX / SCANNED_MESSAGES_MAX {
             let rows =

@@ -53,3 +53,36 @@ fn a_message_is_acknowledged_only_when_the_disk_has_room_for_it() {
     assert!(matches!(actions[..], [Action::Acknowledge { seq: 7 }]), "{actions:?}");
     assert_eq!(state.database.unread().unwrap().len(), 1);
 }
+
+#[test]
+fn a_deleted_text_leaves_the_database_file_and_its_log() {
+    use switchboard_core::{
+        messenger::MessageBody,
+        runtime::{Call, ContentCall},
+    };
+
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("messages.db");
+    let mut state = WorkerState::open(&path, &DatabaseKey::create(), b"bob", 1).unwrap();
+    let mut run = |call| {
+        let queued = QueuedCall { call: Some(call), done: Box::new(|it| assert!(it.is_ok())) };
+        state.handle(Vec::new(), vec![queued]).unwrap()
+    };
+    run(Call::Send {
+        message_id: [1; 16],
+        to_user: "alice".into(),
+        body: MessageBody::Text("a".repeat(9_000)),
+    });
+    // Whoever gets the key later can read the encrypted row.
+    let reader = rusqlite::Connection::open(&path).unwrap();
+    let row: Vec<u8> =
+        reader.query_row("SELECT content FROM messages", [], |it| it.get(0)).unwrap();
+    let is_stored = || {
+        let bytes =
+            ["db", "db-wal"].map(|it| std::fs::read(path.with_extension(it)).unwrap()).concat();
+        row.chunks_exact(500).any(|part| bytes.windows(16).any(|it| *it == part[..16]))
+    };
+    assert!(is_stored());
+    run(Call::Content([2; 16], ContentCall::DeleteConversation("alice".into())));
+    assert!(!is_stored());
+}

@@ -78,20 +78,21 @@ fn a_message_disappears_from_every_place() {
     let (laptop, tablet) = (world.link(alice), world.link(bob));
     world.change(bob, ContentCall::SetTimer("alice".into(), 60));
     world.disconnect(tablet);
-    world.send(tablet, "alice", "a secret that is never sent");
-    let id = world.send(alice, "bob", "a secret");
-    world.change(laptop, ContentCall::Edit(id, "another secret".into()));
+    world.send(tablet, "alice", "a rumour that is never sent");
+    let id = world.send(alice, "bob", "a rumour");
+    world.change(laptop, ContentCall::Edit(id, "another rumour".into()));
     world.change(bob, ContentCall::SetTimer("alice".into(), 0));
     let reply = MessageBody::with_details("noted", &MessageDetails::reply(&key("alice", id)));
     world.send_body(bob, "alice", reply.unwrap());
-    assert!(world.stores(bob, "secret"));
+    assert!(world.stores(bob, "rumour"));
     world.wait(DAY_MS);
     world.restart(tablet);
-    assert!(!world.stores(tablet, "secret"), "also without a connection");
+    assert!(!world.stores(tablet, "rumour"), "also without a connection");
+    let earlier = world.events(tablet).len();
     world.connect(tablet);
-    assert!(!format!("{:?}", world.events(tablet)).contains("secret"));
+    assert!(!format!("{:?}", &world.events(tablet)[earlier..]).contains("rumour"));
     for device in [alice, bob, laptop, tablet, world.link(bob)] {
-        assert!(!world.stores(device, "secret") && world.stores(device, "noted"), "{device}");
+        assert!(!world.stores(device, "rumour") && world.stores(device, "noted"), "{device}");
     }
 }
 

@@ -12,7 +12,9 @@ use switchboard_api::{
         key_response::Response,
     },
     files::{CHUNK_BYTES, SEALED_CHUNK_BYTES},
+    silent_message::is_silent,
 };
+use switchboard_core::text_ids::parse_message_id;
 use switchboard_device::{Device, DeviceOptions};
 
 use crate::{
@@ -77,7 +79,9 @@ fn a_conversation_is_changed_and_then_restored_from_the_key() {
     devices.receive("bob");
     let key = devices.field("bob", &["backup"], "recovery_key");
     devices.expect_error("bob", &["edit", "alice", &kept, "never"], "only the author");
-    devices.run("bob", &["react", "alice", &kept, "👍"]);
+    let reaction = devices.field("bob", &["react", "alice", &kept, "👍"], "message_id");
+    let wakes = |id: &str| !is_silent(&parse_message_id(id).unwrap(), b"bob", b"alice");
+    assert!(wakes(&kept) && !wakes(&reaction));
     devices.run("bob", &["send", "alice", "fine", "--reply-to", &kept]);
     devices.run("alice", &["edit", "bob", &kept, "at nine"]);
     devices.run("alice", &["delete", "bob", &deleted, "--everyone"]);

@@ -5,7 +5,7 @@ use prost::Message as _;
 use crate::{
     encryption::{Cipher, Content, ContentKind, HistoryPart, KnownContact},
     limits::BACKUP_PART_BYTES_MAX,
-    messenger::{MessageState, StampedMessage, new_device::encode_for_history},
+    messenger::{StampedMessage, new_device::encode_for_history},
 };
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -68,14 +68,8 @@ pub(crate) struct PartRows {
 
 impl PartRows {
     /// Returns whether there is room for more.
-    pub(crate) fn add(&mut self, row_id: u64, mut stamped: StampedMessage) -> bool {
-        let message = &mut stamped.0;
-        if message.state == MessageState::Waiting && message.conversation != message.key.from_user {
-            // A restored device must not show it as sent. Its user can retry it.
-            (message.state, message.refusal) =
-                (MessageState::Refused, Some("not sent before the backup".to_owned()));
-        }
-        let entry = encode_for_history(&stamped);
+    pub(crate) fn add(&mut self, row_id: u64, stamped: &StampedMessage) -> bool {
+        let entry = encode_for_history(stamped);
         self.bytes += entry.len() + 8;
         self.entries.push(entry);
         if self.bytes <= BACKUP_PART_BYTES_MAX / 2 {

@@ -20,7 +20,7 @@ impl UnsentMessage {
 impl MessengerState {
     /// Whether a message waits for keys of its recipient, or for their confirmation. It may never
     /// leave this device.
-    pub(in crate::messenger) fn is_held_back(&self, message: &LocalMessage) -> bool {
+    pub(crate) fn is_held_back(&self, message: &LocalMessage) -> bool {
         message.state == MessageState::Waiting
             && self.outgoing.get(&message.conversation).is_some_and(|queue| {
                 queue.waiting.iter().any(|it| it.message_id == message.key.message_id)
