@@ -1,14 +1,18 @@
 /** The login of the web chat, which starts all other parts. `client/` is the web client. */
 /** @import { ConnectionState } from "./client/index.js" */
 import { startDevices } from "./account/devices.js";
+import { startRecovery } from "./account/recovery.js";
 import { LAST_NAME, startSettings } from "./account/settings.js";
 import { Messenger } from "./client/index.js";
 import { Composer } from "./composer/composer.js";
 import { startBlocking } from "./conversation/blocking.js";
 import { startHeader } from "./conversation/header.js";
 import { startMessages } from "./conversation/messages.js";
+import { startOptions } from "./conversation/options.js";
 import { startSafetyNumber } from "./conversation/safety_number.js";
 import { startConversationList } from "./conversation_list.js";
+import { FileCache } from "./files/file_cache.js";
+import { Uploads } from "./files/uploads.js";
 import { keepPageOffline } from "./installation.js";
 import { startNavigation } from "./navigation.js";
 import { startNotices } from "./notices.js";
@@ -53,9 +57,12 @@ async function start(name) {
   session = new Session(messenger, name);
   find("login").hidden = true;
   find("app").hidden = false;
-  const composer = new Composer(session);
+  const files = new FileCache(session);
+  const composer = new Composer(session, new Uploads(session, files));
   startNotices(session);
-  startMessages(session, composer);
+  startMessages(session, composer, files);
+  startOptions(session);
+  startRecovery(session);
   startHeader(session);
   startSafetyNumber(session);
   startBlocking(session);

@@ -2,12 +2,15 @@
 /** @import { Conversation, Message } from "./client/index.js" */
 /** @import { Session } from "./session.js" */
 import { createAvatar, createTime, isolate, summarize } from "./format.js";
-import { create, createButton, find, showError, updateChildren } from "./page.js";
+import { create, createButton, createIcon, find, showError, updateChildren } from "./page.js";
 import { keyOf } from "./session.js";
 
 const PREVIEW_CHARACTERS_MAX = 200;
 const CHANGES = /** @type {const} */ ([
   "message",
+  "messageChanged",
+  "messageRemoved",
+  "settingsChanged",
   "shown",
   "history",
   "gapFilled",
@@ -78,8 +81,9 @@ const createRow = (session, user, found) =>
   );
 
 /** @param {Conversation} conversation @param {boolean} isBlocked */
-function describe({ user, newest, unread }, isBlocked) {
+function describe({ user, newest, unread, muted }, isBlocked) {
   const badges = create("span", { className: "badges" });
+  if (muted) badges.append(createIcon("muted", "Muted"));
   if (unread > 0)
     badges.append(
       create(
@@ -100,10 +104,13 @@ function describe({ user, newest, unread }, isBlocked) {
 
 /** @param {Conversation[]} conversations @param {string} recipient */
 function showUnread(conversations, recipient) {
-  const total = conversations.reduce((sum, { unread }) => sum + unread, 0);
+  const countUnread = (/** @type {Conversation[]} */ some) =>
+    some.reduce((sum, { unread, muted }) => sum + (muted ? 0 : unread), 0);
+  const total = countUnread(conversations);
+  const elsewhere = countUnread(conversations.filter(({ user }) => user !== recipient));
   const here = conversations.find(({ user }) => user === recipient)?.unread ?? 0;
   // On a narrow screen, only this number shows that another user has written.
-  find("unread-elsewhere").textContent = String(total - here || "");
+  find("unread-elsewhere").textContent = String(elsewhere || "");
   find("unread-here").textContent = String(here || "");
   const title = recipient ? `${isolate(recipient)} – Switchboard` : "Switchboard";
   document.title = total > 0 ? `(${total}) ${title}` : title;

@@ -7,6 +7,7 @@ const REFRESH_MS = 30_000;
 const TIME = new Intl.DateTimeFormat([], { timeStyle: "short" });
 const WEEKDAY = new Intl.DateTimeFormat([], { weekday: "long" });
 const DATE = new Intl.DateTimeFormat([], { dateStyle: "medium" });
+const UNIT_SECONDS = Object.entries({ week: 604_800, day: 86_400, hour: 3_600, minute: 60 });
 const GRAPHEMES = new Intl.Segmenter();
 /** An address ends at invisible characters, which could make it look like another one. */
 const ADDRESS = /\bhttps?:\/\/[^\s\p{C}<>"“”«»、。，！？（）]{1,2000}/giu;
@@ -61,8 +62,21 @@ export function createAvatar(user) {
   return avatar;
 }
 
+/** @param {number} seconds */
+export function formatDuration(seconds) {
+  const [unit, length] = UNIT_SECONDS.find(([, length]) => seconds % length === 0) ?? ["second", 1];
+  return (seconds / length).toLocaleString("en", { style: "unit", unit, unitDisplay: "long" });
+}
+
+/** What the author has typed. @param {Message} message */
+export const typedText = ({ file, text = "" }) => file?.caption ?? text;
+
 /** The text for a list or a quote. @param {Message} message */
-export function summarize({ text, data }) {
+export function summarize({ from, text, data, file, timerSeconds }) {
+  if (file) return `📎 ${file.caption || file.name}`;
+  if (timerSeconds === 0) return `${isolate(from)} has turned off disappearing messages.`;
+  if (timerSeconds)
+    return `${isolate(from)} lets new messages disappear after ${formatDuration(timerSeconds)}.`;
   return text ?? `${data?.length ?? 0} bytes of data`;
 }
 

@@ -14,7 +14,11 @@ export async function keepPageOffline(config) {
   if (JSON.stringify(copied) !== JSON.stringify(config)) {
     const linked = Array.from(document.querySelectorAll("link"), ({ href }) => href);
     // This stores all files or none, so the copy never mixes releases.
-    await cache.addAll(["./", "chat.js", "config.json", ...linked]);
+    await cache.addAll(
+      ["./", "chat.js", "config.json", ...linked].map(
+        (url) => new Request(url, { cache: "no-store" }),
+      ),
+    );
   }
   await navigator.serviceWorker.register("offline_worker.js");
 }

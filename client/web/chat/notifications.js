@@ -78,8 +78,9 @@ export async function startNotifications({ messenger, signOutSteps }, pushKey) {
   toggle.onchange = applyChoice;
   signOutSteps.push(() => registration?.unregister());
   messenger.on("pushTokenRefused", ({ reason }) => showProblem(reason));
-  messenger.on("message", ({ from, state }) => {
+  messenger.on("message", async ({ from, state }) => {
     if (!toggle.checked || !document.hidden || state !== "unread" || !registration?.active) return;
+    if ((await messenger.conversationSettings(from)).muted) return;
     const options = { body: `New message from ${from}`, tag: name };
     registration
       .showNotification("Switchboard", options)

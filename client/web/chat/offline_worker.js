@@ -24,5 +24,7 @@ async function respond({ request, clientId, resultingClientId }) {
 
 worker.addEventListener("install", () => worker.skipWaiting());
 worker.addEventListener("fetch", (event) => {
-  if (event.request.method === "GET") event.respondWith(respond(event));
+  // The requests that renew the copy must not be answered from it.
+  if (event.request.method === "GET" && event.request.cache !== "no-store")
+    event.respondWith(respond(event));
 });

@@ -18,6 +18,7 @@ const LAUNCH_OPTIONS = {
   args: [
     "--disable-gpu",
     "--disable-quic",
+    "--use-fake-device-for-media-stream",
     // The browser reaches nothing but this machine.
     "--no-proxy-server",
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE ::1",
@@ -114,6 +115,15 @@ export class Chat {
   async choose(index, name) {
     await this.items.nth(index).getByRole("button", { name: "Actions" }).click();
     await this.page.getByRole("dialog").getByRole("button", { name, exact: true }).click();
+  }
+
+  /** @param {{name: string, mimeType: string, buffer: Buffer}[]} files */
+  async attach(...files) {
+    const [chooser] = await Promise.all([
+      this.page.waitForEvent("filechooser"),
+      this.press("Attach files"),
+    ]);
+    await chooser.setFiles(files);
   }
 
   async switchTo(user) {

@@ -11,6 +11,14 @@ const OTHERS = {
 };
 const SCREENS = { desktop: { width: 1180, height: 780 }, phone: PHONE };
 
+const LAKE = `<body style="margin: 0"><svg viewBox="0 0 90 50">
+  <linearGradient id="sky" x2="0" y2="1"><stop stop-color="#79b4e0"/><stop offset="1" stop-color="#fde3c0"/></linearGradient>
+  <g id="land"><path fill="url(#sky)" d="M0 0h90v32H0z"/><circle cx="66" cy="15" r="5" fill="#fff6dc"/>
+  <path fill="#7189a8" d="M0 22 14 11l9 7L35 7l20 18 9-5 8 4 10-9 8 6v11H0z"/>
+  <path fill="#2f5d55" d="M0 24q20 0 42 8 30-1 48-7v7H0z"/></g>
+  <use href="#land" transform="matrix(1 0 0 -1 0 64)"/><path fill="#2b7a9b99" d="M0 32h90v18H0z"/>
+  <path fill="#23483d" d="M0 43q25-2 45 7H0z"/><path fill="#f08a3c" d="m10 46 6-8 7 8z"/></svg>`;
+
 const [server, browser] = await Promise.all([new Server().start(), launchBrowser()]);
 try {
   const context = await browser.newContext({ viewport: SCREENS.desktop, locale: "en-GB" });
@@ -33,11 +41,21 @@ try {
     await chat.items.filter({ hasText: text }).getByText("read", { exact: true }).waitFor();
   };
   await say(alice, "Are you coming to the lake on Saturday?");
+  const drawing = await browser.newPage({ viewport: { width: 900, height: 500 } });
+  await drawing.setContent(LAKE);
+  await bob.attach({ name: "lake.png", mimeType: "image/png", buffer: await drawing.screenshot() });
   await say(bob, "Yes! This is where we camp");
   await say(bob, "The route: https://example.org/lake");
   await alice.choose(1, "Reply");
   await say(alice, "Beautiful. Nine at the station?");
-  await say(bob, "See you there");
+  await alice.attach({
+    name: "Tickets.pdf",
+    mimeType: "application/pdf",
+    buffer: Buffer.alloc(184_000),
+  });
+  await say(alice, "For both of us");
+  await bob.choose(3, "👍");
+  await page.getByRole("button", { name: "👍 from" }).waitFor();
 
   const save = async (name) => {
     await page.mouse.move(0, 0);

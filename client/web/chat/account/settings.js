@@ -1,10 +1,11 @@
 /** The user's own name, presence and sign-out. */
 /** @import { Session } from "../session.js" */
 import { createAvatar } from "../format.js";
-import { ask, find, onClick, openDialog, showError } from "../page.js";
+import { ask, find, onClick, openDialog, showError, showNotice } from "../page.js";
 
 /** The key in `localStorage` of the name with which the installed app starts. */
 export const LAST_NAME = "last name";
+const BACKUP_TIMEOUT_MS = 15_000;
 
 /** @param {Session} session */
 export async function startSettings(session) {
@@ -15,7 +16,7 @@ export async function startSettings(session) {
 
   onClick("sign-out", async () => {
     const effect = `This deletes your messages and keys from this browser, also messages that were
-      not sent. To get your conversations back, you need another linked device.`;
+      not sent. ${await prepareWayBack(session)}`;
     if (!(await ask("Sign out?", effect, "Delete and sign out"))) return;
     await messenger.wipe();
     await leave(session);
@@ -34,6 +35,19 @@ export async function startSettings(session) {
   });
   presence.checked = await messenger.isPresenceAllowed();
   localStorage.setItem(LAST_NAME, name);
+}
+
+/** Brings the backup up to date, and says what can be restored. @param {Session} session */
+async function prepareWayBack({ messenger }) {
+  if (!(await messenger.recoveryStatus()).key)
+    return "Recovery is off, so only another linked device can bring your conversations back.";
+  showNotice("Saving the backup…");
+  const timeout = new Promise((resolve) => setTimeout(resolve, BACKUP_TIMEOUT_MS));
+  const isSaved = await Promise.race([messenger.backUp().catch(() => false), timeout]);
+  showNotice("");
+  return isSaved
+    ? "Your recovery key brings your conversations back."
+    : "The backup was not updated, so your recovery key may not bring back the newest messages.";
 }
 
 /** @param {Session} session */

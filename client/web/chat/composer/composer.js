@@ -1,13 +1,19 @@
 /** @import { Message } from "../client/index.js" */
 /** @import { Session } from "../session.js" */
-import { isolate, summarize } from "../format.js";
+/** @import { Uploads } from "../files/uploads.js" */
+import { isolate, summarize, typedText } from "../format.js";
 import { find, onClick, onSubmit, reasonOf, showError, showNotice, touchScreen } from "../page.js";
+import { keyOf } from "../session.js";
+import { listenForFiles, showFiles } from "./attached_files.js";
+import { VoiceRecorder } from "./voice_recorder.js";
 
 /**
  * What the user has prepared in one conversation.
  * @typedef {object} Draft
  * @property {string} text
  * @property {Message} [quoted]
+ * @property {File[]} [files]
+ * @property {{message: Message, text: string}} [edit] It hides the text and the quote until it ends.
  */
 
 /** Safari ends the composition of a character before its Enter, which has this code. */
@@ -17,24 +23,40 @@ const field = find("message", "textarea");
 /** The text box, with a draft for each conversation. The texts survive a reload of the tab. */
 export class Composer {
   #session;
+  #uploads;
+  #recorder = new VoiceRecorder();
   /** By recipient. @type {Map<string, Draft>} */
   #drafts = new Map();
 
-  /** @param {Session} session */
-  constructor(session) {
+  /** @param {Session} session @param {Uploads} uploads */
+  constructor(session, uploads) {
+    this.#uploads = uploads;
     this.#session = session;
     this.#keepTexts(`drafts of ${session.name}`);
     session.onOpen(() => {
+      void this.#recorder.stop();
       // The user may write first, and then choose the recipient.
       const early = this.#drafts.get("")?.text ?? "";
       this.#drafts.delete("");
       this.#draft.text += early;
       this.#render();
     });
+    listenForFiles((files) => this.#hasRecipient() && this.#attach(this.#draft, files));
+    onClick("record", () => {
+      if (this.#recorder.isActive) return this.#recorder.stop();
+      // The note stays in this conversation, also if the user opens another one.
+      const draft = this.#draft;
+      return this.#hasRecipient() && this.#recorder.start((note) => this.#attach(draft, [note]));
+    });
+    session.messenger.on("messageRemoved", (removed) => this.#forget(keyOf(removed)));
+    session.messenger.on(
+      "messageChanged",
+      ({ message }) => message.deleted && this.#forget(keyOf(message)),
+    );
     onSubmit("composer", () => this.#submit());
     onClick("cancel-context", () => this.#cancelContext());
     field.addEventListener("input", () => {
-      this.#draft.text = field.value;
+      (this.#draft.edit ?? this.#draft).text = field.value;
       const { messenger, recipient } = session;
       if (recipient) messenger.setTyping(recipient, field.value !== "").catch(showError);
     });
@@ -50,7 +72,12 @@ export class Composer {
 
   /** @param {Message} message */
   reply(message) {
-    this.#change({ quoted: message });
+    this.#change({ quoted: message, edit: undefined });
+  }
+
+  /** @param {Message} message */
+  edit(message) {
+    this.#change({ edit: { message, text: typedText(message) } });
   }
 
   get #draft() {
@@ -85,32 +112,88 @@ export class Composer {
   }
 
   #cancelContext() {
-    this.#change({ quoted: undefined });
+    this.#change(this.#draft.edit ? { edit: undefined } : { quoted: undefined });
+  }
+
+  /** A deleted message must not stay visible here. @param {string} key */
+  #forget(key) {
+    for (const draft of this.#drafts.values()) {
+      const { quoted, edit } = draft;
+      if (quoted && keyOf(quoted) === key) draft.quoted = undefined;
+      if (edit && keyOf(edit.message) === key) draft.edit = undefined;
+      if (draft.quoted !== quoted || draft.edit !== edit) this.#render();
+    }
+  }
+
+  #hasRecipient() {
+    if (this.#session.recipient) return true;
+    showNotice("Choose a conversation first.");
+    find("recipient").focus();
+    return false;
+  }
+
+  /** @param {Draft} draft @param {File[]} files */
+  #attach(draft, files) {
+    draft.files = [...(draft.files ?? []), ...files];
+    this.#render();
+    if (!touchScreen.matches && draft === this.#draft) field.focus();
   }
 
   #render() {
-    const { text, quoted } = this.#draft;
+    const { quoted, edit, files = [] } = this.#draft;
+    const { text } = edit ?? this.#draft;
     if (field.value !== text) field.value = text;
-    find("context").hidden = !quoted;
-    find("context-title").textContent = quoted ? `Reply to ${isolate(quoted.from)}` : "";
-    find("context-text").textContent = quoted ? summarize(quoted) : "";
+    const subject = edit?.message ?? quoted;
+    find("context").hidden = !subject;
+    find("context-title").textContent = edit
+      ? "Edit"
+      : quoted
+        ? `Reply to ${isolate(quoted.from)}`
+        : "";
+    find("context-text").textContent = subject ? summarize(subject) : "";
+    showFiles(files, (removed) =>
+      this.#change({ files: files.filter((file) => file !== removed) }),
+    );
   }
 
   async #submit() {
-    const { messenger, recipient } = this.#session;
-    if (!recipient) return find("recipient").focus();
+    if (!this.#hasRecipient()) return;
     const draft = this.#draft;
-    const { quoted } = draft;
+    if (this.#recorder.isActive) await this.#recorder.stop();
+    if (draft === this.#draft)
+      await (draft.edit ? this.#sendEdit(draft, draft.edit.message) : this.#send(draft));
+  }
+
+  /** @param {Draft} draft @param {Message} message */
+  async #sendEdit(draft, message) {
     const text = field.value;
-    if (!text.trim()) return;
-    const details = quoted && { reply: { user: quoted.from, id: quoted.id } };
-    this.#change({ text: "", quoted: undefined });
+    if (!text.trim() && !message.file) return;
+    if (text !== typedText(message)) await this.#session.messenger.edit(message.id, text);
+    draft.edit = undefined;
+    this.#render();
+  }
+
+  /** The first file gets the text and the quote. What fails returns to the draft. @param {Draft} draft */
+  async #send(draft) {
+    const { messenger, recipient } = this.#session;
+    let { quoted, files = [] } = draft;
+    let text = field.value;
+    if (!text.trim() && files.length === 0) return;
+    this.#change({ text: "", quoted: undefined, files: [] });
     try {
-      await messenger.send(recipient, text, { details });
+      do {
+        const details = quoted && { reply: { user: quoted.from, id: quoted.id } };
+        if (files.length > 0)
+          await this.#uploads.send(recipient, files[0], { caption: text, details });
+        else await messenger.send(recipient, text, { details });
+        [text, quoted, files] = ["", undefined, files.slice(1)];
+      } while (files.length > 0);
     } catch (error) {
-      Object.assign(draft, { text: text + draft.text, quoted });
-      this.#render();
-      showNotice(`Not stored: ${reasonOf(error)}`);
+      draft.text = [text, draft.text].filter(Boolean).join("\n");
+      draft.quoted ??= quoted;
+      this.#attach(draft, files);
+      const isStopped = error instanceof Error && error.name === "AbortError";
+      if (!isStopped) showNotice(`Not sent: ${reasonOf(error)}`);
     }
   }
 }

@@ -1,20 +1,29 @@
 /** @import { Message, MessageState, Messenger } from "../client/index.js" */
+import { AttachmentView } from "../files/attachment_view.js";
 import { createTime, linkify, summarize } from "../format.js";
-import { create, createButton, showError, touchScreen, updateChildren } from "../page.js";
+import {
+  create,
+  createButton,
+  createIcon,
+  showError,
+  touchScreen,
+  updateChildren,
+} from "../page.js";
 
 /**
  * @typedef {object} BubbleContext
  * @property {Messenger} messenger
+ * @property {import("../files/file_cache.js").FileCache} files
  * @property {(bubble: Bubble) => void} openMenu
  * @property {(message: Message) => Promise<void>} reveal
  */
 
 const OWN_STATES = ["waiting", "sent", "delivered", "read", "failed"];
-/** A quoted message is searched among this many of the newest ones. */
-const SEARCHED_MAX = 250;
 
 /** A message in the log. It has elements only while it is near the visible part. */
 export class Bubble {
+  /** @type {AttachmentView | undefined} */
+  attachment;
   #context;
   /** @type {{item: HTMLElement, details: HTMLElement, menu: HTMLElement, quote?: HTMLElement} | undefined} */
   #parts;
@@ -45,6 +54,31 @@ export class Bubble {
 
   release() {
     this.#parts = undefined;
+    this.#releaseAttachment();
+  }
+
+  #releaseAttachment() {
+    this.attachment?.release();
+    this.attachment = undefined;
+  }
+
+  /** @param {Message} message */
+  update(message) {
+    const { state, refusal } = this.message;
+    this.message = { ...message, state, refusal };
+    this.#render();
+  }
+
+  /** It takes the reaction back if it is the user's. @param {string} emoji @param {Partial<HTMLButtonElement>} properties */
+  createReactionButton(emoji, properties) {
+    const { messenger } = this.#context;
+    const { from, id, reactions = [] } = this.message;
+    const isOwn = reactions.some((it) => it.user === messenger.user && it.emoji === emoji);
+    return createButton(
+      { ...properties, ariaPressed: String(isOwn) },
+      () => messenger.react(from, id, isOwn ? "" : emoji),
+      emoji,
+    );
   }
 
   /**
@@ -63,13 +97,37 @@ export class Bubble {
     const parts = this.#parts;
     if (!parts) return;
     parts.quote = message.details?.reply && (parts.quote ?? create("blockquote"));
-    const content = linkify(summarize(message));
+    if (message.file)
+      this.attachment ??= new AttachmentView(message, message.file, this.#context.files);
+    else this.#releaseAttachment();
+    parts.item.classList.toggle("deleted", Boolean(message.deleted));
+    parts.item.classList.toggle("timer", message.timerSeconds !== undefined);
+    const content = [
+      this.attachment?.element,
+      ...linkify(message.file?.caption ?? summarize(message)),
+    ];
     updateChildren(
       parts.item,
-      [parts.quote, ...content, parts.details, parts.menu].filter((part) => part !== undefined),
+      [parts.quote, ...content, parts.details, this.#createReactions(), parts.menu].filter(
+        (part) => part !== undefined,
+      ),
     );
     this.#renderDetails();
     if (parts.quote) this.renderQuote().catch(showError);
+  }
+
+  #createReactions() {
+    const groups = Map.groupBy(this.message.reactions ?? [], ({ emoji }) => emoji);
+    const buttons = [...groups].map(([emoji, reactions]) => {
+      const title = reactions.map(({ user }) => user).join(" and ");
+      const button = this.createReactionButton(emoji, {
+        title,
+        ariaLabel: `${emoji} from ${title}`,
+      });
+      if (reactions.length > 1) button.append(` ${reactions.length}`);
+      return button;
+    });
+    return buttons.length > 0 ? create("div", { className: "reactions" }, ...buttons) : undefined;
   }
 
   /** A reply has no copy of the original, so it shows what this device has. */
@@ -78,13 +136,16 @@ export class Bubble {
     const { conversation, details } = this.message;
     const [quote, reply] = [this.#parts?.quote, details?.reply];
     if (!quote || !reply) return;
-    const { messages } = await messenger.history(conversation, { count: SEARCHED_MAX });
-    const original = messages.find(({ from, id }) => from === reply.user && id === reply.id);
+    const original = await messenger.message(reply.user, reply.id);
     if (original?.conversation !== conversation)
       return quote.replaceChildren("The original is not on this device.");
     const author = original.from === messenger.user ? "You" : original.from;
     quote.replaceChildren(
-      createButton({ ariaLabel: `${author}: show the original` }, () => reveal(original), author),
+      createButton(
+        { className: "line", ariaLabel: `${author}: show the original` },
+        () => reveal(original),
+        author,
+      ),
       create("bdi", { className: "line" }, summarize(original)),
     );
   }
@@ -92,8 +153,10 @@ export class Bubble {
   #renderDetails() {
     const details = this.#parts?.details;
     if (!details) return;
-    const { id, state, refusal = "", encrypted, writtenAt } = this.message;
+    const { id, state, refusal = "", encrypted, writtenAt, edited, expiresAt } = this.message;
     details.replaceChildren(createTime(writtenAt, "clock"));
+    if (expiresAt) details.prepend(createIcon("timer", "Disappears"));
+    if (edited) details.prepend("edited · ");
     if (!encrypted) details.prepend("not encrypted · ");
     if (!this.isOwn) return;
     const label = create(

@@ -103,6 +103,18 @@ export class Log {
     this.#reportShown();
   }
 
+  /** @param {Bubble} bubble */
+  remove(bubble) {
+    const index = this.#pages.findIndex(({ entries }) => entries.includes(bubble));
+    const { entries } = this.#pages[index];
+    entries.splice(entries.indexOf(bubble), 1);
+    this.bubbles.delete(keyOf(bubble.message));
+    bubble.release();
+    this.#fill(index);
+    // The next message may now be the first of its day.
+    this.#fill(this.#pages.findIndex((page, at) => at > index && page.lastDay));
+  }
+
   #scrollToEnd() {
     this.#followsEnd = true;
     scroller.scrollTop = scroller.scrollHeight;

@@ -1,8 +1,11 @@
 /** What the user can do with a message. */
 /** @import { Composer } from "../composer/composer.js" */
 /** @import { Bubble } from "./bubble.js" */
-import { createButton, createIcon, find } from "../page.js";
+/** @import { Message, Messenger } from "../client/index.js" */
+import { typedText } from "../format.js";
+import { ask, create, createButton, createIcon, find } from "../page.js";
 
+const EMOJIS = ["👍", "❤️", "😂", "😮", "😢", "🙏"];
 const MARGIN_PIXELS = 8;
 const menu = find("menu", "dialog");
 
@@ -14,15 +17,38 @@ function addAction(icon, label, action) {
   menu.append(createButton({ className: "row" }, action, createIcon(icon), label));
 }
 
-/** @param {Bubble} bubble @param {Composer} composer */
-export function openMenu(bubble, composer) {
-  const { message } = bubble;
-  const { text } = message;
+/** @param {Bubble} bubble @param {Messenger} messenger @param {Composer} composer */
+export function openMenu(bubble, messenger, composer) {
+  const { message, attachment } = bubble;
+  const hasContent = !message.deleted && message.timerSeconds === undefined;
+  const isChangeable = hasContent && message.from === messenger.user && message.state !== "failed";
   menu.replaceChildren();
-  addAction("reply", "Reply", () => composer.reply(message));
-  if (text && navigator.clipboard)
-    addAction("copy", "Copy", () => navigator.clipboard.writeText(text));
+  if (hasContent) {
+    const text = typedText(message);
+    menu.append(
+      create(
+        "div",
+        { className: "emojis" },
+        ...EMOJIS.map((emoji) => bubble.createReactionButton(emoji, { className: "icon" })),
+      ),
+    );
+    addAction("reply", "Reply", () => composer.reply(message));
+    if (text && navigator.clipboard)
+      addAction("copy", "Copy", () => navigator.clipboard.writeText(text));
+  }
+  if (attachment) addAction("save", "Save", () => attachment.save());
+  if (isChangeable && !message.data && !message.custom)
+    addAction("edit", "Edit", () => composer.edit(message));
+  addAction("bin", "Delete", () => askToDelete(message, messenger, isChangeable));
   showBeside(bubble);
+}
+
+/** @param {Message} message @param {Messenger} messenger @param {boolean} isChangeable */
+async function askToDelete({ from, id }, messenger, isChangeable) {
+  const answers = isChangeable ? ["For me", "For everyone"] : ["For me"];
+  const answer = await ask("Delete this message?", "This cannot be undone.", ...answers);
+  if (answer === "For me") await messenger.deleteForMe(from, id);
+  if (answer === "For everyone") await messenger.deleteForEveryone(id);
 }
 
 /** @param {Bubble} bubble */

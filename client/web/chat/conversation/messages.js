@@ -1,6 +1,7 @@
 /** Passes the events of the device to the log. */
 /** @import { Composer } from "../composer/composer.js" */
 /** @import { Session } from "../session.js" */
+/** @import { FileCache } from "../files/file_cache.js" */
 import { showError } from "../page.js";
 import { keyOf } from "../session.js";
 import { Bubble } from "./bubble.js";
@@ -10,13 +11,14 @@ import { openMenu } from "./menu.js";
 /** Many missing messages may arrive within this time, and the conversation is loaded once. */
 const RELOAD_PAUSE_MS = 200;
 
-/** @param {Session} session @param {Composer} composer */
-export function startMessages(session, composer) {
+/** @param {Session} session @param {Composer} composer @param {FileCache} files */
+export function startMessages(session, composer, files) {
   const { messenger } = session;
   /** @type {import("./bubble.js").BubbleContext} */
   const context = {
     messenger,
-    openMenu: (bubble) => openMenu(bubble, composer),
+    files,
+    openMenu: (bubble) => openMenu(bubble, messenger, composer),
     reveal: (message) => log.reveal(message),
   };
   const log = new Log(messenger, (message) => new Bubble(message, context));
@@ -33,11 +35,32 @@ export function startMessages(session, composer) {
     clearTimeout(reloadTimer);
     return log.open(session.recipient, found);
   });
+  const updateQuotesOf = (/** @type {{id: string}} */ { id }) => {
+    for (const bubble of log.bubbles.values()) {
+      if (bubble.message.details?.reply?.id === id) bubble.renderQuote().catch(showError);
+    }
+  };
   messenger.on("message", (message) => {
-    if (message.conversation === session.recipient) log.add(message);
+    if (message.conversation !== session.recipient) return;
+    log.add(message);
+    updateQuotesOf(message);
+  });
+  messenger.on("messageChanged", ({ message }) => {
+    log.bubbles.get(keyOf(message))?.update(message);
+    updateQuotesOf(message);
+  });
+  messenger.on("messageRemoved", (removed) => {
+    const bubble = log.bubbles.get(keyOf(removed));
+    if (bubble) log.remove(bubble);
+    updateQuotesOf(removed);
   });
   messenger.on("state", ({ id, state }) => findOwn(id)?.setState(state));
-  messenger.on("notSent", ({ id, reason }) => findOwn(id)?.setState("failed", reason));
+  messenger.on("notSent", ({ conversation, id, reason }) => {
+    const bubble = findOwn(id);
+    if (bubble) bubble.setState("failed", reason);
+    // A reaction, edit or deletion enters the history when it fails.
+    else reloadSoon(conversation);
+  });
   messenger.on("gapOpened", ({ conversation }) => reloadSoon(conversation));
   messenger.on("gapFilled", ({ conversation }) => reloadSoon(conversation));
   messenger.on("keyChanged", ({ user }) => reloadSoon(user));

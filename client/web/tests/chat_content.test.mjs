@@ -1,0 +1,268 @@
+/** Changes of messages, files and recovery in the web chat. */
+import assert from "node:assert/strict";
+import { buffer } from "node:stream/consumers";
+import { after, afterEach, test } from "node:test";
+import { PNG } from "pngjs";
+import { Chat, launchBrowser, PHONE, problems } from "./browser.mjs";
+import { expectHistory, openDevice } from "./node_device.mjs";
+import { eventually, Server } from "./server.mjs";
+
+const QUOTA_BYTES = 4 << 20;
+const DELETED = "This message was deleted.";
+const PICTURE = PNG.sync.write(new PNG({ width: 600, height: 300 }));
+
+const [server, browser] = await Promise.all([
+  new Server([], { SWITCHBOARD_ATTACHMENTS__QUOTA_BYTES: String(QUOTA_BYTES) }).start(),
+  launchBrowser(),
+]);
+after(() => Promise.all([server.kill(), browser.close()]));
+afterEach(() => assert.deepEqual(problems, []));
+const context = await browser.newContext({ permissions: ["microphone"] });
+const chat = await Chat.open(context, `${server.url}?as=me`);
+const { page, items, field } = chat;
+await field.waitFor();
+
+const button = (name) => page.getByRole("button", { name });
+const expectEqual = (read, expected) =>
+  eventually(async () => assert.deepEqual(await read(), expected));
+const messagesOf = async (device) => (await device.history("me")).messages;
+const fileNamesOf = async (device) => (await messagesOf(device)).map(({ file }) => file?.name);
+
+async function meet(t, user) {
+  const device = await openDevice(t, server, user);
+  await chat.switchTo(user);
+  return device;
+}
+
+test("reactions, an edit that keeps the draft, and deletions that reach quotes", async (t) => {
+  const bob = await meet(t, "bob");
+  const id = await bob.send("me", "classified");
+  await chat.choose(0, "👍");
+  await expectEqual(
+    async () => (await bob.message("bob", id)).reactions,
+    [{ user: "me", emoji: "👍" }],
+  );
+  await bob.react("bob", id, "<b>");
+  await chat.press("👍 from me");
+  await expectEqual(() => items.locator(".reactions button").allTextContents(), ["<b>"]);
+
+  await chat.choose(0, "Reply");
+  await chat.write("tpyo");
+  await field.fill("a draft");
+  await chat.choose(1, "Edit");
+  await chat.write("typo");
+  await expectHistory(bob, "me", ["classified", "typo"]);
+  await items.getByText("edited").waitFor();
+  await expectEqual(() => field.inputValue(), "a draft");
+
+  await button("Actions").first().click();
+  assert.equal(await button("Edit").count(), 0);
+  await chat.checkAccessibility();
+  await chat.press("Reply");
+  await bob.deleteForEveryone(id);
+  await expectEqual(() => page.getByText("classified").count(), 0);
+  await chat.choose(1, "Delete");
+  await chat.press("For everyone");
+  await chat.choose(0, "Delete");
+  await chat.press("For me");
+  await chat.expect([DELETED]);
+  await expectHistory(bob, "me", [DELETED, DELETED]);
+});
+
+test("a conversation is muted, its messages disappear, and it is deleted", async (t) => {
+  const carol = await meet(t, "carol");
+  await chat.press("Options");
+  await page.getByRole("combobox").selectOption("1 day");
+  await expectEqual(async () => (await carol.conversationSettings("me")).timerSeconds, 86_400);
+  await page.getByRole("checkbox", { name: "Mute" }).click();
+  await chat.checkAccessibility();
+  await chat.press("Close");
+  await chat.switchTo("nobody");
+  await carol.send("me", "quiet");
+  await button(/^carol Muted 1 unread/).waitFor();
+  assert.doesNotMatch(await page.title(), /^\(/);
+  await chat.switchTo("carol");
+  await items.getByRole("img", { name: "Disappears" }).waitFor();
+
+  await carol.setTimer("me", 1);
+  await carol.send("me", "fleeting");
+  await carol.setTimer("me", 0);
+  await items.getByText("has turned off").waitFor();
+  await expectEqual(() => page.getByText("fleeting").count(), 0);
+  await chat.press("Options");
+  await chat.press("Delete conversation");
+  await chat.press("Delete");
+  await button(/^carol/).waitFor({ state: "hidden" });
+  await page.getByText("Choose a conversation").waitFor();
+});
+
+test("a picture appears inline, and its copy is deleted with the message", async (t) => {
+  const dave = await meet(t, "dave");
+  const id = await dave.sendFile("me", new File([PICTURE], "lake.png", { type: "image/png" }));
+  const countCopies = () =>
+    page.evaluate(
+      async () => (await (await caches.open("switchboard files of me/0")).keys()).length,
+    );
+  await expectEqual(() => items.getByAltText("lake.png").evaluate((it) => it.naturalWidth), 600);
+  assert.equal(await countCopies(), 1);
+  await chat.press("lake.png");
+  await page.getByRole("dialog").waitFor();
+  await dave.deleteForEveryone(id);
+  await page.getByRole("dialog").waitFor({ state: "hidden" });
+  await expectEqual(countCopies, 0);
+});
+
+test("files are chosen, pasted and dropped; one beyond the quota returns to the draft", async (t) => {
+  const erin = await meet(t, "erin");
+  await chat.attach({ name: "chosen.png", mimeType: "image/png", buffer: PICTURE });
+  await field.evaluate((field) => {
+    const transfer = (name, ...types) => {
+      const data = new DataTransfer();
+      data.items.add(new File([name], name));
+      for (const type of types) data.setData(type, "cells");
+      return { clipboardData: data, dataTransfer: data, bubbles: true };
+    };
+    field.dispatchEvent(new ClipboardEvent("paste", transfer("pasted")));
+    field.dispatchEvent(new ClipboardEvent("paste", transfer("sheet", "text/html", "text/plain")));
+    field.dispatchEvent(new DragEvent("drop", transfer("dropped")));
+  });
+  await chat.write("caption");
+  await expectEqual(() => fileNamesOf(erin), ["chosen.png", "pasted", "dropped"]);
+  const [{ file }] = await messagesOf(erin);
+  assert.deepEqual([file.width, file.height, file.thumbnail.length > 0], [600, 300, true]);
+  assert.deepEqual(await buffer(erin.readFile(file)), PICTURE);
+  await chat.expect(["caption", "", ""]);
+
+  await chat.attach({
+    name: "large",
+    mimeType: "text/plain",
+    buffer: Buffer.alloc(QUOTA_BYTES + 1),
+  });
+  await chat.write("too much");
+  await page.getByText(/Not sent.*quota/).waitFor();
+  await chat.checkAccessibility();
+  await chat.press("Remove large");
+  await chat.press("Send");
+  await chat.expect(["caption", "", "", "too much"]);
+});
+
+test("an upload is stopped, and one that a reload has interrupted continues", async (t) => {
+  const ivan = await meet(t, "ivan");
+  const file = { name: "notes.txt", mimeType: "text/plain", buffer: Buffer.from("notes") };
+  const countUploads = () =>
+    page.evaluate(async () => {
+      const { Messenger } = await import("./client/index.js");
+      window.shared ??= await Messenger.open({
+        user: "me",
+        device: 0,
+        gateways: [`ws://${location.host}/chat/gateway`],
+      });
+      return (await window.shared.uploads()).length;
+    });
+  await page.evaluate(() => {
+    WebSocket.prototype.send = () => undefined;
+  });
+  await chat.attach(file);
+  for (const [name, count] of [
+    ["Send", 1],
+    ["Stop", 0],
+    ["Send", 1],
+  ]) {
+    if (name === "Send") await button("Remove notes.txt").waitFor();
+    await chat.press(name);
+    await expectEqual(countUploads, count);
+  }
+  page.once("dialog", (dialog) => dialog.accept());
+  await page.reload();
+  await page.getByText("Unfinished").waitFor();
+  await chat.attach(file);
+  await chat.press("Send");
+  await expectEqual(() => fileNamesOf(ivan), ["notes.txt"]);
+  await page.getByText("Unfinished").waitFor({ state: "hidden" });
+});
+
+test("SVG and HTML can only be saved, whichever type they claim", async (t) => {
+  const frank = await meet(t, "frank");
+  await page.evaluate(() => {
+    const { createObjectURL } = URL;
+    window.types = new Set();
+    URL.createObjectURL = (blob) => window.types.add(blob.type) && createObjectURL(blob);
+  });
+  const script = '<svg xmlns="http://www.w3.org/2000/svg"><script>alert(1)</script></svg>';
+  const claims = {
+    "a.svg": "image/svg+xml",
+    "b.html": "text/html",
+    "c.png": "image/png",
+    "d.xml": "video/x+xml",
+  };
+  for (const [name, type] of Object.entries(claims)) {
+    await frank.sendFile("me", new File([script], name, { type }));
+    const [download] = await Promise.all([
+      page.waitForEvent("download"),
+      button(`Save ${name}`).click(),
+    ]);
+    assert.equal(download.suggestedFilename(), name);
+    assert.equal(String(await buffer(await download.createReadStream())), script);
+  }
+  assert.deepEqual(await page.evaluate(() => [...window.types]), [
+    "application/octet-stream",
+    "image/png",
+  ]);
+});
+
+test("a voice note stays in its conversation, and frees the microphone", async (t) => {
+  const grace = await meet(t, "grace");
+  await page.evaluate(() => {
+    const { start } = MediaRecorder.prototype;
+    MediaRecorder.prototype.start = function () {
+      // Chromium reports the start when it has encoded some sound.
+      this.onstart = () => Object.assign(window, { microphone: this.stream });
+      start.call(this);
+    };
+  });
+  const isMicrophoneOpen = () => page.evaluate(() => window.microphone?.active);
+  await chat.press("Record a voice note");
+  await expectEqual(isMicrophoneOpen, true);
+  await page.getByRole("timer").filter({ hasNotText: "0:00" }).waitFor();
+  await chat.switchTo("nobody");
+  await expectEqual(isMicrophoneOpen, false);
+  assert.equal(await button("Remove Voice note").count(), 0);
+  await chat.switchTo("grace");
+  await chat.press("Send");
+  await expectEqual(() => fileNamesOf(grace), ["Voice note.webm"]);
+  await expectEqual(() => items.locator("audio").evaluate((it) => it.readyState > 0), true);
+});
+
+test("after a sign-out, the recovery key restores the conversation on a phone", async (t) => {
+  const heidi = await meet(t, "heidi");
+  await chat.write("before");
+  await chat.expect(["before"], "delivered");
+  const safetyNumber = await heidi.safetyNumber("me");
+  for (const name of ["Settings", "Recovery", "Create a recovery key"]) await chat.press(name);
+  await page.getByText("Recovery is on.").waitFor();
+  await chat.checkAccessibility();
+  const key = await page.getByLabel("Your recovery key").textContent();
+  for (const name of ["Close", "Settings", "Sign out", "Delete and sign out"])
+    await chat.press(name);
+  await button("Start").waitFor();
+
+  const phone = await Chat.open(
+    await browser.newContext({ viewport: PHONE, hasTouch: true }),
+    `${server.url}?as=me&to=heidi`,
+  );
+  const keyField = phone.page.getByRole("textbox", { name: "Recovery key" });
+  await phone.press("Use a recovery key");
+  await keyField.fill("wrong");
+  await phone.press("Restore");
+  await phone.page.getByRole("alert").getByText("recovery key").waitFor();
+  await phone.checkAccessibility();
+  await keyField.fill(key);
+  await phone.press("Restore");
+  await keyField.waitFor({ state: "hidden" });
+  await phone.expect(["before"]);
+  await phone.items.tap();
+  await phone.press("Reply");
+  await phone.write("after");
+  await expectHistory(heidi, "me", ["before", "after"]);
+  assert.equal(await heidi.safetyNumber("me"), safetyNumber);
+});
