@@ -1,14 +1,1 @@
-export async function runTask(task, transaction) {
-    try {
-        let step = task.resume(undefined);
-        while ("request" in step) {
-            const [method, ...args] = step.request;
-            const request = transaction[method];
-            step = task.resume(await Reflect.apply(request, transaction, args));
-        }
-        return step.result;
-    }
-    finally {
-        task.free();
-    }
-}
+export async function runTask(r,t){try{let e=r.resume(void 0);for(;"request"in e;){const[u,...n]=e.request,s=t[u];e=r.resume(await Reflect.apply(s,t,n))}return e.result}finally{r.free()}}

@@ -1,12 +1,1 @@
-import { MessengerError, reasonOf } from "./errors.js";
-import { encodeQrCode } from "./switchboard_web.js";
-export function qrCode(text) {
-    try {
-        const modules = Array.from(encodeQrCode(text), Boolean);
-        const size = Math.sqrt(modules.length);
-        return Array.from({ length: size }, (_, row) => modules.slice(row * size, (row + 1) * size));
-    }
-    catch (error) {
-        throw new MessengerError("invalid", reasonOf(error));
-    }
-}
+import{MessengerError as n,reasonOf as s}from"./errors.js";import{encodeQrCode as a}from"./switchboard_web.js";export function qrCode(t){try{const r=Array.from(a(t),Boolean),o=Math.sqrt(r.length);return Array.from({length:o},(c,e)=>r.slice(e*o,(e+1)*o))}catch(r){throw new n("invalid",s(r))}}

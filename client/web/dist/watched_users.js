@@ -1,11 +1,1 @@
-export const WATCHED_USERS_MAX = 16;
-export class WatchedUsers {
-    #entries = [];
-    replace(tab, users) {
-        const entries = this.#entries.filter((entry) => entry.tab !== tab);
-        if (users.length > 0)
-            entries.unshift({ tab, users });
-        this.#entries = entries.slice(0, WATCHED_USERS_MAX);
-        return [...new Set(this.#entries.flatMap((entry) => entry.users))].slice(0, WATCHED_USERS_MAX);
-    }
-}
+export const WATCHED_USERS_MAX=16;export class WatchedUsers{#e=[];replace(t,s){const i=this.#e.filter(e=>e.tab!==t);return s.length>0&&i.unshift({tab:t,users:s}),this.#e=i.slice(0,16),[...new Set(this.#e.flatMap(e=>e.users))].slice(0,16)}}

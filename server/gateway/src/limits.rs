@@ -362,6 +362,8 @@ pub(crate) const HEAVY_WORK_PER_CORE: u32 = 500;
 pub(crate) const WORK_UNIT_BYTES: u32 = 4_096;
 /// The work of a login, or of a request that needs a call and a write of its own.
 pub(crate) const LOG_WRITE_WORK: u32 = 16;
+/// The work of a chunk of a file, with its bytes. They pass through no log and no mailbox.
+pub(crate) const CHUNK_WORK: u32 = 2;
 /// The most work that the unacknowledged messages of one connection count as.
 pub(crate) const CLOSE_WORK_MAX: u32 = WORK_BURST;
 /// A connection reports its work to the account in steps of this size.

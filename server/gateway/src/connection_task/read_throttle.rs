@@ -5,12 +5,13 @@ use std::time::Instant;
 
 use prost::Message as _;
 use switchboard_api::device::v1::{
-    KeyRequest, client_frame::Frame, key_request::Request, server_frame::Frame as Response,
+    KeyRequest, client_frame::Frame, file_request::Operation, key_request::Request, key_response,
+    server_frame::Frame as Response,
 };
 
 use crate::{
     clock::now,
-    limits::{CLOSE_WORK_MAX, LOG_WRITE_WORK, WORK_STEP, WORK_UNIT_BYTES},
+    limits::{CHUNK_WORK, CLOSE_WORK_MAX, LOG_WRITE_WORK, WORK_STEP, WORK_UNIT_BYTES},
     user_limits::UserLimits,
 };
 
@@ -18,7 +19,7 @@ use crate::{
 pub(super) struct ReadThrottle {
     /// Work that the user's account does not know yet. A unit is [`WORK_UNIT_BYTES`].
     work_bytes: u32,
-    /// The socket's count at the last poll.
+    /// The socket's count at the last poll, plus the bytes of chunks since.
     bytes_read: u32,
     /// So many acks and read receipts are free, because other users have caused them.
     expected_answers: u32,
@@ -36,6 +37,13 @@ impl ReadThrottle {
             Some(Frame::KeyRequest(KeyRequest { request: Some(request), .. })) => match request {
                 Request::Devices(_) | Request::GetAccess(_) => 2,
                 Request::Claim(claim) => 2 + claim.devices.len() as u32,
+                Request::File(it)
+                    if !it.is_backup
+                        && matches!(it.operation(), Operation::Read | Operation::Write) =>
+                {
+                    self.bytes_read = self.bytes_read.wrapping_add(it.data.len() as u32);
+                    CHUNK_WORK
+                }
                 _ => LOG_WRITE_WORK,
             },
             Some(_) => 1,
@@ -47,7 +55,10 @@ impl ReadThrottle {
         match frame {
             Response::Deliver(_) => self.expected_answers = self.expected_answers.saturating_add(2),
             Response::Receipt(_) => self.expected_answers = self.expected_answers.saturating_add(1),
-            Response::KeyResponse(response) => self.add(response.encoded_len() as u32),
+            Response::KeyResponse(response) => match response.response {
+                Some(key_response::Response::File(_)) => {}
+                _ => self.add(response.encoded_len() as u32),
+            },
             _ => {}
         }
     }
@@ -80,8 +91,11 @@ impl ReadThrottle {
         user: &[u8],
         bytes_read: u32,
     ) -> Option<Instant> {
-        self.add(bytes_read.wrapping_sub(self.bytes_read));
-        self.bytes_read = bytes_read;
+        // A chunk that arrived in pieces was counted before it was known. Later bytes make up for that.
+        if let new @ 1.. = bytes_read.wrapping_sub(self.bytes_read).cast_signed() {
+            self.add(new.cast_unsigned());
+            self.bytes_read = bytes_read;
+        }
         if self.is_due() {
             let (units, now) = (std::mem::take(&mut self.work_bytes) / WORK_UNIT_BYTES, now());
             self.paused_until = limits.count_work(user, units, now).map(|it| Box::new(now + it));
@@ -114,5 +128,29 @@ mod tests {
         }
         throttle.count_close(7 * WORK_UNIT_BYTES as usize);
         assert_eq!(throttle.work_bytes / WORK_UNIT_BYTES, 110);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use switchboard_api::device::v1::FileRequest;
+
+    use super::*;
+
+    #[test]
+    fn an_upload_of_20_mb_does_not_hold_back_the_texts_of_its_user() {
+        let (limits, mut throttle) = (UserLimits::new(&<_>::default()), ReadThrottle::default());
+        let chunk = FileRequest {
+            operation: Operation::Write.into(),
+            data: vec![0; 100_000].into(),
+            ..<_>::default()
+        };
+        let frame = Frame::KeyRequest(KeyRequest { id: 1, request: Some(Request::File(chunk)) });
+        for halves in 1..=400 {
+            if halves % 2 == 0 {
+                throttle.count_received(Some(&frame));
+            }
+            assert_eq!(throttle.poll(&limits, b"alice", halves * 50_020), None);
+        }
     }
 }
