@@ -64,6 +64,7 @@ export function updateChildren(parent, nodes) {
 /** @param {string} text */
 export function showNotice(text) {
   find("notice").textContent = text;
+  find("notice-banner").hidden = !text;
 }
 
 /** @param {unknown} error */
@@ -73,8 +74,9 @@ export const reasonOf = (error) => (error instanceof Error ? error.message : Str
 export function showError(error) {
   // The page closes the messenger when it returns to the login.
   if (error instanceof MessengerError && error.code === "closed") return;
-  const place = document.querySelector("dialog[open] [role=alert]") ?? find("notice");
-  place.textContent = reasonOf(error);
+  const place = document.querySelector("dialog[open] [role=alert]");
+  if (place) place.textContent = reasonOf(error);
+  else showNotice(reasonOf(error));
 }
 
 /** @template {unknown[]} Arguments @param {(...args: Arguments) => unknown} action */

@@ -41,7 +41,7 @@ export class Bubble {
   get element() {
     if (this.#parts) return this.#parts.item;
     const openMenu = () => this.#context.openMenu(this);
-    const item = create("li", { className: this.isOwn ? "own" : "" });
+    const item = create("li", { className: this.isOwn ? "own" : "received" });
     item.onclick = ({ target }) => {
       const isControl = target instanceof Element && target.closest("a, button, audio, video");
       if (touchScreen.matches && !isControl) openMenu();
@@ -100,6 +100,7 @@ export class Bubble {
     if (message.file)
       this.attachment ??= new AttachmentView(message, message.file, this.#context.files);
     else this.#releaseAttachment();
+    parts.item.classList.toggle("with-file", Boolean(message.file));
     parts.item.classList.toggle("deleted", Boolean(message.deleted));
     parts.item.classList.toggle("timer", message.timerSeconds !== undefined);
     const content = [

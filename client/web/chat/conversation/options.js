@@ -22,7 +22,7 @@ export function startOptions(session) {
     );
     timer.value = String(timerSeconds);
     find("contact-settings").replaceChildren(
-      muted ? createIcon("muted", "Muted") : "",
+      ...(muted ? [createIcon("muted", "Muted")] : []),
       ...(timerSeconds
         ? [createIcon("timer", "Messages disappear after"), formatDuration(timerSeconds)]
         : []),
