@@ -536,7 +536,10 @@ impl TestCluster {
                 });
                 Response::Claim(v1::ClaimKeysResponse { results: results.collect() })
             }
-            Request::ChangeAccess(_) | Request::GetAccess(_) | Request::Report(_) => {
+            Request::ChangeAccess(_)
+            | Request::GetAccess(_)
+            | Request::File(_)
+            | Request::Report(_) => {
                 panic!("unexpected request")
             }
             Request::Remove(request) => {
