@@ -1,13 +1,17 @@
 //! Requests about public keys. They are repeated until a gateway has answered them.
+//!
+//! Chunks of files are such requests too. They leave after all other frames, and so few are in flight
+//! that a message waits for little more than one of them.
 
 use std::{collections::VecDeque, time::Duration};
 
 use switchboard_api::device::v1::{
-    KeyRequest, KeyResponse, error::Code, key_request::Request, key_response::Response,
+    KeyRequest, KeyResponse, error::Code, file_request::Operation, key_request::Request,
+    key_response::Response,
 };
 
 use super::{Callback, disconnect::retry_after, event::SendError};
-use crate::limits::ANSWER_TIMEOUT;
+use crate::limits::{ANSWER_TIMEOUT, CHUNK_DELAY_MAX, CHUNKS_IN_FLIGHT_MAX};
 
 #[derive(Debug)]
 struct PendingRequest {
@@ -16,6 +20,7 @@ struct PendingRequest {
     /// The time at which the request is sent, or sent again. Zero for a request that was not sent
     /// on this connection.
     due_at: Duration,
+    is_chunk: bool,
 }
 
 /// The requests that no gateway has answered.
@@ -23,6 +28,8 @@ struct PendingRequest {
 pub(super) struct KeyRequests {
     pending: VecDeque<PendingRequest>,
     last_id: u64,
+    /// How many chunks may be in flight beside the first one.
+    further_chunks: usize,
 }
 
 impl KeyRequests {
@@ -32,17 +39,28 @@ impl KeyRequests {
         on_response: Callback<Result<Response, SendError>>,
     ) {
         self.last_id += 1;
+        let is_chunk = matches!(&request, Request::File(it) if matches!(it.operation(), Operation::Read | Operation::Write));
         let request = KeyRequest { id: self.last_id, request: Some(request) };
-        self.pending.push_back(PendingRequest { request, on_response, due_at: Duration::ZERO });
+        self.pending.push_back(PendingRequest {
+            request,
+            on_response,
+            due_at: Duration::ZERO,
+            is_chunk,
+        });
     }
 
     /// Marks all requests to be sent again on a new connection.
     pub(super) fn restart(&mut self) {
+        self.further_chunks = 0;
         self.pending.iter_mut().for_each(|pending| pending.due_at = Duration::ZERO);
     }
 
-    pub(super) fn next_to_send(&mut self, now: Duration) -> Option<KeyRequest> {
-        let due = self.pending.iter_mut().find(|pending| pending.due_at <= now)?;
+    pub(super) fn next_to_send(&mut self, is_chunk: bool, now: Duration) -> Option<KeyRequest> {
+        let in_flight = self.pending.iter().filter(|it| it.is_chunk && !it.due_at.is_zero());
+        let has_room = !is_chunk || in_flight.count() <= self.further_chunks;
+        let due = self.pending.iter_mut().find(|it| {
+            it.is_chunk == is_chunk && it.due_at <= now && (has_room || !it.due_at.is_zero())
+        })?;
         due.due_at = now + ANSWER_TIMEOUT;
         Some(due.request.clone())
     }
@@ -72,6 +90,14 @@ impl KeyRequests {
             }
         };
         if let Some(answered) = self.pending.remove(position) {
+            if answered.is_chunk {
+                self.further_chunks = match (now + ANSWER_TIMEOUT).saturating_sub(answered.due_at)
+                    > CHUNK_DELAY_MAX
+                {
+                    true => self.further_chunks / 2,
+                    false => (self.further_chunks + 1).min(CHUNKS_IN_FLIGHT_MAX - 1),
+                };
+            }
             answered.on_response.call(result);
         }
     }
@@ -81,5 +107,51 @@ impl KeyRequests {
         for pending in self.pending.drain(..) {
             pending.on_response.call(Err(SendError::Closed));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use switchboard_api::device::v1::{ServerFrame, client_frame::Frame, server_frame};
+
+    use super::*;
+    use crate::protocol::{DeviceProtocol, Outgoing};
+
+    /// Sends all that may leave, and answers the chunks after a delay. Returns their number.
+    fn exchange(protocol: &mut DeviceProtocol, now: &mut Duration, delay: Duration) -> usize {
+        let frames: Vec<_> = std::iter::from_fn(|| protocol.next_frame(*now)?.frame).collect();
+        *now += delay;
+        for frame in &frames {
+            let Frame::KeyRequest(KeyRequest { id, .. }) = *frame else { panic!("{frame:?}") };
+            let response = KeyResponse { id, response: Some(Response::File(<_>::default())) };
+            protocol
+                .receive_frame(
+                    ServerFrame { frame: Some(server_frame::Frame::KeyResponse(response)) },
+                    *now,
+                )
+                .unwrap();
+        }
+        frames.len()
+    }
+
+    #[test]
+    fn a_text_passes_waiting_chunks_and_a_slow_link_has_one_in_flight() {
+        let (mut protocol, mut now) = (DeviceProtocol::new(true, 16), Duration::ZERO);
+        protocol.start_connection(1, 0, 0);
+        (0..99).for_each(|_| {
+            protocol.send_key_request(Request::File(<_>::default()), Callback::new(drop))
+        });
+        let text = Outgoing {
+            message_id: [1; 16],
+            to_user: "bob".into(),
+            to_device: 0,
+            ttl_ms: 0,
+            body: "hi".into(),
+        };
+        protocol.send_encrypted(text, <_>::default());
+        assert!(matches!(protocol.next_frame(now).unwrap().frame, Some(Frame::Send(_))));
+        let in_flight = [9, 9, 9, 9, 900, 900, 900]
+            .map(|ms| exchange(&mut protocol, &mut now, Duration::from_millis(ms)));
+        assert_eq!(in_flight, [1, 2, 4, 8, 8, 1, 1]);
     }
 }

@@ -1,7 +1,7 @@
 //! Follows the chains of messages. Each stamped message names the previous one of its device, so a
 //! message is missing exactly if a row names it and no row has its key.
 
-use std::collections::BTreeSet;
+use std::collections::HashSet;
 
 use super::{
     ID_END, Placement, Rows, Store,
@@ -36,7 +36,9 @@ impl<R: Rows> Store<'_, R> {
         let row = self.rows.find_message(&self.row_key(key)).await?;
         // The conversation of an own message without text is not known.
         Ok(row.is_some_and(|row| {
-            !is_without_text(row.state) && row.conversation != self.row_name(user)
+            !is_without_text(row.state)
+                && row.conversation != self.row_name(user)
+                && row.conversation != self.hidden_row_name(user)
         }))
     }
 
@@ -121,12 +123,20 @@ impl<R: Rows> Store<'_, R> {
         user: Option<&[u8]>,
     ) -> Result<[Vec<StampedMessage>; 2], R::Error> {
         let conversation = user.map(|user| self.row_name(user));
-        let (mut heads, mut followed, mut before) = (Vec::new(), BTreeSet::new(), ID_END);
+        let (mut heads, mut followed, mut before) = (Vec::new(), HashSet::new(), ID_END);
         let mut failed_or_retried = Vec::new();
         for _ in 0..HEAD_SEARCH_ROWS_MAX / SCANNED_MESSAGES_MAX {
             let rows =
                 self.rows.messages_before(conversation.as_deref(), before, SCANNED_MESSAGES_MAX);
-            let rows = rows.await?;
+            let mut rows = rows.await?;
+            if let Some(hidden) = user.map(|user| self.hidden_row_name(user)) {
+                for row in
+                    self.rows.messages_before(Some(&hidden), before, SCANNED_MESSAGES_MAX).await?
+                {
+                    rows.insert(rows.partition_point(|it| it.id > row.id), row);
+                }
+                rows.truncate(SCANNED_MESSAGES_MAX);
+            }
             let Some(oldest) = rows.last() else { break };
             before = oldest.id;
             let stored = rows.iter().filter_map(|row| self.decode(row));

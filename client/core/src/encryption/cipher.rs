@@ -1,0 +1,60 @@
+//! Encrypts what the database and the backup store.
+//!
+//! Names and ids are stored as keyed hashes, so that they can be looked up. Everything else is
+//! encrypted with XChaCha20-Poly1305 and a random nonce.
+
+use chacha20poly1305::{
+    KeyInit as _, XChaCha20Poly1305, XNonce,
+    aead::{Aead as _, Payload},
+};
+use sha2::{Digest as _, Sha256};
+
+const NONCE_BYTES: usize = 24;
+
+/// See the module documentation.
+pub struct Cipher {
+    aead: XChaCha20Poly1305,
+    hash_key: [u8; 32],
+}
+
+impl Cipher {
+    pub(crate) const HASH_BYTES: usize = 16;
+
+    /// `key` has secret random bytes.
+    #[must_use]
+    pub fn new(key: &[u8; 32]) -> Self {
+        let derive = |purpose: &[u8]| Sha256::new().chain_update(key).chain_update(purpose);
+        let (content_key, hash_key) = (derive(b"content").finalize(), derive(b"hash").finalize());
+        Self { aead: XChaCha20Poly1305::new(&content_key), hash_key: hash_key.into() }
+    }
+
+    /// A keyed hash of a name or an id.
+    #[must_use]
+    pub fn hash(&self, parts: &[&[u8]]) -> Vec<u8> {
+        let mut hasher = Sha256::new_with_prefix(self.hash_key);
+        for part in parts {
+            hasher.update((part.len() as u64).to_le_bytes());
+            hasher.update(part);
+        }
+        hasher.finalize()[..Self::HASH_BYTES].to_vec()
+    }
+
+    /// Encrypts a value for a row. It can be decrypted only as a value of this row.
+    pub(crate) fn encrypt(&self, row: &[u8], value: &[u8]) -> Vec<u8> {
+        let random = [uuid::Uuid::new_v4().into_bytes(), uuid::Uuid::new_v4().into_bytes()];
+        let mut nonce = [0; NONCE_BYTES];
+        nonce.copy_from_slice(&random.as_flattened()[..NONCE_BYTES]);
+        let nonce = XNonce::from(nonce);
+        let payload = Payload { msg: value, aad: row };
+        let encrypted = self.aead.encrypt(&nonce, payload);
+        let encrypted = encrypted.expect("a value is far shorter than the cipher allows");
+        [nonce.as_slice(), &encrypted].concat()
+    }
+
+    /// `None` if the value was changed, or was encrypted with another key or for another row.
+    pub(crate) fn decrypt(&self, row: &[u8], value: &[u8]) -> Option<Vec<u8>> {
+        let (nonce, encrypted) = value.split_first_chunk::<NONCE_BYTES>()?;
+        let payload = Payload { msg: encrypted, aad: row };
+        self.aead.decrypt(&XNonce::from(*nonce), payload).ok()
+    }
+}

@@ -1,0 +1,199 @@
+/** @import { Message } from "../client/index.js" */
+/** @import { Session } from "../session.js" */
+/** @import { Uploads } from "../files/uploads.js" */
+import { isolate, summarize, typedText } from "../format.js";
+import { find, onClick, onSubmit, reasonOf, showError, showNotice, touchScreen } from "../page.js";
+import { keyOf } from "../session.js";
+import { listenForFiles, showFiles } from "./attached_files.js";
+import { VoiceRecorder } from "./voice_recorder.js";
+
+/**
+ * What the user has prepared in one conversation.
+ * @typedef {object} Draft
+ * @property {string} text
+ * @property {Message} [quoted]
+ * @property {File[]} [files]
+ * @property {{message: Message, text: string}} [edit] It hides the text and the quote until it ends.
+ */
+
+/** Safari ends the composition of a character before its Enter, which has this code. */
+const COMPOSING_KEY_CODE = 229;
+const field = find("message", "textarea");
+
+/** The text box, with a draft for each conversation. The texts survive a reload of the tab. */
+export class Composer {
+  #session;
+  #uploads;
+  #recorder = new VoiceRecorder();
+  /** By recipient. @type {Map<string, Draft>} */
+  #drafts = new Map();
+
+  /** @param {Session} session @param {Uploads} uploads */
+  constructor(session, uploads) {
+    this.#uploads = uploads;
+    this.#session = session;
+    this.#keepTexts(`drafts of ${session.name}`);
+    session.onOpen(() => {
+      void this.#recorder.stop();
+      // The user may write first, and then choose the recipient.
+      const early = this.#drafts.get("")?.text ?? "";
+      this.#drafts.delete("");
+      this.#draft.text += early;
+      this.#render();
+    });
+    listenForFiles((files) => this.#hasRecipient() && this.#attach(this.#draft, files));
+    onClick("record", () => {
+      if (this.#recorder.isActive) return this.#recorder.stop();
+      // The note stays in this conversation, also if the user opens another one.
+      const draft = this.#draft;
+      return this.#hasRecipient() && this.#recorder.start((note) => this.#attach(draft, [note]));
+    });
+    session.messenger.on("messageRemoved", (removed) => this.#forget(keyOf(removed)));
+    session.messenger.on(
+      "messageChanged",
+      ({ message }) => message.deleted && this.#forget(keyOf(message)),
+    );
+    onSubmit("composer", () => this.#submit());
+    onClick("cancel-context", () => this.#cancelContext());
+    field.addEventListener("input", () => {
+      (this.#draft.edit ?? this.#draft).text = field.value;
+      const { messenger, recipient } = session;
+      if (recipient) messenger.setTyping(recipient, field.value !== "").catch(showError);
+    });
+    field.addEventListener("keydown", (event) => {
+      if (event.isComposing || event.keyCode === COMPOSING_KEY_CODE) return;
+      if (event.key === "Escape") this.#cancelContext();
+      // The keyboard of a phone has no other way to begin a line.
+      if (event.key !== "Enter" || event.shiftKey || touchScreen.matches) return;
+      event.preventDefault();
+      field.form?.requestSubmit();
+    });
+  }
+
+  /** @param {Message} message */
+  reply(message) {
+    this.#change({ quoted: message, edit: undefined });
+  }
+
+  /** @param {Message} message */
+  edit(message) {
+    this.#change({ edit: { message, text: typedText(message) } });
+  }
+
+  get #draft() {
+    const draft = this.#drafts.get(this.#session.recipient) ?? { text: "" };
+    this.#drafts.set(this.#session.recipient, draft);
+    return draft;
+  }
+
+  /** @param {string} key */
+  #keepTexts(key) {
+    /** @type {[string, string][]} */
+    const stored = JSON.parse(sessionStorage.getItem(key) ?? "[]");
+    for (const [user, text] of stored) this.#drafts.set(user, { text });
+    const store = () => {
+      const texts = [...this.#drafts].flatMap(([user, { text }]) => (text ? [[user, text]] : []));
+      if (texts.length > 0) sessionStorage.setItem(key, JSON.stringify(texts));
+      else sessionStorage.removeItem(key);
+    };
+    addEventListener("pagehide", store);
+    document.addEventListener("visibilitychange", store);
+    this.#session.signOutSteps.push(() => {
+      this.#drafts.clear();
+      store();
+    });
+  }
+
+  /** @param {Partial<Draft>} changes */
+  #change(changes) {
+    Object.assign(this.#draft, changes);
+    this.#render();
+    field.focus();
+  }
+
+  #cancelContext() {
+    this.#change(this.#draft.edit ? { edit: undefined } : { quoted: undefined });
+  }
+
+  /** A deleted message must not stay visible here. @param {string} key */
+  #forget(key) {
+    for (const draft of this.#drafts.values()) {
+      const { quoted, edit } = draft;
+      if (quoted && keyOf(quoted) === key) draft.quoted = undefined;
+      if (edit && keyOf(edit.message) === key) draft.edit = undefined;
+      if (draft.quoted !== quoted || draft.edit !== edit) this.#render();
+    }
+  }
+
+  #hasRecipient() {
+    if (this.#session.recipient) return true;
+    showNotice("Choose a conversation first.");
+    find("recipient").focus();
+    return false;
+  }
+
+  /** @param {Draft} draft @param {File[]} files */
+  #attach(draft, files) {
+    draft.files = [...(draft.files ?? []), ...files];
+    this.#render();
+    if (!touchScreen.matches && draft === this.#draft) field.focus();
+  }
+
+  #render() {
+    const { quoted, edit, files = [] } = this.#draft;
+    const { text } = edit ?? this.#draft;
+    if (field.value !== text) field.value = text;
+    const subject = edit?.message ?? quoted;
+    find("context").hidden = !subject;
+    find("context-title").textContent = edit
+      ? "Edit"
+      : quoted
+        ? `Reply to ${isolate(quoted.from)}`
+        : "";
+    find("context-text").textContent = subject ? summarize(subject) : "";
+    showFiles(files, (removed) =>
+      this.#change({ files: files.filter((file) => file !== removed) }),
+    );
+  }
+
+  async #submit() {
+    if (!this.#hasRecipient()) return;
+    const draft = this.#draft;
+    if (this.#recorder.isActive) await this.#recorder.stop();
+    if (draft === this.#draft)
+      await (draft.edit ? this.#sendEdit(draft, draft.edit.message) : this.#send(draft));
+  }
+
+  /** @param {Draft} draft @param {Message} message */
+  async #sendEdit(draft, message) {
+    const text = field.value;
+    if (!text.trim() && !message.file) return;
+    if (text !== typedText(message)) await this.#session.messenger.edit(message.id, text);
+    draft.edit = undefined;
+    this.#render();
+  }
+
+  /** The first file gets the text and the quote. What fails returns to the draft. @param {Draft} draft */
+  async #send(draft) {
+    const { messenger, recipient } = this.#session;
+    let { quoted, files = [] } = draft;
+    let text = field.value;
+    if (!text.trim() && files.length === 0) return;
+    this.#change({ text: "", quoted: undefined, files: [] });
+    try {
+      do {
+        const details = quoted && { reply: { user: quoted.from, id: quoted.id } };
+        if (files.length > 0)
+          await this.#uploads.send(recipient, files[0], { caption: text, details });
+        else await messenger.send(recipient, text, { details });
+        [text, quoted, files] = ["", undefined, files.slice(1)];
+      } while (files.length > 0);
+    } catch (error) {
+      draft.text = [text, draft.text].filter(Boolean).join("\n");
+      draft.quoted ??= quoted;
+      this.#attach(draft, files);
+      const isStopped = error instanceof Error && error.name === "AbortError";
+      if (!isStopped) showNotice(`Not sent: ${reasonOf(error)}`);
+    }
+  }
+}
