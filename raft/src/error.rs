@@ -207,8 +207,8 @@ pub enum BootstrapError {
         /// The requested number.
         shards: u32,
     },
-    /// The cluster already exists with another number of shards. This number never changes.
-    #[error("cluster has {found} shards, not {requested}: the number cannot be changed")]
+    /// The cluster already exists with another number of shards.
+    #[error("cluster has {found} shards, not {requested}: only a split changes the number")]
     OtherShardCount {
         /// The requested number.
         requested: u32,

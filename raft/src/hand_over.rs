@@ -16,13 +16,14 @@
 //! Both tasks derive their work from replicated state and the log, and so continue after any crash.
 
 use futures::future::join_all;
-use switchboard_engine::{HandOverPhase, ShardRange};
+use switchboard_engine::{GroupId, HandOverPhase, ShardRange, log::SpaceLevel};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::NodeId;
 use crate::limits::{
-    HAND_OVER_ANSWER_WAIT_MAX, HAND_OVER_IDLE_PAUSE, HAND_OVER_RETRY_PAUSE, HAND_OVER_STEP_PAUSE,
+    HAND_OVER_ANSWER_WAIT_MAX, HAND_OVER_IDLE_PAUSE, HAND_OVER_RETRY_PAUSE,
+    HAND_OVER_STALENESS_MS_MAX, HAND_OVER_STEP_PAUSE,
 };
 use crate::node::{Node, WeakNode};
 use crate::openraft::transport::HandOverProgress;
@@ -69,18 +70,32 @@ impl Node {
             let group = self.group(id).filter(|it| !it.shard().range().covers(range))?;
             Some(group.shard().hand_over().filter(|it| it.range == range).map(|it| it.phase))
         };
-        let predecessor = phase_after_seal(self.meta().shard().meta(|meta| meta.group_of(range)));
-        let successor = phase_after_seal(range.successor_group());
-        let (copied_group, copy) = self.copy_progress().lock().clone();
-        HandOverProgress {
-            has_taken_over: successor.is_some_and(|phase| phase != Some(HandOverPhase::Sealed)),
-            is_done: predecessor == Some(None) && successor == Some(None),
-            ..if copied_group == range.successor_group() {
-                copy
-            } else {
-                HandOverProgress::default()
-            }
+        let from = self.meta().shard().meta(|meta| meta.group_of(range));
+        let (predecessor, successor) =
+            (phase_after_seal(from), phase_after_seal(range.successor_group()));
+        let mut progress = match &*self.copy_progress().lock() {
+            (group, copy) if *group == range.successor_group() => copy.clone(),
+            _ => HandOverProgress::default(),
+        };
+        if progress == HandOverProgress::default() {
+            progress.failure = self.find_obstacle(from).unwrap_or_default().to_owned();
         }
+        progress.has_taken_over =
+            successor.is_some_and(|phase| phase != Some(HandOverPhase::Sealed));
+        progress.is_done = predecessor == Some(None) && successor == Some(None);
+        progress
+    }
+
+    /// Why this node may never get to its copy. The others must not wait for it, because their logs grow.
+    fn find_obstacle(&self, predecessor: GroupId) -> Option<&'static str> {
+        if self.log().space().level != SpaceLevel::Ample {
+            return Some("its disk is almost full");
+        }
+        let is_current = self.group(predecessor).is_some_and(|it| {
+            let is_recent = it.staleness().ms.is_some_and(|ms| ms <= HAND_OVER_STALENESS_MS_MAX);
+            it.shard().is_initialized() && (it.is_leader() || is_recent)
+        });
+        (!is_current).then_some("its replica is behind")
     }
 
     /// Asks each node with a replica of `range`. A node that does not answer has a `failure`.

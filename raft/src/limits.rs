@@ -150,6 +150,8 @@ pub(crate) const HAND_OVER_STEP_PAUSE: Duration = Duration::from_millis(10);
 pub(crate) const HAND_OVER_IDLE_PAUSE: Duration = Duration::from_secs(2);
 /// A hand-over goes on without a node that does not tell its progress within this time.
 pub(crate) const HAND_OVER_ANSWER_WAIT_MAX: Duration = Duration::from_secs(1);
+/// A hand-over goes on without a replica that is further behind its leader.
+pub(crate) const HAND_OVER_STALENESS_MS_MAX: u64 = 5_000;
 /// The pause after a failed copy of a shard. Meanwhile the shard can purge its log.
 pub(crate) const HAND_OVER_RETRY_PAUSE: Duration = Duration::from_secs(10);
 /// How soon a node tries again after a replica could not be dropped or created.

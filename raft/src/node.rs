@@ -174,15 +174,15 @@ impl Node {
         self.inner.groups.read().by_shard.clone()
     }
 
-    /// The group of the shard that `user` belongs to, if this node has a replica.
+    /// The group of the shard that `user` belongs to, if this node has a replica that is not empty.
     #[must_use]
     pub fn shard_for(&self, user: &[u8]) -> Option<Arc<Group>> {
         let groups = self.inner.groups.read();
         let count = u32::try_from(groups.by_shard.len()).ok().filter(|count| *count > 0)?;
         let group = groups.by_shard.get(shard_of(user, count) as usize)?.as_ref()?;
         // The answer to a write from just before a seal may still need the user's data.
-        (group.owns(user) || group.hand_over_phase() == Some(HandOverPhase::Sealed))
-            .then(|| group.clone())
+        let has_user = group.owns(user) || group.hand_over_phase() == Some(HandOverPhase::Sealed);
+        (has_user && group.shard().applied().is_some()).then(|| group.clone())
     }
 
     /// A group by its id, if this node has a replica.

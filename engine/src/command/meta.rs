@@ -13,7 +13,7 @@ use crate::{
 pub struct InitCluster {
     /// A random id, chosen by the caller.
     pub cluster_id: [u8; 16],
-    /// Number of shards, a power of two. It never changes.
+    /// Number of shards, a power of two. Only a split changes it.
     pub shards: u32,
     /// The generation of all later positions of the meta group, 0 to 127.
     pub generation: u8,

@@ -53,7 +53,7 @@ pub struct Manifest {
 /// Describes the export of one group in a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Part {
-    /// The group. 0 is the meta group, shard `s` is group `s + 1`.
+    /// The group. 0 is the meta group.
     pub group: GroupId,
     /// The last log entry in the export.
     pub at: LogId,

@@ -48,7 +48,7 @@ impl Node {
 pub enum InitializeError {
     #[error("invalid shard count {shards}: must be a power of two, at most {SHARDS_MAX}")]
     Shards { shards: u32 },
-    #[error("cluster has {found} shards, not {asked}: the number cannot be changed")]
+    #[error("cluster has {found} shards, not {asked}: only a split changes the number")]
     OtherShards { asked: u32, found: u32 },
     #[error("data directory belongs to nodes {voters:?}, not to node {node_id} alone")]
     OtherNode { node_id: NodeId, voters: Vec<NodeId> },

@@ -67,7 +67,11 @@ pub(super) async fn advance(
     };
     let Err(error) = result.map(|next| *copy = next) else { return Ok(()) };
     *node.copy_progress().lock() = Default::default();
-    let error = discard(node, id).await.err().unwrap_or(error);
+    let error = if is_useless(node, id, &error) {
+        discard(node, id).await.err().unwrap_or(error)
+    } else {
+        error
+    };
     if matches!(error, ShardCopyError::Outdated) {
         return Ok(());
     }
@@ -75,6 +79,17 @@ pub(super) async fn advance(
     *node.copy_progress().lock() =
         (id, HandOverProgress { failure: error.to_string(), ..Default::default() });
     Err(error)
+}
+
+/// Any other copy is loaded again later. A seal may rely on it, and no new one can be made then.
+fn is_useless(node: &Node, id: GroupId, error: &ShardCopyError) -> bool {
+    match error {
+        ShardCopyError::Outdated | ShardCopyError::Differs(_) => true,
+        ShardCopyError::Open(NodeOpenError::Shard { source, .. }) if source.is_damage() => {
+            node.known_nodes().len() > 1
+        }
+        _ => !node.opener().is_unfinished_copy(id),
+    }
 }
 
 /// Returns the predecessor and the id of its successor.

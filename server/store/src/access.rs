@@ -44,8 +44,10 @@ impl StoreNode {
         let unreached = notify_access_changed(self, changed).await;
         let results = users.iter().zip(statuses).map(|(user, status)| {
             // A gateway that has missed the notice would still pass on direct receipts.
-            let status = if unreached.contains(user) { ItemStatus::Unavailable } else { status };
             let version = self.access_status(user).version;
+            let has_left = status == ItemStatus::Ok && self.raft_node.shard_for(user).is_none();
+            let status =
+                if has_left || unreached.contains(user) { ItemStatus::Unavailable } else { status };
             change_access_response::Result { status: status.into(), version }
         });
         Ok(v1::ChangeAccessResponse { results: results.collect() })

@@ -21,7 +21,7 @@ use crate::{
     errors::{self, fail_if_retryable},
     limits,
     sessions::notify_keys_low,
-    store_node::StoreNode,
+    store_node::{StoreNode, check_owner},
 };
 
 impl StoreNode {
@@ -139,7 +139,8 @@ impl StoreNode {
         &self,
         device: DeviceId,
     ) -> Result<Option<(u64, DeviceKeys)>, Status> {
-        let shard = self.replica_for_user(&device.user)?.shard().clone();
+        let group = self.replica_for_user(&device.user)?;
+        let (shard, user) = (group.shard().clone(), device.user.clone());
         // Keys may have to be read from the disk, which blocks.
         let read = tokio::task::spawn_blocking(move || shard.published_keys(&device));
         let published = match read.await {
@@ -147,7 +148,7 @@ impl StoreNode {
             Ok(Err(error)) => return Err(errors::unreadable_message(&error)),
             Err(error) => return Err(errors::internal(format!("the read task ended: {error}"))),
         };
-        let Some(published) = published else { return Ok(None) };
+        let Some(published) = published else { return check_owner(&group, &user).map(|()| None) };
         let keys = DeviceKeys::decode(published.keys)
             .map_err(|error| errors::internal(format!("published keys are unreadable: {error}")))?;
         Ok(Some((published.published_at, keys)))

@@ -4017,7 +4017,7 @@ pub struct InitClusterRequest {
     /// All members, including this node.
     #[prost(message, repeated, tag = "1")]
     pub peers: ::prost::alloc::vec::Vec<NodeInfo>,
-    /// A power of two that cannot be changed later. 0: the default of this node.
+    /// A power of two that can only be raised later. 0: the default of this node.
     #[prost(uint32, tag = "2")]
     pub shards: u32,
 }

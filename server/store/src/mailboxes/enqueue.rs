@@ -150,10 +150,16 @@ impl StoreNode {
         });
         for (position, message) in pending.franked {
             // Only a message that is pushed needs its tag now.
-            if let Some(result) = results.get_mut(position).filter(|it| !it.sessions.is_empty())
-                && let Some(group) = self.raft_node.shard_for(&message.recipient)
-            {
-                result.franking_tag = message.tag(group.shard(), result.enqueued_at_ms);
+            let Some(result) = results.get_mut(position).filter(|it| !it.sessions.is_empty())
+            else {
+                continue;
+            };
+            match self.raft_node.shard_for(&message.recipient) {
+                Some(group) => {
+                    result.franking_tag = message.tag(group.shard(), result.enqueued_at_ms)
+                }
+                // The recipient has left this node. The repeat finds the stored message.
+                None => *result = v1::EnqueueRequest::status_only_result(ItemStatus::Unavailable),
             }
         }
         pending.spans.end(&results, |result| result.status().as_str_name());

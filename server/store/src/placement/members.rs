@@ -94,6 +94,9 @@ impl StoreNode {
         self.change_meta(Command::SetNode(SetNode { node_id, address, disk_id })).await?;
         let readmit = ReadmitNode { node_id, disk_id: member.disk_id, is_forgotten: false };
         match self.propose_meta(Command::ReadmitNode(readmit)).await? {
+            Reply::Done(CommandStatus::Fenced) if self.active_split().is_some() => {
+                return Err(errors::split_under_way());
+            }
             Reply::Done(CommandStatus::Fenced) => {
                 let message = format!(
                     "shards of node {node_id} are moving: repeat the command when `switchboard \

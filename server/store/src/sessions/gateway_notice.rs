@@ -88,11 +88,15 @@ fn notify_in_background(store: &StoreNode, address: String, request: DeliverRequ
 }
 
 /// Tells the connected devices of `users` about their new lists and settings. Returns those who have
-/// blocked or forbidden somebody, and whose gateway did not answer.
+/// blocked or forbidden somebody, and whose gateway did not answer, and those who have left this node.
 pub(crate) async fn notify_access_changed(store: &StoreNode, users: Vec<Bytes>) -> BTreeSet<Bytes> {
     let mut by_gateway = BTreeMap::<String, Vec<AccessChanged>>::new();
+    let mut unreached = BTreeSet::new();
     for user in BTreeSet::from_iter(users) {
-        let Some(group) = store.raft_node.shard_for(&user) else { continue };
+        let Some(group) = store.raft_node.shard_for(&user) else {
+            unreached.insert(user);
+            continue;
+        };
         let status = group.shard().access_status(&user, group.shard().log_time_ms());
         for session in group.shard().locate(&user).sessions {
             if let Some(address) = store.gateway_address(session.gateway_id, session.incarnation) {
@@ -115,5 +119,8 @@ pub(crate) async fn notify_access_changed(store: &StoreNode, users: Vec<Bytes>) 
         Some(notices)
     };
     let missed = join_all(by_gateway.into_iter().map(notify)).await.into_iter().flatten().flatten();
-    missed.filter(|it| it.refuses_direct_receipts).filter_map(|it| Some(it.device?.user)).collect()
+    unreached.extend(
+        missed.filter(|it| it.refuses_direct_receipts).filter_map(|it| Some(it.device?.user)),
+    );
+    unreached
 }

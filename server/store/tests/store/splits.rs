@@ -55,12 +55,14 @@ async fn users_keep_their_messages_values_blocks_and_ids_through_a_split() {
 
     begin_split(&client, 8).await;
     let mut rounds = 1;
-    while !has_ended(&client).await {
+    wait_until("the split has ended", async || {
         for (n, user) in users().enumerate() {
             send(&mut nodes.stores[n % 3], &user, rounds).await;
         }
         rounds += 1;
-    }
+        has_ended(&client).await
+    })
+    .await;
 
     for (n, user) in users().enumerate() {
         let store = &mut nodes.stores[n % 3];
@@ -91,7 +93,9 @@ async fn scans_and_batches_meet_each_key_once_while_a_split_outlasts_a_restart()
     store.server.shutdown().await;
     store = start(dir.path()).await;
     let (client, mut values) = (connect(&store), ValueServiceClient::new(store.channel.clone()));
-    for round in 1.. {
+    let mut round = 0;
+    wait_until("the split has ended", async || {
+        round += 1;
         let is_last = has_ended(&client).await;
         let writes = users().map(|key| ValueWrite::increment(ValueRef::new(key), 1)).collect();
         values.write(v1::WriteValuesRequest { writes }).await.unwrap();
@@ -103,10 +107,9 @@ async fn scans_and_batches_meet_each_key_once_while_a_split_outlasts_a_restart()
             found,
             Vec::from_iter(users().map(|key| (key.into(), round.to_string().into())))
         );
-        if is_last {
-            break;
-        }
-    }
+        is_last
+    })
+    .await;
     assert_eq!(client.list_shards().await.unwrap().len(), 16);
     store.server.shutdown().await;
 }
@@ -126,8 +129,8 @@ async fn a_split_ends_a_watch_without_false_deletions_and_epochs_keep_rising() {
     assert_eq!(watch.message().await.unwrap().unwrap().change(), Change::Started);
 
     begin_split(&client, 8).await;
-    watch.message().await.unwrap_err();
     wait_until("the split has ended", async || has_ended(&client).await).await;
+    watch.message().await.unwrap_err();
     for (user, before) in users().zip(epochs) {
         let gateway = store.register("gateway", Kind::Gateway).await;
         assert!(store.claim(gateway, device(&user, 1), 2).await.epoch > before, "{user}");

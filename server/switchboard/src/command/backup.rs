@@ -44,12 +44,9 @@ impl BackupCommand {
     }
 }
 
-/// Names a group of the backup: group 0 is `meta`, and group `s + 1` is shard `s`.
+/// A backup does not say which shard a group has, because splits renumber the shards.
 fn format_group(group: u32) -> String {
-    match group.checked_sub(1) {
-        None => "meta".to_owned(),
-        Some(shard) => format!("shard {shard}"),
-    }
+    if group == 0 { "meta".to_owned() } else { format!("group {group}") }
 }
 
 /// Formats the groups of a backup both as JSON objects and as a table.
