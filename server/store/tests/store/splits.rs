@@ -1,14 +1,18 @@
 //! Splits of running clusters.
 
+use std::sync::Arc;
+
 use switchboard_api::v1::{
     self, ItemStatus, ValueRef, ValueWrite, register_request::Kind,
     value_service_client::ValueServiceClient, watch_values_response::Change,
 };
 use switchboard_sdk::Client;
+use tonic::Code;
 
 use crate::{
     cluster::{TestStores, fetch_message_ids, send},
-    harness::{device, single, start},
+    disk_failures::GatedFiles,
+    harness::{assert_error, config, device, single, start, start_on},
     retries::{retry_unavailable, wait_for, wait_until},
     values::{connect, write_at},
 };
@@ -135,5 +139,30 @@ async fn a_split_ends_a_watch_without_false_deletions_and_epochs_keep_rising() {
         let gateway = store.register("gateway", Kind::Gateway).await;
         assert!(store.claim(gateway, device(&user, 1), 2).await.epoch > before, "{user}");
     }
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_split_names_a_full_disk_and_can_be_aborted_or_wait_for_room() {
+    let (dir, files) = (tempfile::tempdir().unwrap(), GatedFiles::default());
+    let mut store = start_on(Arc::new(files.clone()), config(dir.path())).await.unwrap();
+    let client = connect(&store);
+    files.set_free_bytes(Some(switchboard_engine::log::limits::RESERVE_BYTES - 1));
+    wait_until("the disk is almost full", async || {
+        store.cluster.status(v1::StatusRequest {}).await.unwrap().into_inner().disk_almost_full
+    })
+    .await;
+    begin_split(&client, 8).await;
+    let failures = client.split_progress().await.unwrap().failures;
+    assert_eq!(failures, ["node 1 makes no copy: its disk is almost full"]);
+    let refusal = store.cluster.backup(v1::BackupRequest::default()).await.unwrap_err();
+    assert_error(&refusal, Code::FailedPrecondition, "SPLIT_UNDER_WAY", false);
+    let aborted = client.abort_split().await.unwrap();
+    assert_eq!((aborted.shards, aborted.hand_overs_left), (4, 0));
+
+    begin_split(&client, 8).await;
+    files.set_free_bytes(None);
+    wait_until("the split has ended", async || has_ended(&client).await).await;
+    assert_eq!(client.list_shards().await.unwrap().len(), 8);
     store.server.shutdown().await;
 }
