@@ -216,3 +216,22 @@ async fn a_device_writes_only_the_chunks_that_it_has_reserved() {
     assert_eq!(ask(&owner, Operation::Create, 0, 0).await, Some((Outcome::Done, vec![0, 1])));
     assert_eq!(devices.chunks().len(), 1);
 }
+
+#[test]
+fn the_certificate_of_a_gateway_reaches_the_records_of_files_and_no_other_values() {
+    let certs = tempfile::tempdir().unwrap();
+    let dir = certs.path().to_str().unwrap();
+    run_successfully(["cert", "init", "--dir", dir]);
+    run_successfully(["cert", "issue", "all", "--dir", dir, "--role", "node,chat,gateway"]);
+    let flags = [("ca", "ca.pem"), ("cert", "all.pem"), ("key", "all.key")]
+        .map(|(flag, file)| format!("--cluster-{flag}={dir}/{file}"));
+    let flags = flags.each_ref().map(String::as_str);
+    let devices = LinkedDevices::start_with(&flags);
+    devices.run("alice", &["backup"]);
+    let store = devices.dev.address("store-grpc");
+    for command in [&["value", "get", "key"][..], &["value", "put", "key", "1"], &["value", "list"]]
+    {
+        let refused = run([command, &["--store", &store], &flags].concat());
+        assert!(text(&refused.stderr).contains("needs the role operator"), "{refused:?}");
+    }
+}
