@@ -56,7 +56,8 @@ x-gateway: &gateway
     SWITCHBOARD_TLS_CERT: /run/switchboard/devices.pem
     SWITCHBOARD_TLS_KEY: /run/switchboard/devices.key
     SWITCHBOARD_AUTH_KEYS: /run/switchboard/login-key.pub
-  volumes: ["gateway-secrets:/run/switchboard:ro"]
+    SWITCHBOARD_ATTACHMENTS__DIRECTORY: /var/lib/switchboard/attachments
+  volumes: ["gateway-secrets:/run/switchboard:ro", "attachments:/var/lib/switchboard"]
   depends_on:
     init: { condition: service_completed_successfully }
 
@@ -153,6 +154,7 @@ services:
     command: cluster status
 
 volumes:
+  attachments:
   authorities:
   init:
   node-secrets:

@@ -12,6 +12,7 @@ import sys
 import time
 from http.client import HTTPConnection
 from pathlib import Path
+from tempfile import mkdtemp
 
 import yaml
 
@@ -46,7 +47,9 @@ class Container:
     def start(self):
         with open(WORK / f"{self.host}.log", "a") as log:
             command = map(self.translate, self.command)
-            subprocess.Popen(command, env=self.variables, cwd=WORK, stdout=log, stderr=log)
+            subprocess.Popen(
+                command, env=self.variables, cwd=mkdtemp(dir=WORK), stdout=log, stderr=log
+            )
 
     def run(self, *command):
         return run(*map(self.translate, command or self.command), env=self.variables)
@@ -76,16 +79,19 @@ def eventually(check, *arguments):
             time.sleep(0.1)
 
 
-def exchange_message(hosts, login_key, ca):
+def exchange_file(hosts, login_key, ca):
     def device(user, gateway, *command):
         token = run("switchboard", "token", "mint", "--user", user, "--key", login_key).strip()
-        flags = ["--as", user, "--token", token, "--gateway", gateway, "--ca", ca]
+        flags = ["--as", user, "--token", token, "--gateway", gateway, "--ca", ca, "--data", user]
         return run("switchboard", "device", *flags, *command)
 
     def receive():
-        assert "hello" in device("bob", f"quic://{hosts[1]}:7413", "recv")
+        device("bob", f"quic://{hosts[1]}:7413", "recv", "--save-to", "saved")
+        assert (WORK / "saved/hosts").read_text() == HOSTS.read_text()
 
-    device("alice", f"tls://{hosts[0]}:7411", "send", "bob", "hello")
+    # A sender needs the keys of the recipient.
+    device("bob", f"tls://{hosts[1]}:7411", "recv")
+    device("alice", f"tls://{hosts[0]}:7411", "send", "bob", "--file", HOSTS)
     eventually(receive)
 
 
@@ -114,7 +120,7 @@ def check_compose():
         containers[name].start()
         eventually(containers[name].probe, 7416, "/readyz")
     eventually(containers["operator"].run)
-    exchange_message(gateways, "operator/login-key", "operator/devices-ca.pem")
+    exchange_file(gateways, "operator/login-key", "operator/devices-ca.pem")
 
 
 def create_pod(workload, index):
@@ -134,6 +140,8 @@ def create_pod(workload, index):
     for volume in pod["volumes"]:
         if "secret" in volume:
             shared[volume["name"]] = volume["secret"]["secretName"].replace("-", "/")
+        if "persistentVolumeClaim" in volume:
+            shared[volume["name"]] = volume["persistentVolumeClaim"]["claimName"]
         if "configMap" in volume:
             shared[volume["name"]] = volume["configMap"]["name"]
     mounts = {
@@ -182,7 +190,7 @@ def check_chart():
         assert zones == ["north", "north", "south", "south", "west", "west"], nodes
 
     eventually(check_zones)
-    exchange_message(gateways, "login-key", "devices/ca.pem")
+    exchange_file(gateways, "login-key", "devices/ca.pem")
 
 
 assert os.getpid() == 1, "run scripts/deployments"
@@ -196,4 +204,4 @@ except Exception:
     for log in sorted(WORK.glob("*.log")):
         print(f"--- {log.stem}", *log.read_text().splitlines()[-10:], sep="\n")
     raise
-print(f"{WORK.name}: the cluster starts, and a message passes from one gateway to the other")
+print(f"{WORK.name}: the cluster starts, and a file passes from one gateway to the other")

@@ -13,3 +13,4 @@ gateway:
     [push]
     interval_ms = 60000
   service: { quic: true }
+attachments: { claim: files }

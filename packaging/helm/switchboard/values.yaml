@@ -37,6 +37,13 @@ gateway:
     # Also serve QUIC on this port. The load balancer must support TCP and UDP together.
     quic: false
 
+# Where attachments and the backups for recovery lie. Without a bucket or a claim, both are refused.
+attachments:
+  # The secret of the access key is the file s3-secret in the gateways' Secret.
+  s3: { url: "", bucket: "", region: us-east-1, accessKeyId: "" }
+  # Or the name of a PersistentVolumeClaim with the mode ReadWriteMany.
+  claim: ""
+
 operator:
   # A pod with the operator's certificate, for `kubectl exec`.
   enabled: true

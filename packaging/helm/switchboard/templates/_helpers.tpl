@@ -30,6 +30,7 @@ app.kubernetes.io/component: {{ last . }}
 - { name: SWITCHBOARD_CLUSTER_KEY, value: /run/switchboard/cluster.key }
 {{- end }}
 
+{{/* It ends with the volumes, so that a pod can add its own. */}}
 {{- define "switchboard.pod" -}}
 {{- $root := first . -}}
 automountServiceAccountToken: false

@@ -20,6 +20,10 @@ spec:
         checksum/config: {{ list .Values.gateway.config .Values.gateway.chatConfig | toJson | sha256sum | quote }}
     spec:
       {{- include "switchboard.pod" (list . "gateway") | nindent 6 }}
+        {{- with .Values.attachments.claim }}
+        - name: attachments
+          persistentVolumeClaim: { claimName: {{ quote . }} }
+        {{- end }}
       tolerations: {{ toJson .Values.gateway.tolerations }}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
@@ -30,6 +34,9 @@ spec:
       containers:
         - name: gateway
           {{- include "switchboard.container" . | nindent 10 }}
+            {{- if .Values.attachments.claim }}
+            - { name: attachments, mountPath: /var/lib/switchboard }
+            {{- end }}
           args:
             - gateway
             - --config=/etc/switchboard/gateway.toml
@@ -53,6 +60,19 @@ spec:
           env:
             {{- include "switchboard.certificateVariables" . | nindent 12 }}
             {{- include "switchboard.storeVariable" . | nindent 12 }}
+            {{- with .Values.attachments }}
+            {{- if .s3.url }}
+            - { name: SWITCHBOARD_ATTACHMENTS__S3_URL, value: {{ quote .s3.url }} }
+            - { name: SWITCHBOARD_ATTACHMENTS__S3_BUCKET, value: {{ quote .s3.bucket }} }
+            - { name: SWITCHBOARD_ATTACHMENTS__S3_REGION, value: {{ quote .s3.region }} }
+            - { name: SWITCHBOARD_ATTACHMENTS__S3_ACCESS_KEY_ID, value: {{ quote .s3.accessKeyId }} }
+            - { name: SWITCHBOARD_ATTACHMENTS__S3_SECRET_FILE, value: /run/switchboard/s3-secret }
+            {{- else if .claim }}
+            - { name: SWITCHBOARD_ATTACHMENTS__DIRECTORY, value: /var/lib/switchboard/attachments }
+            {{- else }}
+            - { name: SWITCHBOARD_ATTACHMENTS__QUOTA_BYTES, value: "0" }
+            {{- end }}
+            {{- end }}
             - name: POD_NAME
               valueFrom:
                 fieldRef: { fieldPath: metadata.name }
