@@ -13,6 +13,9 @@ import { eventually, TIMEOUT_MS } from "./server.mjs";
 export const PACKAGE = resolve("node_modules/switchboard-client");
 export const PHONE = { width: 390, height: 780 };
 const CONTENT_TYPES = { ".js": "text/javascript", ".wasm": "application/wasm" };
+/** While a server is stopped or starts, Chromium reports attempts to connect or to copy the page. */
+const SERVER_IS_AWAY =
+  /WebSocket connection|net::ERR_|status of 503|Cache\.addAll|when fetching the script/;
 const LAUNCH_OPTIONS = {
   executablePath: process.env.CHROMIUM,
   args: [
@@ -60,10 +63,7 @@ export class Chat {
     this.items = page.getByRole("log").getByRole("listitem");
     page.on("pageerror", (error) => problems.push(String(error)));
     page.on("console", (message) => {
-      // While the server is stopped, Chromium reports each attempt to connect or to copy the page.
-      const isExpected = /WebSocket connection|net::ERR_|when fetching the script/.test(
-        message.text(),
-      );
+      const isExpected = SERVER_IS_AWAY.test(message.text());
       if (message.type() === "error" && !isExpected) problems.push(message.text());
     });
   }
