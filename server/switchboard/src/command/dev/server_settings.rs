@@ -65,11 +65,18 @@ impl Default for ServerSettings {
     }
 }
 
+/// An unset key must become `None` at any depth, because TOML has no `null`.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum SettingValue {
+    Section(BTreeMap<String, Option<SettingValue>>),
+    Plain(Value),
+}
+
 impl Serialize for ServerSettings {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let servers = serde_json::to_value((&self.gateway, &self.chat, &self.store));
-        // An unset key must become `None`, because TOML has no `null`.
-        let servers: Vec<BTreeMap<String, Option<Value>>> =
+        let servers: Vec<BTreeMap<String, Option<SettingValue>>> =
             servers.and_then(serde_json::from_value).map_err(S::Error::custom)?;
         let is_offered = |key: &str| !WIRING_KEYS.contains(&key) && !DEV_KEYS.contains(&key);
         serializer.collect_map(servers.iter().flatten().filter(|(key, _)| is_offered(key)))
