@@ -4,10 +4,10 @@ import { Chat, launchBrowser, PHONE } from "./browser.mjs";
 import { newDirectory, Server } from "./server.mjs";
 
 const OTHERS = {
-  "Noor Haddad": "شكراً، أراك غداً",
+  Erin: "شكراً، أراك غداً",
   Dad: "The train arrives at half past six",
-  "Kenji Mori": "Thanks, that has fixed it!",
-  "Mia Lind": "Do we need a second tent?",
+  Dave: "Thanks, that has fixed it!",
+  Carol: "Do we need a second tent?",
 };
 const SCREENS = { desktop: { width: 1180, height: 780 }, phone: PHONE };
 
@@ -22,8 +22,8 @@ const LAKE = `<body style="margin: 0"><svg viewBox="0 0 90 50">
 const [server, browser] = await Promise.all([new Server().start(), launchBrowser()]);
 try {
   const context = await browser.newContext({ viewport: SCREENS.desktop, locale: "en-GB" });
-  const alice = await Chat.open(context, `${server.url}?as=Alice&to=Bob Okafor`);
-  const bob = await Chat.open(context, `${server.url}?as=Bob Okafor&to=Alice`);
+  const alice = await Chat.open(context, `${server.url}?as=Alice&to=Bob`);
+  const bob = await Chat.open(context, `${server.url}?as=Bob&to=Alice`);
   const { page } = alice;
   const { gateways } = server;
   for (const [user, text] of Object.entries(OTHERS)) {
@@ -32,9 +32,9 @@ try {
     await page.getByText(text).waitFor();
     await device.close();
   }
-  await page.getByRole("button", { name: /^Noor/ }).click();
-  await alice.expect([OTHERS["Noor Haddad"]]);
-  await alice.switchTo("Bob Okafor");
+  await page.getByRole("button", { name: /^Erin/ }).click();
+  await alice.expect([OTHERS.Erin]);
+  await alice.switchTo("Bob");
 
   const say = async (chat, text) => {
     await chat.write(text);
