@@ -107,7 +107,7 @@ impl ReadThrottle {
 
 #[cfg(test)]
 mod tests {
-    use switchboard_api::device::v1::Read;
+    use switchboard_api::device::v1::{FileRequest, Read};
 
     use super::*;
 
@@ -129,13 +129,6 @@ mod tests {
         throttle.count_close(7 * WORK_UNIT_BYTES as usize);
         assert_eq!(throttle.work_bytes / WORK_UNIT_BYTES, 110);
     }
-}
-
-#[cfg(test)]
-mod tests {
-    use switchboard_api::device::v1::FileRequest;
-
-    use super::*;
 
     #[test]
     fn an_upload_of_20_mb_does_not_hold_back_the_texts_of_its_user() {
