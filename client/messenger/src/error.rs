@@ -43,7 +43,7 @@ pub enum MessengerError {
     /// The watched users were not changed.
     #[error(transparent)]
     WatchPresence(#[from] WatchPresenceError),
-    /// The database could not be written, and nothing was changed.
+    /// The database could not be written, or data has a reserved form. Nothing was changed.
     #[error("not stored: {reason}")]
     NotStored {
         /// The reason as text.

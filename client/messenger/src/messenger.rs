@@ -230,6 +230,8 @@ impl Messenger {
     ) -> Result<[u8; 16], MessengerError> {
         let (to_user, message_id) = (to_user.into(), new_message_id());
         validate::user(&to_user).map_err(MessengerError::InvalidUser)?;
+        body.check_for_sending()
+            .map_err(|error| MessengerError::NotStored { reason: error.to_string() })?;
         self.call(Call::Send { message_id, to_user, body }).await?;
         Ok(message_id)
     }

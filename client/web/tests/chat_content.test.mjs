@@ -43,6 +43,7 @@ test("reactions, an edit that keeps the draft, and deletions that reach quotes",
     [{ user: "me", emoji: "👍" }],
   );
   await bob.react("bob", id, "<b>");
+  await chat.page.getByRole("button", { name: "<b> from bob" }).waitFor();
   await chat.press("👍 from me");
   await expectEqual(() => items.locator(".reactions button").allTextContents(), ["<b>"]);
 

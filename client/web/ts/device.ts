@@ -2,7 +2,13 @@
 import { Connection } from "./connection.js";
 import { type Database, runTask } from "./database.js";
 import type { DeviceCalls, Promised } from "./device_calls.js";
-import { MessengerError, type MessengerErrorCode, OwnerChangedError, reasonOf } from "./errors.js";
+import {
+  type ErrorCode,
+  errorWithCode,
+  MessengerError,
+  OwnerChangedError,
+  reasonOf,
+} from "./errors.js";
 import { type AnyEvent, fromCoreEvent } from "./listeners.js";
 import { DeviceCore, type Task } from "./switchboard_web.js";
 import type { MessengerOptions, Status, Upload } from "./types.js";
@@ -29,7 +35,7 @@ interface QueuedCall {
 
 type TransferResult = { number: number } & (
   | { data: Uint8Array<ArrayBuffer> }
-  | { code: MessengerErrorCode; message: string }
+  | { code: ErrorCode; message: string }
 );
 
 export class Device {
@@ -137,7 +143,7 @@ export class Device {
     for (let result = next(); result; result = next()) {
       const settle = this.#transfers.get(result.number);
       this.#transfers.delete(result.number);
-      settle?.("data" in result ? result.data : new MessengerError(result.code, result.message));
+      settle?.("data" in result ? result.data : errorWithCode(result.code, result.message));
     }
   }
 

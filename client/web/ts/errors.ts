@@ -4,21 +4,19 @@
  * - `storage`: the database cannot be opened, read or written.
  * - `invalid`: the device refuses an argument, for example a text that is too long.
  * - `closed`: the messenger was closed. The call may have taken effect.
+ */
+export type MessengerErrorCode = "storage" | "invalid" | "closed";
+
+/**
  * - `quota`: the user's quota for attachments, or the disk of the server, is full.
  * - `notFound`: the file has expired or was deleted.
  * - `damaged`: a chunk of the file is not authentic.
  * - `refused`: the server has refused the file.
  * - `recovery`: the backup was not written or restored, for example because the key is wrong.
  */
-export type MessengerErrorCode =
-  | "storage"
-  | "invalid"
-  | "closed"
-  | "quota"
-  | "notFound"
-  | "damaged"
-  | "refused"
-  | "recovery";
+export type TransferErrorCode = "quota" | "notFound" | "damaged" | "refused" | "recovery";
+
+export type ErrorCode = MessengerErrorCode | TransferErrorCode;
 
 /** Why a call has failed. */
 export class MessengerError extends Error {
@@ -30,6 +28,24 @@ export class MessengerError extends Error {
   ) {
     super(message);
   }
+}
+
+/** Why a file or a backup has not reached the server, or has not come from it. */
+export class TransferError extends Error {
+  override readonly name = "TransferError";
+
+  constructor(
+    readonly code: TransferErrorCode,
+    message: string,
+  ) {
+    super(message);
+  }
+}
+
+export function errorWithCode(code: ErrorCode, message: string): MessengerError | TransferError {
+  return code === "storage" || code === "invalid" || code === "closed"
+    ? new MessengerError(code, message)
+    : new TransferError(code, message);
 }
 
 /** The device has closed. In a browser, another tab takes it over. */
@@ -46,8 +62,9 @@ export function reasonOf(error: unknown): string {
 }
 
 /** Errors without a code come from the database. */
-export function toMessengerError(error: unknown): MessengerError {
-  return error instanceof MessengerError ? error : new MessengerError("storage", reasonOf(error));
+export function toMessengerError(error: unknown): MessengerError | TransferError {
+  const hasCode = error instanceof MessengerError || error instanceof TransferError;
+  return hasCode ? error : new MessengerError("storage", reasonOf(error));
 }
 
 export function closedError(): MessengerError {

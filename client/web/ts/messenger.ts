@@ -1,7 +1,7 @@
 /** The methods that an application calls, on all platforms. */
 import type { CoreChanges, CoreQueries, CoreReads } from "./api.js";
 import type { DeviceCalls, Promised, StepName } from "./device_calls.js";
-import { MessengerError, toMessengerError } from "./errors.js";
+import { MessengerError, TransferError, toMessengerError } from "./errors.js";
 import {
   download,
   type FileOptions,
@@ -259,7 +259,7 @@ export class BaseMessenger implements CoreMethods {
    */
   async backUp({ newKey = false } = {}): Promise<string> {
     const key = await this.#recover("backUp", newKey);
-    if (!key) throw new MessengerError("recovery", "another device has turned recovery off");
+    if (!key) throw new TransferError("recovery", "another device has turned recovery off");
     return key;
   }
 
@@ -282,7 +282,7 @@ export class BaseMessenger implements CoreMethods {
     await this.#call("step", step, argument, newMessageId());
     for (;;) {
       const { busy, failure, key } = await this.recoveryStatus();
-      if (failure) throw new MessengerError("recovery", failure);
+      if (failure) throw new TransferError("recovery", failure);
       if (!busy) return key;
       await new Promise((resolve) => setTimeout(resolve, RECOVERY_CHECK_INTERVAL_MS));
     }

@@ -105,10 +105,12 @@ impl FileService {
         // An upload that is resumed gets the whole time again.
         self.records.admit(name, bytes, self.retention).await?;
         let mut durable = vec![0; bytes.div_ceil(SEALED_CHUNK_BYTES as u64) as usize];
-        for index in self.chunks.list_chunks(name).await? {
-            if let Some(flag) = durable.get_mut(index) {
-                *flag = 1;
-            }
+        let stored = self.chunks.list_chunks(name).await?;
+        if stored.iter().all(|index| *index < durable.len()) {
+            stored.into_iter().for_each(|index| durable[index] = 1);
+        } else {
+            // A larger file had this id and has expired. Its chunks would escape the quota.
+            self.chunks.delete(name).await?;
         }
         Ok(durable.into())
     }

@@ -71,6 +71,7 @@ async fn annotate<R: Rows>(
 }
 
 fn write(message_id: [u8; 16], to: &str, body: MessageBody) -> Result<Call, String> {
+    body.check_for_sending().map_err(|error| error.to_string())?;
     Ok(Call::Send { message_id, to_user: parse_valid_user(to)?, body })
 }
 

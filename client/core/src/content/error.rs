@@ -23,6 +23,10 @@ pub enum ContentError {
     InvalidKind,
     #[error("invalid file name: use 1 to 255 bytes, without a path")]
     InvalidFileName,
+    #[error(
+        "the data has the form of an edit or a deletion: send it as content of the application"
+    )]
+    ReservedData,
     #[error("the file is too large: use up to 2 GiB, and a thumbnail of up to 32 KiB")]
     FileTooLarge,
     #[error("the upload was cancelled")]

@@ -195,7 +195,7 @@ impl MessengerState {
         if let Some((cipher, user_key)) = cipher.zip(self.account.user_key()) {
             let mut index = BackupIndex::open(&cipher, &old.data).unwrap_or_default();
             index.user_key = user_key.to_bytes().to_vec();
-            let others = self.other_devices(&self.user);
+            let (others, old_parts) = (self.other_devices(&self.user), index.parts());
             index.sections.retain(|it| {
                 others.contains(&(it.device as u16))
                     && it.replaced_version >= stored.restored_version
@@ -208,6 +208,11 @@ impl MessengerState {
             };
             contact_parts.iter().for_each(|(id, _)| own.parts.extend_from_slice(id));
             stored.parts.iter().for_each(|range| own.parts.extend_from_slice(&range.part));
+            for part in stored.unread_parts.as_chunks::<16>().0 {
+                if old_parts.as_chunks().0.contains(part) {
+                    own.parts.extend_from_slice(part);
+                }
+            }
             index.sections.insert(0, own);
             parts = index.parts();
             data.extend(cipher.encrypt(&data, &index.encode_to_vec()));

@@ -78,6 +78,12 @@ pub enum MessageBody {
 }
 
 impl MessageBody {
+    /// Checks a body that an application wants to send. Its bytes may come from another user, and must not
+    /// edit, delete or replace anything in this user's name.
+    pub fn check_for_sending(&self) -> Result<(), crate::ContentError> {
+        self.extras().amendment.map_or(Ok(()), |_| Err(crate::ContentError::ReservedData))
+    }
+
     pub(crate) fn as_bytes(&self) -> &[u8] {
         match self {
             Self::Text(text) => text.as_bytes(),

@@ -30,7 +30,7 @@ pub(super) struct RecoveryProgress {
     /// The parts of the index that are not finished, the next one last.
     remaining: Vec<[u8; 16]>,
     messages: u64,
-    has_lost_parts: bool,
+    unread_parts: Vec<u8>,
     /// Set when all parts are finished.
     joining_key: Option<[u8; 32]>,
     /// A wrong key must not make the device start a new account.
@@ -44,7 +44,10 @@ impl MessengerState {
         };
         let stored = &self.backup.stored;
         if stored.restore_key == key.0
-            || (self.is_linked() && self.recovery_key() == Some(key) && stored.failure.is_none())
+            || (self.is_linked()
+                && self.recovery_key() == Some(key)
+                && stored.failure.is_none()
+                && stored.unread_parts.is_empty())
         {
             return;
         }
@@ -121,7 +124,7 @@ impl MessengerState {
         // The index is read again after a part has failed, because a device may have replaced it.
         if let Some(lost) = progress.remaining.pop().filter(|it| parts.contains(it)) {
             progress.finished.push(lost);
-            progress.has_lost_parts = true;
+            progress.unread_parts.extend_from_slice(&lost);
         }
         progress.remaining =
             parts.iter().rev().filter(|it| !progress.finished.contains(it)).copied().collect();
@@ -205,7 +208,8 @@ impl MessengerState {
     }
 
     fn finish_recovery(&mut self) {
-        let has_lost_parts = self.recovery.has_lost_parts;
+        let has_lost_parts = !self.recovery.unread_parts.is_empty();
+        self.backup.change().unread_parts = std::mem::take(&mut self.recovery.unread_parts);
         if !has_lost_parts {
             self.backup.change().restored_version = self.recovery.index_version;
         }

@@ -73,8 +73,8 @@ fn guess_media_type(name: &str) -> &'static str {
     }
 }
 
-/// Returns the size and the digest.
-fn hash_file(path: &Path) -> Result<(u64, [u8; 32]), ConversationError> {
+/// Returns the size, and a digest of each chunk.
+fn hash_file(path: &Path) -> Result<(u64, Vec<[u8; 32]>), ConversationError> {
     let metadata = std::fs::metadata(path)?;
     if !metadata.is_file() {
         return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file").into());
@@ -83,11 +83,13 @@ fn hash_file(path: &Path) -> Result<(u64, [u8; 32]), ConversationError> {
         return Err(ContentError::FileTooLarge.into());
     }
     let mut source = std::fs::File::open(path)?.take(metadata.len());
-    let (mut hasher, mut buffer) = (Sha256::new(), vec![0; CHUNK_BYTES]);
-    while let length @ 1.. = source.read(&mut buffer)? {
-        hasher.update(&buffer[..length]);
+    let (mut digests, mut chunk) = (Vec::new(), Vec::with_capacity(CHUNK_BYTES));
+    for _ in 0..count_chunks(metadata.len()) {
+        chunk.clear();
+        source.by_ref().take(CHUNK_BYTES as u64).read_to_end(&mut chunk)?;
+        digests.push(Sha256::digest(&chunk).into());
     }
-    Ok((metadata.len(), hasher.finalize().into()))
+    Ok((metadata.len(), digests))
 }
 
 /// Its name depends on the attachment, so that another one never continues it.
@@ -122,8 +124,9 @@ impl Messenger {
     ) -> Result<[u8; 16], ConversationError> {
         let FileOptions { name, media_type, caption, details, thumbnail, width, height } = options;
         let hashed = path.to_owned();
-        let (bytes, digest) =
+        let (bytes, digests) =
             spawn_blocking(move || hash_file(&hashed)).await.map_err(io::Error::from)??;
+        let digest = Sha256::digest(digests.as_flattened()).into();
         let mut file = Attachment::default();
         file.name =
             name.unwrap_or_else(|| path.file_name().unwrap_or_default().to_string_lossy().into());
@@ -133,32 +136,36 @@ impl Messenger {
             ContentCall::BeginUpload(NewUpload { to_user, file, caption, details, digest }.into());
         let begun = self.call_checked(Call::Content(new_message_id(), begin)).await?;
         let (id, upload) = (begun.message_id, begun.upload.ok_or(ContentError::Cancelled)?);
-        if self.upload_chunks(&upload.file, path, on_progress).await? != Some(digest) {
+        if !self.upload_chunks(&upload.file, path, &digests, on_progress).await? {
             self.cancel_upload(id).await?;
             return Err(ConversationError::FileChanged);
         }
         Ok(self.call_checked(Call::Content(id, ContentCall::FinishUpload)).await?.message_id)
     }
 
-    /// Returns the digest of what was read; `None` if the file has become shorter.
+    /// Returns false if the file has changed. A changed chunk is never encrypted, because an earlier
+    /// attempt may have used its nonce.
     async fn upload_chunks(
         &self,
         file: &Attachment,
         path: &Path,
+        digests: &[[u8; 32]],
         on_progress: OnProgress<'_>,
-    ) -> Result<Option<[u8; 32]>, ConversationError> {
+    ) -> Result<bool, ConversationError> {
         on_progress(0, file.bytes);
         let durable = self.transfer(file, Operation::Create, 0, &[]).await?;
-        let (mut source, mut hasher) = (File::open(path).await?, Sha256::new());
+        let mut source = File::open(path).await?;
         let (mut in_flight, mut done) = (FuturesUnordered::new(), 0);
         let count = count_chunks(file.bytes) as u32;
         for index in 0..count {
             let mut chunk = vec![0; file.chunk_bytes(index)];
             let length = match source.read_exact(&mut chunk).await {
-                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(false),
                 length => length? as u64,
             };
-            hasher.update(&chunk);
+            if digests.get(index as usize) != Some(&Sha256::digest(&chunk).into()) {
+                return Ok(false);
+            }
             let is_durable = durable.get(index as usize) == Some(&1);
             let written =
                 (!is_durable).then(|| self.transfer(file, Operation::Write, index, &chunk));
@@ -175,7 +182,7 @@ impl Messenger {
                 on_progress(done, file.bytes);
             }
         }
-        Ok(Some(hasher.finalize().into()))
+        Ok(true)
     }
 
     /// Starts a request at once.

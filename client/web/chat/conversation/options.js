@@ -40,7 +40,7 @@ export function startOptions(session) {
 
   onClick("delete-conversation", async () => {
     const user = session.recipient;
-    const effect = `Its messages are deleted on all your devices. ${isolate(user)} keeps them.`;
+    const effect = `It is deleted on all your devices. ${isolate(user)} keeps what has arrived.`;
     if (!(await ask("Delete this conversation?", effect, "Delete"))) return;
     await messenger.deleteConversation(user);
     session.open("");

@@ -10,6 +10,30 @@ export const SMALL_BYTES_MAX = 16 * 1024 * 1024;
 /** @param {MessageName} message */
 const urlOf = ({ from, id }) => `file?${new URLSearchParams({ from, id })}`;
 
+const IV_BYTES = 12;
+
+/** The reference is secret, and lies only in the encrypted database. @param {Attachment} file */
+async function deriveKey({ reference }) {
+  const key = await crypto.subtle.digest("SHA-256", new TextEncoder().encode(`cache ${reference}`));
+  return crypto.subtle.importKey("raw", key, "AES-GCM", false, ["encrypt", "decrypt"]);
+}
+
+/** @param {Blob} blob @param {Attachment} file */
+async function encrypt(blob, file) {
+  const [key, data] = await Promise.all([deriveKey(file), blob.arrayBuffer()]);
+  const iv = crypto.getRandomValues(new Uint8Array(IV_BYTES));
+  const sealed = await crypto.subtle.encrypt({ name: "AES-GCM", iv }, key, data);
+  return new Blob([iv, sealed], { type: blob.type });
+}
+
+/** @param {Blob} blob @param {Attachment} file */
+async function decrypt(blob, file) {
+  const [key, data] = await Promise.all([deriveKey(file), blob.arrayBuffer()]);
+  const iv = data.slice(0, IV_BYTES);
+  const plain = await crypto.subtle.decrypt({ name: "AES-GCM", iv }, key, data.slice(IV_BYTES));
+  return new Blob([plain], { type: blob.type });
+}
+
 /** Keeps small files as long as their messages: for offline use, and beyond their time on the server. */
 export class FileCache {
   #messenger;
@@ -33,7 +57,7 @@ export class FileCache {
    */
   async load(message, file, options) {
     const kept = await (await this.#cache)?.match(urlOf(message));
-    if (kept) return kept.blob();
+    if (kept) return decrypt(await kept.blob(), file);
     const blob = await this.#messenger.downloadFile(file, options);
     await this.keep(message, blob);
     return blob;
@@ -41,9 +65,12 @@ export class FileCache {
 
   /** @param {MessageName} message @param {Blob} blob */
   async keep(message, blob) {
-    if (blob.size > SMALL_BYTES_MAX) return;
+    const cache = await this.#cache;
+    const file = (await this.#messenger.message(message.from, message.id))?.file;
+    if (!cache || !file || blob.size > SMALL_BYTES_MAX) return;
+    const response = new Response(await encrypt(blob, file));
     // With a full disk, the file is downloaded again.
-    await (await this.#cache)?.put(urlOf(message), new Response(blob)).catch(() => undefined);
+    await cache.put(urlOf(message), response).catch(() => undefined);
     await this.#deleteIfUnused(message);
   }
 

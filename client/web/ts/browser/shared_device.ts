@@ -9,11 +9,11 @@ import { Device } from "../device.js";
 import type { DeviceCalls } from "../device_calls.js";
 import {
   closedError,
-  MessengerError,
+  errorWithCode,
   OwnerChangedError,
   reasonOf,
   toMessengerError,
-  type MessengerErrorCode,
+  type ErrorCode,
 } from "../errors.js";
 import type { AnyEvent, Listeners } from "../listeners.js";
 import { newMessageId, type DeviceHost } from "../messenger.js";
@@ -28,7 +28,7 @@ const OPEN_RETRY_PAUSE_MS = 1_000;
 type Post =
   | { kind: "call"; id: string; name: keyof DeviceCalls; args: unknown[] }
   | { kind: "result"; id: string; value: unknown }
-  | { kind: "failure"; id: string; code: MessengerErrorCode; message: string }
+  | { kind: "failure"; id: string; code: ErrorCode; message: string }
   | { kind: "event"; event: AnyEvent }
   /** A tab runs the device from now on. Calls without an answer have to be repeated. */
   | { kind: "started" }
@@ -94,7 +94,7 @@ export class SharedDevice implements DeviceHost {
     await IndexedDatabase.delete(this.#name);
   }
 
-  #rejectPending(error: MessengerError): void {
+  #rejectPending(error: Error): void {
     for (const call of this.#pending.values()) call.reject(error);
     this.#pending.clear();
   }
@@ -155,7 +155,7 @@ export class SharedDevice implements DeviceHost {
         this.#pending.delete(post.id);
         return;
       case "failure":
-        this.#pending.get(post.id)?.reject(new MessengerError(post.code, post.message));
+        this.#pending.get(post.id)?.reject(errorWithCode(post.code, post.message));
         this.#pending.delete(post.id);
         return;
       case "event":

@@ -43,6 +43,7 @@ fn only_the_author_edits_or_deletes() {
     let (carol, id) = (world.install("carol", None), world.send(bob, "alice", "mine"));
     for kind in 1..=4 {
         let body = MessageBody::Data(amendment(kind, "bob", id, "forged"));
+        body.check_for_sending().expect_err("only a faulty client sends it");
         world.send_body(alice, "bob", body.clone());
         world.send_body(carol, "bob", body);
     }

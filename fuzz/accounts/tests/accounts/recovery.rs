@@ -91,3 +91,21 @@ fn a_long_history_is_updated_in_parts_and_survives_the_loss_of_one() {
     expected.drain(4..6);
     assert!(world.texts(new, "bob") == expected);
 }
+
+#[test]
+fn parts_that_a_restore_could_not_read_stay_for_the_next_attempt() {
+    let (mut world, _, bob) = quick_friends(1, 100);
+    world.send(bob, "bob", "a note");
+    let key = world.back_up(bob);
+    world.lose(bob);
+    let whole = world.backup_parts().clone();
+    world.backup_parts().values_mut().for_each(|part| part.truncate(1));
+    let new = world.recover("bob", Some(world.state(bob).device()), &key);
+    assert_eq!(failure(&world, new), Some(RecoveryError::Incomplete));
+    world.back_up(new);
+    for (id, part) in whole {
+        world.backup_parts().entry(id).and_modify(|it| *it = part);
+    }
+    world.change(new, ContentCall::Restore(key));
+    assert_eq!(world.texts(new, "bob"), ["a note"]);
+}

@@ -34,6 +34,9 @@ pub(in crate::messenger) struct BackupRecord {
     /// The recovery key of an unfinished restore.
     #[prost(bytes = "vec", tag = "9")]
     pub(in crate::messenger) restore_key: Vec<u8>,
+    /// The parts that the last restore could not read. They stay in the backup, for another attempt.
+    #[prost(bytes = "vec", tag = "10")]
+    pub(in crate::messenger) unread_parts: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
