@@ -1,1 +1,1 @@
-export{MessengerError}from"./errors.js";export{qrCode}from"./qr_code.js";
+export{MessengerError,TransferError}from"./errors.js";export{qrCode}from"./qr_code.js";
