@@ -11,7 +11,7 @@ use std::{
 
 use prost::Message as _;
 
-const PROTO_FILES: [&str; 17] = [
+const PROTO_FILES: [&str; 18] = [
     "switchboard/v1/session.proto",
     "switchboard/v1/gateway.proto",
     "switchboard/v1/mailbox.proto",
@@ -28,6 +28,7 @@ const PROTO_FILES: [&str; 17] = [
     "switchboard/v1/value.proto",
     "switchboard/v1/gateway_event.proto",
     "switchboard/v1/split.proto",
+    "switchboard/v1/cell.proto",
     "switchboard/device/v1/device.proto",
 ];
 

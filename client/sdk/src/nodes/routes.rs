@@ -130,6 +130,7 @@ pub(crate) mod test_routes {
         let info = |node_id, address: &str| NodeInfo { node_id, address: address.into() };
         let map = ShardMapResponse {
             placement_version: 1,
+            other_cells: Vec::new(),
             shards: 4,
             nodes: vec![info(7, "127.0.0.1:7"), info(9, "127.0.0.1:9")],
             placement: (0..4)

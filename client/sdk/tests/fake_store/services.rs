@@ -426,5 +426,5 @@ fn shard_map_of(shared: &StoreState) -> ShardMapResponse {
             replica_node_ids: nodes.iter().map(|node| node.node_id).collect(),
         })
         .collect();
-    ShardMapResponse { placement_version: 1, shards: 4, nodes, placement }
+    ShardMapResponse { placement_version: 1, shards: 4, nodes, placement, ..Default::default() }
 }

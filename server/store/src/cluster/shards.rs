@@ -25,6 +25,7 @@ impl StoreNode {
         });
         let placement = placement.collect();
         self.raft_node.meta().shard().meta(|meta| v1::ShardMapResponse {
+            other_cells: Vec::new(),
             placement_version: meta.placement().version(),
             // For a moment after a doubling, the table has fewer shards than the meta state.
             shards: if count == 0 { meta.shards() } else { count },

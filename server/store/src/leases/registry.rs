@@ -143,6 +143,7 @@ impl StoreNode {
                 Default::default()
             };
             v1::GatewayInfo {
+                cell: String::new(),
                 gateway_id: gateway.gateway_id,
                 incarnation: gateway.incarnation,
                 name: gateway.name.clone(),

@@ -72,6 +72,7 @@ pub(crate) fn build_hello(
         format_oldest: formats.oldest,
         format_newest: formats.newest,
         urgent: false,
+        is_from_other_cell: false,
     }
 }
 
