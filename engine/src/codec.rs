@@ -154,7 +154,7 @@ impl ByteReader {
     }
 
     /// Reads a count, and then that many items of at least `item_bytes_min` each.
-    pub(crate) fn list<T>(
+    pub fn list<T>(
         &mut self,
         item_bytes_min: usize,
         read: impl Fn(&mut Self) -> Result<T, DecodeError>,
@@ -162,8 +162,13 @@ impl ByteReader {
         (0..self.count(item_bytes_min)?).map(|_| read(self)).collect()
     }
 
+    /// Reads what [`put_strings`] has written.
+    pub fn strings(&mut self, what: &'static str, max: usize) -> Result<Vec<String>, DecodeError> {
+        self.list(2, |reader| reader.string(what, max))
+    }
+
     /// Reads a flag, and then a value if the flag is set.
-    pub(crate) fn optional<T>(
+    pub fn optional<T>(
         &mut self,
         what: &'static str,
         read: impl FnOnce(&mut Self) -> Result<T, DecodeError>,
@@ -302,6 +307,12 @@ pub fn put_bytes_with_u16_len(out: &mut BytesMut, bytes: &[u8]) {
 pub fn put_count(out: &mut BytesMut, count: usize) {
     debug_assert!(u32::try_from(count).is_ok());
     out.put_u32_le(u32::try_from(count).unwrap_or(u32::MAX));
+}
+
+/// Appends a count, and each text with a length of 16 bits.
+pub fn put_strings(out: &mut BytesMut, texts: &[String]) {
+    put_count(out, texts.len());
+    texts.iter().for_each(|text| put_bytes_with_u16_len(out, text.as_bytes()));
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@
 pub mod access;
 pub mod api_key;
 mod byte_tag;
+pub mod cell;
 mod check;
 pub mod device_keys;
 mod entry;
@@ -26,6 +27,7 @@ pub use access::{
     AccessChange, AccessCommand, AccessMark, AccessPolicy, BudgetCharge, EnqueueFromUser,
 };
 pub use api_key::{AddApiKey, ApiKeyId, RemoveApiKey};
+pub use cell::{CellCommand, CellGateways};
 pub use device_keys::{ClaimKey, EnqueueForDevices, PublishKeys, SetDeviceList, SetListedDevices};
 pub use entry::{DecodedCommand, EntryBuilder, EntryReader, PushError};
 pub use mailbox::{Ack, Enqueue, MessageKind, Purge, RecordHead, RecordRef};
@@ -141,8 +143,10 @@ commands! {
         stores: matches!(c, AccessCommand::AddReport(..));
     /// Changes a value of the key-value store.
     40 WriteValue(c: WriteValue), shard: c.key.routing_key(), stores: c.stores_data();
-    /// Takes a step in handing half of a shard's users over to a new group.
+    /// Takes a step in handing a shard's users, or half of them, over to a new group.
     4 HandOver(c: HandOverCommand);
     /// Begins, continues or aborts the doubling of the shards.
     60 Split(c: SplitCommand);
+    /// Records the owners of the shards, or the gateways of another cell.
+    61 Cell(c: CellCommand);
 }

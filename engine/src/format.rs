@@ -43,6 +43,8 @@ pub const FORMAT_ACCESS: u32 = 5;
 pub const FORMAT_VALUES: u32 = 5;
 /// The first format in which shards can be split.
 pub const FORMAT_SPLITS: u32 = 5;
+/// The first format in which a cluster can be a cell.
+pub const FORMAT_CELLS: u32 = 5;
 /// The first format in which body files are compressed.
 pub(crate) const FORMAT_COMPRESSED_BODIES: u32 = 3;
 /// The first format with `AddApiKey` and `RemoveApiKey`.

@@ -19,6 +19,7 @@
 
 #![deny(unsafe_code)]
 
+mod cell_map;
 mod clock;
 #[doc(hidden)]
 pub mod codec;
@@ -82,21 +83,22 @@ pub mod replication {
         Stored, Swept, Unregistered,
     };
     pub use crate::{
+        cell_map::{CellId, CellInfo, CellMap, CellMove, CellPhase, ShardOwner},
         codec::DecodeError,
         command::{
             AccessChange, AccessCommand, AccessMark, AccessPolicy, AddApiKey, ApiKeyId, BeginMoves,
-            BudgetCharge, Claim, ClaimKey, ClaimWithToken, Command, EndIncarnation, EndMove,
-            EnqueueForDevices, EnqueueFromUser, EntryBuilder, EntryReader, Erase, ForgetPushToken,
-            GatewayKind, HandOverCommand, Init, InitCluster, MoveEnd, MoveStep, NO_PUSH_TOKEN,
-            NodeState, NoteMove, PublishKeys, Purge, PushError, RaiseFormat, ReadmitNode,
-            RegisterGateway, Release, RemoveApiKey, ReplicaMove, Revoke, SetDeviceList,
-            SetListedDevices, SetNode, SetNodeState, SetPlacement, SplitCommand, Sweep, Unregister,
-            ValueCondition, ValueOperation, WriteValue,
+            BudgetCharge, CellCommand, CellGateways, Claim, ClaimKey, ClaimWithToken, Command,
+            EndIncarnation, EndMove, EnqueueForDevices, EnqueueFromUser, EntryBuilder, EntryReader,
+            Erase, ForgetPushToken, GatewayKind, HandOverCommand, Init, InitCluster, MoveEnd,
+            MoveStep, NO_PUSH_TOKEN, NodeState, NoteMove, PublishKeys, Purge, PushError,
+            RaiseFormat, ReadmitNode, RegisterGateway, Release, RemoveApiKey, ReplicaMove, Revoke,
+            SetDeviceList, SetListedDevices, SetNode, SetNodeState, SetPlacement, SplitCommand,
+            Sweep, Unregister, ValueCondition, ValueOperation, WriteValue,
         },
         format::{
-            FORMAT_ACCESS, FORMAT_API_KEYS, FORMAT_DEVICE_KEYS, FORMAT_FULL_RECEIPT_LIMITS,
-            FORMAT_LISTED_DEVICES, FORMAT_NEWEST, FORMAT_OLDEST, FORMAT_PUSH_TOKENS,
-            FORMAT_REVOCATIONS, FORMAT_SPLITS, FORMAT_VALUES, Formats,
+            FORMAT_ACCESS, FORMAT_API_KEYS, FORMAT_CELLS, FORMAT_DEVICE_KEYS,
+            FORMAT_FULL_RECEIPT_LIMITS, FORMAT_LISTED_DEVICES, FORMAT_NEWEST, FORMAT_OLDEST,
+            FORMAT_PUSH_TOKENS, FORMAT_REVOCATIONS, FORMAT_SPLITS, FORMAT_VALUES, Formats,
         },
         log_id::{EntryPayload, GroupId, LogId, META_GROUP, group_of_shard},
         position::Position,

@@ -187,6 +187,10 @@ pub const STORE_CHECKPOINT_BYTES: u64 = 64 * 1024 * 1024;
 
 /// Maximum number of shards. The number is always a power of two.
 pub const SHARDS_MAX: u32 = 4_096;
+/// Cells that belong together. The id of a cell is one byte.
+pub const CELLS_MAX: usize = 256;
+/// Bytes of the map of cells, and of the list of one cell's gateways.
+pub(crate) const CELL_COMMAND_BYTES_MAX: usize = ENTRY_BYTES_MAX / 2;
 /// After a split, one command trims buckets until it has visited this many users and values.
 pub(crate) const TRIM_RECORDS_MAX: usize = 4_096;
 /// Maximum number of nodes.

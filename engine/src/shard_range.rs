@@ -16,6 +16,8 @@ pub struct ShardRange(pub(crate) u32);
 impl ShardRange {
     /// Every user and key.
     pub const ALL: Self = Self(1);
+    /// What a group serves after its shard has moved to another cell.
+    pub const NONE: Self = Self(0);
 
     /// `None` unless `shards` is a power of two up to [`SHARDS_MAX`], and `shard` is below it.
     #[must_use]
@@ -27,33 +29,53 @@ impl ShardRange {
     /// Counts from 0.
     #[must_use]
     pub fn shard(self) -> u32 {
-        self.0 - self.shards()
+        self.0.saturating_sub(self.shards())
     }
 
     /// How many ranges of this size there are.
     #[must_use]
     pub fn shards(self) -> u32 {
-        1 << self.0.ilog2()
+        1 << self.depth()
     }
 
     /// `routing_key` is a user, or the key of a value without a user.
     #[must_use]
     #[inline]
     pub fn contains(self, routing_key: &[u8]) -> bool {
-        self == Self::ALL
-            || xxh3_64(routing_key) >> (u64::BITS - self.0.ilog2()) == u64::from(self.shard())
+        match self.depth() {
+            0 => self == Self::ALL,
+            depth => xxh3_64(routing_key) >> (u64::BITS - depth) == u64::from(self.shard()),
+        }
     }
 
     /// Whether `other` is this range or a part of it.
     #[must_use]
     pub fn covers(self, other: Self) -> bool {
-        other.0 >> other.0.ilog2().saturating_sub(self.0.ilog2()) == self.0
+        other.0 >> other.depth().saturating_sub(self.depth()) == self.0
     }
 
     /// The group that gets the upper half when this range is split.
     #[must_use]
     pub fn successor_group(self) -> crate::GroupId {
         self.0 + 1
+    }
+
+    /// The group of this range in the cell that gets it with this version of its owner. No id is used
+    /// twice, so a replica from an earlier stay is never taken for a current one. `None` after 524,287 moves.
+    #[must_use]
+    pub fn group_at_version(self, version: u32) -> Option<crate::GroupId> {
+        Some(version.checked_mul(2 * SHARDS_MAX)? + self.0)
+    }
+
+    /// The inverse of [`Self::group_at_version`]. `None` for a group that no move has created.
+    #[must_use]
+    pub fn of_moved_group(group: crate::GroupId) -> Option<(Self, u32)> {
+        let (range, version) = (group % (2 * SHARDS_MAX), group / (2 * SHARDS_MAX));
+        (range > 0 && version > 0).then_some((Self(range), version))
+    }
+
+    fn depth(self) -> u32 {
+        self.0.max(1).ilog2()
     }
 
     pub(crate) fn half(self, is_upper: bool) -> Self {

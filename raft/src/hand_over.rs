@@ -12,6 +12,8 @@
 //! |---|---|
 //! | `successor` | every node builds its replica of the successor |
 //! | `steps` | leaders propose the next step |
+//! | `departure`, `arrival` | the two ends of a copy between cells, where the successor gets all users |
+//! | `copy` | what both kinds of copy share |
 //!
 //! Both tasks derive their work from replicated state and the log, and so continue after any crash.
 
@@ -21,6 +23,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::NodeId;
+use crate::group::Group;
 use crate::limits::{
     HAND_OVER_ANSWER_WAIT_MAX, HAND_OVER_IDLE_PAUSE, HAND_OVER_RETRY_PAUSE,
     HAND_OVER_STALENESS_MS_MAX, HAND_OVER_STEP_PAUSE,
@@ -28,8 +31,13 @@ use crate::limits::{
 use crate::node::{Node, WeakNode};
 use crate::openraft::transport::HandOverProgress;
 
+pub(crate) mod arrival;
+mod copy;
+mod departure;
 mod steps;
 mod successor;
+
+pub(crate) use steps::{are_copies_ready, has_working_majority};
 
 pub(crate) async fn copy_shards(weak: WeakNode, stop: CancellationToken) {
     let mut copy = None;
@@ -47,6 +55,7 @@ pub(crate) async fn lead_steps(weak: WeakNode, stop: CancellationToken) {
     let lead = async {
         while let Some(node) = weak.upgrade() {
             steps::propose_next(&node).await;
+            node.drop_unused_export();
             pause(node, false).await;
         }
     };
@@ -55,16 +64,26 @@ pub(crate) async fn lead_steps(weak: WeakNode, stop: CancellationToken) {
 
 async fn pause(node: Node, is_busy: bool) {
     let mut meta_entries = node.meta().watch_applied();
-    let is_busy = is_busy || node.meta().shard().meta(|meta| meta.split().is_some());
+    let is_busy = is_busy || node.meta().shard().meta(|meta| meta.has_hand_over());
     drop(node);
     let pause = if is_busy { HAND_OVER_STEP_PAUSE } else { HAND_OVER_IDLE_PAUSE };
     let _ = timeout(pause, meta_entries.changed()).await;
 }
 
+impl Group {
+    fn is_current(&self) -> bool {
+        let is_recent = self.staleness().ms.is_some_and(|ms| ms <= HAND_OVER_STALENESS_MS_MAX);
+        self.shard().is_initialized() && (is_recent || self.status().voters == [self.node_id()])
+    }
+}
+
 impl Node {
-    /// How far this node has come in splitting `range`.
+    /// How far this node has come in splitting `range`, or in taking it over from another cell.
     #[must_use]
     pub fn hand_over_progress(&self, range: ShardRange) -> HandOverProgress {
+        if let Some(progress) = arrival::progress(self, range) {
+            return progress;
+        }
         // `Some` after the seal, with the phase until the end.
         let phase_after_seal = |id| {
             let group = self.group(id).filter(|it| !it.shard().range().covers(range))?;
@@ -91,10 +110,8 @@ impl Node {
         if self.log().space().level != SpaceLevel::Ample {
             return Some("its disk is almost full");
         }
-        let is_current = self.group(predecessor).is_some_and(|it| {
-            let is_recent = it.staleness().ms.is_some_and(|ms| ms <= HAND_OVER_STALENESS_MS_MAX);
-            it.shard().is_initialized() && (it.is_leader() || is_recent)
-        });
+        let is_current =
+            self.group(predecessor).is_some_and(|it| it.is_leader() || it.is_current());
         (!is_current).then_some("its replica is behind")
     }
 

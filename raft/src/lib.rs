@@ -24,7 +24,8 @@
 //! | `read` | barriers, and how stale a follower is |
 //! | `time` | clocks, and the log time that they give |
 //! | `replicas` | bootstrap, members, placement, lost disks, leaders |
-//! | `hand_over` | splits shards while they serve |
+//! | `hand_over` | splits shards, or copies them to another cell, while they serve |
+//! | `cells`, `cell_protocol` | which cluster owns which shard |
 //! | `background` | ticks, checkpoints, clock exchange, failures |
 //! | `openraft` | the adapter: log, state machine, network, wire format |
 //! | `restore` | creates a data directory from a backup |
@@ -33,6 +34,8 @@
 
 mod background;
 mod blocking;
+mod cell_protocol;
+mod cells;
 #[cfg(test)]
 mod cluster_tests;
 mod deprecated;
@@ -56,6 +59,7 @@ pub mod simulation;
 mod startup;
 mod time;
 
+pub use cell_protocol::{CellChange, CellError, CellReport};
 #[allow(deprecated)]
 pub use deprecated::{
     Applied, CatchUp, FoundError, InitializeError, Member, Proposed, Restored, Role, Verified,

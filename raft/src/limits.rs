@@ -154,6 +154,30 @@ pub(crate) const HAND_OVER_ANSWER_WAIT_MAX: Duration = Duration::from_secs(1);
 pub(crate) const HAND_OVER_STALENESS_MS_MAX: u64 = 5_000;
 /// The pause after a failed copy of a shard. Meanwhile the shard can purge its log.
 pub(crate) const HAND_OVER_RETRY_PAUSE: Duration = Duration::from_secs(10);
+
+/// How often two cells exchange reports while nothing changes.
+pub(crate) const CELL_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause between two reports, or two attempts, during a move.
+pub(crate) const CELL_STEP_PAUSE: Duration = Duration::from_millis(25);
+/// A cell without a report after this time is unreachable. It may first wait for a node of its own.
+pub(crate) const CELL_REPORT_WAIT_MAX: Duration = Duration::from_secs(3);
+/// A change may need two rounds of reports.
+pub(crate) const CELL_CHANGE_WAIT_MAX: Duration = Duration::from_secs(7);
+/// A request also goes to the next node of a cell after this time.
+pub(crate) const CELL_NEXT_NODE_AFTER: Duration = Duration::from_millis(500);
+/// A move that makes no copies for this long is aborted, because its shard's log cannot be purged.
+pub(crate) const CELL_MOVE_STALL_MAX: Duration = Duration::from_secs(60);
+/// Time for another cell to export or hash a whole shard.
+pub(crate) const CELL_COPY_WAIT_MAX: Duration = Duration::from_secs(1_800);
+/// How long a request for entries waits for the first one.
+pub(crate) const CELL_ENTRIES_WAIT_MAX: Duration = Duration::from_millis(100);
+/// Entries in one answer to another cell.
+pub(crate) const CELL_ENTRIES_MAX: usize = 8_192;
+/// Nodes through which other cells reach a cell.
+pub(crate) const CELL_ADDRESSES_MAX: usize = 16;
+pub(crate) const CELL_DEVICE_URLS_MAX: usize = 8;
+/// Replicas of a shard in its new cell, if that has as many nodes.
+pub(crate) const CELL_ARRIVAL_REPLICAS: usize = 3;
 /// How soon a node tries again after a replica could not be dropped or created.
 pub const PLACEMENT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a leader checks whether a member of its group has lost its disk.

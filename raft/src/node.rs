@@ -24,7 +24,7 @@ use crate::NodeId;
 use crate::blocking;
 use crate::error::{NodeFailure, NodeOpenError};
 use crate::group::Group;
-use crate::openraft::snapshot::PartialSnapshot;
+use crate::openraft::snapshot::{PartialSnapshot, SnapshotFile};
 use crate::openraft::transport::HandOverProgress;
 use crate::shard_of::shard_of;
 
@@ -50,9 +50,21 @@ struct NodeInner {
     open_lock: tokio::sync::Mutex<()>,
     /// What the task that copies shards reports, and for which successor.
     copy_progress: Mutex<(GroupId, HandOverProgress)>,
+    cell_work: CellWork,
     tasks: Mutex<Vec<JoinHandle<()>>>,
     stop: CancellationToken,
     failure: watch::Sender<Option<NodeFailure>>,
+}
+
+/// What a node remembers of its work with other cells. None of it has to survive a restart.
+#[derive(Default)]
+pub(crate) struct CellWork {
+    /// Held from reading the map of cells until its change is applied.
+    pub(crate) map_lock: tokio::sync::Mutex<()>,
+    /// For each cell by name, which of its addresses to try first.
+    pub(crate) contacts: Mutex<BTreeMap<String, usize>>,
+    /// The snapshot of a departing shard, and its successor. Locked while the snapshot is made.
+    pub(crate) export: tokio::sync::Mutex<Option<(GroupId, SnapshotFile)>>,
 }
 
 /// The groups of a node, without the meta group.
@@ -93,6 +105,7 @@ impl Node {
                 open_lock: tokio::sync::Mutex::default(),
                 tasks: Mutex::default(),
                 copy_progress: Mutex::default(),
+                cell_work: CellWork::default(),
                 stop: CancellationToken::new(),
                 failure: watch::Sender::new(None),
             }),
@@ -254,6 +267,10 @@ impl Node {
         &self.inner.opener
     }
 
+    pub(crate) fn cell_work(&self) -> &CellWork {
+        &self.inner.cell_work
+    }
+
     pub(crate) fn copy_progress(&self) -> &Mutex<(GroupId, HandOverProgress)> {
         &self.inner.copy_progress
     }
@@ -321,10 +338,12 @@ impl Node {
         let mut groups = self.inner.groups.write();
         let mut by_shard: Vec<Option<Arc<Group>>> = Vec::new();
         self.meta().shard().meta(|meta| {
-            for (_, id) in meta.shard_groups() {
+            for (shard, id) in meta.shard_groups().filter(|(shard, _)| meta.serves(*shard)) {
+                by_shard.resize(shard as usize, None);
                 let predecessor = by_shard.last().filter(|_| meta.is_pending_successor(id));
                 by_shard.push(groups.by_id.get(&id).cloned().or_else(|| predecessor?.clone()));
             }
+            by_shard.resize(meta.shards() as usize, None);
         });
         // Callers of `shards` use the index as the shard's number, so the list is complete or
         // empty.

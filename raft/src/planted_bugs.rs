@@ -27,3 +27,7 @@ pub const OVERTAKING_APPEND: PlantedBug = PlantedBug("overtaking-append");
 pub const STALE_SUCCESSOR: PlantedBug = PlantedBug("stale-successor");
 /// A shard answers reads about users whom it has handed over.
 pub const READ_AFTER_SEAL: PlantedBug = PlantedBug("read-after-seal");
+/// A cell drops a shard as soon as it has decided the new owner.
+pub const DROP_BEFORE_TAKEOVER: PlantedBug = PlantedBug("drop-before-takeover");
+/// A cell aborts a move after it has decided the new owner.
+pub const ABORT_AFTER_DECISION: PlantedBug = PlantedBug("abort-after-decision");

@@ -17,6 +17,7 @@ use crate::background::checkpointer::{CheckpointPolicy, Checkpointer};
 use crate::background::failure_watch::find_unreadable_format;
 use crate::background::{clock_exchange, disk_space, failure_watch, heartbeats, ticker};
 use crate::blocking;
+use crate::cells;
 use crate::error::NodeOpenError;
 use crate::group::Group;
 use crate::hand_over;
@@ -90,6 +91,7 @@ impl Node {
             tokio::spawn(disk_replacement::run(node.clone(), stop.clone())),
             tokio::spawn(hand_over::copy_shards(node.clone(), stop.clone())),
             tokio::spawn(hand_over::lead_steps(node.clone(), stop.clone())),
+            tokio::spawn(cells::exchange::run(node.clone(), stop.clone())),
             tokio::spawn(placement::follow_placement(node, stop.clone())),
             tokio::spawn(checkpointer.run(stop.clone())),
             tokio::spawn(disk_space::run(log.clone(), admission.clone(), stop.clone())),

@@ -69,6 +69,7 @@ impl Command {
             Self::SetPlacement(c) => check_at_most(c.replicas.len(), NODES_MAX),
             Self::BeginMoves(c) => check_at_most(c.moves.len(), SHARDS_MAX as usize),
             Self::NoteMove(c) => check_at_most(c.stalled.len(), STALLED_BYTES_MAX),
+            Self::Cell(c) => c.is_valid().then_some(()).ok_or(CommandStatus::Invalid),
             Self::AddApiKey(c) => check_text(&c.name, NAME_BYTES_MAX),
             Self::Init(_)
             | Self::SetRules(_)
@@ -151,6 +152,7 @@ impl Command {
             Self::RemoveApiKey(_) => 8,
             Self::HandOver(c) => c.encoded_len(),
             Self::Split(_) => SplitCommand::BYTES,
+            Self::Cell(c) => c.encoded_len(),
         }
     }
 }

@@ -3,7 +3,7 @@
 use bytes::{BufMut, BytesMut};
 
 use crate::{
-    ShardRange,
+    GroupId, ShardRange,
     codec::{ByteReader, DecodeError},
 };
 
@@ -28,9 +28,11 @@ pub enum SplitCommand {
 pub enum HandOverCommand {
     /// Lets the replicas copy the shard, which has this range.
     Begin(ShardRange),
-    /// Undoes `Begin`.
+    /// Lets another cell copy the shard into this group: see [`ShardRange::group_at_version`].
+    BeginMove(GroupId),
+    /// Undoes `Begin` or `BeginMove`.
     Abort(u64),
-    /// Gives the upper half of the range to the successor. This cannot be undone.
+    /// Gives the range, or in a split its upper half, to the successor. This cannot be undone.
     Seal(u64),
     /// Removes some of the data that belongs to the other half.
     Trim(u64),
@@ -64,7 +66,7 @@ impl SplitCommand {
 
 impl HandOverCommand {
     pub(super) fn encoded_len(&self) -> usize {
-        1 + if matches!(self, Self::Begin(_)) { 4 } else { 8 }
+        1 + if matches!(self, Self::Begin(_) | Self::BeginMove(_)) { 4 } else { 8 }
     }
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
@@ -72,6 +74,10 @@ impl HandOverCommand {
             Self::Begin(range) => {
                 out.put_u8(1);
                 return range.encode(out);
+            }
+            Self::BeginMove(successor) => {
+                out.put_u8(5);
+                return out.put_u32_le(successor);
             }
             Self::Abort(id) => (2, id),
             Self::Seal(id) => (3, id),
@@ -88,6 +94,7 @@ impl HandOverCommand {
             2 => Self::Abort(reader.u64()?),
             3 => Self::Seal(reader.u64()?),
             4 => Self::Trim(reader.u64()?),
+            5 => Self::BeginMove(reader.u32()?),
             tag => return Err(DecodeError::Tag { what: "step of a hand-over", tag, at }),
         })
     }

@@ -63,14 +63,25 @@ impl Shard {
     /// # Errors
     /// If the input does not begin like an export.
     pub fn read_export_header(input: &mut dyn Read) -> Result<ExportHeader, ImportError> {
+        Self::read_group_header(input).map(|header| ExportHeader::from_group_header(&header))
+    }
+
+    /// Reads which group has made an export.
+    ///
+    /// # Errors
+    /// If the input does not begin like an export.
+    pub fn read_export_group(input: &mut dyn Read) -> Result<GroupId, ImportError> {
+        Self::read_group_header(input).map(|header| header.group)
+    }
+
+    fn read_group_header(input: &mut dyn Read) -> Result<GroupHeader, ImportError> {
         let mut sections = SectionReader::new(input, export::FILE_KIND)?;
         let at = sections.offset();
         let reason = "the header section does not come first";
         let missing = StateLoadError::Inconsistent { at, reason };
         let Some((HEADER, payload)) = sections.next()? else { return Err(missing.into()) };
         let header = GroupHeader::decode(&mut ByteReader::new(payload));
-        let header = header.map_err(|source| StateLoadError::Decode { at, source })?;
-        Ok(ExportHeader::from_group_header(&header))
+        Ok(header.map_err(|source| StateLoadError::Decode { at, source })?)
     }
 
     /// Reads a whole export of a group and verifies it as [`Self::import`] does, without writing to

@@ -261,6 +261,7 @@ impl ReplicatedState {
             | Command::ReadmitNode(_)
             | Command::AddApiKey(_)
             | Command::Split(_)
+            | Command::Cell(_)
             | Command::RemoveApiKey(_) => command.build_refusal(CommandStatus::Invalid),
         };
         self.expired_messages.fetch_add(context.expired_messages.get(), Ordering::Relaxed);

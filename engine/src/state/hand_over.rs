@@ -1,6 +1,6 @@
 //! Applies the steps of a hand-over.
 //!
-//! Predecessor and successor apply the same entries up to the seal. There each keeps one half of the
+//! Predecessor and successor apply the same entries up to the seal. There each keeps its part of the
 //! range, so no user ever has two owners. Message ids and remembered replies name no user, and stay in
 //! both groups until they expire.
 
@@ -30,29 +30,50 @@ impl ReplicatedState {
     /// Makes a copy of the predecessor's state the state of `successor`. Returns false unless that
     /// state is being copied for it.
     pub(crate) fn assign_to_successor(&self, successor: GroupId) -> bool {
-        self.header.write().group = successor;
-        self.hand_over().is_some_and(|it| {
-            it.phase == HandOverPhase::Copying && it.range.successor_group() == successor
-        })
+        let mut header = self.header.write();
+        header.group = successor;
+        let Some(it) = header.hand_over.filter(|it| it.successor == successor) else {
+            return false;
+        };
+        // A restored cell copies a shard that was sealed for the lost one.
+        if it.is_move() && it.phase == HandOverPhase::Sealed {
+            header.range = it.range;
+            self.range.store(it.range.0, Ordering::Release);
+        }
+        it.is_move() || it.phase == HandOverPhase::Copying
     }
 
     pub(super) fn apply_hand_over(&self, command: HandOverCommand, position: u64) -> CommandStatus {
         use HandOverPhase::{Copying, Sealed, Trimming};
         let (group, mut own) = (self.header.read().group, self.range());
+        let is_own = move |range| [ShardRange::ALL, range].contains(&own);
+        let begin = |range, successor| {
+            Some(HandOver { id: position, range, predecessor: group, successor, phase: Copying })
+        };
         let next = match (command, self.hand_over()) {
             (HandOverCommand::Begin(range), None)
-                if [ShardRange::ALL, range].contains(&own) && range.shards() < SHARDS_MAX =>
+                if is_own(range) && range.shards() < SHARDS_MAX =>
             {
-                Some(HandOver { id: position, range, predecessor: group, phase: Copying })
+                begin(range, range.successor_group())
+            }
+            (HandOverCommand::BeginMove(successor), None) => {
+                match ShardRange::of_moved_group(successor) {
+                    Some((range, _)) if is_own(range) && successor != group => {
+                        begin(range, successor)
+                    }
+                    _ => return CommandStatus::Fenced,
+                }
             }
             (HandOverCommand::Abort(id), Some(it)) if it.id == id && it.phase == Copying => None,
             (HandOverCommand::Seal(id), Some(it)) if it.id == id && it.phase == Copying => {
-                own = it.range.half(group != it.predecessor);
+                own = it.range_after_seal(group);
                 self.values.table.lock().watchers.end_all();
                 Some(HandOver { phase: Sealed, ..it })
             }
             (HandOverCommand::Trim(id), Some(it)) if it.id == id => match it.phase {
                 Copying => return CommandStatus::Fenced,
+                _ if own == ShardRange::NONE => return CommandStatus::Fenced,
+                _ if it.is_move() => None,
                 // Readers learn of the new phase before the first user is gone.
                 Sealed => Some(HandOver { phase: Trimming(0), ..it }),
                 Trimming(first) => {

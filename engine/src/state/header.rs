@@ -13,8 +13,8 @@ const FORMAT_FIRST: u8 = 1;
 /// Set in the byte of the format if a range and a hand-over follow the membership.
 const HAS_RANGE: u8 = 0x80;
 
-/// The transfer of the upper half of a shard's users to a new group, the *successor*. The successor
-/// begins as a copy, so both groups have this record.
+/// The transfer of users to a new group, the *successor*: the upper half of a shard in a split, or all of
+/// it in a move to another cell. The successor begins as a copy, so both groups have this record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HandOver {
@@ -22,10 +22,28 @@ pub struct HandOver {
     pub id: u64,
     /// Both halves.
     pub range: ShardRange,
-    /// The group that keeps the lower half.
+    /// The group that had the range before.
     pub predecessor: GroupId,
+    /// In a move, a group of another cell.
+    pub successor: GroupId,
     /// After the seal, each group advances by itself.
     pub phase: HandOverPhase,
+}
+
+impl HandOver {
+    /// Whether the whole range goes to another cell.
+    #[must_use]
+    pub fn is_move(&self) -> bool {
+        self.successor != self.range.successor_group()
+    }
+
+    pub(super) fn range_after_seal(&self, group: GroupId) -> ShardRange {
+        match (self.is_move(), group == self.successor) {
+            (false, is_upper) => self.range.half(is_upper),
+            (true, true) => self.range,
+            (true, false) => ShardRange::NONE,
+        }
+    }
 }
 
 /// How far a [`HandOver`] has come.
@@ -103,7 +121,9 @@ impl GroupHeader {
         put_count(out, membership.len());
         out.put_slice(membership);
         if has_range {
-            self.range.encode(out);
+            // An empty range follows from the seal of a move.
+            let moved = self.hand_over.filter(|_| self.range == ShardRange::NONE);
+            moved.map_or(self.range, |it| it.range).encode(out);
             encode_hand_over(out, self.hand_over);
         }
     }
@@ -134,6 +154,9 @@ impl GroupHeader {
         if has_range {
             (header.range, header.hand_over) =
                 (ShardRange::decode(reader)?, decode_hand_over(reader)?);
+            if let Some(sealed) = header.hand_over.filter(|it| it.phase == HandOverPhase::Sealed) {
+                header.range = sealed.range_after_seal(header.group);
+            }
         }
         let is_readable = u32::from(header.format) <= FORMAT_NEWEST;
         if header.generation > GENERATION_MAX || !header.rules.is_valid() || !is_readable {
@@ -144,7 +167,9 @@ impl GroupHeader {
 }
 
 fn encode_hand_over(out: &mut BytesMut, hand_over: Option<HandOver>) {
-    let Some(HandOver { id, range, predecessor, phase }) = hand_over else { return out.put_u8(0) };
+    let Some(it @ HandOver { id, range, predecessor, successor, phase }) = hand_over else {
+        return out.put_u8(0);
+    };
     match phase {
         HandOverPhase::Copying => out.put_u8(1),
         HandOverPhase::Sealed => out.put_u8(2),
@@ -154,7 +179,7 @@ fn encode_hand_over(out: &mut BytesMut, hand_over: Option<HandOver>) {
         }
     }
     out.put_u64_le(id);
-    range.encode(out);
+    out.put_u32_le(if it.is_move() { successor } else { range.0 });
     out.put_u32_le(predecessor);
 }
 
@@ -167,11 +192,15 @@ fn decode_hand_over(reader: &mut ByteReader) -> Result<Option<HandOver>, DecodeE
         3 => HandOverPhase::Trimming(reader.u16()?),
         tag => return Err(DecodeError::Tag { what, tag, at }),
     };
-    let (id, range, predecessor) = (reader.u64()?, ShardRange::decode(reader)?, reader.u32()?);
-    if range.shards() == SHARDS_MAX {
-        return Err(DecodeError::Range { what, at });
-    }
-    Ok(Some(HandOver { id, range, predecessor, phase }))
+    let (id, number, predecessor) = (reader.u64()?, reader.u32()?, reader.u32()?);
+    let (range, successor) = match ShardRange::of_moved_group(number) {
+        Some((range, _)) => (range, number),
+        None if (1..SHARDS_MAX).contains(&number) => {
+            (ShardRange(number), ShardRange(number).successor_group())
+        }
+        None => return Err(DecodeError::Range { what, at }),
+    };
+    Ok(Some(HandOver { id, range, predecessor, successor, phase }))
 }
 
 fn encode_log_id(out: &mut BytesMut, log_id: Option<LogId>) {

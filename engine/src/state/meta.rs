@@ -3,6 +3,7 @@
 
 mod api_keys;
 mod apply;
+mod cells;
 mod encode;
 mod gateways;
 mod moves;
@@ -19,7 +20,7 @@ pub use nodes::NodeInfo;
 pub use placement::{ActiveMove, NodeRole, Placement};
 pub use split::ShardSplit;
 
-use crate::command::ApiKeyId;
+use crate::{CellGateways, CellId, CellMap, command::ApiKeyId};
 
 /// The format of a cluster before any command raises it. It is also assumed when an encoded state
 /// has no format field, so the value must never change.
@@ -48,6 +49,8 @@ pub struct MetaState {
     /// How often the number of shards has doubled.
     pub(crate) doublings: u8,
     pub(crate) split: Option<ShardSplit>,
+    pub(crate) cells: Option<CellMap>,
+    pub(crate) other_gateways: BTreeMap<CellId, CellGateways>,
 }
 
 impl Default for MetaState {
@@ -63,6 +66,8 @@ impl Default for MetaState {
             api_keys: BTreeMap::new(),
             doublings: 0,
             split: None,
+            cells: None,
+            other_gateways: BTreeMap::new(),
         }
     }
 }
@@ -117,6 +122,7 @@ impl MetaState {
         self.nodes.clear();
         self.split = None;
         self.placement = Placement::default();
+        self.reset_cell_after_restore();
         self.gateways.values_mut().for_each(|gateway| gateway.live = false);
     }
 }

@@ -3,7 +3,8 @@
 //! ```text
 //! sections, magic number "SBBACK01"
 //!   kind 1   manifest: cluster id (16), shards u32, created at u64          once, first
-//!            (Unix ms), name of the build that made it (u16 length, UTF-8)
+//!            (Unix ms), name of the build that made it (u16 length, UTF-8);
+//!            for a cell: count u32, and each of its groups u32
 //!   kind 2   part: group u32, term u64, index u64, generation u8            once for each group
 //!   kind 3   bytes of the group's export (see `shard/export`), in order     then any number
 //!   kind 4   end of the part: length of the export u64, its XXH3-128 (16)   then once

@@ -1,4 +1,4 @@
-//! What the leaders propose during a split. The state refuses a step that is outdated or repeated.
+//! What the leaders propose during a hand-over. The state refuses a step that is outdated or repeated.
 
 use futures::future::join_all;
 use switchboard_engine::{
@@ -20,6 +20,8 @@ pub(super) async fn propose_next(node: &Node) {
             _ if group.id() == META_GROUP => {
                 Command::Split(choose_split_step(node, current?.0).await?)
             }
+            Some(it) if it.is_move() => Command::HandOver(choose_move_step(node, group)?),
+            None if own_turn.is_none() => Command::HandOver(choose_move_step(node, group)?),
             Some(it) => Command::HandOver(choose_step(node, group, it, own_turn).await?),
             None => {
                 let range = own_turn.filter(|range| group.shard().range().covers(*range))?;
@@ -28,7 +30,7 @@ pub(super) async fn propose_next(node: &Node) {
             }
         };
         group.propose(vec![command.clone()]).ok()?.await.ok()?;
-        tracing::debug!(group = group.id(), ?command, "step of a split");
+        tracing::debug!(group = group.id(), ?command, "step of a hand-over");
         // The next entry tells the followers at once that the step is committed.
         group.propose(vec![Command::Tick]).ok().map(drop)
     });
@@ -37,10 +39,13 @@ pub(super) async fn propose_next(node: &Node) {
 
 async fn choose_split_step(node: &Node, range: ShardRange) -> Option<SplitCommand> {
     let replicas = node.poll_hand_over(range).await;
+    let is_in_other_cell = replicas.is_empty();
     if is_doubled(node, range) {
-        replicas.iter().any(|(_, it)| it.is_done).then_some(SplitCommand::Advance(range))
+        (is_in_other_cell || replicas.iter().any(|(_, it)| it.is_done))
+            .then_some(SplitCommand::Advance(range))
     } else {
-        are_copies_ready(&replicas, |id| id != 0).then_some(SplitCommand::Double(range))
+        (is_in_other_cell || are_copies_ready(&replicas, |id| id != 0))
+            .then_some(SplitCommand::Double(range))
     }
 }
 
@@ -70,16 +75,38 @@ async fn choose_step(
     }
 }
 
+/// Follows the decisions in the map of cells. An outdated map has none, so it causes no wrong step.
+fn choose_move_step(node: &Node, group: &Group) -> Option<HandOverCommand> {
+    let hand_over = group.shard().hand_over();
+    node.meta().shard().meta(|meta| {
+        let map = meta.cells()?;
+        let departure = map.departure.as_ref().filter(|it| meta.group_of(it.range()) == group.id());
+        let departure = departure.map(|it| it.successor);
+        let Some(HandOver { id, successor, phase, .. }) = hand_over else {
+            return departure.map(HandOverCommand::BeginMove);
+        };
+        match phase {
+            _ if successor == group.id() => Some(HandOverCommand::Trim(id)),
+            HandOverPhase::Copying if !map.is_decided(successor) => None,
+            HandOverPhase::Copying if departure == Some(successor) => {
+                Some(HandOverCommand::Seal(id))
+            }
+            HandOverPhase::Copying => Some(HandOverCommand::Abort(id)),
+            _ => None,
+        }
+    })
+}
+
 fn is_doubled(node: &Node, range: ShardRange) -> bool {
     node.shard_count() > Some(range.shards())
 }
 
-fn has_working_majority(replicas: &[(NodeId, HandOverProgress)]) -> bool {
+pub(crate) fn has_working_majority(replicas: &[(NodeId, HandOverProgress)]) -> bool {
     2 * replicas.iter().filter(|(_, it)| it.failure.is_empty()).count() > replicas.len()
 }
 
 /// Waits for every node that works, because one without a copy would need a snapshot later.
-fn are_copies_ready(
+pub(crate) fn are_copies_ready(
     replicas: &[(NodeId, HandOverProgress)],
     is_wanted: impl Fn(u64) -> bool,
 ) -> bool {

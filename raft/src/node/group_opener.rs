@@ -116,7 +116,7 @@ impl GroupOpener {
             admission: self.admission.clone(),
             role_changes: self.role_changes.clone(),
         };
-        let runtime = options.runtimes.iter().cycle().nth(id as usize).cloned();
+        let runtime = options.runtimes.get(id as usize % options.runtimes.len().max(1)).cloned();
         Ok(Group::open(parts, runtime.unwrap_or_else(Handle::current)).await?)
     }
 }

@@ -8,8 +8,10 @@
 //! A node has one transport for all its groups. The transport can therefore put the requests of
 //! many groups into one message, and it needs only a few long-lived connections.
 
+use std::io;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse,
@@ -168,6 +170,12 @@ pub trait Transport: Send + Sync + 'static {
         _range: ShardRange,
     ) -> BoxFuture<'static, Result<HandOverProgress, TransportError>> {
         Box::pin(async move { Err(TransportError::Unreachable(to)) })
+    }
+
+    /// Calls [`Node::answer_cell`](crate::Node::answer_cell) on the node of any cell that has this address.
+    /// The call fails when the connection is lost. Without this method, a cluster cannot be a cell.
+    fn call_cell(&self, _address: &str, _request: Bytes) -> BoxFuture<'static, io::Result<Bytes>> {
+        Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
     }
 }
 

@@ -35,6 +35,8 @@ use super::types::RaftLogId;
 mod request;
 mod response;
 
+pub(crate) use request::{put_entry, read_engine_entry};
+
 const VERSION: u8 = 1;
 /// Maximum encoded size of a message, not counting its entries.
 const HEADER_BYTES_MAX: usize = 64;

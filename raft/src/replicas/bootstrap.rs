@@ -53,12 +53,12 @@ impl Node {
     }
 
     /// Initializes the state of a shard, unless it is initialized already.
-    async fn init_shard(&self, group: &Arc<Group>) -> Result<(), BootstrapError> {
+    async fn init_shard(&self, group: &Arc<Group>, generation: u8) -> Result<(), BootstrapError> {
         if group.shard().is_initialized() {
             return Ok(());
         }
         let rules = self.options().rules;
-        let init = Init { generation: 0, dedup_key: self.random_bytes()?, rules };
+        let init = Init { generation, dedup_key: self.random_bytes()?, rules };
         propose(group, vec![Command::Init(init)]).await
     }
 

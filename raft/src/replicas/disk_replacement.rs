@@ -130,7 +130,9 @@ impl Node {
     }
 
     async fn has_left_every_group(&self, node: NodeId) -> bool {
-        for group in META_GROUP..=self.shard_count().unwrap_or(0) {
+        let shards: Vec<_> =
+            self.meta().shard().meta(|meta| meta.shard_groups().map(|it| it.1).collect());
+        for group in std::iter::once(META_GROUP).chain(shards) {
             if !self.is_replica_unneeded(group, node).await {
                 tracing::debug!(group, node, "group still depends on a lost disk");
                 return false;

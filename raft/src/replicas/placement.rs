@@ -23,6 +23,7 @@ use crate::NodeId;
 use crate::blocking;
 use crate::error::NodeOpenError;
 use crate::group::Group;
+use crate::hand_over::arrival;
 use crate::limits::{DROP_REPLICA_WAIT_MAX, PLACEMENT_RETRY_INTERVAL};
 use crate::node::{Node, WeakNode};
 use crate::openraft::transport::{PeerRequest, PeerResponse};
@@ -60,6 +61,10 @@ pub(crate) async fn follow_placement(node: WeakNode, stop: CancellationToken) {
 
 /// Creates and drops replicas. Returns false if some could not be created or dropped yet.
 async fn apply_placement(node: &Node) -> bool {
+    if node.meta().shard().meta(|meta| meta.cells().is_some()) {
+        node.update_shard_table();
+        node.drop_obsolete_replicas().await;
+    }
     let PlacementDiff { to_create, to_drop } = diff_placement(node);
     let mut is_complete = true;
     for (shard, id) in to_create {
@@ -117,7 +122,8 @@ impl Node {
         let is_sealed = current.is_some_and(|range| {
             self.group(meta.group_of(range)).is_some_and(|it| !it.shard().range().covers(range))
         });
-        meta.is_pending_successor(id) && !is_sealed
+        (meta.is_pending_successor(id) && !is_sealed)
+            || arrival::find_open(meta).is_some_and(|it| it.successor == id)
     }
 
     /// A move ends only after its replica exists. So a node that is recorded for a successor, but has
@@ -126,6 +132,22 @@ impl Node {
         let shard = meta.shard_groups().find(|(_, group)| *group == id);
         let nodes = shard.and_then(|(shard, _)| meta.placement().replicas(shard));
         id > meta.original_shards() && self.is_among(meta, nodes.unwrap_or_default())
+    }
+
+    /// Drops the groups of shards that are now in another cell.
+    async fn drop_obsolete_replicas(&self) {
+        for group in self.groups() {
+            if !self.meta().shard().meta(|meta| meta.is_obsolete(group.id())) {
+                continue;
+            }
+            let (_lock, log) = (self.lock_opening().await, self.log().clone());
+            // With an older meta state after a crash, the node would create the replica again.
+            if blocking::run_or_panic(move || log.flush()).await.is_ok() {
+                group.set_leaving(true);
+                self.remove_group(group.id());
+                self.drop_replica(group).await;
+            }
+        }
     }
 
     /// Drops the replica of a group if the group's leader confirms that no voter depends on it.

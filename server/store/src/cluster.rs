@@ -2,6 +2,7 @@
 
 mod backup;
 mod bootstrap;
+mod cells;
 mod compare_replicas;
 pub(crate) mod joining;
 mod membership_updates;

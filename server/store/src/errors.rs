@@ -356,7 +356,7 @@ pub(crate) fn split_under_way() -> Status {
 
 /// The request had no effect.
 pub(crate) fn shard_was_split() -> Status {
-    not_yet("the shard has just been split")
+    not_yet("the shard has just been split or moved")
 }
 
 pub(crate) fn no_move(shard: u32) -> Status {
@@ -418,6 +418,45 @@ pub(crate) fn unknown_node(node: u64) -> Status {
 
 pub(crate) fn unknown_shard(shard: u32) -> Status {
     status(Code::NotFound, "UNKNOWN_SHARD", format!("there is no shard {shard}"), None)
+}
+
+// Cells
+
+/// A request cannot be forwarded. It had no effect.
+pub(crate) fn cell_unreachable(name: &str) -> Status {
+    let message = format!(
+        "cell {name}, which must answer this request, is unreachable: see `switchboard cell list`"
+    );
+    status(Code::Unavailable, "CELL_UNREACHABLE", message, Some(RETRY_AFTER))
+}
+
+/// Like [`peer_lost`].
+pub(crate) fn cell_lost() -> Status {
+    let message = "another cell did not answer a forwarded request".to_owned();
+    status(Code::Unavailable, "OUTCOME_UNKNOWN", message, None)
+}
+
+pub(crate) fn shard_of_other_cell(shard: u32) -> Status {
+    placement_refused(
+        "OTHER_CELL",
+        format!("this cell does not serve shard {shard}: see `switchboard cell list`"),
+    )
+}
+
+pub(crate) fn cell_busy() -> Status {
+    let message =
+        "a shard is moving between cells, or this cell does not serve: see `switchboard cell list`";
+    placement_refused("CELL_BUSY", message.to_owned())
+}
+
+pub(crate) fn from_cell_error(error: switchboard_raft::CellError) -> Status {
+    match error {
+        switchboard_raft::CellError::Unavailable(message) => {
+            status(Code::Unavailable, "NOT_YET", message, Some(RETRY_AFTER))
+        }
+        switchboard_raft::CellError::Busy(message) => placement_refused("CELL_BUSY", message),
+        other => placement_refused("CELL_REFUSED", other.to_string()),
+    }
 }
 
 // API keys

@@ -4,8 +4,10 @@
 //!  leaders.rs        which node leads a shard
 //!  requests.rs       every request that nodes forward, and its answer
 //!  batches.rs        one batch, answered by the leaders of several shards
+//!  cells.rs          requests about the users of another cell
 //! ```
 
 pub(crate) mod batches;
+mod cells;
 mod leaders;
 pub(crate) mod requests;

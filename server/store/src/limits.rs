@@ -237,6 +237,12 @@ pub const PEER_DIAL_PAUSE: Duration = Duration::from_millis(100);
 pub const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
 /// A connection whose ping is not answered within this time is closed.
 pub const PEER_PING_TIMEOUT: Duration = Duration::from_secs(2);
+/// Links from this node to each other cell. One is used, and the others stand by.
+pub(crate) const CELL_LINKS: usize = 3;
+/// How often both ends of a link between cells check whether it is still of use.
+pub(crate) const CELL_LINK_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Connections for reports and copies that this node keeps open.
+pub(crate) const CELL_CHANNELS_MAX: usize = 4_096;
 /// Maximum number of unanswered calls on one link. At the maximum, a further call fails at once.
 pub const LINK_CALLS_MAX: usize = 8_192;
 /// Maximum total size of the calls queued for sending on one link.

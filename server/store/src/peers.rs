@@ -12,6 +12,7 @@
 //! a snapshot. A node sends only to nodes in its [membership](membership::Membership), and only if
 //! they still have the disk with which they joined.
 
+pub(crate) mod cells;
 pub(crate) mod handshake;
 mod link;
 pub(crate) mod membership;
@@ -26,6 +27,7 @@ use std::{
     time::Duration,
 };
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use switchboard_api::v1::{
@@ -43,6 +45,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Status, Streaming, transport::Channel};
 
 use self::{
+    cells::CellConnections,
     link::{PeerLink, PeerTarget},
     membership::{Membership, MembershipFileError},
     snapshot::PartialSnapshots,
@@ -61,6 +64,7 @@ pub(crate) struct PeerNodes {
     stop: CancellationToken,
     /// The lock is never held during I/O.
     table: RwLock<PeerTable>,
+    cells: CellConnections,
     members_changed: watch::Sender<()>,
     /// Distinguishes snapshots sent by this run of the node from those of earlier runs.
     run_id: u64,
@@ -122,6 +126,7 @@ impl PeerNodes {
             stop: CancellationToken::new(),
             table: RwLock::new(PeerTable { membership, ..PeerTable::default() }),
             members_changed: watch::Sender::new(()),
+            cells: CellConnections::default(),
             run_id: rand::random(),
             partial_snapshots: PartialSnapshots::default(),
             snapshots_in_flight: Arc::default(),
@@ -144,7 +149,29 @@ impl PeerNodes {
 
     /// Whether requests can be forwarded to a node at the moment.
     pub(crate) fn is_connected(&self, node: NodeId) -> bool {
-        self.links(node).is_some_and(|links| links.requests.is_open())
+        self.with_request_link(node, |link| link.is_open().then_some(())).is_ok()
+    }
+
+    pub(crate) fn is_other_cell(&self, node: NodeId) -> bool {
+        self.cell_links(node).is_some()
+    }
+
+    /// Fails if there is no link to the node or cell, or if `use_link` returns nothing.
+    fn with_request_link<T>(
+        &self,
+        to: NodeId,
+        use_link: impl FnOnce(&PeerLink) -> Option<T>,
+    ) -> Result<T, Status> {
+        match self.cell_links(to) {
+            Some(links) => links
+                .pick()
+                .and_then(use_link)
+                .ok_or_else(|| errors::cell_unreachable(&links.cell.name)),
+            None => self
+                .links(to)
+                .and_then(|it| use_link(&it.requests))
+                .ok_or_else(|| errors::peer_unreachable(to)),
+        }
     }
 
     /// Saves a membership, then connects to its members. Ignores a membership that is older than
@@ -254,8 +281,7 @@ impl PeerNodes {
         &self,
         node: NodeId,
     ) -> Result<(Channel, v1::PeerHello), Status> {
-        let links = self.links(node).ok_or_else(|| errors::peer_unreachable(node))?;
-        let target = links.requests.target().clone();
+        let target = self.with_request_link(node, |link| Some(link.target().clone()))?;
         let unreachable = |_| errors::peer_unreachable(node);
         let endpoint = target.endpoint().map_err(unreachable)?;
         Ok((endpoint.connect().await.map_err(unreachable)?, target.hello))
@@ -273,9 +299,10 @@ impl PeerNodes {
         call: forwarded_call::Call,
     ) -> impl Future<Output = Result<forwarded_answer::Answer, Status>> + use<> {
         let call = peer_call::Call::Forwarded(v1::ForwardedCall { call: Some(call) });
-        let pending = self.links(to).and_then(|links| links.requests.call(call));
+        let pending = self.with_request_link(to, |link| link.call(call));
+        let is_to_cell = self.is_other_cell(to);
         async move {
-            let Some(pending) = pending else { return Err(errors::peer_unreachable(to)) };
+            let pending = pending?;
             let answer = tokio::time::timeout(limits::FORWARD_TIMEOUT, pending).await;
             match answer {
                 Ok(Some(peer_answer::Answer::Forwarded(v1::ForwardedAnswer {
@@ -288,6 +315,7 @@ impl PeerNodes {
                 },
                 Ok(Some(_)) => Err(errors::peer_unreachable(to)),
                 // The request was sent and may have been carried out.
+                Ok(None) | Err(_) if is_to_cell => Err(errors::cell_lost()),
                 Ok(None) | Err(_) => Err(errors::peer_lost(to)),
             }
         }
@@ -301,6 +329,14 @@ impl Drop for PeerNodes {
 }
 
 impl Transport for PeerNodes {
+    fn call_cell(
+        &self,
+        address: &str,
+        request: Bytes,
+    ) -> BoxFuture<'static, std::io::Result<Bytes>> {
+        Box::pin(self.call_node_of_cell(address, request))
+    }
+
     fn hand_over_progress(
         &self,
         to: NodeId,

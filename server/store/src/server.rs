@@ -254,6 +254,7 @@ fn spawn_background_tasks(store: &Arc<StoreNode>) {
     shutdown.spawn(store.clone().publish_shard_map());
     shutdown.spawn(store.clone().follow_membership());
     shutdown.spawn(store.clone().refresh_membership());
+    shutdown.spawn(store.clone().keep_cells_connected());
     shutdown.spawn(mover::run(store.clone()));
     let (token, watched) = (shutdown.token(), store.clone());
     shutdown.spawn(async move {

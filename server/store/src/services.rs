@@ -3,6 +3,7 @@
 
 mod access;
 mod api_keys;
+mod cells;
 mod cluster;
 mod gateway_events;
 mod gateways;

@@ -66,8 +66,13 @@ impl StoreNode {
                 sources.push(request.follow_replica(replica)?.map(Some).chain(end()).boxed());
                 continue;
             }
-            let node =
-                self.remote_shard_leader(shard, replica.as_deref()).filter(|_| named.is_empty());
+            let node = self.remote_shard_leader(shard, replica.as_deref());
+            let node = if named.is_empty() {
+                node.filter(|_| self.has_same_numbers(shard))
+            } else {
+                // A caller in another cell does not know where the replicas are.
+                self.within_cell(node).filter(|_| replica.is_none() && self.is_cell())
+            };
             let node = node.ok_or_else(|| errors::no_leader(shard))?;
             remote.entry(node).or_insert_with(|| request.clone()).shards_mut().push(shard);
         }
@@ -113,8 +118,16 @@ impl StoreNode {
         Ok(ReceiverStream::new(receiver))
     }
 
+    /// False while the shard's cell is ahead or behind in a split.
+    fn has_same_numbers(&self, shard: u32) -> bool {
+        let owner = self.other_cell_of(shard);
+        self.raft_node.meta().shard().meta(|meta| {
+            meta.cells().zip(owner).is_none_or(|(map, id)| map.cell(id).shards == meta.shards())
+        })
+    }
+
     /// A replica that is cut off from its leader would look like one without events.
-    fn is_up_to_date(&self, replica: &Group) -> bool {
+    pub(crate) fn is_up_to_date(&self, replica: &Group) -> bool {
         let is_recent = |ms: u64| u128::from(ms) <= limits::LEADERLESS_MAX.as_millis();
         self.peers.is_alone() || replica.staleness().ms.is_some_and(is_recent)
     }

@@ -130,6 +130,15 @@ impl StoreNode {
         self.raft_node.meta().shard().meta(MetaState::split)
     }
 
+    /// For what must wait while shards are split, or move between cells.
+    pub(crate) fn check_no_hand_over(&self) -> Result<(), Status> {
+        self.raft_node.meta().shard().meta(|meta| match meta.split() {
+            Some(_) => Err(errors::split_under_way()),
+            None if meta.has_hand_over() => Err(errors::cell_busy()),
+            None => Ok(()),
+        })
+    }
+
     /// The replica of a shard on this node.
     pub(crate) fn shard_replica(&self, shard: u32) -> Option<Arc<Group>> {
         self.raft_node.shard_table().get(shard as usize).cloned().flatten()
@@ -183,10 +192,10 @@ impl StoreNode {
 
     /// The address of a gateway; `None` if this node knows no live incarnation with this number.
     pub(crate) fn gateway_address(&self, gateway_id: u32, incarnation: u64) -> Option<String> {
-        self.raft_node.meta().shard().meta(|meta| {
-            let known = meta.gateway(gateway_id).filter(|known| known.incarnation == incarnation);
-            known.filter(|known| known.live).map(|known| known.address.clone())
-        })
+        self.raft_node
+            .meta()
+            .shard()
+            .meta(|meta| meta.gateway_address(gateway_id, incarnation).map(str::to_owned))
     }
 
     /// The format in which the cluster writes, as far as this node knows.

@@ -43,6 +43,8 @@ enum TopLevelCommand {
     #[command(subcommand)]
     Shard(command::shard::ShardCommand),
     #[command(subcommand)]
+    Cell(command::cell::CellCommand),
+    #[command(subcommand)]
     Session(command::session::SessionCommand),
     #[command(subcommand)]
     Mailbox(command::mailbox::MailboxCommand),
@@ -82,6 +84,7 @@ impl Cli {
             TopLevelCommand::Device(device) => block_on(device.run(output)),
             TopLevelCommand::Cluster(cluster) => block_on(cluster.run(output)),
             TopLevelCommand::Node(node) => block_on(node.run(output)),
+            TopLevelCommand::Cell(cell) => block_on(cell.run(output)),
             TopLevelCommand::Shard(shard) => block_on(shard.run(output)),
             TopLevelCommand::Session(session) => block_on(session.run(output)),
             TopLevelCommand::Mailbox(mailbox) => block_on(mailbox.run(output)),

@@ -3,6 +3,7 @@
 mod auth_flags;
 pub(crate) mod backup;
 pub(crate) mod bench;
+pub(crate) mod cell;
 pub(crate) mod cert;
 pub(crate) mod chat;
 pub(crate) mod cluster;

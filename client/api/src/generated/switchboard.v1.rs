@@ -4260,6 +4260,9 @@ pub mod backup_response {
         pub created_at_ms: u64,
         #[prost(string, tag = "4")]
         pub version: ::prost::alloc::string::String,
+        /// All groups of a cell. Empty if the cluster is not a cell, and so has the groups 0 to `shards`.
+        #[prost(uint32, repeated, tag = "5")]
+        pub cell_groups: ::prost::alloc::vec::Vec<u32>,
     }
     /// Begins the data of a group. Its chunks follow, then a PartEnd.
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -12782,6 +12785,14 @@ pub mod change_cells_request {
         #[prost(string, tag = "2")]
         pub to: ::prost::alloc::string::String,
     }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Resume {
+        #[prost(string, tag = "1")]
+        pub name: ::prost::alloc::string::String,
+        /// Go on although other cells do not answer.
+        #[prost(bool, tag = "2")]
+        pub force: bool,
+    }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Change {
         /// Makes this cluster the first cell, which owns all shards.
@@ -12799,9 +12810,9 @@ pub mod change_cells_request {
         /// The shard whose move is to be undone.
         #[prost(uint32, tag = "5")]
         AbortMove(u32),
-        /// The name of this cell. It is restored from a backup, and is to serve although other cells do not answer.
-        #[prost(string, tag = "6")]
-        Resume(::prost::alloc::string::String),
+        /// Lets this cluster, which is restored from a backup, take the place of the lost cell.
+        #[prost(message, tag = "6")]
+        Resume(Resume),
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -12855,7 +12866,7 @@ pub mod cell_status {
         Serving = 1,
         /// It waits until all its nodes have dropped their empty shards.
         Joining = 2,
-        /// It is restored from a backup, and serves when it has heard from all other cells.
+        /// It is restored from a backup, and serves after `resume`.
         Restored = 3,
         /// Another cluster was restored from its backup and has taken its place.
         Replaced = 4,
@@ -12895,7 +12906,7 @@ pub struct CellMove {
     pub from: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub to: ::prost::alloc::string::String,
-    /// The shard has its new owner, and the move can no longer be aborted.
+    /// The shard's owner is settled, and the move can no longer be aborted.
     #[prost(bool, tag = "4")]
     pub is_decided: bool,
     /// Why nodes of the new cell make no copy. The move needs a majority.
@@ -12904,7 +12915,7 @@ pub struct CellMove {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CellPeerMessage {
-    /// A `CellRequest` or `CellResponse` of the crate `switchboard-raft`.
+    /// See `raft/src/cell_protocol.rs`.
     #[prost(bytes = "bytes", tag = "1")]
     pub content: ::prost::bytes::Bytes,
 }
@@ -13002,7 +13013,8 @@ pub mod cell_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Returns when the change is durable in the cell that decides it. Safe to repeat.
+        /// Returns when the change is durable in the cell that decides it. Safe to repeat. The reason
+        /// CELL_BUSY means that a move or a split has to end first.
         pub async fn change(
             &mut self,
             request: impl tonic::IntoRequest<super::ChangeCellsRequest>,
@@ -13027,7 +13039,7 @@ pub mod cell_service_client {
                 .insert(GrpcMethod::new("switchboard.v1.CellService", "Change"));
             self.inner.unary(req, path, codec).await
         }
-        /// Also asks the other cells, for up to 2 s.
+        /// Also asks the other cells, for up to 3 s.
         pub async fn list(
             &mut self,
             request: impl tonic::IntoRequest<super::ListCellsRequest>,
@@ -13069,7 +13081,8 @@ pub mod cell_service_server {
     /// Generated trait containing gRPC methods that should be implemented for use with CellServiceServer.
     #[async_trait]
     pub trait CellService: std::marker::Send + std::marker::Sync + 'static {
-        /// Returns when the change is durable in the cell that decides it. Safe to repeat.
+        /// Returns when the change is durable in the cell that decides it. Safe to repeat. The reason
+        /// CELL_BUSY means that a move or a split has to end first.
         async fn change(
             &self,
             request: tonic::Request<super::ChangeCellsRequest>,
@@ -13077,7 +13090,7 @@ pub mod cell_service_server {
             tonic::Response<super::ChangeCellsResponse>,
             tonic::Status,
         >;
-        /// Also asks the other cells, for up to 2 s.
+        /// Also asks the other cells, for up to 3 s.
         async fn list(
             &self,
             request: tonic::Request<super::ListCellsRequest>,

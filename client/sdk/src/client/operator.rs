@@ -155,6 +155,28 @@ impl Client {
             .await
     }
 
+    /// See `CellService.Change`.
+    pub async fn change_cells(
+        &self,
+        change: v1::change_cells_request::Change,
+    ) -> Result<(), Error> {
+        let request = &v1::ChangeCellsRequest { change: Some(change) };
+        self.core
+            .call_any_node(RetryPolicy::AfterFailure, |node| async move {
+                node.cells().change(request.clone()).await.map(drop)
+            })
+            .await
+    }
+
+    /// See `CellService.List`.
+    pub async fn list_cells(&self) -> Result<v1::ListCellsResponse, Error> {
+        self.core
+            .call_any_node(RetryPolicy::AfterFailure, |node| async move {
+                Ok(node.cells().list(v1::ListCellsRequest {}).await?.into_inner())
+            })
+            .await
+    }
+
     /// Begins to split the shards. See `SplitService.Begin`.
     pub async fn begin_split(
         &self,

@@ -7,11 +7,11 @@ use switchboard_api::{
     limits::GRPC_MESSAGE_BYTES_MAX,
     v1::{
         access_service_client::AccessServiceClient, api_key_service_client::ApiKeyServiceClient,
-        cluster_service_client::ClusterServiceClient, gateway_service_client::GatewayServiceClient,
-        key_service_client::KeyServiceClient, mailbox_service_client::MailboxServiceClient,
-        report_service_client::ReportServiceClient, session_service_client::SessionServiceClient,
-        split_service_client::SplitServiceClient, user_service_client::UserServiceClient,
-        value_service_client::ValueServiceClient,
+        cell_service_client::CellServiceClient, cluster_service_client::ClusterServiceClient,
+        gateway_service_client::GatewayServiceClient, key_service_client::KeyServiceClient,
+        mailbox_service_client::MailboxServiceClient, report_service_client::ReportServiceClient,
+        session_service_client::SessionServiceClient, split_service_client::SplitServiceClient,
+        user_service_client::UserServiceClient, value_service_client::ValueServiceClient,
     },
 };
 use switchboard_transport::{Backoff, Endpoint, InProcessNetwork, KeepAlive};
@@ -139,6 +139,10 @@ impl NodeClient {
 
     pub(crate) fn api_keys(&self) -> ApiKeyServiceClient<Channel> {
         ApiKeyServiceClient::new(self.unary_calls.clone())
+    }
+
+    pub(crate) fn cells(&self) -> CellServiceClient<Channel> {
+        CellServiceClient::new(self.unary_calls.clone())
     }
 
     pub(crate) fn splits(&self) -> SplitServiceClient<Channel> {

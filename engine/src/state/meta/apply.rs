@@ -51,6 +51,7 @@ impl ReplicatedState {
             Command::RemoveApiKey(c) => Reply::Done(meta.remove_api_key(c.id)),
             Command::EndMove(c) => Reply::Done(meta.placement.end_move(c.shard, c.id, c.end)),
             Command::Split(c) => Reply::Done(meta.apply_split(*c)),
+            Command::Cell(c) => Reply::Done(meta.apply_cell(c)),
             Command::Init(_)
             | Command::HandOver(_)
             | Command::SetRules(_)

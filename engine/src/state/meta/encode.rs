@@ -56,7 +56,7 @@ pub(crate) fn encode_meta(out: &mut BytesMut, meta: &MetaState) {
         out.put_u8(u8::from(gateway.live));
         out.put_u64_le(gateway.registered_at_ms);
     }
-    let has_splits = meta.doublings > 0 || meta.split.is_some();
+    let has_splits = meta.doublings > 0 || meta.split.is_some() || meta.cells.is_some();
     if meta.api_keys.is_empty() && !has_splits {
         encode_placement(out, &meta.placement);
     } else {
@@ -65,6 +65,7 @@ pub(crate) fn encode_meta(out: &mut BytesMut, meta: &MetaState) {
     }
     if has_splits {
         meta.encode_splits(out);
+        meta.encode_cells(out);
     }
 }
 
@@ -103,6 +104,9 @@ pub(crate) fn decode_meta(bytes: Bytes) -> Result<MetaState, DecodeError> {
     }
     if reader.remaining() > 0 {
         meta.decode_splits(&mut reader)?;
+    }
+    if reader.remaining() > 0 {
+        meta.decode_cells(&mut reader)?;
     }
     reader.expect_end()?;
     Ok(meta)

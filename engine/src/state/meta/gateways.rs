@@ -36,6 +36,10 @@ impl MetaState {
     /// Whether an incarnation is known to have ended. An incarnation that is newer than the latest
     /// known one has not ended.
     pub fn has_ended(&self, gateway_id: u32, incarnation: u64) -> bool {
+        if let Some(cell) = self.other_cell_of(gateway_id) {
+            return self.other_gateways.get(&cell).is_some_and(|it| incarnation <= it.version)
+                && self.gateway_address(gateway_id, incarnation).is_none();
+        }
         match self.gateways.get(&gateway_id) {
             Some(known) => {
                 incarnation < known.incarnation || (incarnation == known.incarnation && !known.live)
@@ -95,7 +99,8 @@ impl MetaState {
             let oldest = ended.min_by_key(|g| g.incarnation)?.gateway_id;
             self.gateways.remove(&oldest);
         }
-        self.gateway_id_last = self.gateway_id_last.checked_add(1)?;
+        self.gateway_id_last =
+            self.gateway_id_last.checked_add(1).filter(|id| self.other_cell_of(*id).is_none())?;
         Some(self.gateway_id_last)
     }
 

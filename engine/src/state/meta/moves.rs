@@ -40,7 +40,7 @@ impl Placement {
         }
         let mut next = self.moves.clone();
         for replica in moves {
-            let Some(nodes) = self.replicas.get(&replica.shard) else {
+            let Some(nodes) = self.replicas.get(&replica.shard).filter(|it| !it.is_empty()) else {
                 return CommandStatus::Invalid;
             };
             let ReplicaMove { shard, from, to } = *replica;

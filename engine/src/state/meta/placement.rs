@@ -4,7 +4,7 @@
 //! replicas are recorded before another node is added.
 //!
 //! Invariants:
-//! - A shard has at least one replica and at most one active move.
+//! - A shard has at least one replica, unless it is in another cell, and at most one active move.
 //! - A node has at most one replica of a shard.
 //! - The target of a move has no replica of the shard. The source has one.
 

@@ -15,6 +15,7 @@ use crate::{
     CommandStatus, GroupId, ShardRange, SplitCommand,
     codec::{ByteReader, DecodeError},
     group_of_shard,
+    limits::SHARDS_MAX,
 };
 
 /// A split that has begun and not ended.
@@ -49,8 +50,12 @@ impl MetaState {
     }
 
     /// The group that has this range, that had it before a split, or that will have it after one.
+    /// A cell knows no future groups, and returns 0 for the shards of other cells.
     #[must_use]
     pub fn group_of(&self, mut range: ShardRange) -> GroupId {
+        if let Some(map) = self.cells() {
+            return map.owner(range).group.unwrap_or(0);
+        }
         while range.shards() > self.original_shards().max(1) {
             let whole = ShardRange(range.0 / 2);
             if range == whole.half(true) {
@@ -61,19 +66,20 @@ impl MetaState {
         group_of_shard(range.shard())
     }
 
-    /// Each shard with its group, in the order of the shards.
+    /// Each shard that has a group in this cluster, with that group, in the order of the shards.
     pub fn shard_groups(&self) -> impl Iterator<Item = (u32, GroupId)> {
         let ranges = (0..).map_while(|shard| ShardRange::new(shard, self.shards()));
-        ranges.map(|range| (range.shard(), self.group_of(range)))
+        ranges.map(|range| (range.shard(), self.group_of(range))).filter(|(_, group)| *group != 0)
     }
 
     /// Whether a group still has to take its users over from the group of the shard before its own.
     #[must_use]
     pub fn is_pending_successor(&self, group: GroupId) -> bool {
-        self.split.is_some_and(|split| group >= split.range.successor_group())
+        self.split
+            .is_some_and(|split| (split.range.successor_group()..=SHARDS_MAX).contains(&group))
     }
 
-    /// The nodes with the replicas of a range that is being split.
+    /// The nodes with the replicas of a range that is being handed over.
     #[must_use]
     pub fn replicas_of(&self, range: ShardRange) -> &[u64] {
         self.placement.replicas(range.shard() * self.shards() / range.shards()).unwrap_or_default()
@@ -86,7 +92,9 @@ impl MetaState {
                 return CommandStatus::Invalid;
             }
             (SplitCommand::Begin(to), Some(split)) => ShardSplit { to, ..split },
-            (SplitCommand::Begin(to), None) if self.is_placement_settled() => {
+            (SplitCommand::Begin(to), None)
+                if self.is_placement_settled() && !self.has_hand_over() =>
+            {
                 ShardSplit { to, range: ShardRange(shards) }
             }
             (SplitCommand::Abort, Some(split)) => ShardSplit { to: shards, ..split },
@@ -122,6 +130,7 @@ impl MetaState {
         self.placement.replicas = halves.collect();
         self.cluster.iter_mut().for_each(|cluster| cluster.shards *= 2);
         self.doublings += 1;
+        self.double_cell_map();
     }
 
     pub(super) fn encode_splits(&self, out: &mut BytesMut) {

@@ -12,7 +12,7 @@ use super::{
     BACKUP_END, BackupError, FILE_KIND, MANIFEST, Manifest, PART, PART_BYTES, PART_END, Part,
 };
 use crate::{
-    DecodeError, GroupId, META_GROUP, codec::ByteReader, group_of_shard, limits::SHARDS_MAX,
+    DecodeError, GroupId, META_GROUP, codec::ByteReader, limits::SHARDS_MAX,
     storage::sections::SectionReader,
 };
 
@@ -20,6 +20,7 @@ use crate::{
 pub struct BackupReader<'a> {
     sections: SectionReader<'a>,
     manifest: Manifest,
+    groups: BTreeSet<GroupId>,
     groups_read: BTreeSet<GroupId>,
     backup_hash: Xxh3,
 }
@@ -41,11 +42,23 @@ impl<'a> BackupReader<'a> {
         let Some((MANIFEST, payload)) = sections.next()? else {
             return Err(BackupError::Order { at, reason: "the manifest does not come first" });
         };
-        let manifest = decode(at, payload, Manifest::decode)?;
+        let (manifest, listed) = decode(at, payload, |reader| {
+            let manifest = Manifest::decode(reader)?;
+            let listed = (reader.remaining() > 0).then(|| reader.list(4, ByteReader::u32));
+            Ok((manifest, listed.transpose()?))
+        })?;
         if !manifest.shards.is_power_of_two() || manifest.shards > SHARDS_MAX {
             return Err(BackupError::Order { at, reason: "invalid number of shards" });
         }
-        Ok(Self { sections, manifest, groups_read: BTreeSet::new(), backup_hash: Xxh3::new() })
+        let groups =
+            listed.map_or_else(|| (META_GROUP..=manifest.shards).collect(), BTreeSet::from_iter);
+        Ok(Self {
+            sections,
+            manifest,
+            groups,
+            groups_read: BTreeSet::new(),
+            backup_hash: Xxh3::new(),
+        })
     }
 
     /// The description of the backup.
@@ -71,8 +84,7 @@ impl<'a> BackupReader<'a> {
         match self.sections.next()? {
             Some((PART, payload)) => {
                 let part = decode(at, payload, Part::decode)?;
-                let last_group = group_of_shard(self.manifest.shards.saturating_sub(1));
-                if part.group > last_group {
+                if !self.groups.contains(&part.group) {
                     return Err(invalid("the group does not belong to the cluster"));
                 }
                 if !self.groups_read.insert(part.group) {
@@ -100,8 +112,7 @@ impl<'a> BackupReader<'a> {
         {
             return Err(invalid("a part is missing or out of order"));
         }
-        let group_count = self.manifest.shards as usize + 1;
-        if self.groups_read.len() != group_count || !self.groups_read.contains(&META_GROUP) {
+        if self.groups_read != self.groups || !self.groups_read.contains(&META_GROUP) {
             return Err(invalid("a group of the cluster is missing"));
         }
         Ok(())

@@ -29,8 +29,24 @@ impl<'a> BackupWriter<'a> {
     /// # Errors
     /// If `out` cannot be written.
     pub fn new(out: &'a mut dyn Write, manifest: &Manifest) -> io::Result<Self> {
-        let mut sections = SectionWriter::new(out, FILE_KIND)?;
-        sections.write(MANIFEST, &manifest.encode())?;
+        Self::with_groups(out, manifest, &[])
+    }
+
+    /// Starts the backup of a cell, which has only `groups`. An empty list means those of all shards.
+    ///
+    /// # Errors
+    /// If `out` cannot be written.
+    pub fn with_groups(
+        out: &'a mut dyn Write,
+        manifest: &Manifest,
+        groups: &[crate::GroupId],
+    ) -> io::Result<Self> {
+        let (mut sections, mut bytes) = (SectionWriter::new(out, FILE_KIND)?, manifest.encode());
+        if !groups.is_empty() {
+            crate::codec::put_count(&mut bytes, groups.len());
+            groups.iter().for_each(|group| bytes.put_u32_le(*group));
+        }
+        sections.write(MANIFEST, &bytes)?;
         Ok(Self { sections, part: None, part_count: 0, backup_hash: Xxh3::new() })
     }
 

@@ -73,19 +73,22 @@ fn put_append(out: &mut BytesMut, append: AppendEntriesRequest<TypeConfig>) {
     // There are at most `APPEND_ENTRIES_MAX`, and each payload is far below 4 GiB.
     out.put_u32_le(append.entries.len() as u32);
     for entry in append.entries {
-        let log_id = to_engine(&entry.log_id);
-        let (kind, payload) = match payload_to_engine(entry.payload) {
-            EntryPayload::Blank => (0, Bytes::new()),
-            EntryPayload::Commands(bytes) => (1, bytes),
-            EntryPayload::Membership(bytes) => (2, bytes),
-        };
-        out.reserve(ENTRY_HEADER_BYTES + payload.len());
-        out.put_u64_le(log_id.term);
-        out.put_u64_le(log_id.index);
-        out.put_u8(kind);
-        out.put_u32_le(payload.len() as u32);
-        out.put_slice(&payload);
+        put_entry(out, to_engine(&entry.log_id), payload_to_engine(entry.payload));
     }
+}
+
+pub(crate) fn put_entry(out: &mut BytesMut, log_id: LogId, payload: EntryPayload) {
+    let (kind, payload) = match payload {
+        EntryPayload::Blank => (0, Bytes::new()),
+        EntryPayload::Commands(bytes) => (1, bytes),
+        EntryPayload::Membership(bytes) => (2, bytes),
+    };
+    out.reserve(ENTRY_HEADER_BYTES + payload.len());
+    out.put_u64_le(log_id.term);
+    out.put_u64_le(log_id.index);
+    out.put_u8(kind);
+    out.put_u32_le(payload.len() as u32);
+    out.put_slice(&payload);
 }
 
 fn read_append(
@@ -103,18 +106,25 @@ fn read_append(
 }
 
 fn read_entry(reader: &mut ByteReader) -> Result<RaftEntry, RaftCodecError> {
+    let (log_id, payload) = read_engine_entry(reader)?;
+    entry_to_raft(log_id, payload)
+}
+
+pub(crate) fn read_engine_entry(
+    reader: &mut ByteReader,
+) -> Result<(LogId, EntryPayload), DecodeError> {
     let log_id = LogId { term: reader.u64()?, index: reader.u64()? };
     let at = reader.offset();
     let (kind, length) = (reader.u8()?, reader.u32()? as usize);
     let bytes = reader.bytes(length)?;
     let payload = match kind {
         0 if bytes.is_empty() => EntryPayload::Blank,
-        0 => return Err(DecodeError::Range { what: "length of a blank entry", at }.into()),
+        0 => return Err(DecodeError::Range { what: "length of a blank entry", at }),
         1 => EntryPayload::Commands(bytes),
         2 => EntryPayload::Membership(bytes),
-        tag => return Err(DecodeError::Tag { what: "entry kind", tag, at }.into()),
+        tag => return Err(DecodeError::Tag { what: "entry kind", tag, at }),
     };
-    entry_to_raft(log_id, payload)
+    Ok((log_id, payload))
 }
 
 fn put_vote_request(out: &mut BytesMut, kind: u8, request: &VoteRequest<TypeConfig>) {

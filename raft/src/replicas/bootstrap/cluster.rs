@@ -61,8 +61,12 @@ impl Node {
         let voters: BTreeSet<NodeId> = self.known_nodes().iter().map(|node| node.node_id).collect();
         let shards = self.shard_count().ok_or(ClusterBootstrapError::NoCluster)?;
         make_voters(self.meta(), &voters, deadline).await?;
-        if self.meta().shard().meta(|meta| meta.original_shards() < shards) {
-            // Only a complete cluster can have been split.
+        if self
+            .meta()
+            .shard()
+            .meta(|meta| meta.original_shards() < shards || meta.cells().is_some())
+        {
+            // Only a complete cluster can have been split, or be a cell.
             return Ok(());
         }
         let created = (0..shards).filter_map(|shard| {
@@ -95,7 +99,7 @@ impl Node {
         let group = opened.map_err(BootstrapError::Open)?;
         if !has_voters(&group, voters).await {
             self.become_only_voter(&group, deadline).await?;
-            self.init_shard(&group).await?;
+            self.init_shard(&group, 0).await?;
         }
         make_voters(&group, voters, deadline).await
     }

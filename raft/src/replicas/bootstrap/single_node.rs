@@ -1,7 +1,7 @@
 //! A cluster of one node.
 
-use switchboard_engine::Command;
 use switchboard_engine::command::SetNode;
+use switchboard_engine::{Command, GroupId};
 use tokio::time::Instant;
 
 use super::{check_shard_count, make_only_voter, propose, wait_until_leader};
@@ -41,13 +41,28 @@ impl Node {
 
     /// Creates all groups concurrently, so that they share the syncs of the log.
     async fn create_shards(&self, shards: u32, deadline: Instant) -> Result<(), BootstrapError> {
+        if self.meta().shard().meta(|meta| meta.cells().is_some()) {
+            for group in self.groups().iter().filter(|it| it.shard().applied().is_some()) {
+                // Fails if the group is dropped meanwhile.
+                let _ = wait_until_leader(group, self.node_id(), deadline).await;
+            }
+            return Ok(());
+        }
         let is_pending = |id| self.meta().shard().meta(|meta| meta.is_pending_successor(id));
-        let created = (1..=shards).filter(|id| !is_pending(*id)).map(|id| async move {
-            let group = self.ensure_group(id).await?;
-            make_only_voter(&group, self.node_id()).await?;
-            wait_until_leader(&group, self.node_id(), deadline).await?;
-            self.init_shard(&group).await
-        });
+        let created =
+            (1..=shards).filter(|id| !is_pending(*id)).map(|id| self.create_lone_shard(id, 0));
         futures::future::try_join_all(created).await.map(drop)
+    }
+
+    /// Creates a shard whose only replica is on this node, unless it exists.
+    pub(crate) async fn create_lone_shard(
+        &self,
+        id: GroupId,
+        generation: u8,
+    ) -> Result<(), BootstrapError> {
+        let group = self.ensure_group(id).await?;
+        make_only_voter(&group, self.node_id()).await?;
+        wait_until_leader(&group, self.node_id(), Instant::now() + ONLY_VOTER_WAIT_MAX).await?;
+        self.init_shard(&group, generation).await
     }
 }

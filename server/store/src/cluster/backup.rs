@@ -17,7 +17,7 @@ use std::{
 
 use bytes::BytesMut;
 use switchboard_api::v1::{self, backup_response::Content};
-use switchboard_engine::{GroupId, META_GROUP, Shard};
+use switchboard_engine::{GroupId, META_GROUP, Shard, ShardRange};
 use switchboard_raft::{Consistency, Group};
 use tokio::{
     runtime::Handle,
@@ -67,11 +67,13 @@ impl StoreNode {
     ) -> Result<(), Status> {
         let cluster = self.raft_node.meta().shard().meta(|meta| meta.cluster());
         let cluster = cluster.ok_or_else(errors::not_initialized)?;
+        let all_groups = self.all_groups();
         let manifest = v1::backup_response::Manifest {
             cluster_id: cluster.cluster_id.to_vec().into(),
             shards: cluster.shards,
             created_at_ms: self.clock.unix_ms(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            cell_groups: if self.is_cell() { all_groups.clone() } else { Vec::new() },
         };
         let first = v1::BackupResponse { content: Some(Content::Manifest(manifest)) };
         messages.send(Ok(first)).await.map_err(|_| errors::shutting_down())?;
@@ -91,13 +93,20 @@ impl StoreNode {
             if Some(group.shard().range().shards()) > shards {
                 return Err(errors::split_under_way());
             }
+            if self.all_groups() != all_groups || group.shard().range() == ShardRange::NONE {
+                return Err(errors::cell_busy());
+            }
             messages.send(Ok(end)).await.map_err(|_| errors::shutting_down())?;
         }
         Ok(())
     }
 
     fn check_no_split_since(&self, shards: Option<u32>) -> Result<(), Status> {
-        let is_unchanged = self.active_split().is_none() && self.raft_node.shard_count() == shards;
+        self.check_no_hand_over()?;
+        if self.raft_node.cell_map().is_ok_and(|map| !map.is_active()) {
+            return Err(errors::cell_busy());
+        }
+        let is_unchanged = self.raft_node.shard_count() == shards;
         if is_unchanged { Ok(()) } else { Err(errors::split_under_way()) }
     }
 
@@ -162,7 +171,10 @@ impl StoreNode {
     /// All groups of the cluster, the meta group last. A backup request that names no groups asks
     /// for all of them.
     fn all_groups(&self) -> Vec<GroupId> {
-        (1..=self.raft_node.shard_count().unwrap_or(0)).chain([META_GROUP]).collect()
+        self.raft_node
+            .meta()
+            .shard()
+            .meta(|meta| meta.shard_groups().map(|it| it.1).chain([META_GROUP]).collect())
     }
 
     /// This node's replicas of the named groups. If `groups` is empty, returns all replicas on this

@@ -20,12 +20,8 @@ impl StoreNode {
         &self,
         request: v1::CompareReplicasRequest,
     ) -> Result<v1::CompareReplicasResponse, Status> {
-        let count = self.raft_node.shard_count().unwrap_or(0);
-        if let Some(unknown) = request.shards.iter().find(|shard| **shard >= count) {
-            return Err(errors::unknown_shard(*unknown));
-        }
-        let selected =
-            if request.shards.is_empty() { (0..count).collect() } else { request.shards };
+        request.shards.iter().try_for_each(|shard| self.check_own_shard(*shard))?;
+        let selected = if request.shards.is_empty() { self.own_shards() } else { request.shards };
         let mut shards = Vec::new();
         for shard in selected {
             let nodes = || self.replicas_of(shard);

@@ -25,7 +25,7 @@ impl StoreNode {
         });
         let placement = placement.collect();
         self.raft_node.meta().shard().meta(|meta| v1::ShardMapResponse {
-            other_cells: Vec::new(),
+            other_cells: meta.cells().map(super::cells::list_routes).unwrap_or_default(),
             placement_version: meta.placement().version(),
             // For a moment after a doubling, the table has fewer shards than the meta state.
             shards: if count == 0 { meta.shards() } else { count },
@@ -93,7 +93,7 @@ impl StoreNode {
             replica_status(node, shard)
         };
         let count = u32::try_from(self.raft_node.shard_table().len()).unwrap_or(0);
-        let shards = (0..count).map(|shard| {
+        let shards = self.own_shards().into_iter().map(|shard| {
             let replica = |node_id: NodeId| {
                 let status = status_of(node_id, shard);
                 list::Replica {

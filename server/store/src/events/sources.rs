@@ -5,7 +5,7 @@
 //! source changes. So the event log is then compacted: all its events are removed, and every
 //! watcher gets COMPACTED.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use switchboard_api::v1::{SessionInfo, WatchResponse, watch_response::Change};
 use switchboard_engine::{
@@ -36,12 +36,16 @@ pub(super) fn follow_all(store: &Arc<StoreNode>) {
     spawn(store, follow_entries(store.clone(), meta));
     // The subscriptions begin before the first watcher looks up its sessions, so that no event is
     // missed.
-    let count = store.raft_node.shard_count().unwrap_or(0);
-    for id in 1..=count {
+    let groups = list_groups(store);
+    for id in groups.iter().copied() {
         let entries = store.raft_node.group(id).as_deref().and_then(subscribe_to_applied_entries);
         spawn(store, follow_shard(store.clone(), id, entries));
     }
-    spawn(store, follow_new_groups(store.clone(), count));
+    spawn(store, follow_new_groups(store.clone(), groups));
+}
+
+fn list_groups(store: &StoreNode) -> BTreeSet<GroupId> {
+    store.raft_node.meta().shard().meta(|meta| meta.shard_groups().map(|(_, id)| id).collect())
 }
 
 fn spawn(store: &Arc<StoreNode>, task: impl Future<Output = ()> + Send + 'static) {
@@ -51,14 +55,18 @@ fn spawn(store: &Arc<StoreNode>, task: impl Future<Output = ()> + Send + 'static
     });
 }
 
-/// Follows the groups above `last` once the bootstrap or a split adds them.
-async fn follow_new_groups(store: Arc<StoreNode>, mut last: GroupId) {
+/// Follows further groups once the bootstrap, a split or a move between cells adds them.
+async fn follow_new_groups(store: Arc<StoreNode>, mut followed: BTreeSet<GroupId>) {
     let mut meta_entries = store.raft_node.meta().watch_applied();
     loop {
-        while last < store.raft_node.shard_count().unwrap_or(0) {
-            last += 1;
-            spawn(&store, follow_shard(store.clone(), last, None));
+        let groups = list_groups(&store);
+        for id in groups.difference(&followed) {
+            spawn(&store, follow_shard(store.clone(), *id, None));
         }
+        if !followed.is_subset(&groups) {
+            store.events.compact();
+        }
+        followed = groups;
         if meta_entries.changed().await.is_err() {
             return;
         }
@@ -75,7 +83,7 @@ fn subscribe_to_applied_entries(group: &Group) -> Option<AppliedEntries> {
 /// without one, from another node. `entries` is the caller's subscription to the local replica, if
 /// there is one.
 async fn follow_shard(store: Arc<StoreNode>, id: GroupId, mut entries: Option<AppliedEntries>) {
-    loop {
+    while list_groups(&store).contains(&id) {
         let subscribe = || {
             let group = store.raft_node.group(id)?;
             let entries = subscribe_to_applied_entries(&group)?;
@@ -111,7 +119,9 @@ async fn follow_remote_shard(store: &StoreNode, id: GroupId) -> Result<(), Statu
     let found =
         store.raft_node.meta().shard().meta(|meta| meta.shard_groups().find(|it| it.1 == id));
     let (shard, _) = found.ok_or_else(errors::not_initialized)?;
-    let node = store.remote_shard_leader(shard, None).ok_or_else(|| errors::no_leader(shard))?;
+    let node = store
+        .within_cell(store.remote_shard_leader(shard, None))
+        .ok_or_else(|| errors::no_leader(shard))?;
     let mut events = store.peers.watch_shard(node, id - 1).await?;
     // Events from before the stream began are lost, so the event log is compacted.
     store.events.compact();

@@ -180,7 +180,7 @@ impl StoreNode {
         &self,
         request: R,
     ) -> Result<R::Response, Status> {
-        if self.peers.is_alone() {
+        if self.is_whole_store() {
             return request.answer(self).await;
         }
         self.answer_divided(request, &self.remote_leaders()).await
@@ -204,7 +204,7 @@ impl StoreNode {
 
     /// Splits the batch between this node and `leaders`, and merges the results. If a node fails,
     /// only its items fail. If that node had all items, the whole call fails.
-    async fn answer_divided<R: BatchRequest>(
+    pub(super) async fn answer_divided<R: BatchRequest>(
         &self,
         mut request: R,
         leaders: &[Option<NodeId>],

@@ -12,7 +12,7 @@ use switchboard_api::v1::{self, leads_response::Shard as LedShard};
 use switchboard_raft::{Group, NodeId, shard_of};
 use tonic::Status;
 
-use crate::{errors, limits, store_node::StoreNode};
+use crate::{errors, limits, peers::cells::node_of_cell, store_node::StoreNode};
 
 impl StoreNode {
     /// The node that answers requests for a user: the leader of the user's shard, or this node if
@@ -55,7 +55,11 @@ impl StoreNode {
                 self.remote_leader(group)
             }
             Some(group) => self.latest_leader(shard, group),
-            None => self.leaders.get(shard).or_else(|| self.any_replica(shard)),
+            None => self
+                .other_cell_of(shard)
+                .map(node_of_cell)
+                .or_else(|| self.leaders.get(shard))
+                .or_else(|| self.any_replica(shard)),
         }
         .filter(|leader| *leader != self.raft_node.node_id())
     }
@@ -64,7 +68,10 @@ impl StoreNode {
     /// election, so a follower keeps naming a leader that is gone.
     pub(crate) fn serves_shard(&self, shard: u32) -> bool {
         let is_reached = |node| node == self.raft_node.node_id() || self.peers.is_connected(node);
-        self.leader_of(shard).is_some_and(is_reached)
+        self.other_cell_of(shard)
+            .map(node_of_cell)
+            .or_else(|| self.leader_of(shard))
+            .is_some_and(is_reached)
             && !self.shard_replica(shard).is_some_and(|group| self.has_lost_majority(&group))
     }
 
@@ -73,7 +80,7 @@ impl StoreNode {
         match self.shard_replica(shard) {
             Some(group) if self.is_in_transition(&group) => self.latest_leader(shard, &group),
             Some(group) => group.leader(),
-            None => self.leaders.get(shard),
+            None => self.leaders.get(shard).filter(|_| self.other_cell_of(shard).is_none()),
         }
     }
 
@@ -135,7 +142,7 @@ impl StoreNode {
     fn leader_poll_interval(&self) -> Duration {
         let is_moving =
             self.raft_node.meta().shard().meta(|meta| meta.placement().moves().next().is_some());
-        if is_moving || self.active_split().is_some() {
+        if is_moving || self.check_no_hand_over().is_err() {
             limits::LEADER_POLL_INTERVAL_MOVING
         } else {
             limits::LEADER_POLL_INTERVAL

@@ -1,6 +1,6 @@
 //! The requests that nodes forward to each other.
 //!
-//! A request is forwarded at most once. The receiving node answers the request itself, even if it
+//! A request is forwarded at most once within a cell. The receiving node answers the request itself, even if it
 //! has lost the leadership meanwhile. The client then gets UNAVAILABLE and tries again.
 
 use switchboard_api::v1::forwarded_answer::Answer as ForwardedReply;
@@ -182,8 +182,17 @@ impl StoreNode {
 
     /// Answers a request that another node forwarded. That node has checked the caller's
     /// permissions.
-    pub(crate) async fn answer_forwarded(&self, call: Call) -> v1::ForwardedAnswer {
-        let answer = answer_call(self, call).await.unwrap_or_else(|status| {
+    pub(crate) async fn answer_forwarded(
+        &self,
+        call: Call,
+        is_from_other_cell: bool,
+    ) -> v1::ForwardedAnswer {
+        let answer = if is_from_other_cell {
+            Box::pin(self.answer_other_cell(call)).await
+        } else {
+            answer_call(self, call).await
+        };
+        let answer = answer.unwrap_or_else(|status| {
             ForwardedReply::Error(v1::ForwardedError {
                 code: status.code().into(),
                 message: status.message().to_owned(),

@@ -49,7 +49,7 @@ impl Severity {
 
 /// Returns the most urgent first.
 pub(super) fn find_items(view: &ClusterView) -> Vec<AttentionItem> {
-    if view.shards.is_empty() {
+    if view.shards.is_empty() && view.split.shards == 0 {
         let problem = "This node does not belong to a cluster yet".to_owned();
         let remedy = "Create one with `switchboard cluster init`, or add this node to one with \
                       `switchboard node add`.";

@@ -148,7 +148,8 @@ fn plan_move(view: &ClusterView, moving: ReplicaMove) -> Result<ActionPlan, Stat
     };
     let mut plan = ActionPlan::of_moves(summary, &[moving]);
     let target = view.node(to).ok_or_else(|| errors::unknown_node(to))?;
-    let replicas = view.shards.get(shard as usize).into_iter().flat_map(|shard| &shard.replicas);
+    let replicas =
+        view.shards.iter().filter(|it| it.shard == shard).flat_map(|shard| &shard.replicas);
     let mut staying = replicas.filter(|r| r.node != from).filter_map(|r| view.node(r.node));
     let shares_zone = !target.zone.is_empty() && staying.any(|node| node.zone == target.zone);
     let risks = [
@@ -222,7 +223,7 @@ fn plan_step_down(
     only: Option<u32>,
 ) -> Result<ActionPlan, Status> {
     view.node(node).ok_or_else(|| errors::unknown_node(node))?;
-    if let Some(unknown) = only.filter(|shard| *shard as usize >= view.shards.len()) {
+    if let Some(unknown) = only.filter(|shard| view.shards.iter().all(|it| it.shard != *shard)) {
         return Err(errors::unknown_shard(unknown));
     }
     let mut leaderships = BTreeMap::<NodeId, usize>::new();

@@ -104,6 +104,10 @@ impl StoreNode {
             let meta = self.raft_node.meta().shard();
             let (version, mut gateways) =
                 meta.meta(|meta| (meta.version(), self.processes(meta, request.kind(), false)));
+            if request.kind() == Kind::Gateway {
+                gateways.extend(meta.meta(list_gateways_of_other_cells));
+                gateways.sort_by_key(|gateway| gateway.gateway_id);
+            }
             let incarnations: BTreeMap<_, _> =
                 gateways.iter().map(|g| (g.gateway_id, g.incarnation)).collect();
             if sent.as_ref() != Some(&incarnations) {
@@ -159,6 +163,22 @@ impl StoreNode {
         };
         meta.gateways().filter(is_listed).map(info).collect()
     }
+}
+
+fn list_gateways_of_other_cells(meta: &MetaState) -> Vec<v1::GatewayInfo> {
+    let gateways = meta.other_gateways().flat_map(|(id, gateways)| {
+        let cell = meta.cells().and_then(|map| map.cells.get(usize::from(id)));
+        gateways.live.iter().map(move |(gateway_id, (incarnation, address))| v1::GatewayInfo {
+            gateway_id: *gateway_id,
+            incarnation: *incarnation,
+            address: address.clone(),
+            kind: Kind::Gateway.into(),
+            live: true,
+            cell: cell.map(|it| it.name.clone()).unwrap_or_default(),
+            ..Default::default()
+        })
+    });
+    gateways.collect()
 }
 
 /// Truncates an alarm to at most [`limits::ALARM_BYTES_MAX`] bytes.

@@ -4,7 +4,10 @@
 //! memory. The leader of each shard removes them slowly, with one bounded command at a time. After
 //! a restart or an election, the sweep starts again.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
 
 use switchboard_engine::{Command, GatewayKind, GroupId, Reply, Sweep};
 use switchboard_raft::Group;
@@ -26,9 +29,11 @@ pub(crate) async fn run(store: Arc<StoreNode>) {
     let mut checks = tokio::time::interval(limits::SWEEP_CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut swept = SweptIncarnations::new();
+    let mut seen = BTreeMap::new();
     loop {
         applied.borrow_and_update();
-        if token.run_until_cancelled(sweep_led_shards(&store, &mut swept)).await.is_none() {
+        let ended = ended_incarnations(&store, &mut seen);
+        if token.run_until_cancelled(sweep_led_shards(&store, ended, &mut swept)).await.is_none() {
             return;
         }
         tokio::select! {
@@ -39,8 +44,11 @@ pub(crate) async fn run(store: Arc<StoreNode>) {
     }
 }
 
-async fn sweep_led_shards(store: &StoreNode, swept: &mut SweptIncarnations) {
-    let ended = ended_incarnations(store);
+async fn sweep_led_shards(
+    store: &StoreNode,
+    ended: Vec<(u32, u64)>,
+    swept: &mut SweptIncarnations,
+) {
     for group in store.shard_replicas().iter().filter(|group| group.is_leader()) {
         for &(gateway_id, up_to) in &ended {
             let swept_up_to = swept.entry((group.id(), gateway_id)).or_default();
@@ -51,12 +59,16 @@ async fn sweep_led_shards(store: &StoreNode, swept: &mut SweptIncarnations) {
     }
 }
 
-/// The latest ended incarnation of each gateway. Chat processes have no sessions.
-fn ended_incarnations(store: &StoreNode) -> Vec<(u32, u64)> {
+/// The latest ended incarnation of each gateway. Chat processes have no sessions. Other cells report only
+/// their live gateways, so `seen` remembers the latest incarnation of those.
+fn ended_incarnations(store: &StoreNode, seen: &mut BTreeMap<u32, u64>) -> Vec<(u32, u64)> {
     store.raft_node.meta().shard().meta(|meta| {
         let gateways = meta.gateways().filter(|g| g.kind == GatewayKind::Gateway);
         let ended = |live: bool, latest: u64| if live { latest.saturating_sub(1) } else { latest };
-        gateways.map(|g| (g.gateway_id, ended(g.live, g.incarnation))).collect()
+        seen.extend(meta.other_gateways().flat_map(|(_, it)| &it.live).map(|(id, it)| (*id, it.0)));
+        let others = seen.iter().filter(|(id, latest)| meta.has_ended(**id, **latest));
+        let others = others.map(|(id, latest)| (*id, *latest));
+        gateways.map(|g| (g.gateway_id, ended(g.live, g.incarnation))).chain(others).collect()
     })
 }
 

@@ -67,7 +67,9 @@ pub(super) fn report(store: &StoreNode) {
     let leads = |group: &Group| group.is_leader() && !store.has_lost_majority(group);
     let shards = store.raft_node.shard_table();
     // Shards without a replica here are reported too, because all their replicas may be down.
-    for (shard, replica) in shards.iter().enumerate() {
+    for (shard, replica) in
+        shards.iter().enumerate().filter(|it| store.other_cell_of(it.0 as u32).is_none())
+    {
         set_leader(shard.to_string(), replica.as_deref().is_some_and(leads));
         if let Some(replica) = replica
             && !store.shares_replica(shard as u32, replica)

@@ -78,6 +78,11 @@ impl PeerLink {
         self.source.with_queue(|queue| queue.is_open())
     }
 
+    /// Whether the peer has accepted the current stream.
+    pub(super) fn is_accepted(&self) -> bool {
+        self.source.with_queue(|queue| queue.is_open() && queue.is_accepted)
+    }
+
     /// Queues a call at once, before the future is polled. Returns `None` if the link is closed or
     /// full. The future resolves to `None` if the link breaks before the answer.
     pub(super) fn call(
@@ -160,6 +165,7 @@ async fn exchange(
     let opening = client.exchange(source.begin_stream());
     match open_stream(limits::PEER_CONNECT_TIMEOUT, opening).await {
         Ok(responses) => {
+            source.with_queue(|queue| queue.is_accepted = true);
             let receive = |answers| {
                 refusal.lock().take();
                 complete_calls(source, answers);
@@ -182,6 +188,7 @@ fn complete_calls(source: &RequestSource<PeerCallQueue>, message: PeerAnswers) {
 
 /// Ends the stream and tells all callers that no answer will come.
 fn fail_all(source: &RequestSource<PeerCallQueue>) {
+    source.with_queue(|queue| queue.is_accepted = false);
     drop(source.end_stream(PeerCallQueue::close));
 }
 

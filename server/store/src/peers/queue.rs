@@ -18,6 +18,8 @@ pub(super) type PendingAnswers = HashMap<u64, oneshot::Sender<peer_answer::Answe
 /// Invariant: `waiting_bytes` is the encoded size of all calls in `waiting`.
 #[derive(Default)]
 pub(super) struct PeerCallQueue {
+    /// The peer has answered the hello of the current stream.
+    pub(super) is_accepted: bool,
     is_open: bool,
     /// Sent with the first message of a stream.
     hello: Option<PeerHello>,

@@ -50,6 +50,6 @@ impl PeerNodes {
                 format!("node {node} refuses this node: {}", links.entries.refusal()?),
             ))
         });
-        refusals.chain(unreached).collect()
+        refusals.chain(unreached).chain(self.cell_alarms()).collect()
     }
 }

@@ -37,7 +37,7 @@ pub(crate) async fn run(store: Arc<StoreNode>) {
         if let Ok(_placement) = store.placement_lock.try_lock() {
             store.record_placement().await;
             store.update_meta_members().await;
-            if store.active_split().is_none() {
+            if store.check_no_hand_over().is_ok() {
                 store.move_from_draining_nodes().await;
             }
         }

@@ -34,10 +34,9 @@ impl StoreNode {
 
     /// Refuses moves that are impossible, or that would stop a shard.
     pub(crate) async fn check_moves(&self, moves: &[ReplicaMove]) -> Result<(), Status> {
-        if self.active_split().is_some() {
-            return Err(errors::split_under_way());
-        }
+        self.check_no_hand_over()?;
         for replica_move in moves {
+            self.check_own_shard(replica_move.shard)?;
             self.check_move(*replica_move)?;
         }
         self.check_majorities(moves).await

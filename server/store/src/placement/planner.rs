@@ -54,7 +54,7 @@ pub(super) fn collect_input(
         PlacementNode { node_id, zone: role.zone, keeps_replicas, refuses_replicas }
     };
     let shard = |shard: u32| {
-        let replicas = placement.replicas(shard)?.to_vec();
+        let replicas = placement.replicas(shard).filter(|nodes| !nodes.is_empty())?.to_vec();
         let moving = placement.move_of(shard).map(|moving| moving.replica);
         Some(PlacementShard { shard, replicas, moving })
     };

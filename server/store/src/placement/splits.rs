@@ -35,6 +35,9 @@ impl StoreNode {
                            shows no move";
             return Err(errors::placement_refused("MOVE_UNDER_WAY", message.to_owned()));
         }
+        if self.active_split().is_none() {
+            self.check_no_hand_over()?;
+        }
         if request.dry_run {
             return Ok(());
         }

@@ -6,6 +6,7 @@ use switchboard_api::{
     FILE_DESCRIPTOR_SET, limits as contract,
     v1::{
         access_service_server::AccessServiceServer, api_key_service_server::ApiKeyServiceServer,
+        cell_peer_service_server::CellPeerServiceServer, cell_service_server::CellServiceServer,
         cluster_service_server::ClusterServiceServer,
         gateway_event_service_server::GatewayEventServiceServer,
         gateway_service_server::GatewayServiceServer, key_service_server::KeyServiceServer,
@@ -41,6 +42,7 @@ const OPTIONS: GrpcOptions = GrpcOptions {
         ReportServiceServer::<StoreApi>::NAME,
         ValueServiceServer::<StoreApi>::NAME,
         SplitServiceServer::<StoreApi>::NAME,
+        CellServiceServer::<StoreApi>::NAME,
         GatewayEventServiceServer::<StoreApi>::NAME,
     ],
     ping_interval: limits::HTTP2_PING_INTERVAL,
@@ -77,6 +79,8 @@ pub(super) fn build_server(
         .add_service(instrument(store, ValueServiceServer::new(api())))
         .add_service(instrument(store, GatewayEventServiceServer::new(api())))
         .add_service(instrument(store, SplitServiceServer::new(api())))
+        .add_service(instrument(store, CellServiceServer::new(api())))
+        .add_service(CellPeerServiceServer::new(api()))
         .add_service(peers);
     GrpcServer::new(routes, OPTIONS, readiness, accepted)
 }

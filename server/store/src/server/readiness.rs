@@ -44,11 +44,12 @@ fn is_every_group_led(store: &StoreNode) -> bool {
     let count = u32::try_from(store.raft_node.shard_table().len()).unwrap_or(0);
     let is_led = |shard| store.leader_of(shard).is_some();
     count > 0
-        && (0..count).all(is_led)
+        && store.own_shards().into_iter().all(is_led)
         && store.raft_node.groups().iter().all(|group| !store.has_lost_majority(group))
 }
 
 fn serves_half_of_the_shards(store: &StoreNode) -> bool {
-    let count = store.raft_node.shard_table().len();
-    count > 0 && (0..).take(count).filter(|shard| store.serves_shard(*shard)).count() * 2 >= count
+    let shards = store.own_shards();
+    let served = shards.iter().filter(|shard| store.serves_shard(**shard)).count();
+    !store.raft_node.shard_table().is_empty() && 2 * served >= shards.len()
 }

@@ -6,7 +6,7 @@ use switchboard_api::v1::{
 use tonic::{Request, Response};
 
 use super::{GrpcResult, StoreApi};
-use crate::{errors, response_size::fit_nodes, streams::ResponseStream};
+use crate::{response_size::fit_nodes, streams::ResponseStream};
 
 type MoveProgressStream = ResponseStream<v1::MoveProgress>;
 
@@ -61,9 +61,7 @@ impl ClusterService for StoreApi {
         request: Request<v1::TransferLeaderRequest>,
     ) -> GrpcResult<v1::TransferLeaderResponse> {
         let request = request.into_inner();
-        if request.shard >= self.0.raft_node.shard_count().unwrap_or(0) {
-            return Err(errors::unknown_shard(request.shard));
-        }
+        self.0.check_own_shard(request.shard)?;
         let leader = self.0.leader_of(request.shard).unwrap_or(self.0.raft_node.node_id());
         self.0.ask_node(leader, request).await.map(Response::new)
     }

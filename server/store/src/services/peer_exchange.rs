@@ -23,20 +23,33 @@ pub(crate) async fn serve(
 ) {
     let token = store.peers.disconnect_token();
     let is_urgent = first.hello.as_ref().is_some_and(|hello| hello.urgent);
-    let _open = (!is_urgent).then(|| store.peers.inbound.opened());
+    let is_from_other_cell = first.hello.as_ref().is_some_and(|hello| hello.is_from_other_cell);
+    let _open = (!is_urgent && !is_from_other_cell).then(|| store.peers.inbound.opened());
     tokio::select! {
         // Ending the stream tells the other node not to wait for answers.
         () = token.cancelled() => {}
         () = wait_for_removal(&store, first.hello) => {}
-        () = answer_calls(&store, first.calls, calls, answers) => {}
+        () = answer_calls(&store, first.calls, calls, answers, is_from_other_cell) => {}
+    }
+}
+
+pub(super) fn check_caller(
+    store: &StoreNode,
+    hello: Option<&v1::PeerHello>,
+) -> Result<(), tonic::Status> {
+    match hello {
+        Some(hello) if hello.is_from_other_cell => store.check_other_cell(hello),
+        hello => store.check_peer(hello),
     }
 }
 
 /// Resolves when the node that sent this hello is no longer accepted.
 async fn wait_for_removal(store: &StoreNode, hello: Option<v1::PeerHello>) {
     let mut changes = store.peers.watch_members();
-    while store.check_peer(hello.as_ref()).is_ok() {
-        if changes.changed().await.is_err() {
+    while check_caller(store, hello.as_ref()).is_ok() {
+        if hello.as_ref().is_some_and(|hello| hello.is_from_other_cell) {
+            tokio::time::sleep(limits::CELL_LINK_CHECK_INTERVAL).await;
+        } else if changes.changed().await.is_err() {
             return;
         }
     }
@@ -49,13 +62,14 @@ async fn answer_calls(
     first: Vec<PeerCall>,
     mut messages: Streaming<PeerCalls>,
     answers: StreamSender<PeerAnswers>,
+    is_from_other_cell: bool,
 ) {
     let mut in_flight = FuturesUnordered::new();
     let mut next = Some(first);
     loop {
         let mut done = Vec::new();
         for call in next.take().into_iter().flatten() {
-            let mut answer = Box::pin(answer_call(store, call));
+            let mut answer = Box::pin(answer_call(store, call, is_from_other_cell));
             match start_call(&mut answer) {
                 Some(answer) => done.push(answer),
                 None => in_flight.push(answer),
@@ -114,13 +128,13 @@ fn start_call<F: Future + Unpin>(call: &mut F) -> Option<F::Output> {
     unconstrained(call).now_or_never()
 }
 
-async fn answer_call(store: &StoreNode, call: PeerCall) -> PeerAnswer {
+async fn answer_call(store: &StoreNode, call: PeerCall, is_from_other_cell: bool) -> PeerAnswer {
     let answer = match call.call {
-        Some(Call::Raft(raft)) => answer_raft(store, raft).await,
-        Some(Call::Forwarded(v1::ForwardedCall { call: Some(call) })) => {
-            Some(peer_answer::Answer::Forwarded(store.answer_forwarded(call).await))
-        }
-        Some(Call::Forwarded(_)) | None => None,
+        Some(Call::Raft(raft)) if !is_from_other_cell => answer_raft(store, raft).await,
+        Some(Call::Forwarded(v1::ForwardedCall { call: Some(call) })) => Some(
+            peer_answer::Answer::Forwarded(store.answer_forwarded(call, is_from_other_cell).await),
+        ),
+        Some(_) | None => None,
     };
     PeerAnswer {
         id: call.id,

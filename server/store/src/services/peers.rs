@@ -27,7 +27,7 @@ impl PeerService for StoreApi {
     ) -> GrpcResult<Self::ExchangeStream> {
         let mut calls = request.into_inner();
         let first = calls.message().await?.unwrap_or_default();
-        self.0.check_peer(first.hello.as_ref())?;
+        peer_exchange::check_caller(&self.0, first.hello.as_ref())?;
         let (answers, receiver) = mpsc::channel(limits::STREAM_RESPONSES_MAX);
         // A shutdown does not wait for this task, which must keep running until all client calls
         // are answered: those calls depend on traffic between nodes.

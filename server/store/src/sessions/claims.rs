@@ -8,8 +8,8 @@ use switchboard_api::{
 };
 use switchboard_engine::{
     Claim, ClaimReply, ClaimWithToken, Command, DeviceId, FORMAT_LISTED_DEVICES,
-    FORMAT_PUSH_TOKENS, FORMAT_REVOCATIONS, ForgetPushToken, GatewayInfo, GatewayKind, Position,
-    Release, Reply, Session, Shard, Unregister, limits::SHORT_PUSH_TOKEN_BYTES_MAX,
+    FORMAT_PUSH_TOKENS, FORMAT_REVOCATIONS, ForgetPushToken, Position, Release, Reply, Session,
+    Shard, Unregister, limits::SHORT_PUSH_TOKEN_BYTES_MAX,
 };
 use tonic::Status;
 
@@ -35,11 +35,8 @@ impl StoreNode {
         self.wait_for_registration(gateway_id, incarnation).await;
         // If the incarnation ends after this check, the new sessions are hidden like its other
         // sessions.
-        let is_live = self.raft_node.meta().shard().meta(|meta| {
-            let is_gateway = |g: &GatewayInfo| g.kind == GatewayKind::Gateway;
-            meta.is_live(gateway_id, incarnation)
-                && meta.gateway(gateway_id).is_some_and(is_gateway)
-        });
+        let address = self.gateway_address(gateway_id, incarnation);
+        let is_live = address.is_some();
         let can_check_revocations = self.active_format() >= FORMAT_REVOCATIONS;
         let command = |item: v1::claim_request::Item| {
             validate::claim_item(&item).map_err(|fault| fault.status())?;
@@ -85,7 +82,7 @@ impl StoreNode {
                 result.set_status(ItemStatus::Unavailable);
             }
         }
-        if self.gateway_address(gateway_id, incarnation).is_some_and(|it| it == NO_ADDRESS) {
+        if address.is_some_and(|it| it == NO_ADDRESS) {
             notify_replaced(self, results.iter().filter_map(|result| result.replaced.clone()));
         }
         Ok(v1::ClaimResponse { results })
@@ -173,7 +170,7 @@ impl StoreNode {
     /// been made through another node. After the timeout, the claim is refused as if the gateway
     /// had not registered.
     async fn wait_for_registration(&self, gateway_id: u32, incarnation: u64) {
-        if self.peers.is_alone() {
+        if self.is_whole_store() {
             return;
         }
         let mut applied = self.raft_node.meta().watch_applied();
@@ -181,7 +178,9 @@ impl StoreNode {
             loop {
                 applied.borrow_and_update();
                 let is_known = self.raft_node.meta().shard().meta(|meta| {
-                    meta.is_live(gateway_id, incarnation) || meta.has_ended(gateway_id, incarnation)
+                    meta.is_live(gateway_id, incarnation)
+                        || meta.gateway_address(gateway_id, incarnation).is_some()
+                        || meta.has_ended(gateway_id, incarnation)
                 });
                 if is_known || applied.changed().await.is_err() {
                     return;

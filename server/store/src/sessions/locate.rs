@@ -33,10 +33,19 @@ impl StoreNode {
     /// Locates users in the replicas on this node and, if needed, through other nodes. `LOCAL`
     /// reads use any replica; other reads go to the leader of each shard.
     pub(crate) async fn locate_users(&self, request: v1::LocateRequest) -> LocateResults {
+        self.locate_users_within(request, false).await
+    }
+
+    pub(crate) async fn locate_users_within(
+        &self,
+        request: v1::LocateRequest,
+        stays_in_cell: bool,
+    ) -> LocateResults {
         let mut located = vec![UserSessions::default(); request.users.len()];
         let table = self.raft_node.shard_table();
         let by_shard = Self::group_by_shard(table.len() as u32, &request.users, &mut located);
-        let (local, remote) = self.divide_by_node(&table, by_shard, request.read());
+        let (local, mut remote) = self.divide_by_node(&table, by_shard, request.read());
+        remote.retain(|node, _| !(stays_in_cell && self.peers.is_other_cell(*node)));
         let forwarded = remote.into_iter().map(|(node, positions)| {
             let users = positions.iter().map(|position| request.users[*position].clone()).collect();
             let response = self.forward(node, v1::LocateRequest { users, read: request.read });
@@ -116,7 +125,7 @@ impl StoreNode {
             let group = table.get(shard as usize).cloned().flatten();
             // A learner does not have every user of its shard yet.
             let is_caught_up = group.as_ref().is_some_and(|group| !group.is_learner());
-            let is_read_here = self.peers.is_alone() || (is_caught_up && read == Read::Local);
+            let is_read_here = is_caught_up && (read == Read::Local || self.peers.is_alone());
             let leader =
                 self.remote_shard_leader(shard, group.as_deref()).filter(|_| !is_read_here);
             match (leader, group) {

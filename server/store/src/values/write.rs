@@ -26,7 +26,7 @@ impl StoreNode {
     ) -> Result<Vec<WriteResult>, Status> {
         self.check_format_supports_values()?;
         // A single node has no elections, so it remembers replies only during a split.
-        let request = (!self.peers.is_alone() || self.active_split().is_some())
+        let request = (!self.is_whole_store() || self.active_split().is_some())
             .then(|| self.request_ids.take());
         if let Some(request) = &request {
             let shards = self.raft_node.shard_count().unwrap_or(1);

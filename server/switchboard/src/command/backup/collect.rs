@@ -47,7 +47,8 @@ pub(super) async fn collect_groups(
     bar: &ProgressBar,
 ) -> Result<Manifest, CommandError> {
     let missing = sources.groups();
-    let mut backup = PartialBackup { out: Some(out), writer: None, missing, bar };
+    let mut backup =
+        PartialBackup { out: Some(out), writer: None, groups: missing.clone(), missing, bar };
     let (mut failed_nodes, mut last_error) = (BTreeSet::new(), String::new());
     while !backup.missing.is_empty() {
         let source = sources.next(&backup.missing, &failed_nodes);
@@ -95,6 +96,8 @@ struct PartialBackup<'a> {
     /// `None` until the first node has sent the manifest.
     writer: Option<(Manifest, BackupWriter<'a>)>,
     missing: BTreeSet<u32>,
+    /// All groups that the cluster had at the start.
+    groups: BTreeSet<u32>,
     bar: &'a ProgressBar,
 }
 
@@ -130,7 +133,7 @@ impl PartialBackup<'_> {
     }
 
     /// Starts the file with the manifest of the first node. Later nodes must belong to the same
-    /// cluster, and its shards must not have been split meanwhile.
+    /// cluster, and its shards must not have been split or moved to another cell meanwhile.
     fn check_manifest(
         &mut self,
         sent: &v1::backup_response::Manifest,
@@ -142,14 +145,21 @@ impl PartialBackup<'_> {
             created_at_ms: sent.created_at_ms,
             made_by: format!("switchboard {}", sent.version),
         };
+        let has_same_groups = match &sent.cell_groups[..] {
+            [] => self.groups.len() as u64 == u64::from(manifest.shards) + 1,
+            groups => self.groups == groups.iter().copied().collect(),
+        };
+        if !has_same_groups {
+            return Err(invalid_stream_error());
+        }
         match (&self.writer, self.out.take()) {
             (Some((first, _)), _)
                 if (first.cluster_id, first.shards) == (manifest.cluster_id, manifest.shards) =>
             {
                 Ok(())
             }
-            (None, Some(out)) if self.missing.len() as u64 == u64::from(manifest.shards) + 1 => {
-                let writer = BackupWriter::new(out, &manifest)?;
+            (None, Some(out)) => {
+                let writer = BackupWriter::with_groups(out, &manifest, &sent.cell_groups)?;
                 self.writer = Some((manifest, writer));
                 Ok(())
             }
@@ -164,7 +174,7 @@ impl PartialBackup<'_> {
         content: Content,
         incomplete_group: Option<IncompleteGroup>,
     ) -> Result<Option<IncompleteGroup>, BackupReadError> {
-        let (manifest, writer) = self.writer.as_mut().ok_or_else(invalid_stream_error)?;
+        let (_, writer) = self.writer.as_mut().ok_or_else(invalid_stream_error)?;
         match (content, incomplete_group) {
             (Content::Part(sent), None) if self.missing.contains(&sent.group) => {
                 let generation =
@@ -181,7 +191,7 @@ impl PartialBackup<'_> {
             (Content::End(end), Some(IncompleteGroup { group, bytes })) if end.bytes == bytes => {
                 writer.end_part()?;
                 self.missing.remove(&group);
-                let total = manifest.shards as usize + 1;
+                let total = self.groups.len();
                 let done = total.saturating_sub(self.missing.len());
                 self.bar.set_message(format!("backing up group {done} of {total}"));
                 Ok(None)

@@ -64,7 +64,7 @@ impl ShardSplitArgs {
 
 async fn print_plan(client: &Client, to: u32, output: OutputFormat) -> Result<(), CommandError> {
     let shards = client.list_shards().await?;
-    let parts = (to / shards.len().max(1) as u32).max(1);
+    let parts = (to / client.shard_map().await?.shards.max(1)).max(1);
     let rows = shards.into_iter().map(|it| {
         let (shard, sessions, messages) = (it.shard, it.sessions, it.messages);
         let (first, last) = (shard * parts, (shard + 1) * parts - 1);

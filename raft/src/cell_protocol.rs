@@ -1,0 +1,233 @@
+//! Requests between the nodes of different cells.
+//!
+//! ```text
+//! request    version 1 | is forwarded u8 | kind u8 | fields, as in `CellRequest::encode`
+//! response   0 | body; or 1 (try again), 2 (busy) or 3 (refused) | message in UTF-8
+//! ```
+
+use bytes::{BufMut, Bytes, BytesMut};
+use switchboard_engine::codec::{ByteReader, put_bytes_with_u16_len, put_strings};
+use switchboard_engine::{CellGateways, CellMap, DecodeError, GroupId};
+
+const VERSION: u8 = 1;
+const TEXT_BYTES_MAX: usize = u16::MAX as usize;
+
+/// Why a request about cells has failed. The text is for operators.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum CellError {
+    /// A node or a leader is missing. The request may have had its effect, and is safe to repeat.
+    #[error("{0}")]
+    Unavailable(String),
+    /// A move or a split has to end first.
+    #[error("{0}")]
+    Busy(String),
+    /// Repeating the request does not help.
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl CellError {
+    pub(crate) fn unavailable(cause: impl ToString) -> Self {
+        Self::Unavailable(cause.to_string())
+    }
+}
+
+impl From<DecodeError> for CellError {
+    fn from(error: DecodeError) -> Self {
+        Self::Refused(format!("invalid message from another cell: {error}"))
+    }
+}
+
+/// What an operator asks for. Cells are given by name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the variants explain their fields")]
+pub enum CellChange {
+    /// Makes this cluster the first cell.
+    Init { name: String, device_urls: Vec<String> },
+    /// Adds the empty cluster that has a node at `address`.
+    Add { name: String, device_urls: Vec<String>, address: String },
+    /// Changes where devices reach a cell.
+    Set { name: String, device_urls: Vec<String> },
+    /// Begins to hand a shard over.
+    BeginMove { shard: u32, to: String },
+    /// Undoes a move that is not decided.
+    AbortMove { shard: u32 },
+    /// Lets this restored cluster serve as the cell; with `force`, although other cells do not answer.
+    Resume { name: String, force: bool },
+}
+
+/// What the leader of a cell's meta group tells others.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct CellReport {
+    /// The sender's copy.
+    pub map: CellMap,
+    /// Why nodes make no copy of the arriving shard.
+    pub failures: Vec<String>,
+    pub(crate) arrival: ArrivalStage,
+    pub(crate) gateways: CellGateways,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum ArrivalStage {
+    /// No majority works on it, or the nodes were not asked.
+    #[default]
+    Stalled,
+    Copying,
+    Ready,
+    TakenOver,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum CellRequest {
+    /// For the leader of the meta group, which answers with its own report.
+    Report(Option<Box<CellReport>>),
+    /// For the leader of the meta group. Has the number of shards that the operator's node counts.
+    Change(CellChange, u32),
+    /// For the leader of the meta group, which answers with the cluster's id if it can become a cell.
+    CheckEmpty,
+    /// The answer has two flags: the node has a replica of a shard, and it has users or values.
+    Inventory,
+    /// For a node with the predecessor of this group.
+    Copy(GroupId, CopyPart),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum CopyPart {
+    /// From this offset. The answer has the snapshot's last index, its size, and bytes.
+    Snapshot(u64),
+    /// The answer has an index and the state hash there.
+    Hash,
+    /// After this index. The answer has the last applied index, and entries.
+    Entries(u64),
+}
+
+impl CellReport {
+    pub(crate) fn encode(&self, out: &mut BytesMut) {
+        self.map.encode(out);
+        put_strings(out, &self.failures);
+        out.put_u8(self.arrival as u8);
+        self.gateways.encode(out);
+    }
+
+    pub(crate) fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
+        use ArrivalStage::{Copying, Ready, Stalled, TakenOver};
+        Ok(Self {
+            map: CellMap::decode(reader)?,
+            failures: reader.strings("failure", TEXT_BYTES_MAX)?,
+            arrival: *[Stalled, Copying, Ready, TakenOver]
+                .get(usize::from(reader.u8()?))
+                .unwrap_or(&Stalled),
+            gateways: CellGateways::decode(reader)?,
+        })
+    }
+}
+
+impl CellChange {
+    /// Every change has the same fields on the wire: kind, number, name, address and URLs.
+    pub(crate) fn fields(&self) -> (u8, u32, &str, &str, &[String]) {
+        match self {
+            Self::Init { name, device_urls } => (1, 0, name, "", device_urls),
+            Self::Add { name, device_urls, address } => (2, 0, name, address, device_urls),
+            Self::Set { name, device_urls } => (3, 0, name, "", device_urls),
+            Self::BeginMove { shard, to } => (4, *shard, to, "", &[]),
+            Self::AbortMove { shard } => (5, *shard, "", "", &[]),
+            Self::Resume { name, force } => (6, (*force).into(), name, "", &[]),
+        }
+    }
+
+    fn encode(&self, out: &mut BytesMut) {
+        let (kind, number, name, address, urls) = self.fields();
+        out.put_u8(kind);
+        out.put_u32_le(number);
+        put_bytes_with_u16_len(out, name.as_bytes());
+        put_bytes_with_u16_len(out, address.as_bytes());
+        put_strings(out, urls);
+    }
+
+    fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
+        let (at, kind, number) = (reader.offset(), reader.u8()?, reader.u32()?);
+        let name = reader.string("name", TEXT_BYTES_MAX)?;
+        let address = reader.string("address", TEXT_BYTES_MAX)?;
+        let device_urls = reader.strings("URL", TEXT_BYTES_MAX)?;
+        Ok(match kind {
+            1 => Self::Init { name, device_urls },
+            2 => Self::Add { name, device_urls, address },
+            3 => Self::Set { name, device_urls },
+            4 => Self::BeginMove { shard: number, to: name },
+            5 => Self::AbortMove { shard: number },
+            6 => Self::Resume { name, force: number != 0 },
+            tag => return Err(DecodeError::Tag { what: "change of cells", tag, at }),
+        })
+    }
+}
+
+impl CellRequest {
+    pub(crate) fn encode(&self, is_forwarded: bool) -> Bytes {
+        let mut out = BytesMut::from(&[VERSION, is_forwarded.into()][..]);
+        match self {
+            Self::Report(report) => {
+                out.put_slice(&[1, report.is_some().into()]);
+                report.iter().for_each(|it| it.encode(&mut out));
+            }
+            Self::Change(change, shards) => {
+                out.put_u8(2);
+                change.encode(&mut out);
+                out.put_u32_le(*shards);
+            }
+            Self::CheckEmpty => out.put_u8(3),
+            Self::Inventory => out.put_u8(4),
+            Self::Copy(successor, part) => {
+                let (kind, from) = match *part {
+                    CopyPart::Snapshot(offset) => (5, Some(offset)),
+                    CopyPart::Hash => (6, None),
+                    CopyPart::Entries(after) => (7, Some(after)),
+                };
+                out.put_u8(kind);
+                out.put_u32_le(*successor);
+                from.into_iter().for_each(|it| out.put_u64_le(it));
+            }
+        }
+        out.freeze()
+    }
+
+    /// Also returns whether the request was forwarded.
+    pub(crate) fn decode(bytes: Bytes) -> Result<(Self, bool), DecodeError> {
+        let reader = &mut ByteReader::new(bytes);
+        reader.version("request of a cell", VERSION)?;
+        let (is_forwarded, at) = (reader.bool("forwarding flag")?, reader.offset());
+        let request = match reader.u8()? {
+            1 => Self::Report(reader.optional("report", CellReport::decode)?.map(Box::new)),
+            2 => Self::Change(CellChange::decode(reader)?, reader.u32()?),
+            3 => Self::CheckEmpty,
+            4 => Self::Inventory,
+            5 => Self::Copy(reader.u32()?, CopyPart::Snapshot(reader.u64()?)),
+            6 => Self::Copy(reader.u32()?, CopyPart::Hash),
+            7 => Self::Copy(reader.u32()?, CopyPart::Entries(reader.u64()?)),
+            tag => return Err(DecodeError::Tag { what: "request of a cell", tag, at }),
+        };
+        reader.expect_end().map(|()| (request, is_forwarded))
+    }
+}
+
+pub(crate) fn encode_response(response: &Result<Bytes, CellError>) -> Bytes {
+    let (kind, body) = match response {
+        Ok(body) => (0, &body[..]),
+        Err(CellError::Unavailable(message)) => (1, message.as_bytes()),
+        Err(CellError::Busy(message)) => (2, message.as_bytes()),
+        Err(CellError::Refused(message)) => (3, message.as_bytes()),
+    };
+    [&[kind], body].concat().into()
+}
+
+pub(crate) fn decode_response(bytes: &Bytes) -> Result<Bytes, CellError> {
+    let message = || String::from_utf8_lossy(bytes.get(1..).unwrap_or_default()).into_owned();
+    match bytes.first() {
+        Some(0) => Ok(bytes.slice(1..)),
+        Some(1) => Err(CellError::Unavailable(message())),
+        Some(2) => Err(CellError::Busy(message())),
+        _ => Err(CellError::Refused(message())),
+    }
+}

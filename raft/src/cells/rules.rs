@@ -1,0 +1,194 @@
+//! How the report of another cell changes this cell's map. Reports may be late, repeated or lost.
+
+use std::collections::BTreeMap;
+
+use switchboard_engine::{CellId, CellMap, CellPhase, MetaState, NodeState, ShardRange};
+
+use crate::cell_protocol::{ArrivalStage, CellReport};
+use crate::limits::{CELL_ADDRESSES_MAX, CELL_ARRIVAL_REPLICAS};
+use crate::{NodeId, planted_bugs};
+
+/// A map that is being changed.
+pub(super) struct MapDraft<'a> {
+    pub(super) meta: &'a MetaState,
+    pub(super) map: CellMap,
+    /// For the replicas of new groups.
+    pub(super) nodes: Vec<NodeId>,
+}
+
+impl MapDraft<'_> {
+    /// Returns false if the sender does not speak for its cell.
+    pub(super) fn absorb(&mut self, report: &CellReport) -> bool {
+        let theirs = &report.map;
+        if !theirs.is_active() || !self.map.is_active() {
+            return false;
+        }
+        self.merge_cells(theirs);
+        let is_current = self.map.cell(theirs.own).cluster_id == theirs.cell(theirs.own).cluster_id;
+        if !is_current || !self.map.is_active() || theirs.own == self.map.own {
+            return false;
+        }
+        self.merge_owners(theirs);
+        self.advance_departure(report);
+        self.abort_forgotten_departure(theirs);
+        self.release_groups();
+        self.begin_arrival(theirs);
+        true
+    }
+
+    fn merge_cells(&mut self, theirs: &CellMap) {
+        let map = &mut self.map;
+        for (id, (known, told)) in map.cells.iter_mut().zip(&theirs.cells).enumerate() {
+            let is_same = known.cluster_id == told.cluster_id;
+            if id == usize::from(map.own) {
+                if !is_same && told.generation() >= known.generation() {
+                    map.phase = CellPhase::Replaced;
+                }
+            } else if told.version > known.version
+                && (is_same || told.generation() > known.generation())
+            {
+                known.clone_from(told);
+            }
+        }
+        map.cells.extend(theirs.cells.iter().skip(map.cells.len()).cloned());
+    }
+
+    fn merge_owners(&mut self, theirs: &CellMap) {
+        let (own_count, their_count) = (self.map.shards.len(), theirs.shards.len());
+        for (shard, known) in self.map.shards.iter_mut().enumerate() {
+            let parts = &theirs.shards[shard * their_count / own_count..]
+                [..their_count.div_ceil(own_count)];
+            let told = (parts[0].version, parts[0].cell);
+            // If the parts differ, this cell has to split first.
+            if told > (known.version, known.cell)
+                && parts.iter().all(|it| (it.version, it.cell) == told)
+            {
+                (known.version, known.cell) = told;
+            }
+        }
+    }
+
+    fn advance_departure(&mut self, report: &CellReport) {
+        let theirs = &report.map;
+        let Some(moving) = self.map.departure.clone().filter(|it| it.partner == theirs.own) else {
+            return;
+        };
+        let is_arriving =
+            theirs.arrival.as_ref().is_some_and(|it| it.successor == moving.successor);
+        if self.map.is_decided(moving.successor) {
+            let has_arrived =
+                !is_arriving && theirs.owner(moving.range()).group == Some(moving.successor);
+            if has_arrived || planted_bugs::DROP_BEFORE_TAKEOVER.is_planted() {
+                self.map.departure = None;
+            }
+        } else if is_arriving && report.arrival == ArrivalStage::Ready {
+            self.set_owner(moving.range(), theirs.own, moving.version());
+        } else if theirs.shards.len() > self.map.shards.len() {
+            self.abort_departure();
+        }
+    }
+
+    /// Returns false if that is too late.
+    pub(super) fn abort_departure(&mut self) -> bool {
+        let is_open = |successor| {
+            !self.map.is_decided(successor) || planted_bugs::ABORT_AFTER_DECISION.is_planted()
+        };
+        let Some(moving) = self.map.departure.clone().filter(|it| is_open(it.successor)) else {
+            return false;
+        };
+        self.set_owner(moving.range(), self.map.own, moving.version());
+        self.map.departure = None;
+        true
+    }
+
+    /// A restored cell does not know the move that the lost one had begun.
+    fn abort_forgotten_departure(&mut self, theirs: &CellMap) {
+        let map = &self.map;
+        if let Some(moving) = theirs.arrival.as_ref().filter(|it| it.partner == map.own)
+            && !map.is_decided(moving.successor)
+            && map.departure.as_ref().is_none_or(|it| it.successor != moving.successor)
+        {
+            self.set_owner(moving.range(), map.own, moving.version());
+        }
+    }
+
+    /// Does nothing if this map has not been split as far as `range`.
+    pub(super) fn set_owner(&mut self, range: ShardRange, cell: CellId, version: u32) {
+        let parts = self.map.shards.len() / range.shards() as usize;
+        for owner in &mut self.map.shards[range.shard() as usize * parts..][..parts] {
+            (owner.cell, owner.version) = (cell, version);
+        }
+    }
+
+    /// Ends the moves that a later decision has overtaken, and gives up the groups of other cells' shards.
+    fn release_groups(&mut self) {
+        let map = &mut self.map;
+        map.departure =
+            map.departure.take().filter(|it| map.owner(it.range()).version <= it.version());
+        map.arrival = map
+            .arrival
+            .take()
+            .filter(|it| !map.is_decided(it.successor) || map.owner(it.range()).cell == map.own);
+        let moving: Vec<_> = map.moves().map(|it| it.range().shard()).collect();
+        for (shard, owner) in (0..).zip(&mut map.shards) {
+            if owner.cell != map.own && !moving.contains(&shard) {
+                owner.group = None;
+            }
+        }
+    }
+
+    fn begin_arrival(&mut self, theirs: &CellMap) {
+        let (map, meta) = (&mut self.map, self.meta);
+        let Some(mut moving) = theirs.departure.clone().filter(|it| it.partner == map.own) else {
+            return;
+        };
+        let (owner, shard) = (map.owner(moving.range()), moving.range().shard() as usize);
+        // Only a restored cell learns of a move after its decision.
+        let is_late = (owner.cell, owner.version) == (map.own, moving.version());
+        let is_wanted = is_late || (!map.is_decided(moving.successor) && owner.group.is_none());
+        if !is_wanted
+            || owner.group == Some(moving.successor)
+            || map.shards.len() != theirs.shards.len()
+        {
+            return;
+        }
+        map.shards[shard].group = None;
+        // Copies of a sealed shard could end at different entries, so only one is made.
+        let nodes = choose_nodes(meta, if is_late { 1 } else { CELL_ARRIVAL_REPLICAS });
+        let is_free =
+            map.arrival.is_none() && meta.split().is_none() && meta.is_placement_settled();
+        if is_free && map.phase == CellPhase::Serving && !nodes.is_empty() {
+            (map.shards[shard].group, moving.partner) = (Some(moving.successor), theirs.own);
+            (map.arrival, self.nodes) = (Some(moving), nodes);
+        }
+    }
+
+    /// Brings the cell's own entry up to date.
+    pub(super) fn describe_own_cell(&mut self) {
+        let (meta, own) = (self.meta, self.map.own);
+        let cell = &mut self.map.cells[usize::from(own)];
+        cell.cluster_id = meta.cluster().map(|it| it.cluster_id).unwrap_or_default();
+        cell.addresses =
+            meta.nodes().take(CELL_ADDRESSES_MAX).map(|it| it.address.clone()).collect();
+        cell.shards = if self.map.phase == CellPhase::Joining { 0 } else { meta.shards() };
+        if meta.cells().is_none_or(|before| before.cell(own) != cell) {
+            cell.version = meta.version();
+        }
+    }
+}
+
+/// Prefers different zones, and then the nodes with the fewest replicas.
+fn choose_nodes(meta: &MetaState, count: usize) -> Vec<NodeId> {
+    let placement = meta.placement();
+    let mut nodes: Vec<_> = meta.nodes().map(|it| it.node_id).collect();
+    nodes.retain(|id| placement.role(*id).state == NodeState::Active);
+    nodes.sort_by_cached_key(|id| placement.shards_on(*id).len());
+    let mut in_zone = BTreeMap::<String, usize>::new();
+    let rank =
+        |id| (*in_zone.entry(placement.role(id).zone).and_modify(|it| *it += 1).or_default(), id);
+    let mut ranked: Vec<_> = nodes.into_iter().map(rank).collect();
+    ranked.sort_by_key(|(rank, _)| *rank);
+    let mut chosen: Vec<_> = ranked.into_iter().take(count).map(|(_, id)| id).collect();
+    chosen.sort_unstable();
+    chosen
+}

@@ -1,0 +1,165 @@
+//! Takes the requests of operators and of other cells to the node that answers them.
+
+use bytes::{Bytes, BytesMut};
+use futures::future::BoxFuture;
+use switchboard_engine::limits::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX};
+use switchboard_engine::{CellId, CellMap, META_GROUP, ShardRange};
+
+use super::changes::{check_serving, find_cell};
+use crate::cell_protocol::CellError::{self, Refused};
+use crate::cell_protocol::{CellChange, CellReport, CellRequest, encode_response};
+use crate::limits::{CELL_CHANGE_WAIT_MAX, CELL_DEVICE_URLS_MAX};
+use crate::node::Node;
+use crate::read::barrier::Consistency;
+
+impl Node {
+    /// Returns when the change is durable in the cell that decides it. Safe to repeat.
+    pub fn change_cells(&self, change: CellChange) -> BoxFuture<'_, Result<(), CellError>> {
+        Box::pin(async move {
+            check_change(&change)?;
+            let shards = self.shard_count().unwrap_or(0);
+            let request = CellRequest::Change(change.clone(), shards);
+            if !matches!(change, CellChange::Init { .. } | CellChange::Resume { .. }) {
+                let map = self.cell_map()?;
+                if let CellChange::BeginMove { to, .. } = &change {
+                    find_cell(&map, to)?;
+                }
+                let decider = find_decider(&map, &change, shards)?;
+                if decider != map.own {
+                    return self
+                        .call_cell(map.cell(decider), &request, CELL_CHANGE_WAIT_MAX)
+                        .await
+                        .map(drop);
+                }
+            }
+            self.answer(request, false).await.map(drop)
+        })
+    }
+
+    /// Answers what a node has passed to [`Transport::call_cell`](crate::Transport::call_cell).
+    pub fn answer_cell(&self, request: Bytes) -> BoxFuture<'_, Bytes> {
+        Box::pin(async move {
+            encode_response(&match CellRequest::decode(request) {
+                Ok((request, is_forwarded)) => self.answer(request, is_forwarded).await,
+                Err(error) => Err(error.into()),
+            })
+        })
+    }
+
+    async fn answer(&self, request: CellRequest, is_forwarded: bool) -> Result<Bytes, CellError> {
+        if self.shard_count().is_none() {
+            return Err(CellError::unavailable(
+                "the node has no cluster: see `switchboard cluster init`",
+            ));
+        }
+        if !matches!(request, CellRequest::Inventory | CellRequest::Copy(..)) {
+            let leader = self.meta().leader().filter(|id| *id != self.node_id() && !is_forwarded);
+            if let Some(leader) = self.known_nodes().iter().find(|it| Some(it.node_id) == leader) {
+                return self
+                    .call_address(&leader.address, request.encode(true), CELL_CHANGE_WAIT_MAX)
+                    .await;
+            }
+            self.meta().barrier(Consistency::Lease).await.map_err(CellError::unavailable)?;
+        }
+        match request {
+            CellRequest::Report(theirs) => self.answer_report(theirs.as_deref()).await,
+            CellRequest::Change(change, shards) => {
+                self.decide(change, shards).await.map(|()| Bytes::new())
+            }
+            CellRequest::CheckEmpty => Ok(self.check_empty().await?.to_vec().into()),
+            CellRequest::Copy(successor, part) => self.read_for_copy(successor, part).await,
+            CellRequest::Inventory => {
+                let has_replicas = self.cell_map().is_err()
+                    || !self.opener().stored_groups().is_empty()
+                    || self.groups().len() > 1;
+                let mut shards = self.groups().into_iter().filter(|it| it.id() != META_GROUP);
+                let has_data =
+                    shards.any(|it| it.shard().stats().users + it.shard().value_stats().values > 0);
+                Ok(vec![has_replicas.into(), has_data.into()].into())
+            }
+        }
+    }
+
+    async fn answer_report(&self, theirs: Option<&CellReport>) -> Result<Bytes, CellError> {
+        if let Some(theirs) = theirs {
+            self.join_cells(&theirs.map).await?;
+            self.absorb(theirs).await?;
+        }
+        let needs_stage = |map: &CellMap| {
+            let open = map.arrival.as_ref().filter(|it| !map.is_decided(it.successor));
+            theirs.is_none_or(|theirs| open.is_some_and(|it| it.partner == theirs.map.own))
+        };
+        let mut out = BytesMut::new();
+        self.build_report(needs_stage).await?.encode(&mut out);
+        Ok(out.freeze())
+    }
+
+    async fn decide(&self, change: CellChange, shards: u32) -> Result<(), CellError> {
+        check_change(&change)?;
+        if !matches!(change, CellChange::Init { .. } | CellChange::Resume { .. }) {
+            let map = self.cell_map()?;
+            if find_decider(&map, &change, shards)? != map.own {
+                return Err(CellError::unavailable("the map of cells has just changed"));
+            }
+        }
+        match change {
+            CellChange::Init { name, device_urls } => self.init_cell(name, device_urls).await,
+            CellChange::Add { name, device_urls, address } => {
+                self.add_cell(name, device_urls, address).await
+            }
+            CellChange::BeginMove { shard, to } => {
+                self.begin_departure(find_range(shard, shards)?, &to).await
+            }
+            CellChange::AbortMove { shard } => {
+                self.abort_departure(find_range(shard, shards)?).await
+            }
+            CellChange::Resume { name, force } => self.resume_cell(&name, force).await,
+            CellChange::Set { device_urls, .. } => {
+                self.change_map(|draft| {
+                    draft.map.cells[usize::from(draft.map.own)].device_urls = device_urls;
+                    Ok(())
+                })
+                .await
+            }
+        }
+    }
+}
+
+/// Each fact has one cell that decides it, so operators on both sides of a partition cannot disagree.
+fn find_decider(map: &CellMap, change: &CellChange, shards: u32) -> Result<CellId, CellError> {
+    check_serving(map)?;
+    match change {
+        CellChange::Init { .. } | CellChange::Resume { .. } => Ok(map.own),
+        CellChange::Add { name, .. } => Ok(if find_cell(map, name).is_ok() { map.own } else { 0 }),
+        CellChange::Set { name, .. } => find_cell(map, name),
+        CellChange::BeginMove { shard, .. } | CellChange::AbortMove { shard } => {
+            Ok(map.owner(find_range(*shard, shards)?).cell)
+        }
+    }
+}
+
+fn find_range(shard: u32, shards: u32) -> Result<ShardRange, CellError> {
+    ShardRange::new(shard, shards)
+        .ok_or_else(|| Refused(format!("there is no shard {shard}: the cells have {shards}")))
+}
+
+fn check_change(change: &CellChange) -> Result<(), CellError> {
+    let (_, _, name, address, urls) = change.fields();
+    let is_name = (1..=NAME_BYTES_MAX).contains(&name.len())
+        && name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it));
+    if !is_name && !matches!(change, CellChange::AbortMove { .. }) {
+        let rule = format!("must be 1 to {NAME_BYTES_MAX} letters, digits, `-`, `_` or `.`");
+        return Err(Refused(format!(
+            "invalid name `{:.80}`: {rule}",
+            name.escape_debug().to_string()
+        )));
+    }
+    let longest = urls.iter().map(String::len).fold(address.len(), usize::max);
+    if urls.len() > CELL_DEVICE_URLS_MAX || longest > ADDRESS_BYTES_MAX {
+        let limits = format!("{CELL_DEVICE_URLS_MAX} URLs, and {ADDRESS_BYTES_MAX} bytes for each");
+        return Err(Refused(format!(
+            "addresses are too many or too long: the limits are {limits}"
+        )));
+    }
+    Ok(())
+}

@@ -1,0 +1,107 @@
+//! Gives the nodes of another cell what they need to copy a shard.
+
+use std::io::{self, Read};
+use std::sync::Arc;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use switchboard_engine::GroupId;
+use tokio::time::Instant;
+
+use crate::blocking;
+use crate::cell_protocol::{CellError, CopyPart};
+use crate::group::Group;
+use crate::limits::{APPEND_BYTES_MAX, CELL_ENTRIES_MAX, CELL_ENTRIES_WAIT_MAX};
+use crate::node::Node;
+use crate::openraft::snapshot::SnapshotData;
+use crate::openraft::wire::put_entry;
+
+impl Node {
+    pub(crate) async fn read_for_copy(
+        &self,
+        successor: GroupId,
+        part: CopyPart,
+    ) -> Result<Bytes, CellError> {
+        let group = self.find_predecessor(successor);
+        let group = group.ok_or_else(|| CellError::unavailable("the old owner has not begun"))?;
+        let read = match part {
+            CopyPart::Snapshot(offset) => self.read_snapshot(&group, successor, offset).await,
+            CopyPart::Entries(after) => self.read_entries(group, after).await,
+            CopyPart::Hash => {
+                let (at, hash) =
+                    blocking::run_or_panic(move || group.shard().state_hash_for(successor)).await;
+                Ok([&at.index.to_le_bytes()[..], &hash.to_le_bytes()].concat().into())
+            }
+        };
+        read.map_err(|error| {
+            CellError::Unavailable(format!("node {} of the old owner: {error}", self.node_id()))
+        })
+    }
+
+    fn find_predecessor(&self, successor: GroupId) -> Option<Arc<Group>> {
+        let mut others = self.groups().into_iter().filter(|group| group.id() != successor);
+        others.find(|group| group.shard().hand_over().is_some_and(|it| it.successor == successor))
+    }
+
+    pub(super) fn drop_unused_export(&self) {
+        if let Ok(mut export) = self.cell_work().export.try_lock() {
+            export.take_if(|(successor, _)| self.find_predecessor(*successor).is_none());
+        }
+    }
+
+    async fn read_snapshot(
+        &self,
+        group: &Group,
+        successor: GroupId,
+        offset: u64,
+    ) -> io::Result<Bytes> {
+        let mut export = self.cell_work().export.lock().await;
+        let file = match export.take().filter(|it| it.0 == successor) {
+            Some((_, file)) => file,
+            None => {
+                let (shard, dir) = (group.shard().clone(), self.opener().snapshots.clone());
+                if !self
+                    .log()
+                    .space()
+                    .has_room_for(shard.stats().message_bytes + shard.checkpoint_file_bytes())
+                {
+                    return Err(io::ErrorKind::StorageFull.into());
+                }
+                SnapshotData::Live { shard, dir }.into_file().await?
+            }
+        };
+        *export = Some((successor, file.clone()));
+        drop(export);
+        blocking::run_or_panic(move || {
+            let mut out = Vec::new();
+            out.put_u64_le(file.read_meta()?.last_log_id.map_or(0, |at| at.index));
+            out.put_u64_le(file.size()?);
+            file.reader_from(offset)?.take(APPEND_BYTES_MAX as u64).read_to_end(&mut out)?;
+            Ok(out.into())
+        })
+        .await
+    }
+
+    /// Waits a moment for the next entry, so that a seal travels at once.
+    async fn read_entries(&self, group: Arc<Group>, after: u64) -> io::Result<Bytes> {
+        let (id, first) = (group.id(), after.saturating_add(1));
+        let is_idle =
+            group.wait_applied(first, Instant::now() + CELL_ENTRIES_WAIT_MAX).await.is_err();
+        if is_idle && !group.is_current() {
+            return Err(io::Error::other("its replica is behind"));
+        }
+        let (log, end) = (self.log().clone(), group.shard().applied().unwrap_or_default());
+        blocking::run_or_panic(move || {
+            let mut out = BytesMut::from(&end.index.to_le_bytes()[..]);
+            if first <= end.index {
+                let entries =
+                    super::copy::read_committed(&log, id, after, end).map_err(io::Error::other)?;
+                entries
+                    .into_iter()
+                    .take(CELL_ENTRIES_MAX)
+                    .for_each(|(at, payload)| put_entry(&mut out, at, payload));
+            }
+            Ok(out.freeze())
+        })
+        .await
+    }
+}
