@@ -342,6 +342,7 @@ async fn an_interrupted_snapshot_continues_at_its_offset() {
         format_oldest: from.format_oldest,
         format_newest: from.format_newest,
         urgent: false,
+        is_from_other_cell: false,
     };
     let mut peer = PeerServiceClient::new(nodes.stores[0].channel.clone());
     let client = (peer.clone(), hello.clone());
