@@ -1,6 +1,7 @@
 //! The client of the store.
 
 mod access;
+mod cells;
 mod keys;
 mod mailboxes;
 mod operator;

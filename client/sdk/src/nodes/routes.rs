@@ -2,7 +2,10 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use switchboard_api::{shard_of, v1::ShardMapResponse};
+use switchboard_api::{
+    shard_of,
+    v1::{CellRoute, ShardMapResponse},
+};
 
 use super::NodeClient;
 
@@ -15,12 +18,14 @@ pub(crate) struct ShardRoutes {
     leaders: Vec<usize>,
     /// The nodes of the shard map, then the seeds that are not among them. Never empty.
     nodes: Vec<Arc<NodeClient>>,
+    /// For each shard, its owner if that is another cell. Empty in a single cluster.
+    other_cells: Vec<Option<Arc<CellRoute>>>,
 }
 
 impl ShardRoutes {
     /// Creates the routes that are used until the first shard map arrives.
     pub(crate) fn without_shard_map(seeds: Vec<Arc<NodeClient>>) -> Self {
-        Self { leaders: vec![0], nodes: seeds }
+        Self { leaders: vec![0], nodes: seeds, other_cells: Vec::new() }
     }
 
     /// Builds routes from a shard map. `node_at` returns the client for an address, creating the
@@ -59,7 +64,21 @@ impl ShardRoutes {
                 *entry = *index;
             }
         }
-        Self { leaders, nodes }
+        let mut other_cells = Vec::new();
+        for cell in map.other_cells.iter().cloned().map(Arc::new) {
+            other_cells.resize(shards as usize, None);
+            for shard in cell.shards.iter().filter(|shard| **shard < shards) {
+                other_cells[*shard as usize] = Some(cell.clone());
+            }
+        }
+        Self { leaders, nodes, other_cells }
+    }
+
+    pub(crate) fn other_cell_of(&self, user: &[u8]) -> Option<&Arc<CellRoute>> {
+        if self.other_cells.is_empty() {
+            return None;
+        }
+        self.other_cells[shard_of(user, self.other_cells.len() as u32) as usize].as_ref()
     }
 
     /// Whether there is only one node, so that all requests go there.
