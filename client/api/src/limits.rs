@@ -282,6 +282,8 @@ mod tests {
             ack_floor: POSITION_MAX,
             tail: POSITION_MAX,
             connected: true,
+            epoch: POSITION_MAX,
+            log_index: POSITION_MAX,
             // Servers limit the total length of the tokens in a response.
             push_token: "x".repeat(FETCH_BYTES_MAX as usize / ITEMS_PER_BATCH_MAX),
             ..Default::default()

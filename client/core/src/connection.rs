@@ -286,6 +286,7 @@ impl Connector {
             forget_push_token: self.push_token.as_deref() == Some(""),
             accepts_signals: true,
             accepts_direct_receipts: true,
+            parks_sends: true,
         });
         self.begin_step(Phase::AwaitingWelcome { is_hello_outdated: false }, send(hello), now);
     }

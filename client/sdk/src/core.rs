@@ -1,10 +1,15 @@
 //! The state that all clones of a client share.
 
 mod call_retry;
+mod known_cells;
 mod retry_budget;
 mod shard_map;
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    sync::{Arc, atomic::AtomicBool},
+    time::Duration,
+};
 
 use parking_lot::{Mutex, RwLock};
 use switchboard_api::v1::ShardMapResponse;
@@ -14,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::{call_retry::RetryPolicy, retry_budget::RetryBudget};
 use crate::{
-    Alarms, ClientOptions, Error,
+    Alarms, ClientOptions, Error, Lane, PerLane,
     limits::{ATTEMPT_MIN, ATTEMPTS_PER_DEADLINE},
     nodes::{NodeClient, ShardRoutes},
 };
@@ -22,7 +27,9 @@ use crate::{
 pub(crate) struct ClientCore {
     pub(crate) options: ClientOptions,
     pub(crate) stop: CancellationToken,
-    pub(crate) retry_budget: RetryBudget,
+    pub(crate) retry_budgets: PerLane<RetryBudget>,
+    /// Saves a single cluster the lock of `routes`.
+    pub(crate) has_other_cells: AtomicBool,
     pub(crate) alarms: Alarms,
     pub(crate) request_ids: RequestIdPool,
     /// The nodes whose addresses the client was given.
@@ -44,7 +51,13 @@ impl ClientCore {
         let mut seeds: Vec<Arc<NodeClient>> = Vec::new();
         for address in addresses {
             if !nodes.contains_key(address) {
-                let node = Arc::new(NodeClient::new(address, &options, refresh.clone(), &stop)?);
+                let node = Arc::new(NodeClient::new(
+                    address,
+                    Lane::HOME,
+                    &options,
+                    refresh.clone(),
+                    &stop,
+                )?);
                 nodes.insert(address.clone(), node.clone());
                 seeds.push(node);
             }
@@ -55,7 +68,8 @@ impl ClientCore {
         let core = Arc::new(Self {
             options,
             stop: stop.clone(),
-            retry_budget: RetryBudget::new(),
+            retry_budgets: PerLane::new(|_| RetryBudget::new()),
+            has_other_cells: AtomicBool::new(false),
             alarms: Alarms::default(),
             request_ids: RequestIdPool::default(),
             nodes: Mutex::new(nodes),

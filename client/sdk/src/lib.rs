@@ -15,6 +15,7 @@
 //! Invariants:
 //! - Every queue is bounded (`limits.rs`), and a call that finds it full fails with OVERLOADED.
 //! - The items of one call for one shard are stored in their order.
+//! - Requests for different cells share no batch, connection, queue or retry budget ([`Lane`]).
 //! - A lease is counted from a time before its renewal was sent.
 
 #![forbid(unsafe_code)]
@@ -24,6 +25,7 @@ mod batch;
 mod client;
 mod core;
 mod error;
+mod lane;
 mod limits;
 mod node_health;
 mod nodes;
@@ -35,6 +37,7 @@ mod watch;
 pub use alarms::Alarms;
 pub use client::{Client, LocatedUsers, ValueWatch};
 pub use error::Error;
+pub use lane::{Lane, PerLane};
 pub use options::ClientOptions;
 pub use registration::{Lease, LeaseState, Load, Registration};
 pub use switchboard_transport::{Backoff, CertificateFileError, Credentials};

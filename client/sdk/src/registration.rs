@@ -63,8 +63,8 @@ pub enum LeaseState {
 /// The current incarnation and its lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Lease {
-    /// The id that the store has permanently assigned to the process's name. 0 before the first
-    /// registration.
+    /// The id that the store has assigned to the process's name. It changes only when the cluster
+    /// joins other cells. 0 before the first registration.
     pub gateway_id: u32,
     /// The incarnation. It is higher after each registration, and 0 before the first one.
     pub incarnation: u64,

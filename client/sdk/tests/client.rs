@@ -6,7 +6,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use fake_store::{FakeStore, SilencingProxy, silent_node};
+use fake_store::{
+    FakeStore, SilencingProxy,
+    cells::{FAR_SHARD, HOME_SHARD, THIRD_SHARD, user_in},
+    silent_node,
+};
 use switchboard_api::v1::{
     DeviceRef, FetchRequest, ItemStatus, Read, ack_request, claim_request, enqueue_request::Item,
     register_request::Kind, release_request,
@@ -380,4 +384,42 @@ async fn useless_store_addresses_raise_an_alarm() {
     };
     wait_for_alarms(&client, |alarms| alarms.iter().any(names_both)).await;
     drop(listener);
+}
+
+#[tokio::test]
+async fn a_cell_that_hangs_fills_only_its_own_lane() {
+    let store = FakeStore::start().await;
+    store.shared.cells.add_with_far_hanging();
+    let mut options = ClientOptions::default();
+    options.stall_timeout = Duration::from_secs(600);
+    options.keep_alive_timeout = options.stall_timeout;
+    let client = Client::connect(&store.addresses(), options).unwrap();
+    client.ready(Duration::from_secs(60)).await.unwrap();
+    let [home, third, far] = [HOME_SHARD, THIRD_SHARD, FAR_SHARD].map(|shard| user_in(shard, 0));
+    assert_eq!(client.other_cell_of(home.as_bytes()), None);
+    assert_eq!(client.other_cell_of(far.as_bytes()).unwrap().name, "far");
+    let to = |user: &String, n| Item { to: device(user.clone()), ..item("alice", n) };
+
+    let (answered, mut statuses) = tokio::sync::mpsc::unbounded_channel();
+    let mut sent = 0;
+    while statuses.is_empty() {
+        let (items, answered) = ((sent..sent + 1_024).map(|n| to(&far, n)), answered.clone());
+        client
+            .enqueue_then(items.collect(), move |it| answered.send(it[0].status()).unwrap())
+            .unwrap();
+        sent += 1_024;
+    }
+    assert_eq!(statuses.recv().await, Some(ItemStatus::Overloaded));
+    store.shared.cells.wait_for_hanging_requests(1).await;
+    let mixed = vec![to(&third, sent), to(&far, sent + 1), to(&home, sent + 2)];
+    let results = client.enqueue(mixed).await.unwrap();
+    let results: Vec<_> = results.iter().map(|result| result.status()).collect();
+    assert_eq!(results, [ItemStatus::Ok, ItemStatus::Overloaded, ItemStatus::Ok]);
+
+    store.shared.cells.heal();
+    drop(answered);
+    while let Some(status) = statuses.recv().await {
+        assert_eq!(status, ItemStatus::Ok);
+    }
+    assert!(store.bodies(&far).into_iter().eq((0..sent - 1_024).map(|n| item("alice", n).body)));
 }

@@ -74,9 +74,12 @@ impl PushDispatcher {
         dispatcher
     }
 
-    /// The number of gateways to which a stream is open.
+    /// The number of this cell's gateways to which a stream is open. Only these open one in return.
     pub(crate) fn open_streams(&self) -> usize {
-        self.senders.read().values().filter(|sender| sender.is_open()).count()
+        let live = self.gateways.borrow().clone();
+        let senders = self.senders.read();
+        let own = live.iter().filter(|gateway| gateway.cell.is_empty());
+        own.filter(|it| senders.get(&incarnation_of(it)).is_some_and(|it| it.is_open())).count()
     }
 
     /// Queues a push for each session in the results of an enqueue. Never blocks.

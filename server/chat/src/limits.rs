@@ -17,7 +17,7 @@ pub(crate) const SHARED_ITEMS_MIN: usize = 2_048;
 pub(crate) const STREAM_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Maximum number of responses queued for sending on one Route stream.
 pub(crate) const STREAM_RESPONSES_MAX: usize = 64;
-/// Maximum number of open Route streams. Each gateway has only a few.
+/// Maximum number of open Route streams. A gateway has about one for each cell.
 pub(crate) const STREAMS_MAX: usize = 4_096;
 /// Maximum number of messages in one batch. All messages of a batch have the same sender and
 /// recipient.
@@ -40,6 +40,10 @@ pub(crate) const STORE_ITEMS_MAX: usize = 16 * 1024;
 pub(crate) const STORE_ITEMS_INITIAL: usize = 1_024;
 /// Minimum time between two adjustments of the concurrency limit.
 pub(crate) const LIMIT_ADJUST_INTERVAL: Duration = Duration::from_millis(50);
+/// The most latency that counts as the distance of another cell.
+pub(crate) const DISTANCE_MAX: Duration = Duration::from_millis(400);
+/// The distance is the shortest round trip in the current and the previous period of this length.
+pub(crate) const DISTANCE_PERIOD: Duration = Duration::from_secs(10);
 /// The default latency target of the store, ms.
 pub(crate) const STORE_LATENCY_MS: u64 = 100;
 
@@ -92,6 +96,8 @@ pub(crate) const PUSHED_DEVICES_AGE_MAX: Duration = Duration::from_secs(120);
 pub(crate) const PUSHED_DEVICES_MAX: usize = GATEWAY_PUSHES_MAX;
 /// Maximum number of devices whose push tokens are looked up in one request.
 pub(crate) const LOOKUP_DEVICES_MAX: usize = 256;
+/// Maximum number of devices of one other cell whose look-up is in flight. Further ones are postponed.
+pub(crate) const LOOKUP_DEVICES_PER_CELL_MAX: usize = 4_096;
 /// Maximum number of wake-ups that wait for the webhook or for one push service. Further wake-ups
 /// are postponed.
 pub(crate) const WAKE_UPS_QUEUED_MAX: usize = 4_096;

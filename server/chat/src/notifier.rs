@@ -41,8 +41,8 @@ use switchboard_api::v1::{
     DeviceRef, ItemStatus, enqueue_request, enqueue_response, message::Kind, stat_request,
     stat_response,
 };
-use switchboard_sdk::Client;
-use tokio::time::timeout;
+use switchboard_sdk::{Client, Lane, PerLane};
+use tokio::{sync::Semaphore, task::JoinSet, time::timeout};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 use tracing::debug;
 
@@ -62,7 +62,10 @@ pub use self::{
     web_push::VapidKeyError,
     webhook::{REPLAY_WINDOW_S, SecretsError},
 };
-use crate::{config::PushConfig, limits::WAKE_UPS_DRAIN_TIMEOUT};
+use crate::{
+    config::PushConfig,
+    limits::{LOOKUP_DEVICES_PER_CELL_MAX, WAKE_UPS_DRAIN_TIMEOUT},
+};
 
 /// Schedules wake-ups and sends them in a task.
 pub(crate) struct Notifier {
@@ -102,8 +105,7 @@ impl Notifier {
             web_push_hosts: config.web_push_hosts.clone(),
             queues,
         };
-        let stop = stop.clone();
-        tasks.spawn(async move { stop.run_until_cancelled(task.run()).await });
+        tasks.spawn(stop.clone().run_until_cancelled_owned(task.run()));
         Ok(Some(Arc::new(Self { schedule, tasks })))
     }
 
@@ -140,13 +142,35 @@ impl Notifier {
 
 impl WakeUpTask {
     async fn run(self) {
+        let task = Arc::new(self);
+        let slots = PerLane::new(|_| Semaphore::new(LOOKUP_DEVICES_PER_CELL_MAX));
+        let mut in_other_cells = JoinSet::new();
         loop {
-            let due = self.schedule.next_due().await;
+            let due = task.schedule.next_due().await;
             if due.is_empty() {
+                in_other_cells.join_all().await;
                 return;
             }
-            self.wake_up(due).await;
+            while in_other_cells.try_join_next().is_some() {}
+            for (lane, due) in task.store.by_lane(due, |due| &due.device.user) {
+                if lane == Lane::HOME {
+                    task.wake_up(due).await;
+                } else if let Ok(slots) = slots.get(lane).try_acquire_many_owned(due.len() as u32) {
+                    let task = task.clone();
+                    in_other_cells.spawn(async move {
+                        task.wake_up(due).await;
+                        drop(slots);
+                    });
+                } else {
+                    due.into_iter().for_each(|due| task.postpone_lookup(due));
+                }
+            }
         }
+    }
+
+    fn postpone_lookup(&self, due: DueDevice) {
+        self.schedule.retry(due, 1, Duration::ZERO);
+        self.schedule.metrics.lookup_failed.increment(1);
     }
 
     /// Looks up the push tokens of the devices, and queues a wake-up for each device that still
@@ -169,10 +193,7 @@ impl WakeUpTask {
                 Some(result) if result.status() == ItemStatus::Ok => {
                     self.queue_wake_up(due, result);
                 }
-                Some(_) | None => {
-                    self.schedule.retry(due, 1, Duration::ZERO);
-                    self.schedule.metrics.lookup_failed.increment(1);
-                }
+                Some(_) | None => self.postpone_lookup(due),
             }
         }
     }

@@ -78,6 +78,7 @@ pub struct ChatServer {
     failed: CancellationToken,
     registration: Registration,
     lease: watch::Receiver<Lease>,
+    shard_map: watch::Receiver<Option<switchboard_api::v1::ShardMapResponse>>,
     notifier: Option<Arc<Notifier>>,
     events: Option<Arc<EventWebhook>>,
 }
@@ -156,6 +157,7 @@ fn launch(config: &ChatConfig, local: &InProcessNetwork) -> Result<ChatServer, C
     let grpc = grpc_server(api, &readiness, accepted)?;
     let failed = grpc.spawn(grpc_listener, &shutdown);
 
+    let shard_map = store.watch_shard_map();
     let registration = Registration::start(store, &name, &advertise, Kind::Chat, Load::default)?;
     let lease = registration.lease();
     let update = update_readiness(lease.clone(), readiness, stop.clone());
@@ -167,6 +169,7 @@ fn launch(config: &ChatConfig, local: &InProcessNetwork) -> Result<ChatServer, C
         stop,
         failed,
         registration,
+        shard_map,
         lease,
         notifier,
         events,
@@ -239,6 +242,7 @@ impl ChatServer {
         let mut lease = self.lease.clone();
         // Cannot fail: `self.registration` owns the sender.
         let _ = lease.wait_for(Lease::is_held).await;
+        let _ = self.shard_map.clone().wait_for(Option::is_some).await;
     }
 
     /// Resolves when the process can no longer serve.

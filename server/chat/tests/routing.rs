@@ -7,7 +7,11 @@ mod gateway;
 mod fake_store;
 
 use bytes::Bytes;
-use fake_store::{FakeStore, silent_node};
+use fake_store::{
+    FakeStore,
+    cells::{FAR_SHARD, HOME_SHARD, THIRD_SHARD, user_in},
+    silent_node,
+};
 use gateway::{RouteClient, SimulatedGateway, device, send, send_in_order};
 use prost::Message as _;
 use switchboard_api::{
@@ -263,4 +267,30 @@ async fn a_shutdown_answers_requests_in_flight() {
     shutdown.await.unwrap();
     // Every stored message was answered. The gateway sends unread requests again.
     assert_eq!(store.bodies("bob").len(), answered);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cell_that_hangs_uses_up_only_its_own_concurrency_limit() {
+    let store = FakeStore::start().await;
+    store.shared.cells.add_with_far_hanging();
+    let (chat, address) = start_chat(&store).await;
+    let (mut stuck, far) = (RouteClient::open(address).await.unwrap(), user_in(FAR_SHARD, 0));
+    for request in 0..12 {
+        let (ids, from) = (request * 512..(request + 1) * 512, format!("sender-{request}"));
+        stuck.send(request_with_sends(ids.map(|n| send(n, &from, &far, n)).collect())).await;
+    }
+    assert_eq!(stuck.results().await[0].1, ItemStatus::Overloaded);
+    for (n, shard) in [(1, HOME_SHARD), (2, THIRD_SHARD)] {
+        let mut route = RouteClient::open(address).await.unwrap();
+        route.send(request_with_sends(vec![send(n, "alice", &user_in(shard, 0), n)])).await;
+        let response = route.responses.message().await.unwrap().unwrap();
+        assert_eq!(response.results[0].status(), ItemStatus::Ok);
+        assert_eq!(
+            response.in_flight_max,
+            3 * 1_024,
+            "the stream has the whole window of its cell"
+        );
+    }
+    store.shared.cells.heal();
+    chat.shutdown().await;
 }

@@ -17,6 +17,7 @@ mod direct_receipts;
 mod event;
 mod handle;
 mod mailbox;
+mod outbound_lanes;
 mod overdue;
 mod pending_events;
 mod receipt_queue;

@@ -294,6 +294,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
         let mut rate_limit_pause =
             || gateway.user_limits.admit(handle.user_and_device(), demand.as_ref()?, context.now);
         let conversation = self.state.activate(|| handle.device_ref());
+        if gateway.store.client().has_other_cells() {
+            conversation.use_cells(&gateway.cells, self.registration.parks_sends);
+        }
         conversation.handle(input, &mut rate_limit_pause, context, actions);
     }
 

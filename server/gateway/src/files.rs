@@ -16,14 +16,14 @@ mod records;
 mod s3;
 mod sweep;
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, time::Duration};
 
 use bytes::Bytes;
 use switchboard_api::{
     device::v1::{FileRequest, FileResponse, file_request::Operation, file_response::Outcome},
     files::{FILE_BYTES_MAX, SEALED_CHUNK_BYTES, sealed_bytes},
 };
-use switchboard_sdk::Client;
+use switchboard_sdk::{Client, Lane, PerLane};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 pub(crate) use self::error::FileRequestError;
@@ -34,7 +34,7 @@ pub(crate) struct FileService {
     records: FileRecords,
     chunks: ChunkStore,
     retention: Duration,
-    slots: Arc<Semaphore>,
+    slots: PerLane<Semaphore>,
 }
 
 impl FileService {
@@ -43,17 +43,17 @@ impl FileService {
             records: FileRecords { client, quota_bytes: config.quota_bytes },
             chunks: ChunkStore::new(config)?,
             retention: Duration::from_secs(86_400) * config.retention_days,
-            slots: Arc::new(Semaphore::new(FILE_REQUESTS_IN_FLIGHT_MAX)),
+            slots: PerLane::new(|_| Semaphore::new(FILE_REQUESTS_IN_FLIGHT_MAX)),
         })
     }
 
     /// Files have slots of their own, so that a slow disk delays no request about keys.
-    pub(crate) fn acquire_permit(&self) -> Option<OwnedSemaphorePermit> {
-        self.slots.clone().try_acquire_owned().ok()
+    pub(crate) fn acquire_permit(&self, lane: Lane) -> Option<OwnedSemaphorePermit> {
+        self.slots.get(lane).try_acquire_owned().ok()
     }
 
-    pub(crate) fn is_busy(&self) -> bool {
-        self.slots.available_permits() < FILE_REQUESTS_IN_FLIGHT_MAX / 2
+    pub(crate) fn is_busy(&self, lane: Lane) -> bool {
+        self.slots.get(lane).available_permits() < FILE_REQUESTS_IN_FLIGHT_MAX / 2
     }
 
     pub(crate) async fn answer(

@@ -10,6 +10,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     ack_schedule::AckSchedule,
+    cell_health::CellHealth,
     clock::now,
     config::GatewayConfig,
     connection::{ConnectionEvent, ConnectionHandle, ConnectionTable},
@@ -30,6 +31,7 @@ pub(crate) struct Gateway {
     pub(crate) connections: Arc<ConnectionTable>,
     pub(crate) chat_streams: Arc<ChatStreams>,
     pub(crate) store: Arc<StoreRequests>,
+    pub(crate) cells: Arc<CellHealth>,
     pub(crate) files: Arc<FileService>,
     pub(crate) ack_schedule: AckSchedule,
     pub(crate) notices: ReplacementNotifier,
@@ -69,6 +71,7 @@ impl Gateway {
         Ok(Arc::new(Self {
             ack_schedule,
             files,
+            cells: Arc::new(CellHealth::new(client.clone(), stop.clone())),
             reports: ChatReports::start(chat_streams.clone(), stop),
             chat_streams,
             store: Arc::new(StoreRequests::start(client.clone(), ack_schedule.store_wait(), stop)),
@@ -101,8 +104,13 @@ impl Gateway {
     ) -> RegisteredConnection {
         let handle = self.connections.register(device, incarnation);
         let gateway = self.clone();
-        let mut connection =
-            RegisteredConnection { gateway, handle, token_issued_at_ms: 0, may_reset: true };
+        let mut connection = RegisteredConnection {
+            gateway,
+            handle,
+            token_issued_at_ms: 0,
+            may_reset: true,
+            parks_sends: false,
+        };
         connection.set_token(token);
         connection
     }
@@ -154,6 +162,8 @@ pub(crate) struct RegisteredConnection {
     pub(crate) token_issued_at_ms: u64,
     /// Whether the current login token allows a new user key.
     pub(crate) may_reset: bool,
+    /// See `Hello.parks_sends`.
+    pub(crate) parks_sends: bool,
 }
 
 impl RegisteredConnection {

@@ -11,6 +11,7 @@
 //! | `files` | attachments and backups, in a directory or in S3 |
 //! | `route` | sends and receipts travel to chats |
 //! | `reachability` | finds out whether gateway and chats reach each other |
+//! | `cell_health` | finds out which other cells are cut off |
 //! | `sessions` | claims, releases, lease, pushes, reconciliation, drain |
 //!
 //! A gateway has no state that must survive a crash. Messages are still in the mailboxes at the
@@ -26,6 +27,7 @@
 #![forbid(unsafe_code)]
 
 mod ack_schedule;
+mod cell_health;
 mod clock;
 mod config;
 mod connection;

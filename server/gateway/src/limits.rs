@@ -303,6 +303,31 @@ pub(crate) const DRAIN_SPREAD_MS: u64 = 200;
 /// for the requests in flight.
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);
 
+// Other cells. Each also has its own set of the queues and slots above.
+
+/// The pause between two probes of a cell.
+pub(crate) const CELL_PROBE_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const CELL_PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// A probe asks about up to this many users, so that one failed shard does not cut a cell off.
+pub(crate) const CELL_PROBE_USERS: usize = 8;
+/// How long a probe waits before it also asks about the next user.
+pub(crate) const CELL_PROBE_STEP: Duration = Duration::from_millis(125);
+/// The names among which a probe looks for users of the cell.
+pub(crate) const CELL_PROBE_CANDIDATES_MAX: usize = 16_384;
+/// A cell is cut off when its probes have failed for this time.
+pub(crate) const CELL_CUT_OFF_AFTER: Duration = Duration::from_secs(2);
+/// The time after which a device or a connection tries a cell again that is cut off.
+pub(crate) const CUT_OFF_RETRY_AFTER: Duration = Duration::from_secs(1);
+/// Batches of receipts that one connection has sent to another cell, and that are not durable yet.
+pub(crate) const CELL_RECEIPT_BATCHES_MAX: usize = 256;
+/// So many messages whose receipt waits for another cell do not count towards
+/// [`MAILBOX_ACKS_PENDING_MAX`]. It is more than a mailbox holds by default.
+pub(crate) const CELL_RECEIPTS_WAITING_MAX: usize = 65_536;
+/// How long a claim is repeated, because its shard may be moving to another cell.
+pub(crate) const CELL_MOVE_WAIT_MAX: Duration = Duration::from_millis(800);
+/// The pause between these attempts.
+pub(crate) const CELL_MOVE_RETRY_PAUSE: Duration = Duration::from_millis(100);
+
 // Signals. A signal that exceeds a bound is dropped.
 
 /// Maximum number of signals that wait for the look-up of their recipients, over all connections.
@@ -381,6 +406,7 @@ const _: () = {
     assert!(PAGE_BYTES_MAX <= wire::FETCH_BYTES_MAX as usize);
     // A device can acknowledge a whole window while the store still removes the previous one.
     assert!(MAILBOX_ACKS_PENDING_MAX >= 2 * wire::WINDOW_MAX as usize);
+    assert!(CELL_RECEIPTS_WAITING_MAX as u64 >= wire::MAILBOX_MESSAGES_MAX);
     // Messages that wait for their ack never pause the delivery.
     assert!(ACK_BATCH_MESSAGES <= wire::WINDOW_MAX as usize);
     // All sends of the largest burst that the rate limit allows can be pending.

@@ -28,6 +28,7 @@ use tokio::{runtime::Handle, sync::Notify};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
+use self::chat_stream::ChatTarget;
 pub(crate) use self::{
     batch::{PendingReply, RouteBatch, RouteItems},
     chat_stream::ChatStream,
@@ -170,28 +171,25 @@ impl ChatStreams {
             for event_loop in if is_local { event_loops::all() } else { vec![event_loops::pick()] }
             {
                 let local = is_local.then(|| (self.local.clone(), event_loop.id()));
-                let stream = Arc::new(ChatStream::new(local));
+                let stream = Arc::new(ChatStream::new(Arc::new(ChatTarget {
+                    address: chat.address.clone(),
+                    credentials: self.credentials.clone(),
+                    local,
+                    metrics: self.metrics.clone(),
+                    stop: stream_stop.clone(),
+                })));
                 self.streams.write().push(stream.clone());
-                event_loop.spawn(self.clone().run(
-                    stream,
-                    chat.address.clone(),
-                    stream_stop.clone(),
-                ));
+                event_loop.spawn(self.clone().run(stream));
             }
         }
     }
 
-    async fn run(
-        self: Arc<Self>,
-        stream: Arc<ChatStream>,
-        address: String,
-        stop: CancellationToken,
-    ) {
+    async fn run(self: Arc<Self>, stream: Arc<ChatStream>) {
         let on_break = || {
             self.metrics.routes_broken.increment(1);
             self.broken.notify_one();
         };
-        stream.run(&address, &self.credentials, &self.metrics, &stop, on_break).await;
+        stream.run(on_break).await;
         self.streams.write().retain(|other| !Arc::ptr_eq(other, &stream));
     }
 }

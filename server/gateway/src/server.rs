@@ -33,7 +33,10 @@ use crate::{
     metrics::GatewayMetrics,
     reachability,
     sessions::{
-        delivery_service::DeliveryServer, drain_service::DrainServer, lease, reconciliation,
+        delivery_service::DeliveryServer,
+        drain_service::DrainServer,
+        lease,
+        reconciliation::{self, Reconciler},
     },
     start_error::GatewayStartError,
     tokens::{TokenChecker, TokenVerifier},
@@ -171,9 +174,8 @@ fn spawn_background_tasks(gateway: &Gateway, client: Client, stop: &Cancellation
     spawn_until(
         stop,
         reconciliation::run(
-            client,
-            connections.clone(),
-            gateway.metrics.clone(),
+            Reconciler::new(client, connections.clone(), gateway.metrics.clone()),
+            gateway.lease.clone(),
             gateway.chat_stream_ended.clone(),
             Duration::from_millis(gateway.config.reconcile_ms),
         ),
@@ -234,6 +236,7 @@ impl GatewayServer {
         let mut lease: watch::Receiver<Lease> = self.gateway.lease.clone();
         // Cannot fail: the registration in `self` keeps the sender alive.
         let _ = lease.wait_for(Lease::is_held).await;
+        let _ = self.gateway.store.client().watch_shard_map().wait_for(Option::is_some).await;
     }
 
     /// Resolves if the gRPC server fails. Otherwise it never resolves.

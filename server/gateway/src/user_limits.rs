@@ -29,6 +29,7 @@ use switchboard_api::{
     limits::{SENDS_PER_SECOND, SIGNALS_BURST, SIGNALS_PER_SECOND},
     v1::charge_response,
 };
+use switchboard_sdk::Lane;
 use tokio::sync::Notify;
 
 pub(crate) use self::demand::Demand;
@@ -166,18 +167,29 @@ impl UserLimits {
         })
     }
 
-    /// Takes one of the user's slots for key requests, until [`Self::end_key_request`].
-    pub(crate) fn begin_key_request(&self, user: &[u8], is_busy: bool, now: Instant) -> bool {
+    /// Takes one of the user's slots for key requests to a cell, until [`Self::end_key_request`].
+    pub(crate) fn begin_key_request(
+        &self,
+        user: &[u8],
+        lane: Lane,
+        is_busy: bool,
+        now: Instant,
+    ) -> bool {
         let max = if is_busy { KEY_REQUESTS_PER_USER_WHEN_BUSY } else { KEY_REQUESTS_PER_USER_MAX };
         self.with_account(user, now, |account| {
-            let has_room = account.key_requests < max;
-            account.key_requests += u32::from(has_room);
+            let has_room =
+                account.key_requests.iter().filter(|it| **it == lane).count() < max as usize;
+            account.key_requests.extend(has_room.then_some(lane));
             has_room
         })
     }
 
-    pub(crate) fn end_key_request(&self, user: &[u8], now: Instant) {
-        self.with_account(user, now, |account| account.key_requests -= 1);
+    pub(crate) fn end_key_request(&self, user: &[u8], lane: Lane, now: Instant) {
+        self.with_account(user, now, |account| {
+            if let Some(index) = account.key_requests.iter().position(|it| *it == lane) {
+                account.key_requests.swap_remove(index);
+            }
+        });
     }
 
     /// Takes over the debts and the factor that the store has reported.

@@ -172,6 +172,14 @@ pub(crate) const VALUE_PAGE_DEFAULT: u32 = 100;
 pub(crate) const SCAN_SHARDS_IN_FLIGHT_MAX: usize = 4;
 /// A watch ends if this many changes of one shard wait for its client.
 pub(crate) const VALUE_CHANGES_MAX: usize = 8_192;
+/// Changed connections that a journal keeps for one gateway, and that one response names.
+pub(crate) const CHANGED_CONNECTIONS_MAX: usize = 128 * 1024;
+/// Gateways in the journal of one shard.
+pub(crate) const JOURNAL_GATEWAYS_MAX: usize = 8_192;
+/// A journal forgets a gateway that has not asked for this time.
+pub(crate) const JOURNAL_IDLE_MAX: Duration = Duration::from_secs(60);
+/// A journal reads applied entries at most this often, so that a write wakes up no further task.
+pub(crate) const JOURNAL_READ_INTERVAL: Duration = Duration::from_millis(10);
 /// How often a watch checks that its replicas still follow their leaders.
 pub(crate) const WATCH_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 

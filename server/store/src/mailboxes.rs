@@ -2,6 +2,7 @@
 //! by the engine, in `engine/src/state/mailboxes`.
 
 mod ack;
+mod changes;
 pub(crate) mod deepest;
 mod enqueue;
 mod enqueue_stream;

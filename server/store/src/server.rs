@@ -229,6 +229,7 @@ fn build_store_node(
         value_memory_bytes_max: config.limits.value_memory_bytes_max,
         request_ids: RequestIdPool::default(),
         lost_shards: Default::default(),
+        change_journals: Default::default(),
         revocation_applied: Notify::new(),
         watch_permits: Arc::new(Semaphore::new(limits::WATCHES_MAX)),
         backup_permits: Arc::new(Semaphore::new(limits::BACKUPS_MAX)),

@@ -114,7 +114,7 @@ impl StoreNode {
     }
 
     /// A replica that is cut off from its leader would look like one without events.
-    fn is_up_to_date(&self, replica: &Group) -> bool {
+    pub(crate) fn is_up_to_date(&self, replica: &Group) -> bool {
         let is_recent = |ms: u64| u128::from(ms) <= limits::LEADERLESS_MAX.as_millis();
         self.peers.is_alone() || replica.staleness().ms.is_some_and(is_recent)
     }

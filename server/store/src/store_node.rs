@@ -2,6 +2,7 @@
 
 pub(crate) mod activity_history;
 pub(crate) mod audit_trail;
+pub(crate) mod change_journal;
 pub(crate) mod event_log;
 pub(crate) mod leader_table;
 pub(crate) mod lease_table;
@@ -54,6 +55,7 @@ pub(crate) struct StoreNode {
     pub(crate) move_progress: MoveProgressTable,
     pub(crate) leases: LeaseTable,
     pub(crate) events: SessionEventLog,
+    pub(crate) change_journals: change_journal::ChangeJournals,
     /// Notified after a revocation, so that its sessions end at once.
     pub(crate) revocation_applied: Notify,
     pub(crate) watch_permits: Arc<Semaphore>,

@@ -100,6 +100,10 @@ pub struct Hello {
     /// The device can acknowledge direct receipts; see `Receipt.seq`.
     #[prost(bool, tag = "8")]
     pub accepts_direct_receipts: bool,
+    /// After UNAVAILABLE for a Send or Read, the device goes on with other recipients. It then gets this
+    /// error while a recipient's cell is unreachable. Otherwise the gateway holds such frames.
+    #[prost(bool, tag = "10")]
+    pub parks_sends: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Send {

@@ -3055,6 +3055,12 @@ pub mod stat_response {
         /// Set only with `with_push_token`.
         #[prost(uint64, tag = "10")]
         pub last_seen_ms: u64,
+        /// The epoch of the device's session; 0 if it has none.
+        #[prost(uint64, tag = "11")]
+        pub epoch: u64,
+        /// The result includes the shard's log up to this entry. Set only together with `epoch`.
+        #[prost(uint64, tag = "12")]
+        pub log_index: u64,
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -12436,6 +12442,62 @@ pub mod gateway_event {
         }
     }
 }
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SessionChangesRequest {
+    #[prost(uint32, tag = "1")]
+    pub gateway_id: u32,
+    #[prost(uint64, tag = "2")]
+    pub incarnation: u64,
+    /// From the shard map. If the node has another number, the response is empty.
+    #[prost(uint32, tag = "3")]
+    pub shard_count: u32,
+    #[prost(message, repeated, tag = "4")]
+    pub shards: ::prost::alloc::vec::Vec<session_changes_request::Shard>,
+}
+/// Nested message and enum types in `SessionChangesRequest`.
+pub mod session_changes_request {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Shard {
+        #[prost(uint32, tag = "1")]
+        pub shard: u32,
+        /// From the previous response; 0 at first. A cursor is valid once.
+        #[prost(fixed64, tag = "2")]
+        pub cursor: u64,
+    }
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SessionChangesResponse {
+    #[prost(message, repeated, tag = "1")]
+    pub shards: ::prost::alloc::vec::Vec<session_changes_response::Shard>,
+}
+/// Nested message and enum types in `SessionChangesResponse`.
+pub mod session_changes_response {
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Connection {
+        #[prost(uint64, tag = "1")]
+        pub connection_id: u64,
+        /// The seq of its newest message; 0 if it has got none.
+        #[prost(uint64, tag = "2")]
+        pub tail: u64,
+        #[prost(bool, tag = "3")]
+        pub has_session_ended: bool,
+    }
+    #[derive(Clone, PartialEq, ::prost::Message)]
+    pub struct Shard {
+        #[prost(uint32, tag = "1")]
+        pub shard: u32,
+        #[prost(fixed64, tag = "2")]
+        pub cursor: u64,
+        /// If false, changes are missing: Stat each device of the shard, until its result has `log_index`.
+        #[prost(bool, tag = "3")]
+        pub is_complete: bool,
+        /// The next response has all changes after this entry of the shard's log.
+        #[prost(uint64, tag = "4")]
+        pub log_index: u64,
+        #[prost(message, repeated, tag = "5")]
+        pub connections: ::prost::alloc::vec::Vec<Connection>,
+    }
+}
 /// Generated client implementations.
 #[cfg(feature = "grpc")]
 pub mod gateway_event_service_client {
@@ -12449,7 +12511,7 @@ pub mod gateway_event_service_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// For a gateway that has registered with the address `none`, and so serves no DeliveryService.
+    /// Tells a gateway what happens to its sessions.
     #[derive(Debug, Clone)]
     pub struct GatewayEventServiceClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -12530,6 +12592,7 @@ pub mod gateway_event_service_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
+        /// For a gateway that has registered with the address `none`, and so serves no DeliveryService.
         /// Sends STARTED, and then each event for the sessions of one incarnation. It never skips an event:
         /// it ends with UNAVAILABLE instead. Then watch again, at any node.
         pub async fn watch(
@@ -12556,6 +12619,34 @@ pub mod gateway_event_service_client {
                 .insert(GrpcMethod::new("switchboard.v1.GatewayEventService", "Watch"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Sums up what has happened since the previous call, for a gateway that looks for lost pushes.
+        /// The node answers from its own replicas, and leaves other shards out. Call at least once a minute.
+        pub async fn changes(
+            &mut self,
+            request: impl tonic::IntoRequest<super::SessionChangesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SessionChangesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/switchboard.v1.GatewayEventService/Changes",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("switchboard.v1.GatewayEventService", "Changes"),
+                );
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -12579,14 +12670,24 @@ pub mod gateway_event_service_server {
             >
             + std::marker::Send
             + 'static;
+        /// For a gateway that has registered with the address `none`, and so serves no DeliveryService.
         /// Sends STARTED, and then each event for the sessions of one incarnation. It never skips an event:
         /// it ends with UNAVAILABLE instead. Then watch again, at any node.
         async fn watch(
             &self,
             request: tonic::Request<super::WatchGatewayEventsRequest>,
         ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
+        /// Sums up what has happened since the previous call, for a gateway that looks for lost pushes.
+        /// The node answers from its own replicas, and leaves other shards out. Call at least once a minute.
+        async fn changes(
+            &self,
+            request: tonic::Request<super::SessionChangesRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::SessionChangesResponse>,
+            tonic::Status,
+        >;
     }
-    /// For a gateway that has registered with the address `none`, and so serves no DeliveryService.
+    /// Tells a gateway what happens to its sessions.
     #[derive(Debug)]
     pub struct GatewayEventServiceServer<T> {
         inner: Arc<T>,
@@ -12706,6 +12807,51 @@ pub mod gateway_event_service_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/switchboard.v1.GatewayEventService/Changes" => {
+                    #[allow(non_camel_case_types)]
+                    struct ChangesSvc<T: GatewayEventService>(pub Arc<T>);
+                    impl<
+                        T: GatewayEventService,
+                    > tonic::server::UnaryService<super::SessionChangesRequest>
+                    for ChangesSvc<T> {
+                        type Response = super::SessionChangesResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::SessionChangesRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as GatewayEventService>::changes(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ChangesSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)

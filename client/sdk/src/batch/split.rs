@@ -14,7 +14,7 @@ pub(crate) struct NodeBatch<T> {
     pub(crate) positions: Vec<usize>,
 }
 
-/// Splits items by the node that receives them. Each batch keeps the order of the call, and all
+/// Splits items by their node and lane. Each batch keeps the order of the call, and all
 /// items of a user are in one batch.
 pub(crate) fn split_by_node<T>(
     routes: &ShardRoutes,
@@ -23,7 +23,7 @@ pub(crate) fn split_by_node<T>(
     user: impl Fn(&T) -> &[u8],
 ) -> Vec<NodeBatch<T>> {
     let mut batches: Vec<NodeBatch<T>> = Vec::new();
-    if routes.is_single() && !items.is_empty() {
+    if routes.is_single() && !routes.has_other_cells() && !items.is_empty() {
         let positions = (0..items.len()).collect();
         return vec![NodeBatch { node: routes.any(attempt).clone(), items, positions }];
     }

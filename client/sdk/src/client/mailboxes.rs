@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures::future::join_all;
 use parking_lot::Mutex;
 use switchboard_api::{
     v1::{
@@ -14,9 +15,9 @@ use tokio::sync::oneshot;
 
 use super::{Client, user_of};
 use crate::{
-    Error,
+    Error, Lane,
     batch::{NodeBatch, ResultMerge, call_by_node, enqueue_with_retries, split_by_node},
-    core::{ClientCore, RetryPolicy},
+    core::RetryPolicy,
     pipeline::{BatchResults, EnqueueCall, PipelinedCall as _},
 };
 
@@ -35,10 +36,31 @@ impl Client {
         &self,
         items: Vec<enqueue_request::Item>,
     ) -> Result<Vec<enqueue_response::Result>, Error> {
-        let ClientCore { options, retry_budget, .. } = &*self.core;
-        let shard_map = self.core.shard_map();
+        if !self.has_other_cells() {
+            return self.enqueue_in_lane(Lane::HOME, items).await;
+        }
+        check_size(&items)?;
+        let count = items.len();
+        let lanes = self.by_lane(items.into_iter().enumerate(), |(_, it)| user_of(it.to.as_ref()));
+        let mut merge = ResultMerge::new(count, lanes.len());
+        let calls = lanes.into_iter().map(|(lane, items)| async move {
+            let (positions, items): (Vec<_>, Vec<_>) = items.into_iter().unzip();
+            (positions, self.enqueue_in_lane(lane, items).await)
+        });
+        for (positions, results) in join_all(calls).await {
+            merge.add(&positions, results?);
+        }
+        Ok(merge.finish(|| EnqueueCall::failed_item(ItemStatus::Unavailable)))
+    }
+
+    async fn enqueue_in_lane(
+        &self,
+        lane: Lane,
+        items: Vec<enqueue_request::Item>,
+    ) -> Result<Vec<enqueue_response::Result>, Error> {
+        let (budget, shard_map) = (self.core.retry_budgets.get(lane), self.core.shard_map());
         let send = |items| self.enqueue_once(items);
-        enqueue_with_retries(items, options, retry_budget, shard_map, send).await
+        enqueue_with_retries(items, &self.core.options, &budget, shard_map, send).await
     }
 
     async fn enqueue_once(
@@ -55,7 +77,7 @@ impl Client {
     }
 
     /// Like [`Client::enqueue`], for callers with many batches in flight. Does not retry. The items
-    /// are queued before this method returns, so each node receives them in call order.
+    /// are queued before this method returns, so each node receives those of one lane in call order.
     ///
     /// `done` is called exactly once, with one result for each item. It runs on a task of the
     /// client, in the order in which the node answers, and must not block. If the items are refused
@@ -68,8 +90,7 @@ impl Client {
         items: Vec<enqueue_request::Item>,
         done: impl FnOnce(Vec<enqueue_response::Result>) + Send + 'static,
     ) -> Result<(), Error> {
-        validate::items(items.len())?;
-        validate::request_bytes(items.iter().map(EnqueueCall::item_bytes).sum())?;
+        check_size(&items)?;
         let routes = self.core.routes();
         let mut batches = split_by_node(&routes, items, 0, |item| user_of(item.to.as_ref()));
         match batches.len() {
@@ -103,7 +124,7 @@ impl Client {
         Ok(())
     }
 
-    /// Groups items by the node to which they are currently routed, for callers that want the
+    /// Groups items by their current node and lane, for callers that want the
     /// results of each node without waiting for the other nodes. The items of one user stay
     /// together and in order.
     pub fn by_node<T>(&self, items: Vec<T>, user: impl Fn(&T) -> &[u8]) -> Vec<Vec<T>> {
@@ -184,4 +205,10 @@ impl Client {
             })
             .await
     }
+}
+
+fn check_size(items: &[enqueue_request::Item]) -> Result<(), Error> {
+    validate::items(items.len())?;
+    validate::request_bytes(items.iter().map(EnqueueCall::item_bytes).sum())?;
+    Ok(())
 }

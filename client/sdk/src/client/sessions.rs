@@ -1,5 +1,7 @@
 //! Sessions and devices of users; see `SessionService`.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use futures::future::join_all;
 use switchboard_api::{
@@ -11,6 +13,7 @@ use switchboard_api::{
     },
     validate,
 };
+use tokio::time::timeout;
 
 use super::{Client, user_of};
 use crate::{
@@ -126,6 +129,34 @@ impl Client {
         }
         let missing = || LocateCall::failed_item(ItemStatus::Unavailable);
         Ok(LocatedUsers { results: merge.finish(missing), staleness_ms })
+    }
+
+    /// Asks the leaders of shards what has happened to a gateway's sessions. Does not retry, and leaves
+    /// out the shards without an answer, such as those of other cells. See `GatewayEventService.Changes`.
+    pub async fn session_changes(
+        &self,
+        request: v1::SessionChangesRequest,
+    ) -> v1::SessionChangesResponse {
+        let (routes, mut by_node) = (self.core.routes(), BTreeMap::new());
+        for shard in &request.shards {
+            if let Some(node) = routes.for_own_shard(shard.shard) {
+                by_node.entry(node.health.address()).or_insert((node, Vec::new())).1.push(*shard);
+            }
+        }
+        let mut calls = Vec::new();
+        for (node, shards) in by_node.into_values() {
+            for shards in shards.chunks(limits::ITEMS_PER_BATCH_MAX) {
+                let request = v1::SessionChangesRequest { shards: shards.to_vec(), ..request };
+                let mut events = node.gateway_events();
+                calls.push(timeout(self.core.attempt_timeout(), async move {
+                    events.changes(request).await
+                }));
+            }
+        }
+        let responses = join_all(calls).await.into_iter().flatten().flatten();
+        v1::SessionChangesResponse {
+            shards: responses.flat_map(|it| it.into_inner().shards).collect(),
+        }
     }
 
     /// Watches the sessions of some users or of one gateway. The watch starts now, or resumes where

@@ -17,6 +17,7 @@ use crate::{
     batch::call_by_node,
     core::{ClientCore, RetryPolicy},
     error,
+    nodes::NodeClient,
 };
 
 impl Client {
@@ -103,12 +104,16 @@ impl Client {
         &self,
         request: v1::ScanValuesRequest,
     ) -> Result<v1::ScanValuesResponse, Error> {
-        self.core
-            .call_any_node(RetryPolicy::WhenSlow, |node| {
-                let request = request.clone();
-                async move { Ok(node.values().scan(request).await?.into_inner()) }
-            })
-            .await
+        let scan = |node: Arc<NodeClient>| {
+            let request = request.clone();
+            async move { Ok(node.values().scan(request).await?.into_inner()) }
+        };
+        match request.prefix.as_ref().filter(|prefix| !prefix.user.is_empty()) {
+            Some(prefix) => {
+                self.core.call_shard_leader(&prefix.user, RetryPolicy::WhenSlow, scan).await
+            }
+            None => self.core.call_any_node(RetryPolicy::WhenSlow, scan).await,
+        }
     }
 
     /// Follows the changes under a prefix. See `ValueService.Watch`.

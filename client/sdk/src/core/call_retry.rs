@@ -78,6 +78,7 @@ impl ClientCore {
         for attempt in 0.. {
             let started = Instant::now();
             let (node, response) = call(attempt);
+            let retry_budget = self.retry_budgets.get(node.lane);
             let mut response = pin!(response);
             let until = deadline.min(Instant::now() + attempt_timeout);
             let mut result = timeout_at(until, response.as_mut()).await;
@@ -85,7 +86,7 @@ impl ClientCore {
                 if policy != RetryPolicy::AfterFailure {
                     node.health.avoid_and_refresh_shard_map();
                 }
-                if policy == RetryPolicy::WhenSlow && self.retry_budget.try_spend_token() {
+                if policy == RetryPolicy::WhenSlow && retry_budget.try_spend_token() {
                     debug!(node = node.health.address(), attempt, "node slow to answer");
                     attempt_timeout *= 2;
                     continue;
@@ -95,7 +96,7 @@ impl ClientCore {
             let status = match result {
                 Ok(Ok(response)) => {
                     node.health.mark_reachable();
-                    self.retry_budget.record_success();
+                    retry_budget.record_success();
                     return Ok(response);
                 }
                 Ok(Err(status)) => status,
@@ -138,7 +139,7 @@ impl ClientCore {
                 RetryPolicy::IfNotExecuted => (2 * slowest_attempt).max(self.options.deadline / 4),
                 RetryPolicy::WhenSlow | RetryPolicy::AfterFailure => Duration::ZERO,
             };
-            if Instant::now() + wait + reserve >= deadline || !self.retry_budget.try_spend_token() {
+            if Instant::now() + wait + reserve >= deadline || !retry_budget.try_spend_token() {
                 break;
             }
             sleep(wait).await;

@@ -1,23 +1,26 @@
 //! Keeps the shard map up to date.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use switchboard_api::v1::{ShardMapResponse, WatchShardMapRequest};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tracing::{debug, warn};
 
-use super::ClientCore;
-use crate::nodes::{NodeClient, ShardRoutes};
+use super::{ClientCore, known_cells::KnownCells};
+use crate::{
+    Lane,
+    nodes::{NodeClient, ShardRoutes},
+};
 
 impl ClientCore {
     /// Watches the shard map on one node, and moves to the next node when the watch ends. Never
     /// returns.
     pub(super) async fn keep_shard_map_current(&self) {
-        let mut backoff = self.backoff();
+        let (mut backoff, mut cells) = (self.backoff(), KnownCells::default());
         for attempt in 0.. {
             let node = self.routes().any(attempt).clone();
-            match self.watch_shard_map(&node).await {
+            match self.watch_shard_map(&node, &mut cells).await {
                 Ok(received) => {
                     if received {
                         backoff.reset();
@@ -32,7 +35,11 @@ impl ClientCore {
     }
 
     /// Watches until the stream ends or a refresh is requested. Returns whether a map was received.
-    async fn watch_shard_map(&self, node: &NodeClient) -> Result<bool, Status> {
+    async fn watch_shard_map(
+        &self,
+        node: &NodeClient,
+        cells: &mut KnownCells,
+    ) -> Result<bool, Status> {
         let mut cluster = node.cluster();
         let opening = cluster.watch_shard_map(WatchShardMapRequest {});
         let Ok(opened) = timeout(self.options.connect_timeout, opening).await else {
@@ -52,7 +59,7 @@ impl ClientCore {
                                 return Ok(received);
                             }
                             received = true;
-                            self.adopt_shard_map(map);
+                            self.adopt_shard_map(map, cells);
                         }
                     }
                     None => return Ok(received),
@@ -62,7 +69,7 @@ impl ClientCore {
         }
     }
 
-    fn adopt_shard_map(&self, map: ShardMapResponse) {
+    fn adopt_shard_map(&self, map: ShardMapResponse, cells: &mut KnownCells) {
         if map.shards == 0 {
             // The node has not joined a cluster yet.
             return;
@@ -72,11 +79,17 @@ impl ClientCore {
             return;
         }
         let mut nodes = self.nodes.lock();
-        let routes = ShardRoutes::new(&map, &self.seeds, |address| {
+        let mut routes = ShardRoutes::new(&map, &self.seeds, |address| {
             if let Some(node) = nodes.get(address) {
                 return Some(node.clone());
             }
-            match NodeClient::new(address, &self.options, self.refresh.clone(), &self.stop) {
+            match NodeClient::new(
+                address,
+                Lane::HOME,
+                &self.options,
+                self.refresh.clone(),
+                &self.stop,
+            ) {
                 Ok(node) => {
                     let node = Arc::new(node);
                     nodes.insert(address.to_owned(), node.clone());
@@ -94,6 +107,10 @@ impl ClientCore {
                 || seeds.iter().any(|seed| seed.health.address() == address)
         });
         drop(nodes);
+        for route in &map.other_cells {
+            cells.add_to(&mut routes, route, self);
+        }
+        self.has_other_cells.store(routes.has_other_cells(), Ordering::Relaxed);
         *self.routes.write() = Arc::new(routes);
         self.shard_map.send_replace(Some(map));
     }

@@ -7,11 +7,12 @@ use switchboard_api::{
     limits::GRPC_MESSAGE_BYTES_MAX,
     v1::{
         access_service_client::AccessServiceClient, api_key_service_client::ApiKeyServiceClient,
-        cluster_service_client::ClusterServiceClient, gateway_service_client::GatewayServiceClient,
-        key_service_client::KeyServiceClient, mailbox_service_client::MailboxServiceClient,
-        report_service_client::ReportServiceClient, session_service_client::SessionServiceClient,
-        split_service_client::SplitServiceClient, user_service_client::UserServiceClient,
-        value_service_client::ValueServiceClient,
+        cluster_service_client::ClusterServiceClient,
+        gateway_event_service_client::GatewayEventServiceClient,
+        gateway_service_client::GatewayServiceClient, key_service_client::KeyServiceClient,
+        mailbox_service_client::MailboxServiceClient, report_service_client::ReportServiceClient,
+        session_service_client::SessionServiceClient, split_service_client::SplitServiceClient,
+        user_service_client::UserServiceClient, value_service_client::ValueServiceClient,
     },
 };
 use switchboard_transport::{Backoff, Endpoint, InProcessNetwork, KeepAlive};
@@ -23,7 +24,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::transport::Channel;
 
 use crate::{
-    ClientOptions, Error,
+    ClientOptions, Error, Lane,
     node_health::NodeHealth,
     pipeline::{DriverOptions, EnqueueCall, LocateCall, Pipeline},
 };
@@ -33,10 +34,13 @@ const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
 /// HTTP/2 flow control window of a connection.
 const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
 
-/// A store node. It has two connections, one for the pipelines and one for all other calls, so that
+/// A store node, as one lane uses it.
+///
+/// It has two connections, one for the pipelines and one for all other calls, so that
 /// a large page of messages does not delay the pipelines. Each connection is opened at its first
 /// use, and again after it breaks.
 pub(crate) struct NodeClient {
+    pub(crate) lane: Lane,
     pub(crate) health: Arc<NodeHealth>,
     enqueue: Arc<Pipeline<EnqueueCall>>,
     /// `Some` with [`ClientOptions::with_stream_per_runtime`].
@@ -59,6 +63,7 @@ impl NodeClient {
     /// `address` is `host:port`.
     pub(crate) fn new(
         address: &str,
+        lane: Lane,
         options: &ClientOptions,
         refresh: Arc<Notify>,
         stop: &CancellationToken,
@@ -75,6 +80,7 @@ impl NodeClient {
             stop: stop.clone(),
         };
         Ok(Self {
+            lane,
             health,
             enqueue: Arc::new(Pipeline::start(pipelines.clone(), driver.clone())),
             enqueue_by_runtime: options.has_stream_per_runtime.then(|| RuntimePipelines {
@@ -114,6 +120,10 @@ impl NodeClient {
     pub(crate) fn gateways(&self) -> GatewayServiceClient<Channel> {
         GatewayServiceClient::new(self.unary_calls.clone())
             .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+    }
+
+    pub(crate) fn gateway_events(&self) -> GatewayEventServiceClient<Channel> {
+        GatewayEventServiceClient::new(self.unary_calls.clone())
     }
 
     pub(crate) fn users(&self) -> UserServiceClient<Channel> {

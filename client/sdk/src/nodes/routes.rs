@@ -2,12 +2,10 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
-use switchboard_api::{
-    shard_of,
-    v1::{CellRoute, ShardMapResponse},
-};
+use switchboard_api::{shard_of, v1::ShardMapResponse};
 
-use super::NodeClient;
+use super::{NodeClient, OtherCell};
+use crate::Lane;
 
 /// A snapshot of the shard map, replaced as a whole when the map changes.
 ///
@@ -18,14 +16,15 @@ pub(crate) struct ShardRoutes {
     leaders: Vec<usize>,
     /// The nodes of the shard map, then the seeds that are not among them. Never empty.
     nodes: Vec<Arc<NodeClient>>,
-    /// For each shard, its owner if that is another cell. Empty in a single cluster.
-    other_cells: Vec<Option<Arc<CellRoute>>>,
+    other_cells: Vec<OtherCell>,
+    /// For each shard, the index of its owner in `other_cells`. Empty in a single cluster.
+    owners: Vec<Option<usize>>,
 }
 
 impl ShardRoutes {
     /// Creates the routes that are used until the first shard map arrives.
     pub(crate) fn without_shard_map(seeds: Vec<Arc<NodeClient>>) -> Self {
-        Self { leaders: vec![0], nodes: seeds, other_cells: Vec::new() }
+        Self { leaders: vec![0], nodes: seeds, other_cells: Vec::new(), owners: Vec::new() }
     }
 
     /// Builds routes from a shard map. `node_at` returns the client for an address, creating the
@@ -64,21 +63,40 @@ impl ShardRoutes {
                 *entry = *index;
             }
         }
-        let mut other_cells = Vec::new();
-        for cell in map.other_cells.iter().cloned().map(Arc::new) {
-            other_cells.resize(shards as usize, None);
-            for shard in cell.shards.iter().filter(|shard| **shard < shards) {
-                other_cells[*shard as usize] = Some(cell.clone());
-            }
-        }
-        Self { leaders, nodes, other_cells }
+        Self { leaders, ..Self::without_shard_map(nodes) }
     }
 
-    pub(crate) fn other_cell_of(&self, user: &[u8]) -> Option<&Arc<CellRoute>> {
-        if self.other_cells.is_empty() {
+    pub(crate) fn add_cell(&mut self, cell: OtherCell) {
+        self.owners.resize(self.leaders.len(), None);
+        for shard in &cell.route.shards {
+            if let Some(owner) = self.owners.get_mut(*shard as usize) {
+                *owner = Some(self.other_cells.len());
+            }
+        }
+        self.other_cells.push(cell);
+    }
+
+    pub(crate) fn nodes(&self) -> &[Arc<NodeClient>] {
+        &self.nodes
+    }
+
+    pub(crate) fn has_other_cells(&self) -> bool {
+        !self.other_cells.is_empty()
+    }
+
+    pub(crate) fn other_cell_of(&self, user: &[u8]) -> Option<&OtherCell> {
+        self.owner(user).map(|index| &self.other_cells[index])
+    }
+
+    pub(crate) fn lane_of(&self, user: &[u8]) -> Lane {
+        self.other_cell_of(user).map_or(Lane::HOME, |cell| cell.lane)
+    }
+
+    fn owner(&self, user: &[u8]) -> Option<usize> {
+        if self.owners.is_empty() {
             return None;
         }
-        self.other_cells[shard_of(user, self.other_cells.len() as u32) as usize].as_ref()
+        self.owners[shard_of(user, self.owners.len() as u32) as usize]
     }
 
     /// Whether there is only one node, so that all requests go there.
@@ -89,7 +107,17 @@ impl ShardRoutes {
     /// Returns the leader of the user's shard, or another node if the leader failed recently. Each
     /// increment of `attempt` starts the search one node further on.
     pub(crate) fn for_user(&self, user: &[u8], attempt: usize) -> &Arc<NodeClient> {
-        self.first_available(self.leader(user), attempt)
+        match self.other_cell_of(user) {
+            Some(cell) => cell.node(attempt),
+            None => self.first_available(self.leader(user), attempt),
+        }
+    }
+
+    /// Like [`Self::for_user`]. `None` unless this cell has such a shard.
+    pub(crate) fn for_own_shard(&self, shard: u32) -> Option<&Arc<NodeClient>> {
+        let is_own = self.owners.get(shard as usize).is_none_or(Option::is_none);
+        let leader = self.leaders.get(shard as usize).filter(|_| is_own)?;
+        Some(self.first_available(*leader, 0))
     }
 
     /// Picks a node for a request that is not routed by user.
@@ -97,10 +125,11 @@ impl ShardRoutes {
         self.first_available(0, attempt)
     }
 
-    /// Returns all nodes except `node`. Avoided nodes come last.
+    /// Returns the other nodes in the lane of `node`. Avoided nodes come last.
     pub(crate) fn others(&self, node: &Arc<NodeClient>) -> Vec<&Arc<NodeClient>> {
-        let mut others: Vec<_> =
-            self.nodes.iter().filter(|other| !Arc::ptr_eq(other, node)).collect();
+        let cell = self.other_cells.iter().find(|cell| cell.lane == node.lane);
+        let nodes = cell.map_or(&self.nodes, |cell| &cell.nodes);
+        let mut others: Vec<_> = nodes.iter().filter(|other| !Arc::ptr_eq(other, node)).collect();
         others.sort_by_cached_key(|other| other.health.is_avoided());
         others
     }
@@ -110,7 +139,11 @@ impl ShardRoutes {
     pub(crate) fn by_user<'a>(&'a self, attempt: usize) -> impl Fn(&[u8]) -> &'a Arc<NodeClient> {
         let node_by_leader: Vec<_> =
             (0..self.nodes.len()).map(|leader| self.first_available(leader, attempt)).collect();
-        move |user| node_by_leader[self.leader(user)]
+        let node_by_cell: Vec<_> = self.other_cells.iter().map(|cell| cell.node(attempt)).collect();
+        move |user| match self.owner(user) {
+            Some(cell) => node_by_cell[cell],
+            None => node_by_leader[self.leader(user)],
+        }
     }
 
     fn leader(&self, user: &[u8]) -> usize {
@@ -141,7 +174,10 @@ pub(crate) mod test_routes {
 
     pub(crate) fn node(address: &str) -> Arc<NodeClient> {
         let (refresh, stop) = (Arc::new(Notify::new()), CancellationToken::new());
-        Arc::new(NodeClient::new(address, &ClientOptions::default(), refresh, &stop).unwrap())
+        Arc::new(
+            NodeClient::new(address, Lane::HOME, &ClientOptions::default(), refresh, &stop)
+                .unwrap(),
+        )
     }
 
     /// Four shards on two nodes: node 7 leads the even shards, node 9 the odd ones.

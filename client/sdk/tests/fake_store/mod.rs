@@ -3,6 +3,7 @@
 
 #![allow(dead_code, reason = "no test uses all of it")]
 
+pub(crate) mod cells;
 mod services;
 
 use std::{
@@ -110,6 +111,7 @@ pub(crate) struct StoreState {
     pub(crate) other: Mutex<Option<String>>,
     /// Whether the shard map is empty, as on a node that waits for its cluster.
     pub(crate) has_no_cluster: AtomicBool,
+    pub(crate) cells: cells::FakeCells,
     /// A reference to itself, for streams that outlive their call.
     pub(crate) this: Weak<Self>,
 }
@@ -214,6 +216,7 @@ impl FakeStore {
                 address,
                 other: Mutex::default(),
                 has_no_cluster: AtomicBool::new(false),
+                cells: Default::default(),
                 this: this.clone(),
             }),
             runtime: None,

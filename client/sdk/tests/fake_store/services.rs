@@ -24,7 +24,7 @@ fn unimplemented<T>() -> RpcResult<T> {
 /// Answers each request. If `answer` returns `None`, the store is silent and the stream stays
 /// pending.
 fn respond_to<Q: Send + 'static, A: Send + 'static>(
-    requests: Streaming<Q>,
+    requests: impl Stream<Item = Result<Q, Status>> + Send + 'static,
     answer: impl Fn(Q) -> Option<A> + Send + 'static,
 ) -> BoxStream<A> {
     Box::pin(requests.then(move |request| {
@@ -55,7 +55,17 @@ impl MailboxService for StoreState {
         request: Request<Streaming<EnqueueStreamRequest>>,
     ) -> RpcResult<Self::EnqueueStreamStream> {
         let shared = upgrade_reference(self);
-        Ok(Response::new(respond_to(request.into_inner(), move |request: EnqueueStreamRequest| {
+        let forwarding = shared.clone();
+        let requests = request.into_inner().then(move |request| {
+            let shared = forwarding.clone();
+            async move {
+                if let Ok(EnqueueStreamRequest { request: Some(request), .. }) = &request {
+                    shared.cells.forward(&request.items, |item| &item.to).await;
+                }
+                request
+            }
+        });
+        Ok(Response::new(respond_to(requests, move |request: EnqueueStreamRequest| {
             let results = shared.enqueue(request.request?.items)?;
             Some(EnqueueStreamResponse {
                 id: request.id,
@@ -89,11 +99,13 @@ impl MailboxService for StoreState {
 
     async fn stat(&self, request: Request<StatRequest>) -> RpcResult<StatResponse> {
         let stored = self.stored.lock();
-        let count = |user: &[u8]| stored.mailboxes.get(user).map_or(0, Vec::len) as u64;
-        let items = request.into_inner().items;
-        let results = items.iter().map(|item| stat_response::Result {
-            messages: count(&item.device.clone().unwrap_or_default().user),
-            ..Default::default()
+        let results = request.into_inner().items.into_iter().map(|item| {
+            let mailbox = stored.mailboxes.get(&item.device.unwrap_or_default().user);
+            stat_response::Result {
+                messages: mailbox.map_or(0, Vec::len) as u64,
+                tail: mailbox.and_then(|it| it.last()).map_or(0, |message| message.seq),
+                ..Default::default()
+            }
         });
         Ok(Response::new(StatResponse { results: results.collect() }))
     }
@@ -114,6 +126,7 @@ impl SessionService for StoreState {
 
     async fn claim(&self, request: Request<ClaimRequest>) -> RpcResult<ClaimResponse> {
         let request = request.into_inner();
+        self.cells.forward(&request.items, |item| &item.device).await;
         let mut stored = self.stored.lock();
         let mut results = Vec::new();
         for item in request.items {
@@ -185,7 +198,7 @@ impl SessionService for StoreState {
 fn locate_users(shared: &StoreState, request: &LocateRequest) -> LocateResponse {
     let stored = shared.stored.lock();
     let results = request.users.iter().map(|user| locate_response::Result {
-        status: 0,
+        status: if shared.cells.is_lost(user) { ItemStatus::Unavailable.into() } else { 0 },
         sessions: stored.sessions.get(user).cloned().into_iter().collect(),
         devices: vec![1],
     });
@@ -426,5 +439,11 @@ fn shard_map_of(shared: &StoreState) -> ShardMapResponse {
             replica_node_ids: nodes.iter().map(|node| node.node_id).collect(),
         })
         .collect();
-    ShardMapResponse { placement_version: 1, shards: 4, nodes, placement, ..Default::default() }
+    ShardMapResponse {
+        placement_version: 1,
+        shards: 4,
+        nodes,
+        placement,
+        other_cells: shared.cells.routes(),
+    }
 }

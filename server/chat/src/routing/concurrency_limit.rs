@@ -28,8 +28,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::limits::{
-    LIMIT_ADJUST_INTERVAL, SHARED_ITEMS_MIN, STORE_ITEMS_INITIAL, STORE_ITEMS_MAX, STORE_ITEMS_MIN,
-    STREAM_WINDOW_MAX,
+    DISTANCE_MAX, DISTANCE_PERIOD, LIMIT_ADJUST_INTERVAL, SHARED_ITEMS_MIN, STORE_ITEMS_INITIAL,
+    STORE_ITEMS_MAX, STORE_ITEMS_MIN, STREAM_WINDOW_MAX,
 };
 
 /// Items added to the limit per adjustment, while latency is 50 to 100 % of the target.
@@ -51,6 +51,16 @@ pub(super) struct ConcurrencyLimit {
     in_flight: usize,
     waiting: usize,
     window: MeasurementWindow,
+    /// `None` for the own cell.
+    distance: Option<CellDistance>,
+}
+
+/// The shortest round trips to another cell. This part of the latency is no sign of load.
+#[derive(Debug)]
+struct CellDistance {
+    period_began_at: Instant,
+    in_period: Duration,
+    in_previous_period: Duration,
 }
 
 /// What happens to a new call.
@@ -86,7 +96,7 @@ impl MeasurementWindow {
 impl ConcurrencyLimit {
     pub(super) fn new(latency_target: Duration, now: Instant) -> Self {
         let (limit, window) = (STORE_ITEMS_INITIAL as f64, MeasurementWindow::new(now));
-        Self { latency_target, limit, in_flight: 0, waiting: 0, window }
+        Self { latency_target, limit, in_flight: 0, waiting: 0, window, distance: None }
     }
 
     /// Decides whether a new call starts, waits or is refused.
@@ -127,6 +137,20 @@ impl ConcurrencyLimit {
     fn start(&mut self, items: usize) {
         self.in_flight += items;
         self.window.in_flight_max = self.window.in_flight_max.max(self.in_flight);
+    }
+
+    /// Records a call that another cell has answered.
+    pub(super) fn record_round_trip(&mut self, started_at: Instant, now: Instant) {
+        let begin_period = |in_previous_period| CellDistance {
+            period_began_at: now,
+            in_period: DISTANCE_MAX,
+            in_previous_period,
+        };
+        let distance = self.distance.get_or_insert(begin_period(DISTANCE_MAX));
+        if now >= distance.period_began_at + DISTANCE_PERIOD {
+            *distance = begin_period(distance.in_period);
+        }
+        distance.in_period = distance.in_period.min(now.saturating_duration_since(started_at));
     }
 
     /// Records the result of a call. `is_overloaded` says that the store refused items because of
@@ -172,6 +196,8 @@ impl ConcurrencyLimit {
     fn adjust(&mut self, now: Instant) {
         let window = std::mem::replace(&mut self.window, MeasurementWindow::new(now));
         let latency = window.latency.as_secs_f64() / window.items.max(1) as f64;
+        let distance = self.distance.as_ref().map(|it| it.in_period.min(it.in_previous_period));
+        let latency = latency - distance.unwrap_or_default().as_secs_f64();
         let target = self.latency_target.as_secs_f64();
         if window.was_overloaded || latency > target {
             let (smallest, largest) = SHRINK_FACTORS;

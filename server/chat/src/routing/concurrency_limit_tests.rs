@@ -189,3 +189,23 @@ fn streams_that_keep_to_their_windows_get_equal_shares_and_are_not_refused() {
     }
     assert_eq!(unanswered, [768; 4]);
 }
+
+#[test]
+fn the_distance_of_a_cell_is_not_overload_but_a_queue_there_is() {
+    let (ms, mut now) = (Duration::from_millis, Instant::now());
+    let mut limit = ConcurrencyLimit::new(ms(100), now);
+    let mut run = |latency, calls| {
+        for _ in 0..calls {
+            let (items, started_at) = (limit.limit(), now);
+            assert_eq!(limit.admit(items), CallAdmission::Start);
+            now += latency;
+            limit.record_round_trip(started_at, now);
+            limit.complete(items, started_at, false, now);
+        }
+        limit.limit()
+    };
+    assert_eq!(run(ms(160), 200), STORE_ITEMS_MAX);
+    assert_eq!(run(ms(360), 10), STORE_ITEMS_MIN);
+    assert_eq!(run(ms(900), 200), STORE_ITEMS_MIN, "no cell is that far away");
+    assert_eq!(run(ms(300), 200), STORE_ITEMS_MAX, "the route has become longer");
+}

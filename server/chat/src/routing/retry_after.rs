@@ -53,6 +53,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_shard_that_pauses_for_a_move_delays_no_item_for_a_second() {
+        // The shortest waits grow fastest. The last failure then gets the longest wait of its step.
+        let mut backoff = Backoff::new(RETRY_AFTER_BASE, RETRY_AFTER_MAX);
+        let (pause, mut elapsed, mut longest) =
+            (Duration::from_millis(400), Duration::ZERO, Duration::ZERO);
+        while elapsed <= pause {
+            longest = backoff.next_with_jitter(1.0) * SPREAD_MAX;
+            elapsed += longest / 2;
+        }
+        assert!(pause + longest < Duration::from_secs(1), "{longest:?}");
+    }
+
+    #[test]
     fn many_failures_at_once_do_not_make_the_wait_longer() {
         let mut retry_after = RetryAfter::new();
         let now = Instant::now();

@@ -17,6 +17,7 @@ use switchboard_api::{
     v1::{ItemStatus, RouteRequest, RouteResponse, route_response::Result as SendAnswer},
     validate::{self, ValidationError},
 };
+use switchboard_sdk::Lane;
 use switchboard_transport::IncomingMessages;
 use tokio::{
     sync::mpsc,
@@ -51,7 +52,9 @@ pub(super) async fn run(
 ) {
     // The channel needs no bound of its own, because the number of unanswered items is limited.
     let (completed, mut completed_calls) = mpsc::unbounded_channel();
+    router.queues.get(Lane::HOME).lock().streams += 1;
     let mut stream = RouteStream {
+        lane: Lane::HOME,
         router: router.clone(),
         sends: OrderedSends::default(),
         receipts: ReceiptMerger::default(),
@@ -109,6 +112,8 @@ pub(super) async fn run(
 
 struct RouteStream {
     router: Arc<Router>,
+    /// The lane of the latest items, whose limit sets the window. A gateway has a stream for each lane.
+    lane: Lane,
     sends: OrderedSends,
     receipts: ReceiptMerger,
     /// When to flush the pending receipts to the store.
@@ -119,7 +124,32 @@ struct RouteStream {
     retry_after: RetryAfter,
 }
 
+impl Drop for RouteStream {
+    fn drop(&mut self) {
+        self.router.queues.get(self.lane).lock().streams -= 1;
+    }
+}
+
 impl RouteStream {
+    fn follow_lane(&mut self, request: &RouteRequest) {
+        let send = request.sends.first();
+        let to = send.map(|it| &it.to).or(request.receipts.first().map(|it| &it.to));
+        let Some(Some(to)) = to else { return };
+        let copy_to = send.filter(|it| it.to_own_devices).and_then(|it| it.from.as_ref());
+        let lane = self.router.store.lane_of_message(&to.user, copy_to.map(|it| &it.user[..]));
+        if lane != self.lane {
+            self.router.queues.get(self.lane).lock().streams -= 1;
+            self.router.queues.get(lane).lock().streams += 1;
+            self.lane = lane;
+        }
+    }
+
+    fn window(&self) -> usize {
+        let queue = self.router.queues.get(self.lane);
+        let queue = queue.lock();
+        queue.limit.stream_window(self.sends.items() + self.receipts.items(), queue.streams)
+    }
+
     /// Whether there are unanswered items.
     fn is_busy(&self) -> bool {
         self.sends.items() + self.receipts.items() > 0
@@ -131,6 +161,7 @@ impl RouteStream {
     }
 
     fn accept(&mut self, request: RouteRequest) -> Result<(), Status> {
+        self.follow_lane(&request);
         let RouteRequest {
             mut sends,
             receipts,
@@ -285,12 +316,10 @@ impl RouteStream {
                 answer.retry_after_ms = wait.as_millis().max(1) as u64;
             }
         }
-        let in_flight_max =
-            self.router.stream_window(self.sends.items() + self.receipts.items()) as u32;
         let response = RouteResponse {
             results,
             failures: self.sends.failures(),
-            in_flight_max,
+            in_flight_max: self.window() as u32,
             ..Default::default()
         };
         responses.send(Ok(response)).await.is_ok()

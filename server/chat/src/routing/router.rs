@@ -1,16 +1,13 @@
 //! Sends the items of all Route streams to the store.
 
 use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, atomic::AtomicUsize},
     time::Duration,
 };
 
 use parking_lot::Mutex;
 use switchboard_api::v1::{ItemStatus, enqueue_request, enqueue_response};
-use switchboard_sdk::Client;
+use switchboard_sdk::{Client, Lane, PerLane};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
@@ -28,11 +25,11 @@ use crate::{
     notifier::{EventWebhook, Notifier},
 };
 
-/// Sends items to the store. The concurrency limit bounds the number of items in flight.
+/// Sends items to the store. A concurrency limit for each cell bounds the items in flight.
 pub(crate) struct Router {
     pub(super) store: Client,
-    /// Shared by the tasks of all streams and of the store client. The lock is held only briefly.
-    queue: Mutex<StoreQueue>,
+    /// Shared by the tasks of all streams and of the store client. A lock is held only briefly.
+    pub(super) queues: PerLane<Mutex<StoreQueue>>,
     pub(super) open_streams: AtomicUsize,
     pub(super) dispatcher: Arc<PushDispatcher>,
     /// `None` if wake-ups are not configured.
@@ -58,7 +55,7 @@ impl Router {
         let latency_target = Duration::from_millis(config.store_latency_ms);
         Self {
             store,
-            queue: Mutex::new(StoreQueue::new(latency_target)),
+            queues: PerLane::new(move |_| Mutex::new(StoreQueue::new(latency_target))),
             open_streams: AtomicUsize::new(0),
             dispatcher,
             notifier,
@@ -69,8 +66,10 @@ impl Router {
         }
     }
 
-    pub(super) fn stream_window(&self, items: usize) -> usize {
-        self.queue.lock().limit.stream_window(items, self.open_streams.load(Ordering::Relaxed))
+    /// Callers have split their items by node, so all are in one lane.
+    fn lane_of(&self, call: &QueuedEnqueue) -> Lane {
+        let to = call.items.first().and_then(|item| item.to.as_ref());
+        to.map_or(Lane::HOME, |to| self.store.lane_of(&to.user))
     }
 
     /// Stores new messages as soon as the concurrency limit allows it, or refuses them if too many
@@ -82,12 +81,14 @@ impl Router {
     ) {
         let count = items.len();
         let call = QueuedEnqueue::new(items, on_results);
-        let mut queue = self.queue.lock();
+        let lane = self.lane_of(&call);
+        let queue = self.queues.get(lane);
+        let mut queue = queue.lock();
         match queue.limit.admit(count) {
             CallAdmission::Wait => queue.new_calls.push_back(call),
             CallAdmission::Start => {
                 drop(queue);
-                self.start(call);
+                self.start(lane, call);
             }
             CallAdmission::Refuse => {
                 drop(queue);
@@ -106,15 +107,17 @@ impl Router {
         on_results: impl FnOnce(Vec<enqueue_response::Result>) + Send + 'static,
     ) {
         let call = QueuedEnqueue::new(items, on_results);
-        let mut queue = self.queue.lock();
+        let lane = self.lane_of(&call);
+        let queue = self.queues.get(lane);
+        let mut queue = queue.lock();
         if !queue.limit.start_priority(call.items.len()) {
             return queue.priority_calls.push_back(call);
         }
         drop(queue);
-        self.start(call);
+        self.start(lane, call);
     }
 
-    fn start(self: &Arc<Self>, call: QueuedEnqueue) {
+    fn start(self: &Arc<Self>, lane: Lane, call: QueuedEnqueue) {
         let QueuedEnqueue { items, on_results } = call;
         let (count, started_at) = (items.len(), Instant::now());
         // `on_results` is shared with the closure instead of moved into it, because it must be
@@ -122,7 +125,7 @@ impl Router {
         let on_results = Arc::new(Mutex::new(Some(on_results)));
         let (router, shared) = (self.clone(), on_results.clone());
         let accepted = self.store.enqueue_then(items, move |results| {
-            router.complete(count, started_at, &results);
+            router.complete(lane, count, started_at, &results);
             let on_results = shared.lock().take();
             if let Some(on_results) = on_results {
                 on_results(results);
@@ -132,7 +135,7 @@ impl Router {
             // Cannot happen: the limits of a stream are below those of the store client; see
             // `limits.rs`.
             tracing::error!(%error, "the store client refused a call");
-            self.complete(count, started_at, &[]);
+            self.complete(lane, count, started_at, &[]);
             let on_results = on_results.lock().take();
             if let Some(on_results) = on_results {
                 on_results(results_with_status(ItemStatus::Invalid, count));
@@ -143,30 +146,39 @@ impl Router {
     /// Records the results of a call, and starts waiting calls.
     fn complete(
         self: &Arc<Self>,
+        lane: Lane,
         items: usize,
         started_at: Instant,
         results: &[enqueue_response::Result],
     ) {
         // UNAVAILABLE is not a sign of load: the leader has changed or a node has failed.
         let is_overloaded = results.iter().any(|result| result.status() == ItemStatus::Overloaded);
-        let mut queue = self.queue.lock();
-        queue.limit.complete(items, started_at, is_overloaded, Instant::now());
+        let (queue, now) = (self.queues.get(lane), Instant::now());
+        let mut queue = queue.lock();
+        // A failure may come from a node of this cell, and says nothing about the distance.
+        if lane != Lane::HOME && results.iter().any(|result| result.status() == ItemStatus::Ok) {
+            queue.limit.record_round_trip(started_at, now);
+        }
+        queue.limit.complete(items, started_at, is_overloaded, now);
         let (limit, in_flight) = (queue.limit.limit(), queue.limit.in_flight());
         drop(queue);
-        self.metrics.store_items_limit.set(limit as f64);
-        self.metrics.store_items.set(in_flight as f64);
-        self.start_waiting();
+        if lane == Lane::HOME {
+            self.metrics.store_items_limit.set(limit as f64);
+            self.metrics.store_items.set(in_flight as f64);
+        }
+        self.start_waiting(lane);
     }
 
     /// Starts waiting calls while the concurrency limit allows it.
     ///
     /// A call can complete before `start` returns. Its completion then calls this function again.
     /// The inner invocation returns at once because of `is_starting`, so the stack does not grow.
-    fn start_waiting(self: &Arc<Self>) {
+    fn start_waiting(self: &Arc<Self>, lane: Lane) {
+        let queue = self.queues.get(lane);
         loop {
-            let Some(call) = self.queue.lock().take_next() else { return };
-            self.start(call);
-            self.queue.lock().is_starting = false;
+            let Some(call) = queue.lock().take_next() else { return };
+            self.start(lane, call);
+            queue.lock().is_starting = false;
         }
     }
 

@@ -39,7 +39,7 @@ impl QueuedEnqueue {
     }
 }
 
-/// The waiting calls, and the limit that decides when they start.
+/// The waiting calls for one cell, and the limit that decides when they start.
 pub(super) struct StoreQueue {
     pub(super) limit: ConcurrencyLimit,
     /// Calls with new messages. Bounded by [`ConcurrencyLimit`] and by the limits of the streams.
@@ -50,6 +50,8 @@ pub(super) struct StoreQueue {
     /// Set while a task is starting waiting calls. Other tasks then leave the remaining calls to
     /// that task.
     pub(super) is_starting: bool,
+    /// The Route streams that share the limit.
+    pub(super) streams: usize,
 }
 
 impl StoreQueue {
@@ -59,6 +61,7 @@ impl StoreQueue {
             new_calls: VecDeque::new(),
             priority_calls: VecDeque::new(),
             is_starting: false,
+            streams: 0,
         }
     }
 

@@ -92,9 +92,9 @@ impl AckQueue {
         &self.device
     }
 
-    /// How many more messages the queue can take.
-    pub(crate) fn free_capacity(&self) -> usize {
-        MAILBOX_ACKS_PENDING_MAX.saturating_sub(self.len())
+    /// How many more messages the queue can take, if `exempt` of its messages do not count.
+    pub(crate) fn free_capacity(&self, exempt: usize) -> usize {
+        (MAILBOX_ACKS_PENDING_MAX + exempt).saturating_sub(self.len())
     }
 
     pub(crate) fn is_empty(&self) -> bool {

@@ -10,7 +10,10 @@
 //!            └─────────────────────────────────────────────────────┘
 //! ```
 
+#[cfg(test)]
+mod cell_tests;
 mod device_frames;
+mod outbound;
 mod receipts;
 
 use std::time::{Duration, Instant};
@@ -32,8 +35,9 @@ use super::{
     delivery::{Delivery, DeliveryAction, IdleDelivery},
     direct_receipts::{AnswerAddress, OutgoingReceipt, ReceivedDirectReceipts, SentDirectReceipts},
     mailbox::{ClaimedSession, FetchedPage, PageRequest},
-    receipt_queue::{ReceiptBatch, ReceiptQueue},
-    send_queue::{SendQueue, SendReply},
+    outbound_lanes::OutboundLanes,
+    receipt_queue::ReceiptBatch,
+    send_queue::SendReply,
 };
 use crate::limits::FENCED_WAIT;
 
@@ -107,10 +111,9 @@ pub(crate) struct IdleConversation {
 pub(crate) struct DeviceConversation {
     delivery: Delivery,
     acks: AckQueue,
-    receipts: ReceiptQueue,
     sent_receipts: SentDirectReceipts,
     received_receipts: ReceivedDirectReceipts,
-    sends: SendQueue,
+    lanes: OutboundLanes,
     /// The id of the last request to a chat.
     last_request_id: u64,
     /// When to close the connection after the store has reported a newer session of the device. A
@@ -125,10 +128,9 @@ impl DeviceConversation {
         Self {
             delivery: Delivery::new(session, window, seed),
             acks: AckQueue::new(device, session.epoch, seed),
-            receipts: ReceiptQueue::new(seed),
             sent_receipts: SentDirectReceipts::default(),
             received_receipts: ReceivedDirectReceipts::new(seed),
-            sends: SendQueue::new(seed),
+            lanes: OutboundLanes::new(seed),
             last_request_id: 0,
             fenced_close_at: None,
             is_closed: false,
@@ -138,10 +140,8 @@ impl DeviceConversation {
     /// Returns the state to resume from, if nothing is pending.
     pub(crate) fn idle_state(&self) -> Option<IdleConversation> {
         // `acks` also holds the messages whose direct receipt has no answer yet.
-        let is_idle = self.acks.is_empty()
-            && self.receipts.is_empty()
-            && self.received_receipts.is_empty()
-            && self.sends.is_empty();
+        let is_idle =
+            self.acks.is_empty() && self.received_receipts.is_empty() && self.lanes.is_empty();
         if !is_idle || self.is_closed || self.fenced_close_at.is_some() {
             return None;
         }
@@ -156,10 +156,9 @@ impl DeviceConversation {
         Self {
             acks: AckQueue::resume(device, idle.delivery.epoch, idle.last_ack_id, seed),
             delivery: Delivery::resume(idle.delivery, seed),
-            receipts: ReceiptQueue::new(seed),
             sent_receipts: SentDirectReceipts::default(),
             received_receipts: ReceivedDirectReceipts::new(seed),
-            sends: SendQueue::new(seed),
+            lanes: OutboundLanes::new(seed),
             last_request_id: idle.last_request_id,
             fenced_close_at: None,
             is_closed: false,
@@ -252,14 +251,9 @@ impl DeviceConversation {
             let mut delivery_actions = Vec::new();
             self.delivery.poll(now, &mut delivery_actions);
             self.execute(delivery_actions, context, actions);
-            let mut batches = Vec::new();
-            self.sends.next_batches(&mut self.last_request_id, now, &mut batches);
-            actions.extend(batches.into_iter().map(ConversationAction::RouteSends));
         }
         self.poll_direct_receipts(context, actions);
-        while let Some((id, batch)) = self.receipts.next_batch(&mut self.last_request_id, now) {
-            actions.push(ConversationAction::RouteReceipts { id, batch });
-        }
+        self.poll_lanes(now, actions);
         if let Some(close_at) = self.fenced_close_at {
             if close_at <= now {
                 // No replacement notice has arrived. The newer session probably comes from another
@@ -285,35 +279,20 @@ impl DeviceConversation {
     /// The time at which [`DeviceConversation::poll`] has to be called even without an input.
     pub(crate) fn wake_at(&self) -> Option<Instant> {
         let acknowledging = [
-            self.receipts.wake_at(),
+            self.lanes.wake_at(self.is_closed),
             self.sent_receipts.wake_at(),
             self.acks.wake_at(),
             self.fenced_close_at,
         ];
-        let serving = [self.delivery.wake_at(), self.sends.wake_at()];
-        let serving = serving.into_iter().flatten().filter(|_| !self.is_closed);
+        let serving = self.delivery.wake_at().filter(|_| !self.is_closed);
         acknowledging.into_iter().flatten().chain(serving).min()
     }
 
     fn set_capacity(&mut self, context: ConversationContext) {
         let unacked = self.delivery.unacked_len();
-        let ack_capacity = self.acks.free_capacity().saturating_sub(unacked);
+        let ack_capacity =
+            self.acks.free_capacity(self.lanes.exempt_acks()).saturating_sub(unacked);
         self.delivery.set_capacity(context.queued_bytes, ack_capacity);
-    }
-
-    fn handle_chat_reply(
-        &mut self,
-        id: u64,
-        reply: ChatReply,
-        now: Instant,
-        actions: &mut Vec<ConversationAction>,
-    ) {
-        let mut replies = Vec::new();
-        if self.sends.handle_reply(id, reply, now, &mut replies) {
-            actions.extend(replies.into_iter().map(reply_action));
-        } else if let Some(completed) = self.receipts.handle_reply(id, reply, now) {
-            self.complete_receipts(completed, actions);
-        }
     }
 
     fn execute(

@@ -64,16 +64,22 @@ pub(crate) struct ReceiptQueue {
     retries: Vec<(Instant, ReceiptBatch)>,
     /// Number of batches with read receipts in `unsent`, `in_flight` and `retries`.
     read_batches: usize,
+    /// Number of *delivered* receipts in these three.
+    delivered_receipts: usize,
+    /// Batches stay in `unsent` while `in_flight` and `retries` have this many.
+    sent_max: usize,
     retry_backoff: SeededBackoff,
 }
 
 impl ReceiptQueue {
-    pub(crate) fn new(seed: u64) -> Self {
+    pub(crate) fn new(seed: u64, sent_max: usize) -> Self {
         Self {
             unsent: Vec::new(),
             in_flight: BTreeMap::new(),
             retries: Vec::new(),
             read_batches: 0,
+            delivered_receipts: 0,
+            sent_max,
             retry_backoff: SeededBackoff::new(RETRY_MIN, RETRY_MAX, seed),
         }
     }
@@ -86,10 +92,11 @@ impl ReceiptQueue {
     /// Adds the *delivered* receipt of `message`, if possible to an unsent batch for its sender.
     pub(crate) fn push_delivered(&mut self, message: DeliveredMessage, at_ms: u64) {
         let DeliveredMessage { from, message_id, seq, .. } = message;
-        // The window limits the number of unsent batches, and so the cost of this search.
-        for batch in self.unsent.iter_mut().rev() {
+        self.delivered_receipts += 1;
+        // The window limits the number of batches with one time, and so the cost of this search.
+        for batch in self.unsent.iter_mut().rev().take_while(|batch| batch.at_ms == at_ms) {
             if let ReceiptPurpose::AckMailbox(seqs) = &mut batch.purpose
-                && (&batch.to.0, batch.to.1, batch.at_ms) == (&from.user, from.device, at_ms)
+                && (&batch.to.0, batch.to.1) == (&from.user, from.device)
                 && seqs.len() < RECEIPT_IDS_MAX
             {
                 seqs.push(seq);
@@ -109,6 +116,22 @@ impl ReceiptQueue {
         self.read_batches
     }
 
+    pub(crate) fn delivered_receipts(&self) -> usize {
+        self.delivered_receipts
+    }
+
+    /// Removes the batches with read receipts that are not in flight.
+    pub(crate) fn take_waiting_reads(&mut self) -> Vec<ReceiptBatch> {
+        if self.read_batches == 0 {
+            return Vec::new();
+        }
+        let is_read = |batch: &mut ReceiptBatch| batch.purpose == ReceiptPurpose::ConfirmRead;
+        let retries = self.retries.extract_if(.., |(_, batch)| is_read(batch)).map(|(_, it)| it);
+        let reads: Vec<_> = retries.chain(self.unsent.extract_if(.., is_read)).collect();
+        self.read_batches -= reads.len();
+        reads
+    }
+
     /// Returns the next batch to send and its request id. Allocates the id by incrementing
     /// `last_request_id`.
     pub(crate) fn next_batch(
@@ -118,7 +141,8 @@ impl ReceiptQueue {
     ) -> Option<(u64, ReceiptBatch)> {
         let due = self.retries.iter().position(|(at, _)| *at <= now);
         let retry = due.map(|index| self.retries.swap_remove(index).1);
-        let batch = retry.or_else(|| self.unsent.pop())?;
+        let has_room = self.in_flight.len() + self.retries.len() < self.sent_max;
+        let batch = retry.or_else(|| self.unsent.pop_if(|_| has_room))?;
         *last_request_id += 1;
         self.in_flight.insert(*last_request_id, batch.clone());
         Some((*last_request_id, batch))
@@ -140,7 +164,10 @@ impl ReceiptQueue {
             return None;
         }
         self.retry_backoff.reset();
-        self.read_batches -= usize::from(batch.purpose == ReceiptPurpose::ConfirmRead);
+        match &batch.purpose {
+            ReceiptPurpose::ConfirmRead => self.read_batches -= 1,
+            ReceiptPurpose::AckMailbox(seqs) => self.delivered_receipts -= seqs.len(),
+        }
         let ReceiptBatch { purpose, message_ids, .. } = batch;
         let rejection = (outcome == ReplyOutcome::Rejected).then_some(reply);
         Some(CompletedReceipts { purpose, message_ids, rejection })
@@ -162,7 +189,7 @@ mod tests {
 
     #[test]
     fn receipts_for_one_device_share_a_batch() {
-        let (mut queue, mut last_id) = (ReceiptQueue::new(3), 0);
+        let (mut queue, mut last_id) = (ReceiptQueue::new(3, 8), 0);
         for (seq, user) in [(10, "alice"), (20, "carol"), (30, "alice")] {
             let from = Some(DeviceRef { user: user.into(), device: 1 });
             let message = Message { seq, from, ..Message::default() };
@@ -176,7 +203,7 @@ mod tests {
     #[test]
     fn receipts_are_repeated_until_they_are_durable() {
         let now = Instant::now();
-        let (mut queue, mut last_id) = (ReceiptQueue::new(3), 0);
+        let (mut queue, mut last_id) = (ReceiptQueue::new(3, 8), 0);
         let to = DeviceRef { user: "alice".into(), device: 1 };
         let purpose = ReceiptPurpose::ConfirmRead;
         queue.push(ReceiptBatch::new(&to, State::Read, vec![[1; 16]], 5, purpose));

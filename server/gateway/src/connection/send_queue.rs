@@ -39,7 +39,9 @@ use switchboard_api::{
 use self::{overload::OverloadControl, refused_sends::RefusedSends};
 use super::chat_reply::{ChatReply, ReplyOutcome};
 use crate::{
-    limits::{RETRY_MAX, RETRY_MIN, SEND_BYTES_PENDING_MAX, SEND_RETRY_TIMEOUT},
+    limits::{
+        CUT_OFF_RETRY_AFTER, RETRY_MAX, RETRY_MIN, SEND_BYTES_PENDING_MAX, SEND_RETRY_TIMEOUT,
+    },
     seeded_backoff::SeededBackoff,
 };
 
@@ -127,13 +129,7 @@ impl SendQueue {
         now: Instant,
         replies: &mut Vec<SendReply>,
     ) {
-        if self.is_pending(&send) {
-            // The device repeats a pending send: one reply answers both copies.
-            self.refused.expect_repeats(now);
-            return;
-        }
-        if let Err(refusal) = self.refused.check_order(&send, now) {
-            replies.push(refusal);
+        if !self.check_turn(&send, now, replies) {
             return;
         }
         if let Some(pause) = rate_limit_pause() {
@@ -161,6 +157,45 @@ impl SendQueue {
             self.ready.push_back(send.to_user.clone());
         }
         recipient.waiting.push_back(send);
+    }
+
+    /// Returns false for a repeat of a pending send, and for a send that would overtake a refused one.
+    fn check_turn(&mut self, send: &Send, now: Instant, replies: &mut Vec<SendReply>) -> bool {
+        if self.is_pending(send) {
+            // The device repeats a pending send: one reply answers both copies.
+            self.refused.expect_repeats(now);
+            return false;
+        }
+        if let Err(refusal) = self.refused.check_order(send, now) {
+            replies.push(refusal);
+            return false;
+        }
+        true
+    }
+
+    /// Refuses a send for a cell that is cut off.
+    pub(crate) fn hand_back_new(
+        &mut self,
+        send: &Send,
+        now: Instant,
+        replies: &mut Vec<SendReply>,
+    ) {
+        if self.check_turn(send, now, replies) {
+            replies.push(self.refused.refuse(send, Code::Unavailable, CUT_OFF_RETRY_AFTER, now));
+        }
+    }
+
+    /// Refuses the sends of all recipients who have none in flight.
+    pub(crate) fn hand_back_waiting(&mut self, now: Instant, replies: &mut Vec<SendReply>) {
+        let retries = std::mem::take(&mut self.retries).into_iter().map(|(_, user)| user);
+        for user in retries.chain(std::mem::take(&mut self.ready)) {
+            self.hand_back(&user, Code::Unavailable, CUT_OFF_RETRY_AFTER, now, replies);
+        }
+    }
+
+    /// Whether this queue knows something that the order of `send` depends on.
+    pub(crate) fn orders(&self, send: &Send) -> bool {
+        self.recipients.contains_key(&send.to_user) || self.refused.knows(send)
     }
 
     fn is_pending(&self, send: &Send) -> bool {
@@ -298,6 +333,18 @@ impl SendQueue {
             self.retries.insert((retry_at, user.clone()));
             return;
         }
+        self.hand_back(user, last_reply.code(), pause, now, replies);
+    }
+
+    /// Tells the device to repeat its sends to `user`. None of them may be in flight.
+    fn hand_back(
+        &mut self,
+        user: &Bytes,
+        code: Code,
+        pause: Duration,
+        now: Instant,
+        replies: &mut Vec<SendReply>,
+    ) {
         let Some(recipient) = self.recipients.remove(user) else { return };
         // These sends are older than any refused send, so the device has to repeat them first.
         self.refused.stop_awaiting_repeat(user);
@@ -305,7 +352,7 @@ impl SendQueue {
             self.pending -= 1;
             self.pending_bytes -= send.body.len();
             let pause = pause.max(self.overload.retry_after(now));
-            replies.push(self.refused.refuse(&send, last_reply.code(), pause, now));
+            replies.push(self.refused.refuse(&send, code, pause, now));
         }
     }
 }

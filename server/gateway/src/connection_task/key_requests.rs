@@ -5,14 +5,14 @@ use std::{io::ErrorKind, time::Duration};
 
 use switchboard_api::{
     device::v1::{
-        Error, FileResponse, KeyRequest, KeyResponse, error::Code, key_request::Request,
-        key_response::Response, server_frame::Frame,
+        Error, FileResponse, KeyRequest, KeyResponse, error::Code, file_request::Operation,
+        key_request::Request, key_response::Response, server_frame::Frame,
     },
     limits::ACCESS_USERS_MAX,
     v1::{DeviceRef, ItemStatus},
     validate,
 };
-use switchboard_sdk::Error as StoreError;
+use switchboard_sdk::{Error as StoreError, Lane};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     sync::OwnedSemaphorePermit,
@@ -20,11 +20,12 @@ use tokio::{
 
 use super::ConnectionTask;
 use crate::{
+    cell_health::CellDirectory as _,
     clock::now,
     connection::ConversationInput,
     files::FileRequestError,
     gateway::Gateway,
-    limits::{BUDGET_PAUSE_MAX, KEY_REQUEST_RETRY_AFTER},
+    limits::{BUDGET_PAUSE_MAX, CUT_OFF_RETRY_AFTER, KEY_REQUEST_RETRY_AFTER},
     sessions::store_requests::needs_upgrade,
     user_limits::Demand,
 };
@@ -39,7 +40,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
             return self.handle().send_input(build_response_input(id, Response::Error(error)));
         };
         let handle = self.handle().clone();
-        let permit = match self.admit_key_request(&request) {
+        let lane = self.gateway().store.client().lane_of(find_subject(&request, handle.user()));
+        if self.gateway().cells.is_cut_off(lane) {
+            return handle.send_input(build_response_input(id, build_cut_off_response()));
+        }
+        let permit = match self.admit_key_request(&request, lane) {
             Ok(permit) => permit,
             Err(pause) => {
                 let message = "too many requests: repeat this one later";
@@ -49,28 +54,37 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
         };
         let (gateway, may_reset) = (self.gateway().clone(), self.registration.may_reset);
         tokio::spawn(async move {
-            let response = ask_store(&gateway, handle.device_ref(), may_reset, request).await;
+            let response = tokio::select! {
+                response = ask_store(&gateway, handle.device_ref(), may_reset, request) => response,
+                () = gateway.cells.wait_until_cut_off(lane) => Ok(build_cut_off_response()),
+            };
             drop(permit);
-            gateway.user_limits.end_key_request(handle.user(), now());
+            gateway.user_limits.end_key_request(handle.user(), lane, now());
             handle.send_input(build_response_input(
                 id,
-                response.unwrap_or_else(|error| response_from_store_error(&error)),
+                response.unwrap_or_else(|error| response_from_store_error(&gateway, &error)),
             ));
         });
     }
 
     /// Takes a slot of the gateway and one of the user, and spends the request's demand. The error is
     /// the time to wait.
-    fn admit_key_request(&self, request: &Request) -> Result<OwnedSemaphorePermit, Duration> {
+    fn admit_key_request(
+        &self,
+        request: &Request,
+        lane: Lane,
+    ) -> Result<OwnedSemaphorePermit, Duration> {
         let (store, limits) = (&self.gateway().store, &self.gateway().user_limits);
         let (device @ (user, _), now) = (self.handle().user_and_device(), now());
         let (files, is_file) = (&self.gateway().files, matches!(request, Request::File(_)));
         let (permit, is_busy) = match is_file {
-            true => (files.acquire_permit(), files.is_busy()),
-            false => (store.acquire_key_request_permit(), store.is_busy_with_key_requests()),
+            true => (files.acquire_permit(lane), files.is_busy(lane)),
+            false => {
+                (store.acquire_key_request_permit(lane), store.is_busy_with_key_requests(lane))
+            }
         };
         let permit = permit.ok_or(KEY_REQUEST_RETRY_AFTER)?;
-        if !limits.begin_key_request(user, is_busy, now) {
+        if !limits.begin_key_request(user, lane, is_busy, now) {
             return Err(KEY_REQUEST_RETRY_AFTER);
         }
         let demand = Demand::of_request(user, request);
@@ -81,9 +95,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
         let Some(pause) = limits.admit(device, &demand, now) else {
             return Ok(permit);
         };
-        limits.end_key_request(user, now);
+        limits.end_key_request(user, lane, now);
         Err(pause)
     }
+}
+
+/// The user whose shard answers the request.
+fn find_subject<'a>(request: &'a Request, requester: &'a [u8]) -> &'a [u8] {
+    match request {
+        Request::Claim(claim) => &claim.user,
+        Request::Devices(devices) => &devices.user,
+        Request::File(file) if file.operation() == Operation::Read && !file.is_backup => {
+            &file.owner
+        }
+        _ => requester,
+    }
+}
+
+fn build_cut_off_response() -> Response {
+    let message = "the servers of this user cannot be reached";
+    Response::Error(build_error(Code::Unavailable, message, CUT_OFF_RETRY_AFTER))
 }
 
 fn build_response_input(id: u64, response: Response) -> ConversationInput {
@@ -131,12 +162,12 @@ async fn ask_store(
             validate::access_change(&item)?;
             match client.change_access(vec![item]).await?.pop() {
                 Some(result) if result.status() == ItemStatus::Ok => Response::ChangeAccess(result),
-                result => build_refusal(result.map(|it| it.status())),
+                result => build_refusal(gateway, result.map(|it| it.status())),
             }
         }
         Request::File(request) => Box::pin(gateway.files.answer(device.user, request))
             .await
-            .map_or_else(response_from_file_error, Response::File),
+            .map_or_else(|error| response_from_file_error(gateway, error), Response::File),
         Request::GetAccess(mut request) => {
             request.user = device.user;
             Response::GetAccess(client.get_access(request).await?)
@@ -145,14 +176,14 @@ async fn ask_store(
             report.reporter = device.user;
             match client.submit_report(report).await? {
                 response if response.status() == ItemStatus::Ok => Response::Report(response),
-                response => build_refusal(Some(response.status())),
+                response => build_refusal(gateway, Some(response.status())),
             }
         }
     })
 }
 
 /// Explains why the store has not taken a change of the access list, or a report.
-fn build_refusal(status: Option<ItemStatus>) -> Response {
+fn build_refusal(gateway: &Gateway, status: Option<ItemStatus>) -> Response {
     Response::Error(match status {
         Some(ItemStatus::TooLarge) => {
             let message = format!("the list is full with {ACCESS_USERS_MAX} users: remove some");
@@ -162,11 +193,11 @@ fn build_refusal(status: Option<ItemStatus>) -> Response {
             let message = "too many of your reports have not been handled: repeat this one later";
             build_error(Code::RateLimited, message, BUDGET_PAUSE_MAX)
         }
-        _ => build_error(Code::Unavailable, "the store did not answer", Duration::from_secs(1)),
+        _ => build_error(Code::Unavailable, "the store did not answer", store_retry_after(gateway)),
     })
 }
 
-fn response_from_file_error(error: FileRequestError) -> Response {
+fn response_from_file_error(gateway: &Gateway, error: FileRequestError) -> Response {
     match error {
         FileRequestError::Refused(outcome) => {
             Response::File(FileResponse { outcome: outcome.into(), ..<_>::default() })
@@ -174,7 +205,7 @@ fn response_from_file_error(error: FileRequestError) -> Response {
         FileRequestError::Invalid(_) => {
             Response::Error(build_error(Code::Invalid, &error.to_string(), Duration::ZERO))
         }
-        FileRequestError::Store(error) => response_from_store_error(&error),
+        FileRequestError::Store(error) => response_from_store_error(gateway, &error),
         FileRequestError::Chunks(error) => {
             tracing::warn!(%error, "the storage of `attachments` has failed");
             let code = match error.kind() {
@@ -193,11 +224,20 @@ fn response_from_file_error(error: FileRequestError) -> Response {
     }
 }
 
-fn response_from_store_error(failure: &StoreError) -> Response {
+/// Among cells, the usual reason for no answer is a shard that moves, which is soon over.
+fn store_retry_after(gateway: &Gateway) -> Duration {
+    if gateway.store.client().has_other_cells() {
+        KEY_REQUEST_RETRY_AFTER
+    } else {
+        Duration::from_secs(1)
+    }
+}
+
+fn response_from_store_error(gateway: &Gateway, failure: &StoreError) -> Response {
     let (code, retry_after) = match failure {
         _ if needs_upgrade(failure) => (Code::Unavailable, Duration::from_secs(60)),
         StoreError::Rejected { .. } => (Code::Invalid, Duration::ZERO),
-        _ => (Code::Unavailable, Duration::from_secs(1)),
+        _ => (Code::Unavailable, store_retry_after(gateway)),
     };
     Response::Error(build_error(code, &failure.to_string(), retry_after))
 }

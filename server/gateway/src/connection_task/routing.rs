@@ -49,8 +49,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
     fn route(&mut self, items: RouteItems) {
         let receipt_to = self.handle().accepts_direct_receipts().then(|| self.connection_ref());
         let batch = RouteBatch { from: self.handle().device_ref(), receipt_to, items };
+        let lane = batch.lane(self.gateway().store.client());
         match self.live_chat_stream() {
-            Some(stream) => stream.submit(batch),
+            Some(stream) => stream.submit_in(lane, batch),
             None => batch.reply(ChatReply { retry_after_ms: 100, ..ChatReply::UNAVAILABLE }),
         }
     }

@@ -1,4 +1,7 @@
 //! Deletes the chunks of files that have expired, or whose user was erased. Every gateway sweeps.
+//!
+//! All cells share the chunks, and each sweeps those of its own users. So a sweep never waits for
+//! another cell.
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,8 +22,9 @@ impl FileService {
         let mut result = Ok(());
         for group in self.chunks.list_folders("").await?.iter().filter(|it| it.len() == 2) {
             let folders = self.chunks.list_folders(group).await?;
-            let names: Vec<_> =
+            let mut names: Vec<_> =
                 folders.iter().filter_map(|it| FileName::from_folder(group, it)).collect();
+            names.retain(|name| self.records.client.other_cell_of(&name.owner).is_none());
             for batch in names.chunks(FILE_RECORDS_PER_CALL_MAX) {
                 for (name, size) in batch.iter().zip(self.records.sizes(batch).await?) {
                     if size.is_none() {

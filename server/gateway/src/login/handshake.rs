@@ -28,7 +28,7 @@ use crate::{
     connection::{ClaimedSession, CloseReason, ConnectionTable, DeviceConversation},
     connection_task::socket_failure_reason,
     gateway::{Gateway, RegisteredConnection},
-    limits::{CLAIM_RETRY_AFTER, LEGACY_PUSH_TOKEN_BYTES_MAX},
+    limits::{CLAIM_RETRY_AFTER, CUT_OFF_RETRY_AFTER, LEGACY_PUSH_TOKEN_BYTES_MAX},
     metrics::GatewayMetrics,
     sessions::store_requests::SessionClaim,
     tokens::{TokenGrant, TokenRefusal},
@@ -109,6 +109,11 @@ async fn claim_session<S: AsyncRead + AsyncWrite + Unpin + Send>(
 ) -> Result<(RegisteredConnection, Box<DeviceConversation>), CloseReason> {
     let gateway = &login.gateway;
     let lease = current_lease(gateway)?;
+    // All devices of a lost cell may come here. They must not use up the rate of logins.
+    if gateway.cells.is_user_cut_off(&hello.user) {
+        let message = "the servers of this user cannot be reached";
+        return Err(CloseReason::error(Code::Unavailable, message, CUT_OFF_RETRY_AFTER));
+    }
     login.check_rate(lease.reconnect_budget_per_s).map_err(|retry_after| {
         gateway.metrics.logins_held_back.increment(1);
         CloseReason::error(Code::Overloaded, "too many devices are logging in at once", retry_after)
@@ -119,7 +124,8 @@ async fn claim_session<S: AsyncRead + AsyncWrite + Unpin + Send>(
     let device = DeviceRef { user, device: hello.device };
     // The connection is registered before the claim, so that the first push after the claim finds
     // it.
-    let connection = gateway.register(&device, token, lease.incarnation);
+    let mut connection = gateway.register(&device, token, lease.incarnation);
+    connection.parks_sends = hello.parks_sends;
     let handle = &connection.handle;
     handle.set_accepts_signals(hello.accepts_signals);
     handle.set_accepts_direct_receipts(

@@ -6,6 +6,7 @@ use switchboard_api::{
     device::v1::Send,
     v1::{ConnectionRef, DeviceRef},
 };
+use switchboard_sdk::{Client, Lane};
 
 use crate::connection::{ChatReply, ConnectionHandle, ConversationInput, ReceiptBatch};
 
@@ -28,6 +29,18 @@ pub(crate) enum RouteItems {
 }
 
 impl RouteBatch {
+    /// `None` if the batch needs two other cells: the recipient's, and the sender's for a copy.
+    pub(crate) fn lane(&self, client: &Client) -> Option<Lane> {
+        let sends = match &self.items {
+            RouteItems::Sends(sends) => sends,
+            RouteItems::Receipts(_, batch) => return Some(client.lane_of(&batch.to.0)),
+        };
+        let copy_to = sends.iter().any(|(_, it)| it.to_own_devices).then_some(&self.from.user[..]);
+        let lane = client.lane_of_message(&sends.first()?.1.to_user, copy_to);
+        let copy_lane = copy_to.map_or(Lane::HOME, |sender| client.lane_of(sender));
+        [Lane::HOME, lane].contains(&copy_lane).then_some(lane)
+    }
+
     pub(super) fn item_count(&self) -> usize {
         match &self.items {
             RouteItems::Sends(sends) => sends.len(),

@@ -1,11 +1,15 @@
 //! The `Route` stream to one chat process.
+//!
+//! Each other cell gets a further stream at its first use, with its own queue and window.
 
+use std::collections::BTreeMap;
 use std::sync::{
     Arc,
     atomic::{AtomicBool, Ordering},
 };
 
 use futures::StreamExt as _;
+use parking_lot::Mutex;
 use switchboard_api::{
     limits::REQUEST_BYTES_MAX,
     v1::{
@@ -13,6 +17,7 @@ use switchboard_api::{
         chat_service_client::ChatServiceClient,
     },
 };
+use switchboard_sdk::Lane;
 use switchboard_transport::{
     Backoff, Credentials, InProcessNetwork, IncomingMessages, RequestSource, for_each_response,
 };
@@ -28,12 +33,23 @@ use crate::{
     metrics::GatewayMetrics,
 };
 
+/// How the streams to one chat process are opened.
+pub(super) struct ChatTarget {
+    pub(super) address: String,
+    pub(super) credentials: Credentials,
+    /// `Some` if the chat runs in this process, with the event loop of both ends of the stream.
+    pub(super) local: Option<(InProcessNetwork, runtime::Id)>,
+    pub(super) metrics: Arc<GatewayMetrics>,
+    /// Cancelled when the store no longer lists the process.
+    pub(super) stop: CancellationToken,
+}
+
 /// The handle through which connections use the stream.
-#[derive(Debug)]
 pub(crate) struct ChatStream {
     source: Arc<RequestSource<RouteQueue>>,
-    /// `Some` if the chat runs in this process, with the event loop of both ends of the stream.
-    local: Option<(InProcessNetwork, runtime::Id)>,
+    target: Arc<ChatTarget>,
+    /// The streams for other cells, by [`RouteBatch::lane`]. The lock is held to find or add one.
+    other_lanes: Mutex<BTreeMap<Option<Lane>, Arc<Self>>>,
     is_live: AtomicBool,
     /// Whether the chat process has asked for reports of connects and disconnects on the open
     /// stream.
@@ -42,11 +58,12 @@ pub(crate) struct ChatStream {
 
 impl ChatStream {
     /// Creates a stream that is not connected yet. [`Self::run`] connects it.
-    pub(super) fn new(local: Option<(InProcessNetwork, runtime::Id)>) -> Self {
+    pub(super) fn new(target: Arc<ChatTarget>) -> Self {
         let source = RequestSource::new(RouteQueue::new(ROUTE_QUEUE_MAX));
         Self {
             source,
-            local,
+            target,
+            other_lanes: Mutex::default(),
             is_live: AtomicBool::default(),
             wants_connection_reports: AtomicBool::default(),
         }
@@ -57,7 +74,7 @@ impl ChatStream {
     }
 
     pub(super) fn local_loop(&self) -> Option<runtime::Id> {
-        self.local.as_ref().map(|(_, event_loop)| *event_loop)
+        self.target.local.as_ref().map(|(_, event_loop)| *event_loop)
     }
 
     pub(crate) fn wants_connection_reports(&self) -> bool {
@@ -66,7 +83,26 @@ impl ChatStream {
 
     /// Queues a batch. If the stream cannot take the batch, its items get their reply before this
     /// function returns.
-    pub(crate) fn submit(&self, batch: RouteBatch) {
+    pub(crate) fn submit_in(&self, lane: Option<Lane>, batch: RouteBatch) {
+        if lane == Some(Lane::HOME) {
+            return self.submit(batch);
+        }
+        let stream =
+            self.other_lanes.lock().entry(lane).or_insert_with(|| self.start_lane()).clone();
+        stream.submit(batch);
+    }
+
+    fn start_lane(&self) -> Arc<Self> {
+        let stream = Arc::new(Self::new(self.target.clone()));
+        // The first batches wait for the connection.
+        stream.source.with_queue(RouteQueue::open);
+        let running = stream.clone();
+        // If the chat process dies, the stream of the own cell breaks too, and reports it.
+        tokio::spawn(async move { running.run(|| {}).await });
+        stream
+    }
+
+    fn submit(&self, batch: RouteBatch) {
         if let Some((status, batch)) = self.source.with_queue(|queue| queue.push(batch).err()) {
             batch.reply(ChatReply { status, retry_after_ms: 50, ..ChatReply::UNAVAILABLE });
         }
@@ -88,19 +124,13 @@ impl ChatStream {
         self.source.with_queue(|queue| queue.report_connection_changes(changes))
     }
 
-    /// Connects to `address`, and reconnects until `stop` is cancelled. Calls `on_break` each time
-    /// an open stream ends.
-    pub(super) async fn run(
-        &self,
-        address: &str,
-        credentials: &Credentials,
-        metrics: &Arc<GatewayMetrics>,
-        stop: &CancellationToken,
-        on_break: impl Fn(),
-    ) {
+    /// Connects, and reconnects until the target is stopped. Calls `on_break` each time an open stream
+    /// ends.
+    pub(super) async fn run(&self, on_break: impl Fn()) {
+        let ChatTarget { address, stop, .. } = &*self.target;
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
-        while !stop.is_cancelled() {
-            let end = stop.run_until_cancelled(self.exchange(address, credentials, metrics)).await;
+        loop {
+            let end = stop.run_until_cancelled(self.exchange()).await;
             let was_live = self.is_live.swap(false, Ordering::AcqRel);
             self.wants_connection_reports.store(false, Ordering::Relaxed);
             if was_live {
@@ -114,25 +144,22 @@ impl ChatStream {
             } else {
                 debug!(address, reason = ?end, "chat stream not opened");
             }
-            let _ = stop.run_until_cancelled(sleep(backoff.next())).await;
+            if stop.run_until_cancelled(sleep(backoff.next())).await.is_none() {
+                return;
+            }
         }
     }
 
     /// Opens a stream and forwards its replies to the connections. Returns the reason why the
     /// stream ended.
-    async fn exchange(
-        &self,
-        address: &str,
-        credentials: &Credentials,
-        metrics: &Arc<GatewayMetrics>,
-    ) -> Status {
-        let responses = match self.open(address, credentials, metrics.clone()).await {
+    async fn exchange(&self) -> Status {
+        let responses = match self.open().await {
             Ok(responses) => responses,
             Err(status) => return status,
         };
         self.source.with_queue(RouteQueue::open);
         self.is_live.store(true, Ordering::Release);
-        info!(address, "chat stream open");
+        info!(address = self.target.address, "chat stream open");
         tokio::select! {
             biased;
             end = for_each_response(responses, |response| self.handle_response(&response)) => end,
@@ -142,17 +169,14 @@ impl ChatStream {
         }
     }
 
-    async fn open(
-        &self,
-        address: &str,
-        credentials: &Credentials,
-        metrics: Arc<GatewayMetrics>,
-    ) -> Result<IncomingMessages<RouteResponse>, Status> {
+    async fn open(&self) -> Result<IncomingMessages<RouteResponse>, Status> {
+        let ChatTarget { address, credentials, local, metrics, .. } = &*self.target;
+        let metrics = metrics.clone();
         let count = move |request: &RouteRequest| {
             metrics.routed.increment((request.sends.len() + request.receipts.len()) as u64);
         };
         let requests = self.source.begin_stream().inspect(count);
-        if let Some((local, _)) = &self.local {
+        if let Some((local, _)) = local {
             return local.open(address, requests, LOCAL_RESPONSES_QUEUED_MAX);
         }
         let channel = connect_channel(address, credentials).await;

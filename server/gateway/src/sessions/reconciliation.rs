@@ -1,17 +1,28 @@
 //! Finds messages whose push was lost, for example because a chat process died after storing them.
-//! To find them, it compares the tail of each mailbox with what was delivered.
+//!
+//! The leader of each shard names the connections that have got messages since the previous run, so an
+//! idle connection costs nothing. If a leader cannot tell, the shard's connections are *in doubt*. So is
+//! a connection whose session has ended. Each run reads the mailbox tails of the connections in doubt.
 //!
 //! Reconciliation runs periodically, and twice after the stream of a chat has ended. The second run
 //! is needed because the store may apply the chat's last requests after the first run.
 
+#[cfg(test)]
+mod tests;
+
 use std::{sync::Arc, time::Duration};
 
-use switchboard_api::v1::{ItemStatus, stat_request};
-use switchboard_sdk::Client;
+use foldhash::HashMap;
+use switchboard_api::{
+    shard_of,
+    v1::{ItemStatus, SessionChangesRequest, session_changes_request, stat_request, stat_response},
+};
+use switchboard_sdk::{Client, Lane, Lease};
 use tokio::{
-    sync::Notify,
+    sync::{Notify, watch},
     time::{Instant, sleep, sleep_until},
 };
+use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
 
 use crate::{
@@ -23,60 +34,161 @@ use crate::{
 /// Reconciles periodically until the future is dropped. A notification on `chat_stream_ended`
 /// triggers an early run.
 pub(crate) async fn run(
-    client: Client,
-    connections: Arc<ConnectionTable>,
-    metrics: Arc<GatewayMetrics>,
+    mut reconciler: Reconciler,
+    lease: watch::Receiver<Lease>,
     chat_stream_ended: Arc<Notify>,
     interval: Duration,
 ) {
+    let current_lease = || *lease.borrow();
     let mut next_at = Instant::now() + interval;
     loop {
         tokio::select! {
             () = chat_stream_ended.notified() => {
                 sleep(RECONCILE_FIRST_DELAY).await;
-                reconcile(&client, &connections, &metrics).await;
+                reconciler.reconcile(current_lease()).await;
                 sleep(RECONCILE_SECOND_DELAY).await;
             }
             () = sleep_until(next_at) => {}
         }
-        reconcile(&client, &connections, &metrics).await;
+        let ReconciliationCost { changes, mailboxes } = reconciler.reconcile(current_lease()).await;
+        debug!(changes, mailboxes, "reconciled");
         next_at = Instant::now() + interval;
     }
 }
 
-async fn reconcile(client: &Client, connections: &ConnectionTable, metrics: &GatewayMetrics) {
-    let mut logged_in = Vec::new();
-    connections.for_each(|connection| {
-        if connection.epoch() != 0 {
-            logged_in.push(connection.clone());
+/// What a run has cost, besides one request to each leading node.
+#[derive(Debug)]
+struct ReconciliationCost {
+    /// Connections that the store has named.
+    changes: usize,
+    /// Mailboxes that the gateway has asked about.
+    mailboxes: usize,
+}
+
+pub(crate) struct Reconciler {
+    tails: TailReader,
+    connections: Arc<ConnectionTable>,
+    /// By shard.
+    cursors: Vec<u64>,
+    /// By connection id: the log index that a replica must have for its answer to end the doubt.
+    doubts: HashMap<u64, u64>,
+    /// Mailboxes in other cells are read in the background, by at most one task for each cell.
+    other_cells: HashMap<Lane, AbortOnDropHandle<()>>,
+}
+
+impl Reconciler {
+    pub(crate) fn new(
+        client: Client,
+        connections: Arc<ConnectionTable>,
+        metrics: Arc<GatewayMetrics>,
+    ) -> Self {
+        let (cursors, doubts, other_cells) = Default::default();
+        Self { tails: TailReader { client, metrics }, connections, cursors, doubts, other_cells }
+    }
+
+    async fn reconcile(&mut self, lease: Lease) -> ReconciliationCost {
+        let changes = self.apply_changes(lease).await;
+        ReconciliationCost { changes, mailboxes: self.resolve_doubts().await }
+    }
+
+    async fn apply_changes(&mut self, Lease { gateway_id, incarnation, .. }: Lease) -> usize {
+        let client = &self.tails.client;
+        let shard_count = client.watch_shard_map().borrow().as_ref().map_or(1, |map| map.shards);
+        if self.cursors.len() != shard_count as usize {
+            self.cursors = vec![0; shard_count as usize];
         }
-    });
-    for batch in logged_in.chunks(BATCH_ITEMS_MAX) {
-        let with_undelivered = reconcile_batch(client, batch).await;
-        metrics.reconciled.increment(with_undelivered);
+        let shard = |(shard, cursor)| session_changes_request::Shard { shard, cursor };
+        let shards = (0..).zip(self.cursors.iter_mut().map(std::mem::take)).map(shard).collect();
+        let request = SessionChangesRequest { gateway_id, incarnation, shard_count, shards };
+        // For each shard with missing changes, the log index at which they end.
+        let (mut gaps, mut changes) = (vec![Some(0); self.cursors.len()], 0);
+        for shard in client.session_changes(request).await.shards {
+            let Some(cursor) = self.cursors.get_mut(shard.shard as usize) else { continue };
+            *cursor = shard.cursor;
+            gaps[shard.shard as usize] = (!shard.is_complete).then_some(shard.log_index);
+            changes += shard.connections.len();
+            for change in shard.connections {
+                let Some(connection) = self.connections.get(change.connection_id) else { continue };
+                self.tails.compare(&connection, change.tail);
+                if change.has_session_ended {
+                    self.doubts.insert(change.connection_id, shard.log_index);
+                }
+            }
+        }
+        if gaps.iter().any(Option::is_some) {
+            // This includes connections whose claim is applied, but not answered yet.
+            self.connections.for_each(|connection| {
+                if let Some(log_index) = gaps[shard_of(connection.user(), shard_count) as usize] {
+                    self.doubts.insert(connection.connection_id, log_index);
+                }
+            });
+        }
+        changes
+    }
+
+    async fn resolve_doubts(&mut self) -> usize {
+        let doubts = std::mem::take(&mut self.doubts);
+        let open = doubts.keys().filter_map(|id| self.connections.get(*id));
+        let mut lanes = self.tails.client.by_lane(open, |connection| connection.user());
+        let home = lanes.remove(&Lane::HOME).unwrap_or_default();
+        let mut mailboxes = home.len();
+        self.other_cells.retain(|_, task| !task.is_finished());
+        // Their shards have no cursor, so these connections are in doubt again in the next run.
+        for (lane, guests) in lanes {
+            self.other_cells.entry(lane).or_insert_with(|| {
+                mailboxes += guests.len();
+                let tails = self.tails.clone();
+                AbortOnDropHandle::new(tokio::spawn(async move {
+                    for batch in guests.chunks(BATCH_ITEMS_MAX) {
+                        tails.read(batch).await;
+                    }
+                }))
+            });
+        }
+        for batch in home.chunks(BATCH_ITEMS_MAX) {
+            let mut results = self.tails.read(batch).await.into_iter();
+            for connection in batch {
+                let (result, log_index) =
+                    (results.next().unwrap_or_default(), doubts[&connection.connection_id]);
+                let has_session = result.epoch != 0 && result.epoch == connection.epoch();
+                if !has_session || result.log_index < log_index {
+                    self.doubts.insert(connection.connection_id, log_index);
+                }
+            }
+        }
+        mailboxes
     }
 }
 
-/// Compares the mailbox tail of each connection in `batch` with what it has delivered. Connections
-/// that are behind fetch the missing messages. Returns how many were behind.
-async fn reconcile_batch(client: &Client, batch: &[Arc<ConnectionHandle>]) -> u64 {
-    let item = |connection: &Arc<ConnectionHandle>| {
-        let device = Some(connection.device_ref());
-        stat_request::Item { device, ..stat_request::Item::default() }
-    };
-    let results = match client.stat(batch.iter().map(item).collect()).await {
-        Ok(results) => results,
-        Err(error) => {
-            debug!(%error, "reconciliation failed");
-            return 0;
+/// Makes connections fetch if they are behind their mailbox.
+#[derive(Clone)]
+struct TailReader {
+    client: Client,
+    metrics: Arc<GatewayMetrics>,
+}
+
+impl TailReader {
+    async fn read(&self, batch: &[Arc<ConnectionHandle>]) -> Vec<stat_response::Result> {
+        let item = |connection: &Arc<ConnectionHandle>| {
+            let device = Some(connection.device_ref());
+            stat_request::Item { device, ..stat_request::Item::default() }
+        };
+        let results = self.client.stat(batch.iter().map(item).collect()).await;
+        let results = results.inspect_err(|error| debug!(%error, "reconciliation failed"));
+        let results = results.unwrap_or_default();
+        for (connection, result) in batch.iter().zip(&results) {
+            if result.status() == ItemStatus::Ok {
+                self.compare(connection, result.tail);
+            }
         }
-    };
-    let mut with_undelivered = 0;
-    for (connection, result) in batch.iter().zip(results) {
-        if result.status() == ItemStatus::Ok && result.tail > connection.delivered_up_to() {
-            with_undelivered += 1;
-            connection.advance_tail(result.tail);
+        results
+    }
+
+    fn compare(&self, connection: &ConnectionHandle, tail: u64) {
+        if tail > connection.delivered_up_to() {
+            // A device that is still logging in has missed no push.
+            self.metrics.reconciled.increment((connection.epoch() != 0).into());
+            connection.advance_tail(tail);
         }
     }
-    with_undelivered
 }

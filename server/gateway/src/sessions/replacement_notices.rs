@@ -1,5 +1,7 @@
 //! Tells other gateways that one of their devices has connected here, so that they close its old
 //! connection soon. A lost notice does no harm: the old session is fenced.
+//!
+//! Each gateway has its own queue and task, so one that does not answer delays no other.
 
 use std::collections::HashMap;
 
@@ -31,23 +33,27 @@ pub(crate) struct ReplacementNotifier {
 impl ReplacementNotifier {
     pub(crate) fn start(client: &Client, stop: CancellationToken) -> Self {
         let (queue, mut notices) = mpsc::channel(NOTICES_QUEUED_MAX);
-        let gateways = client.watch_gateways(Kind::Gateway);
+        let mut gateways = client.watch_gateways(Kind::Gateway);
         let credentials = client.credentials().clone();
         tokio::spawn(async move {
             let send_notices = async {
-                let mut peers: HashMap<String, PeerGateway> = HashMap::new();
+                let mut peers: HashMap<String, mpsc::Sender<Replaced>> = HashMap::new();
                 let mut batch = Vec::new();
                 while notices.recv_many(&mut batch, NOTICES_BATCH_MAX).await > 0 {
-                    let gateways = gateways.borrow().clone();
+                    let has_changed = gateways.has_changed().unwrap_or(false);
+                    let gateways = gateways.borrow_and_update().clone();
+                    if has_changed {
+                        peers.retain(|address, _| gateways.iter().any(|it| it.address == *address));
+                    }
                     let by_address = group_by_address(&gateways, std::mem::take(&mut batch));
                     for (address, replaced) in by_address {
-                        let new_peer = || PeerGateway::new(address.clone(), credentials.clone());
-                        let peer = peers.entry(address.clone()).or_insert_with(new_peer);
-                        let request =
-                            DeliverRequest { id: 1, replaced, ..DeliverRequest::default() };
-                        if let Err(status) = peer.send(request).await {
-                            peers.remove(&address);
-                            debug!(address, %status, "notice of replaced sessions failed");
+                        let queue = peers.entry(address).or_insert_with_key(|address| {
+                            start_sender(PeerGateway::new(address.clone(), credentials.clone()))
+                        });
+                        for notice in replaced {
+                            if queue.try_send(notice).is_err() {
+                                GatewayMetrics::count_dropped("notice", 1);
+                            }
                         }
                     }
                 }
@@ -63,6 +69,22 @@ impl ReplacementNotifier {
             GatewayMetrics::count_dropped("notice", 1);
         }
     }
+}
+
+/// Sends notices to another gateway until the returned queue is dropped.
+fn start_sender(mut peer: PeerGateway) -> mpsc::Sender<Replaced> {
+    let (queue, mut notices) = mpsc::channel(NOTICES_QUEUED_MAX);
+    tokio::spawn(async move {
+        let mut batch = Vec::new();
+        while notices.recv_many(&mut batch, NOTICES_BATCH_MAX).await > 0 {
+            let replaced = std::mem::take(&mut batch);
+            let request = DeliverRequest { id: 1, replaced, ..DeliverRequest::default() };
+            if let Err(status) = peer.send(request).await {
+                debug!(%status, "notice of replaced sessions failed");
+            }
+        }
+    });
+    queue
 }
 
 /// Groups notices by the address of the gateway that holds the session. Drops the notices for ended

@@ -5,7 +5,7 @@
 //!                                        └─▶ a queue for each other gateway ─▶ its DeliveryService
 //! ```
 //! There is one task per destination gateway, so an unresponsive gateway does not delay the signals
-//! for the others.
+//! for the others. Likewise, each cell has its own first queue and look-ups.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -17,7 +17,7 @@ use switchboard_api::{
         check_access_request, deliver_request, register_request::Kind,
     },
 };
-use switchboard_sdk::{Client, Lease};
+use switchboard_sdk::{Client, Lease, PerLane};
 use tokio::{
     sync::{mpsc, watch},
     time::timeout,
@@ -46,7 +46,8 @@ struct QueuedSignal {
 
 /// Queues signals for the task that passes them on.
 pub(crate) struct SignalRelay {
-    queue: mpsc::Sender<QueuedSignal>,
+    client: Client,
+    queues: PerLane<mpsc::Sender<QueuedSignal>>,
     metrics: Arc<GatewayMetrics>,
 }
 
@@ -58,16 +59,20 @@ impl SignalRelay {
         metrics: Arc<GatewayMetrics>,
         stop: CancellationToken,
     ) -> Self {
-        let (queue, signals) = mpsc::channel(SIGNALS_QUEUED_MAX);
-        let router = SignalRouter {
-            client: client.clone(),
-            lease,
-            connections,
-            metrics: metrics.clone(),
-            peers: HashMap::new(),
-        };
-        tokio::spawn(async move { stop.run_until_cancelled(router.run(signals)).await });
-        Self { queue, metrics }
+        let (locating, counting) = (client.clone(), metrics.clone());
+        let queues = PerLane::new(move |_| {
+            let (queue, signals) = mpsc::channel(SIGNALS_QUEUED_MAX);
+            let router = SignalRouter {
+                client: locating.clone(),
+                lease: lease.clone(),
+                connections: connections.clone(),
+                metrics: counting.clone(),
+                peers: HashMap::new(),
+            };
+            tokio::spawn(stop.clone().run_until_cancelled_owned(router.run(signals)));
+            queue
+        });
+        Self { client: client.clone(), queues, metrics }
     }
 
     /// Queues a signal of a device. Drops it if the queue is full.
@@ -75,7 +80,8 @@ impl SignalRelay {
         // A slice would keep the whole read buffer in memory while the signal waits.
         let to_user = Bytes::copy_from_slice(&signal.to_user);
         let body = Bytes::copy_from_slice(&signal.body);
-        if self.queue.try_send(QueuedSignal { from, to_user, body }).is_err() {
+        let queue = self.queues.get(self.client.lane_of(&to_user));
+        if queue.try_send(QueuedSignal { from, to_user, body }).is_err() {
             self.metrics.signals_dropped.increment(1);
         }
     }

@@ -1,16 +1,16 @@
 //! The gateway's requests to the store. Claims, releases and acknowledgements of all connections
-//! are sent in batches.
+//! are sent in batches. Each cell has its own batches and slots.
 
 use std::{sync::Arc, time::Duration};
 
 use switchboard_api::v1::{
-    FetchRequest, ItemStatus, ack_request, ack_response, claim_request, claim_response,
+    DeviceRef, FetchRequest, ItemStatus, ack_request, ack_response, claim_request, claim_response,
     release_request, release_response,
 };
-use switchboard_sdk::{Client, Error};
+use switchboard_sdk::{Client, Error, Lane, PerLane};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, oneshot},
-    time::sleep,
+    time::{Instant, sleep},
 };
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
@@ -19,13 +19,14 @@ use super::request_batcher::{BatchQueueFull, RequestBatcher};
 use crate::{
     connection::{ConnectionHandle, ConversationInput, FetchedPage, PageRequest},
     limits::{
-        FETCHES_IN_FLIGHT_MAX, KEY_REQUESTS_IN_FLIGHT_MAX, RELEASE_ATTEMPTS_MAX,
-        RELEASE_RETRY_PAUSE,
+        CELL_MOVE_RETRY_PAUSE, CELL_MOVE_WAIT_MAX, FETCHES_IN_FLIGHT_MAX,
+        KEY_REQUESTS_IN_FLIGHT_MAX, RELEASE_ATTEMPTS_MAX, RELEASE_RETRY_PAUSE,
     },
     metrics::GatewayMetrics,
 };
 
 /// A claim of a device's session for an incarnation of this gateway.
+#[derive(Clone)]
 pub(crate) struct SessionClaim {
     pub(crate) gateway_id: u32,
     pub(crate) incarnation: u64,
@@ -42,17 +43,21 @@ impl SessionClaim {
 
 pub(crate) struct StoreRequests {
     client: Client,
+    lanes: PerLane<LaneRequests>,
+}
+
+struct LaneRequests {
     claims: RequestBatcher<SessionClaim, claim_response::Result>,
     releases: RequestBatcher<release_request::Item, ItemStatus>,
     acks: RequestBatcher<ack_request::Item, ItemStatus>,
     /// Acks that may wait at the store have their own requests, so that they hold up no others.
     waiting_acks: RequestBatcher<ack_request::Item, ItemStatus>,
-    fetches: Arc<Semaphore>,
+    fetches: Semaphore,
     key_requests: Arc<Semaphore>,
 }
 
-impl StoreRequests {
-    pub(crate) fn start(client: Client, ack_wait_max: Duration, stop: &CancellationToken) -> Self {
+impl LaneRequests {
+    fn start(client: &Client, ack_wait_max: Duration, stop: &CancellationToken) -> Self {
         let (claiming, releasing) = (client.clone(), client.clone());
         let start_acks = |wait_max| {
             let client = client.clone();
@@ -72,10 +77,21 @@ impl StoreRequests {
             ),
             acks: start_acks(Duration::ZERO),
             waiting_acks: start_acks(ack_wait_max),
-            fetches: Arc::new(Semaphore::new(FETCHES_IN_FLIGHT_MAX)),
+            fetches: Semaphore::new(FETCHES_IN_FLIGHT_MAX),
             key_requests: Arc::new(Semaphore::new(KEY_REQUESTS_IN_FLIGHT_MAX)),
-            client,
         }
+    }
+}
+
+impl StoreRequests {
+    pub(crate) fn start(client: Client, ack_wait_max: Duration, stop: &CancellationToken) -> Self {
+        let (sending, stop) = (client.clone(), stop.clone());
+        let lanes = PerLane::new(move |_| LaneRequests::start(&sending, ack_wait_max, &stop));
+        Self { client, lanes }
+    }
+
+    fn lane_of(&self, device: Option<&DeviceRef>) -> Arc<LaneRequests> {
+        self.lanes.get(device.map_or(Lane::HOME, |device| self.client.lane_of(&device.user)))
     }
 
     pub(crate) fn client(&self) -> &Client {
@@ -84,18 +100,33 @@ impl StoreRequests {
 
     /// Acquires a permit for one key request. Returns `None` if `KEY_REQUESTS_IN_FLIGHT_MAX`
     /// requests are already in flight.
-    pub(crate) fn acquire_key_request_permit(&self) -> Option<OwnedSemaphorePermit> {
-        self.key_requests.clone().try_acquire_owned().ok()
+    pub(crate) fn acquire_key_request_permit(&self, lane: Lane) -> Option<OwnedSemaphorePermit> {
+        self.lanes.get(lane).key_requests.clone().try_acquire_owned().ok()
     }
 
-    pub(crate) fn is_busy_with_key_requests(&self) -> bool {
-        self.key_requests.available_permits() < KEY_REQUESTS_IN_FLIGHT_MAX / 2
+    pub(crate) fn is_busy_with_key_requests(&self, lane: Lane) -> bool {
+        self.lanes.get(lane).key_requests.available_permits() < KEY_REQUESTS_IN_FLIGHT_MAX / 2
     }
 
     /// Claims a session. Returns `None` if the process shuts down meanwhile.
     pub(crate) async fn claim(&self, claim: SessionClaim) -> Option<claim_response::Result> {
+        if !self.client.has_other_cells() {
+            return self.claim_once(claim).await;
+        }
+        let give_up_at = Instant::now() + CELL_MOVE_WAIT_MAX;
+        loop {
+            let result = self.claim_once(claim.clone()).await?;
+            if result.status() != ItemStatus::Unavailable || Instant::now() >= give_up_at {
+                return Some(result);
+            }
+            sleep(CELL_MOVE_RETRY_PAUSE).await;
+        }
+    }
+
+    async fn claim_once(&self, claim: SessionClaim) -> Option<claim_response::Result> {
+        let lane = self.lane_of(claim.item.device.as_ref());
         let (sender, result) = oneshot::channel();
-        let submitted = self.claims.try_submit(claim, |result| {
+        let submitted = lane.claims.try_submit(claim, |result| {
             // The receiver is gone if the login has ended in the meantime.
             let _ = sender.send(result);
         });
@@ -113,7 +144,7 @@ impl StoreRequests {
         done: impl FnOnce(ItemStatus) + Send + 'static,
     ) {
         // If the queue is full, the session ends with the device's next claim or the next push.
-        if self.releases.try_submit(session, done).is_err() {
+        if self.lane_of(session.device.as_ref()).releases.try_submit(session, done).is_err() {
             GatewayMetrics::count_dropped("release", 1);
         }
     }
@@ -124,7 +155,7 @@ impl StoreRequests {
         session: release_request::Item,
         done: impl FnOnce(ItemStatus) + Send + 'static,
     ) {
-        self.releases.submit(session, done).await;
+        self.lane_of(session.device.as_ref()).releases.submit(session, done).await;
     }
 
     /// Acknowledges messages at the store. The connection gets the result as `AckCompleted`.
@@ -136,7 +167,8 @@ impl StoreRequests {
         may_wait: bool,
     ) {
         let receiver = connection.clone();
-        let batcher = if may_wait { &self.waiting_acks } else { &self.acks };
+        let lane = self.lane_of(item.device.as_ref());
+        let batcher = if may_wait { &lane.waiting_acks } else { &lane.acks };
         let submitted = batcher.try_submit(item, move |status| {
             receiver.send_input(ConversationInput::AckCompleted { id, status });
         });
@@ -148,12 +180,13 @@ impl StoreRequests {
 
     /// Fetches a page of the mailbox. The connection gets the page as `FetchCompleted`.
     pub(crate) fn fetch(&self, connection: Arc<ConnectionHandle>, request: PageRequest) {
-        let (client, fetches) = (self.client.clone(), self.fetches.clone());
+        let client = self.client.clone();
+        let lane = self.lanes.get(client.lane_of(connection.user()));
         tokio::spawn(async move {
             let PageRequest { id, after_seq, messages_max, bytes_max, min_position } = request;
             let device = Some(connection.device_ref());
             let request = FetchRequest { device, after_seq, messages_max, bytes_max, min_position };
-            let permit = fetches.acquire().await;
+            let permit = lane.fetches.acquire().await;
             let page = match client.fetch(request).await {
                 Ok(response) => Some(FetchedPage {
                     messages: response.messages,

@@ -15,6 +15,7 @@ use switchboard_api::{
         charge_response,
     },
 };
+use switchboard_sdk::Lane;
 
 use super::{Demand, fair_share::Workload};
 use crate::{
@@ -59,7 +60,8 @@ pub(super) struct UserAccount {
     recent_recipients: HashSet<u64>,
     devices: Vec<DeviceRates>,
     pub(super) workload: Workload,
-    pub(super) key_requests: u32,
+    /// The lane of each key request in flight.
+    pub(super) key_requests: Vec<Lane>,
     pub(super) used_at: Instant,
     pub(super) is_urgent: bool,
     /// The name of a limit that has held the user back since it was last reported.
@@ -77,7 +79,7 @@ impl UserAccount {
             recent_recipients: HashSet::default(),
             devices: Vec::with_capacity(1),
             workload: Workload::new(now),
-            key_requests: 0,
+            key_requests: Vec::new(),
             used_at: now,
             is_urgent: false,
             limited_by: None,
@@ -208,7 +210,7 @@ impl UserAccount {
         now >= self.used_at + ACCOUNT_IDLE_MAX
             && !self.is_charging
             && self.workload.is_paid(now)
-            && self.key_requests == 0
+            && self.key_requests.is_empty()
             && self.paid_at.iter().all(|at| *at <= soon)
             && self.devices.iter().all(|device| device.sends.is_unused(now))
     }

@@ -5,6 +5,7 @@ use std::{
     time::Instant,
 };
 
+use futures::future::join_all;
 use switchboard_api::{
     limits::ITEMS_PER_BATCH_MAX,
     v1::{ItemStatus, charge_request::Item},
@@ -42,7 +43,12 @@ pub(crate) async fn finish(limits: Arc<UserLimits>, client: Client) {
     send(limits, client, items).await;
 }
 
-async fn send(limits: Arc<UserLimits>, client: Client, mut items: Vec<Item>) {
+async fn send(limits: Arc<UserLimits>, client: Client, items: Vec<Item>) {
+    let lanes = client.by_lane(items, |item| &item.user);
+    join_all(lanes.into_values().map(|items| send_in_lane(&limits, &client, items))).await;
+}
+
+async fn send_in_lane(limits: &UserLimits, client: &Client, mut items: Vec<Item>) {
     while !items.is_empty() {
         let mut recipients = 0;
         let fitting = items.iter().rev().take(ITEMS_PER_BATCH_MAX).take_while(|item| {

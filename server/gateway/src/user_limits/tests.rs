@@ -73,11 +73,13 @@ fn debts_and_factor_come_from_the_store() {
 #[test]
 fn one_user_takes_few_of_the_slots_for_key_requests() {
     let (limits, now) = limits_with(|_| {});
-    let taken =
-        |user, is_busy| (0..2_000).filter(|_| limits.begin_key_request(user, is_busy, now)).count();
+    let taken = |user, is_busy| {
+        (0..2_000).filter(|_| limits.begin_key_request(user, Lane::HOME, is_busy, now)).count()
+    };
     assert_eq!(taken(EVE, false), KEY_REQUESTS_PER_USER_MAX as usize);
     assert_eq!(taken(b"ann", true), KEY_REQUESTS_PER_USER_WHEN_BUSY as usize);
-    limits.end_key_request(EVE, now);
+    assert!(limits.begin_key_request(EVE, Lane::other(0), false, now), "each cell has its slots");
+    limits.end_key_request(EVE, Lane::HOME, now);
     assert_eq!((taken(EVE, true), taken(EVE, false)), (0, 1));
 }
 

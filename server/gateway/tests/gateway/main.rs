@@ -3,9 +3,12 @@
 #[path = "../../../../benches/src/rows/misbehaving_clients/bad_requests.rs"]
 #[allow(dead_code, reason = "devices do not use HTTP/2")]
 mod bad_requests;
+mod cells;
 mod direct_receipts;
 mod drain;
 mod end_to_end;
+#[path = "../../../../client/sdk/tests/fake_store/mod.rs"]
+mod fake_store;
 mod local_chat;
 mod misbehaving_devices;
 mod multi_device;

@@ -67,6 +67,7 @@ const PERMISSIONS: &[(&str, &[CertificateRole])] = &[
     ("/switchboard.v1.ValueService/Scan", &[Gateway, Operator]),
     ("/switchboard.v1.ValueService/Watch", &[Node, Operator]),
     ("/switchboard.v1.GatewayEventService/Watch", &[Node, Gateway, Operator]),
+    ("/switchboard.v1.GatewayEventService/Changes", &[Gateway, Operator]),
     ("/switchboard.v1.SplitService/Begin", &[Operator]),
     ("/switchboard.v1.SplitService/Abort", &[Operator]),
     ("/switchboard.v1.SplitService/Progress", &[Operator]),

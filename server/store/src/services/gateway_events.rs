@@ -1,4 +1,4 @@
-//! `GatewayEventService`: new messages and ended sessions, for gateways that serve no gRPC.
+//! `GatewayEventService`: new messages and ended sessions.
 
 use futures::{
     StreamExt as _,
@@ -6,21 +6,33 @@ use futures::{
     stream::{self, BoxStream},
 };
 use switchboard_api::v1::{
-    GatewayEvent, WatchGatewayEventsRequest, gateway_event::Kind,
+    GatewayEvent, SessionChangesRequest, SessionChangesResponse, WatchGatewayEventsRequest,
     gateway_event_service_client::GatewayEventServiceClient,
     gateway_event_service_server::GatewayEventService,
 };
-use switchboard_engine::{CommandStatus, Reply, Session};
+use switchboard_engine::{CommandStatus, Reply};
 use switchboard_raft::Group;
 use tokio_stream::wrappers::BroadcastStream;
 use tonic::{Request, Response, Status, Streaming, transport::Channel};
 
-use super::{GrpcResult, StoreApi};
-use crate::{convert, errors, shard_watch::ShardWatch, streams::ResponseStream};
+use super::{GrpcResult, StoreApi, check_batch};
+use crate::{
+    convert, errors, shard_watch::ShardWatch, store_node::change_journal::find_change,
+    streams::ResponseStream,
+};
 
 #[tonic::async_trait]
 impl GatewayEventService for StoreApi {
     type WatchStream = ResponseStream<GatewayEvent>;
+
+    async fn changes(
+        &self,
+        request: Request<SessionChangesRequest>,
+    ) -> GrpcResult<SessionChangesResponse> {
+        let request = request.into_inner();
+        check_batch(&request, request.shards.len())?;
+        Ok(Response::new(self.0.take_session_changes(&request)))
+    }
 
     async fn watch(
         &self,
@@ -61,19 +73,7 @@ impl ShardWatch for WatchGatewayEventsRequest {
 }
 
 fn find_events(reply: &Reply, gateway: (u32, u64)) -> impl Iterator<Item = GatewayEvent> {
-    let mut seq = 0;
-    let (kind, sessions): (Kind, &[Session]) = match reply {
-        Reply::Enqueued(reply) if reply.status == CommandStatus::Ok => {
-            seq = reply.stored.iter().map(|it| it.seq).max().unwrap_or(0);
-            (Kind::Message, &reply.sessions)
-        }
-        Reply::Claimed(reply) => (Kind::Replaced, reply.replaced.as_slice()),
-        Reply::Revoked(reply) => (Kind::Revoked, &reply.sessions),
-        Reply::Erased(reply) => (Kind::Revoked, &reply.sessions),
-        Reply::Unregistered(reply) => (Kind::Revoked, reply.session.as_slice()),
-        Reply::Released(reply) => (Kind::Released, reply.session.as_slice()),
-        _ => (Kind::Started, &[]),
-    };
+    let (kind, sessions, seq) = find_change(reply);
     let own = sessions.iter().filter(move |it| (it.gateway_id, it.incarnation) == gateway);
     own.cloned().map(move |it| GatewayEvent {
         kind: kind.into(),

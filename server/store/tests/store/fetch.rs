@@ -167,10 +167,12 @@ async fn a_stat_returns_the_push_token_on_request() {
         ..Default::default()
     };
     let request = v1::ClaimRequest { items: vec![claim], gateway_id, incarnation };
-    store.sessions.claim(request).await.unwrap();
+    let epoch = single(store.sessions.claim(request).await.unwrap().into_inner().results).epoch;
+    let found = stat(&mut store).await;
+    assert!(found.log_index >= switchboard_engine::Position::clamped(epoch).index());
     assert_eq!(
-        stat(&mut store).await,
-        v1::stat_response::Result::default(),
+        found,
+        v1::stat_response::Result { epoch, log_index: found.log_index, ..Default::default() },
         "without the token by default"
     );
 

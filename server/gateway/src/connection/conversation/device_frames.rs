@@ -17,7 +17,9 @@ use super::{
         delivery::DeliveryAction,
         receipt_queue::{ReceiptBatch, ReceiptPurpose},
     },
-    ConversationAction, ConversationContext, DeviceConversation, close_invalid, reply_action,
+    ConversationAction, ConversationContext, DeviceConversation, close_invalid,
+    outbound::hand_back_read,
+    reply_action,
 };
 use crate::limits::READ_BATCHES_PENDING_MAX;
 
@@ -97,7 +99,13 @@ impl DeviceConversation {
             return;
         }
         let mut replies = Vec::new();
-        self.sends.push(send, rate_limit_pause, context.now, &mut replies);
+        self.lanes.push_send(
+            &self.acks.device().user,
+            send,
+            rate_limit_pause,
+            context.now,
+            &mut replies,
+        );
         actions.extend(replies.into_iter().map(reply_action));
     }
 
@@ -115,7 +123,11 @@ impl DeviceConversation {
         let message_ids: Vec<[u8; 16]> =
             read.message_ids.iter().filter_map(|id| id.as_ref().try_into().ok()).collect();
         let Some(first_id) = message_ids.first() else { return };
-        let is_full = self.receipts.read_batches() >= READ_BATCHES_PENDING_MAX;
+        if self.lanes.hands_back_reads_to(&read.to_user) {
+            return actions.push(hand_back_read(first_id));
+        }
+        let receipts = self.lanes.receipts_to(&read.to_user);
+        let is_full = receipts.read_batches() >= READ_BATCHES_PENDING_MAX;
         let pause = if is_full { Some(Duration::from_secs(1)) } else { rate_limit_pause() };
         if let Some(pause) = pause {
             // The error names the first message; the device repeats the whole frame.
@@ -130,6 +142,6 @@ impl DeviceConversation {
         let to = DeviceRef { user: read.to_user, device: 0 };
         let purpose = ReceiptPurpose::ConfirmRead;
         let batch = ReceiptBatch::new(&to, State::Read, message_ids, context.unix_ms, purpose);
-        self.receipts.push(batch);
+        receipts.push(batch);
     }
 }

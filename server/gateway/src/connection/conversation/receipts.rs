@@ -29,7 +29,7 @@ impl DeviceConversation {
             return;
         }
         let Some(to) = self.sent_receipts.destination(&message) else {
-            return self.receipts.push_delivered(message, context.unix_ms);
+            return self.store_receipt(message, context.unix_ms);
         };
         let by = self.acks.device();
         let receipt = Receipt {
@@ -46,6 +46,10 @@ impl DeviceConversation {
         self.sent_receipts.push(message, context.unix_ms, context.now);
     }
 
+    fn store_receipt(&mut self, message: DeliveredMessage, at_ms: u64) {
+        self.lanes.receipts_to(&message.from.user).push_delivered(message, at_ms);
+    }
+
     /// Handles the answer to the direct receipt of the message `seq`.
     pub(super) fn handle_direct_receipt_answer(&mut self, seq: u64, is_acknowledged: bool) {
         let Some(sent) = self.sent_receipts.take(seq) else { return };
@@ -53,7 +57,7 @@ impl DeviceConversation {
             self.acks.complete_receipts(&[seq]);
         } else {
             GatewayMetrics::count_stored_direct_receipt("refused");
-            self.receipts.push_delivered(sent.message, sent.at_ms);
+            self.store_receipt(sent.message, sent.at_ms);
         }
     }
 
@@ -70,7 +74,7 @@ impl DeviceConversation {
         while let Some(sent) = self.sent_receipts.take_overdue(context.now, self.is_closed) {
             let reason = if self.is_closed { "closed" } else { "timeout" };
             GatewayMetrics::count_stored_direct_receipt(reason);
-            self.receipts.push_delivered(sent.message, sent.at_ms);
+            self.store_receipt(sent.message, sent.at_ms);
         }
     }
 

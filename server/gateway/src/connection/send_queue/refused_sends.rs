@@ -52,6 +52,14 @@ impl RefusedSends {
         self.awaited.values().map(|awaited| &awaited.message_id)
     }
 
+    pub(super) fn knows(&self, send: &Send) -> bool {
+        self.awaited.contains_key(&send.to_user) || self.is_stored(send)
+    }
+
+    fn is_stored(&self, send: &Send) -> bool {
+        self.stored.as_ref().is_some_and(|stored| stored.message_ids.contains(&send.message_id))
+    }
+
     /// Checks that `send` does not overtake a refused send. If it does, returns the reply for the
     /// device as the error.
     pub(super) fn check_order(&mut self, send: &Send, now: Instant) -> Result<(), SendReply> {
@@ -84,8 +92,7 @@ impl RefusedSends {
         }
         // If the refused send is already durable, do not wait for the device to repeat it: no send
         // can overtake it, and the device may never repeat it.
-        let stored = self.stored.as_ref();
-        if !stored.is_some_and(|stored| stored.message_ids.contains(&send.message_id)) {
+        if !self.is_stored(send) {
             self.expect_repeats(now);
             let retry_at = now + pause;
             let user = Bytes::copy_from_slice(&send.to_user);
