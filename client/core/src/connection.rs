@@ -10,6 +10,7 @@
 //! The application learns of each change through the events of the [`DeviceProtocol`].
 
 mod gateway_rotation;
+mod home_cell;
 mod keepalive;
 mod options;
 #[cfg(test)]
@@ -19,14 +20,19 @@ mod token_renewal;
 use std::{collections::VecDeque, time::Duration};
 
 use switchboard_api::device::v1::{
-    ClientFrame, Goodbye, Hello, Ping, Renew, ServerFrame, Welcome, client_frame::Frame,
-    error::Code, server_frame,
+    ClientFrame, Goodbye, Hello, Ping, Redirect, Renew, ServerFrame, Welcome, client_frame::Frame,
+    error::Code, redirect::Reason, server_frame,
 };
 
 pub use self::options::{ConnectorOptions, LoginToken, Now};
-use self::{gateway_rotation::GatewayRotation, keepalive::Keepalive, token_renewal::TokenRenewal};
+use self::{
+    gateway_rotation::GatewayRotation,
+    home_cell::{HomeCell, is_downgrade},
+    keepalive::Keepalive,
+    token_renewal::TokenRenewal,
+};
 use crate::{
-    limits::STABLE_CONNECTION_MIN,
+    limits::{HOME_OPEN_TIMEOUT, STABLE_CONNECTION_MIN},
     protocol::{DeviceProtocol, Disconnect, KeyStatus, Login},
 };
 
@@ -70,6 +76,7 @@ pub struct Connector {
     gateway: String,
     /// The gateway that a redirect has named. Only the next attempt connects to it.
     redirect: Option<String>,
+    home: HomeCell,
     /// Failures since the last stable connection.
     failures: u32,
     refused_tokens: u32,
@@ -92,6 +99,7 @@ impl Connector {
             commands: VecDeque::new(),
             gateway: String::new(),
             redirect: None,
+            home: HomeCell::default(),
             failures: 0,
             refused_tokens: 0,
             push_token: None,
@@ -178,7 +186,12 @@ impl Connector {
         match &self.phase {
             Phase::Stopped => None,
             Phase::Online { keepalive, renewal, .. } => {
-                let times = [Some(keepalive.wake_at()), renewal.wake_at(), protocol.wake_at()];
+                let times = [
+                    Some(keepalive.wake_at()),
+                    renewal.wake_at(),
+                    protocol.wake_at(),
+                    self.home.retry_at(),
+                ];
                 times.into_iter().flatten().min()
             }
             _ => Some(self.deadline),
@@ -186,7 +199,12 @@ impl Connector {
     }
 
     fn run_timers(&mut self, protocol: &mut DeviceProtocol, now: Now) {
-        let timeout = self.options.connect_timeout;
+        if matches!(self.phase, Phase::Paused | Phase::Online { .. })
+            && self.home.take_due_retry(now.elapsed)
+        {
+            self.replace_hello(protocol);
+        }
+        let timeout = self.step_timeout();
         let no_token =
             || Err(format!("the application does not answer within {}", format_timeout(timeout)));
         match &mut self.phase {
@@ -226,7 +244,7 @@ impl Connector {
     }
 
     fn begin_attempt(&mut self, protocol: &mut DeviceProtocol, now: Now) {
-        let next = self.options.gateways.get(self.rotation.next());
+        let next = self.home.url().or_else(|| self.options.gateways.get(self.rotation.next()));
         let Some(gateway) = self.redirect.take().or_else(|| next.cloned()) else {
             let end = Disconnect::temporary("no gateway configured: add one to `gateways`");
             return self.end(protocol, Disconnect { is_fatal: true, ..end }, now);
@@ -246,8 +264,15 @@ impl Connector {
 
     fn begin_step(&mut self, phase: Phase, command: Command, now: Now) {
         self.phase = phase;
-        self.deadline = now.elapsed.saturating_add(self.options.connect_timeout);
+        self.deadline = now.elapsed.saturating_add(self.step_timeout());
         self.commands.push_back(command);
+    }
+
+    fn step_timeout(&self) -> Duration {
+        match (&self.phase, self.home.url()) {
+            (Phase::Opening { .. }, Some(_)) => self.options.connect_timeout.min(HOME_OPEN_TIMEOUT),
+            _ => self.options.connect_timeout,
+        }
     }
 
     /// Handles the application's answer to [`Command::RequestToken`].
@@ -286,6 +311,7 @@ impl Connector {
             forget_push_token: self.push_token.as_deref() == Some(""),
             accepts_signals: true,
             accepts_direct_receipts: true,
+            accepts_home_redirect: self.home.accepts_redirect(),
         });
         self.begin_step(Phase::AwaitingWelcome { is_hello_outdated: false }, send(hello), now);
     }
@@ -297,6 +323,11 @@ impl Connector {
             keepalive.receive(now.elapsed);
         }
         match (&mut self.phase, frame.frame) {
+            (Phase::AwaitingWelcome { .. } | Phase::Online { .. }, Some(Frame::Redirect(it)))
+                if it.reason() == Reason::Home && self.home.accepts_redirect() =>
+            {
+                self.go_home(protocol, it, now);
+            }
             (Phase::Online { renewal, .. }, Some(Frame::Renewed(renewed))) => {
                 renewal.receive_answer(renewed.token_expires_at_ms, now.elapsed);
                 if let Some(error) = renewed.error {
@@ -319,6 +350,28 @@ impl Connector {
         }
     }
 
+    fn may_follow(&self, url: &str) -> bool {
+        (self.options.follows_redirect)(url) && !is_downgrade(&self.gateway, url)
+    }
+
+    fn go_home(&mut self, protocol: &mut DeviceProtocol, mut redirect: Redirect, now: Now) {
+        let mut urls = std::mem::take(&mut redirect.home_urls);
+        urls.retain(|url| self.may_follow(url));
+        self.home.redirect(&self.gateway, urls, (self.options.random)());
+        if self.is_online() {
+            return self.end(protocol, Disconnect::from_redirect(redirect), now);
+        }
+        // A further redirect means that cells disagree. Their maps need time to catch up.
+        let pause = if self.home.is_first_redirect() { Duration::ZERO } else { self.next_pause() };
+        self.pause(pause, now);
+    }
+
+    /// Drops the socket, without an event for the application.
+    fn pause(&mut self, pause: Duration, now: Now) {
+        self.commands = VecDeque::from([Command::Abort]);
+        (self.phase, self.deadline) = (Phase::Paused, now.elapsed.saturating_add(pause));
+    }
+
     fn repeat_login(&mut self) {
         self.commands.extend([send(Frame::Goodbye(Goodbye {})), Command::Close]);
         (self.phase, self.deadline) = (Phase::Paused, Duration::ZERO);
@@ -329,6 +382,7 @@ impl Connector {
         let renewal = TokenRenewal::new(&self.options, &welcome, now.elapsed);
         self.phase = Phase::Online { since: now.elapsed, keepalive, renewal };
         self.refused_tokens = 0;
+        self.home.log_in(now.elapsed, (self.options.random)());
         let Welcome { one_time_keys, device_list_version, mailbox_history, access_version, .. } =
             welcome;
         if self.options.device == 0 {
@@ -359,6 +413,17 @@ impl Connector {
     }
 
     fn end(&mut self, protocol: &mut DeviceProtocol, mut end: Disconnect, now: Now) {
+        // A busy home cell would be just as busy with a forwarded login.
+        let is_busy = matches!(end.code, Some(Code::Overloaded | Code::RateLimited));
+        if matches!(self.phase, Phase::Opening { .. } | Phase::AwaitingWelcome { .. }) && !is_busy {
+            let is_home = self.home.url().is_some();
+            self.home.fail_attempt();
+            if is_home {
+                // Only a configured gateway can make a login fail.
+                tracing::debug!(reason = end.reason, "home cell not reached");
+                return self.pause(end.retry_after, now);
+            }
+        }
         if let Some(code @ (Code::Unauthenticated | Code::ExpiredToken)) = end.code {
             self.refused_tokens = self.refused_tokens.saturating_add(1);
             // A gateway whose clock is behind refuses good tokens, and names a pause.
@@ -374,10 +439,12 @@ impl Connector {
             self.rotation.retry_same_gateway_once();
         }
         protocol.end_connection(&end);
-        self.commands = VecDeque::from([Command::Abort]);
-        self.phase = if end.is_fatal || end.is_replaced { Phase::Stopped } else { Phase::Paused };
-        self.deadline = now.elapsed.saturating_add(self.next_pause().max(end.retry_after));
-        self.redirect = Some(end.next_gateway).filter(|it| (self.options.follows_redirect)(it));
+        let pause = self.next_pause().max(end.retry_after);
+        self.pause(pause, now);
+        if end.is_fatal || end.is_replaced {
+            self.phase = Phase::Stopped;
+        }
+        self.redirect = Some(end.next_gateway).filter(|it| self.may_follow(it));
     }
 
     /// Each pause is twice as long as the previous one. A random part of up to half is subtracted,

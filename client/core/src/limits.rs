@@ -87,6 +87,25 @@ pub(crate) const RECIPIENT_PAUSE_MIN: Duration = Duration::from_secs(2);
 /// Beyond this number of such recipients, all messages wait.
 pub(crate) const PAUSED_RECIPIENTS_MAX: usize = 16;
 
+/// The same for unreachable recipients. A gateway closes a connection that has 1,024 of both kinds.
+pub(crate) const UNREACHABLE_RECIPIENTS_MAX: usize = 800;
+
+/// Messages to unreachable recipients that wait for an answer, in addition to [`IN_FLIGHT_MAX`].
+pub(crate) const PROBES_IN_FLIGHT_MAX: usize = 16;
+
+/// Each refusal makes the pause before the next probe this much longer.
+pub(crate) const PROBE_PAUSE_STEP_MS: u64 = 200;
+
+/// The mean time between any two probes of one kind. It leaves most of the device's rate unused.
+pub(crate) const PROBE_SPACING_MS: u64 = 60;
+
+/// The longest pause between the probes for one user, unless a gateway asks for more.
+pub(crate) const PROBE_PAUSE_MAX_MS: u64 = 60_000;
+
+/// Received messages that wait for the device lists of unreachable senders: half of the default
+/// delivery window. Beyond that, the oldest one becomes a gap, and is requested again.
+pub(crate) const PASSED_MESSAGES_MAX: usize = 32;
+
 /// Ids of earlier messages in one answer, and heads of chains in one message.
 pub(crate) const IDS_PER_NOTICE_MAX: usize = 256;
 
@@ -244,6 +263,21 @@ pub const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// at once, the pauses continue to grow.
 pub(crate) const STABLE_CONNECTION_MIN: Duration = Duration::from_secs(1);
 
+/// Redirects to another cell that a device follows for one login.
+pub(crate) const HOME_REDIRECTS_MAX: u32 = 3;
+
+/// URLs of its user's cell that a device tries before it uses a configured gateway.
+pub(crate) const HOME_ATTEMPTS_MAX: usize = 3;
+
+/// The timeout for opening a socket to such a URL.
+pub(crate) const HOME_OPEN_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// A device that has not reached its user's cell tries again after at most this time.
+pub(crate) const HOME_RETRY_PAUSE: Duration = Duration::from_secs(300);
+
+/// How often that pause doubles: up to 21 hours.
+pub(crate) const HOME_RETRY_DOUBLINGS_MAX: u32 = 8;
+
 /// The shortest pause after a failed renewal of a login token.
 pub const TOKEN_RETRY_MIN: Duration = Duration::from_secs(5);
 
@@ -282,8 +316,11 @@ const _: () = {
 /// window does not cover signals, so without this bound they could fill the memory.
 pub const EVENTS_BEFORE_SIGNAL_MAX: usize = 128;
 
-/// How many messages may be encrypted, counted from the oldest message that no gateway has
-/// accepted. Applies only if the user has several devices. A receiving device keeps the keys of at
-/// most 40 overtaken messages (a limit of vodozemac). This bound uses 20 of them, and leaves 20 for
-/// messages that were in flight before a restart.
+/// How many encrypted messages may be unaccepted, counted from the oldest one in flight. Applies only
+/// if the user has several devices. A receiving device keeps the keys of at most 40 overtaken
+/// messages (a limit of vodozemac). This bound uses 20 of them, and leaves 20 for messages that were
+/// in flight before a restart.
 pub const ENCRYPTED_AHEAD_MAX: u64 = 20;
+
+/// The part of [`ENCRYPTED_AHEAD_MAX`] that is left to conversations with no message in flight.
+pub(crate) const ENCRYPTED_AHEAD_RESERVE: u64 = 4;

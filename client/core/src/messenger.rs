@@ -166,8 +166,8 @@ pub struct MessengerState {
     pub(crate) key_divisor: usize,
     last_request: u64,
     last_order: u64,
-    /// How many messages this process has encrypted.
-    encrypted_messages: u64,
+    /// How many messages this process has encrypted in vain for the user's other devices.
+    abandoned_copies: u64,
     is_online: bool,
     /// Whether all messages that were waiting when the device connected have arrived.
     is_mailbox_drained: bool,
@@ -225,7 +225,7 @@ impl MessengerState {
             key_divisor: 1,
             last_request: 0,
             last_order: 0,
-            encrypted_messages: 0,
+            abandoned_copies: 0,
             is_online: false,
             is_mailbox_drained: false,
             now_ms: 0,

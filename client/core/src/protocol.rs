@@ -18,6 +18,7 @@ mod duplicate_filter;
 mod event;
 mod key_requests;
 mod outbox;
+mod probe;
 mod read_receipts;
 #[cfg(test)]
 mod tests;
@@ -120,11 +121,17 @@ impl DeviceProtocol {
         }
     }
 
-    /// Like [`Self::send`], for the runtime: only events report the result. A messenger writes to a
-    /// single device only by itself.
+    /// Like [`Self::send`], for the runtime: only events report the result.
     pub(crate) fn send_encrypted(&mut self, outgoing: Outgoing, options: SendOptions) {
-        let is_automatic = outgoing.to_device != 0;
-        drop(self.outbox.push(outgoing, options, is_automatic, Callback::new(|_| ())));
+        drop(self.outbox.push(outgoing, options, true, Callback::new(|_| ())));
+        self.report_postponed();
+    }
+
+    fn report_postponed(&mut self) {
+        let ids = std::mem::take(&mut self.outbox.postponed);
+        if !ids.is_empty() {
+            self.events.push_back((Event::Postponed { ids }, None));
+        }
     }
 
     pub(crate) fn franking_tag(&self, seq: u64) -> Option<FrankingTag> {
@@ -281,7 +288,7 @@ impl DeviceProtocol {
             client_frame::Frame::KeyRequest(request)
         } else if let Some(signal) = self.signals.as_mut().and_then(VecDeque::pop_front) {
             client_frame::Frame::Signal(signal)
-        } else if let Some((outgoing, options, is_automatic)) = self.outbox.next_to_send(now) {
+        } else if let Some((outgoing, options, is_encrypted)) = self.outbox.next_to_send(now) {
             client_frame::Frame::Send(Send {
                 message_id: Bytes::copy_from_slice(&outgoing.message_id),
                 to_user: outgoing.to_user.clone(),
@@ -290,7 +297,8 @@ impl DeviceProtocol {
                 body: outgoing.body.clone(),
                 to_own_devices: options.to_own_devices,
                 device_list_version: options.device_list_version,
-                is_automatic,
+                // A messenger writes to a single device only by itself.
+                is_automatic: is_encrypted && outgoing.to_device != 0,
             })
         } else {
             client_frame::Frame::KeyRequest(self.key_requests.next_to_send(true, now)?)
@@ -362,7 +370,13 @@ impl DeviceProtocol {
                     self.events.push_back((Event::ReadAccepted { ids }, None));
                 }
             }
-            Some(Frame::KeyResponse(response)) => self.key_requests.receive(response, now),
+            Some(Frame::KeyResponse(response)) => {
+                if let Some(user) = self.key_requests.receive(response, now)
+                    && self.stored_device != 0
+                {
+                    self.events.push_back((Event::KeysUnreachable { user }, None));
+                }
+            }
             Some(Frame::KeysLow(notice)) => {
                 let one_time_keys = notice.one_time_keys;
                 self.events.push_back((Event::KeysLow { one_time_keys }, None));
@@ -482,7 +496,13 @@ impl DeviceProtocol {
         match code {
             Code::RateLimited | Code::Overloaded | Code::Unavailable => {
                 let retry_after = retry_after(error.retry_after_ms);
-                self.read_receipts.postpone(&error.message_id, now + retry_after);
+                if code == Code::Unavailable {
+                    self.read_receipts.mark_unreachable(&error.message_id);
+                    self.outbox.mark_unreachable(&error.message_id);
+                    self.report_postponed();
+                }
+                self.read_receipts.postpone(&error.message_id, now, retry_after);
+                self.outbox.postpone_probe(&error.message_id, now, retry_after);
                 let is_budget = code == Code::RateLimited && retry_after >= RECIPIENT_PAUSE_MIN;
                 if !(is_budget && self.outbox.pause_recipient(&error.message_id, now + retry_after))
                 {

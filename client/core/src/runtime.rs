@@ -197,10 +197,7 @@ impl Runtime {
         }
         self.report_shown_messages(store).await?;
         self.follow_row_changes(store).await?;
-        if self.is_draining
-            && self.messenger.held_messages().is_empty()
-            && !self.messenger.is_sending()
-        {
+        if self.is_draining && !self.messenger.is_receiving() && !self.messenger.is_sending() {
             self.is_draining = false;
             self.effects.events.push(RuntimeEvent::Drained);
         }

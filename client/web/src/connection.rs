@@ -39,8 +39,8 @@ pub(crate) fn new_connector(
 ) -> Connector {
     Connector::new(ConnectorOptions {
         gateways,
-        // The policy of a page may allow only the configured gateways.
-        follows_redirect: |_| false,
+        // If the policy of a page forbids the address, the device returns to its gateways.
+        follows_redirect: |url| url.starts_with("wss://") || url.starts_with("ws://"),
         user: user.into(),
         device,
         window: 0,

@@ -26,7 +26,16 @@ pub fn run_history(seed: u64, planted: Option<PlantedBug>) -> Result<Tally, Stri
         world.use_few_keys();
     }
     USERS.iter().for_each(|user| _ = world.install(user, None));
-    let events: Vec<String> = (0..EVENTS).filter_map(|step| world.random_event(step)).collect();
+    let mut events = Vec::new();
+    for step in 0..EVENTS {
+        if seed % 5 == 2 && step % 10 == 0 {
+            let users = if step % 20 == 0 { &[] } else { &USERS[step / 20..][..1] };
+            world.cut_off(users);
+            events.push(format!("cut off: {users:?}"));
+        }
+        events.extend(world.random_event(step));
+    }
+    world.cut_off(&[]);
     world.kill_probability = 0.0;
     world.devices_of(Owner::User).into_iter().for_each(|index| world.connect(index));
     // An undelivered message fails after it has expired twice.

@@ -4,6 +4,7 @@
 mod backups;
 mod blocks;
 mod frames;
+mod unreachable;
 
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
@@ -39,6 +40,8 @@ pub(crate) struct ServerBackup {
 pub(crate) struct Server {
     pub(crate) state: ServerBackup,
     pub(crate) now_ms: u64,
+    /// The users of a cell that has no link to the others.
+    pub(crate) cut_off: Vec<&'static str>,
     generation: u8,
     /// They lie outside the store, so its restore leaves them alone.
     pub(crate) parts: backups::Parts,
@@ -66,7 +69,16 @@ impl Server {
         let log = Log::open(files.clone(), path, options).expect("the disk is empty");
         let shard = Shard::open(log.clone(), files, path, GROUP, ShardOptions::default());
         let (state, shard) = (ServerBackup::default(), shard.expect("the disk is empty"));
-        Self { state, now_ms, generation: 0, planted, parts: <_>::default(), log, shard }
+        Self {
+            state,
+            now_ms,
+            cut_off: Vec::new(),
+            generation: 0,
+            planted,
+            parts: <_>::default(),
+            log,
+            shard,
+        }
     }
 
     pub(crate) fn restore(&mut self, backup: &ServerBackup) {

@@ -182,6 +182,11 @@ impl World {
         self.devices[index].disconnect(&mut self.server);
     }
 
+    /// From now on, exactly these users have a cell that is cut off from the others.
+    pub fn cut_off(&mut self, users: &[&'static str]) {
+        self.server.cut_off = users.to_vec();
+    }
+
     /// Sets the clock of a device.
     pub fn set_clock(&mut self, index: DeviceIndex, days_ahead: i64) {
         self.devices[index].clock_ahead_ms = days_ahead * 86_400_000;

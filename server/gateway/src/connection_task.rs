@@ -15,7 +15,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use switchboard_api::device::v1::{ServerFrame, client_frame, error::Code, server_frame::Frame};
+use switchboard_api::device::v1::{
+    ServerFrame, client_frame, error::Code, redirect::Reason, server_frame::Frame,
+};
 use switchboard_process::event_loops::spawn_connection;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -88,6 +90,7 @@ pub(crate) async fn close<S: AsyncRead + AsyncWrite + Unpin + Send>(
 ) {
     match &reason {
         CloseReason::Redirect { reason, .. } => GatewayMetrics::count_redirect(*reason),
+        CloseReason::Home(_) => GatewayMetrics::count_redirect(Reason::Home),
         CloseReason::Error(error) => GatewayMetrics::count_refusal(error.code().as_str_name()),
         CloseReason::DeviceGone => {}
     }

@@ -299,6 +299,11 @@ pub(crate) const DRAIN_RATE_MAX: u32 = 100_000;
 pub(crate) const DRAIN_INTERVAL: Duration = Duration::from_millis(100);
 /// Devices that a drain redirects together connect again within this time, in milliseconds.
 pub(crate) const DRAIN_SPREAD_MS: u64 = 200;
+/// Connected devices that are sent to another cell in each [`DRAIN_INTERVAL`]. This is slower than a
+/// drain, because all gateways of a cell do it at the same time.
+pub(crate) const HOME_REDIRECTS_PER_INTERVAL: usize = 20;
+/// The time that the gateways of another cell get to learn of a move, before devices are sent there.
+pub(crate) const HOME_REDIRECT_DELAY: Duration = Duration::from_secs(2);
 /// How long a shutdown waits for the connections to close. It then waits up to the same time again
 /// for the requests in flight.
 pub(crate) const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(8);

@@ -33,7 +33,8 @@ use crate::{
     metrics::GatewayMetrics,
     reachability,
     sessions::{
-        delivery_service::DeliveryServer, drain_service::DrainServer, lease, reconciliation,
+        delivery_service::DeliveryServer, drain_service::DrainServer, home_redirects, lease,
+        reconciliation,
     },
     start_error::GatewayStartError,
     tokens::{TokenChecker, TokenVerifier},
@@ -162,6 +163,7 @@ fn spawn_background_tasks(gateway: &Gateway, client: Client, stop: &Cancellation
         stop,
         lease::follow(gateway.lease.clone(), connections.clone(), gateway.drain.clone()),
     );
+    spawn_until(stop, home_redirects::run(client.clone(), connections.clone()));
     spawn_until(stop, close_overdue_connections(connections.clone(), gateway.config.keepalive()));
     spawn_until(stop, charging::run(gateway.user_limits.clone(), client.clone()));
     let sweep_interval = Duration::from_millis(gateway.config.attachments.sweep_ms);

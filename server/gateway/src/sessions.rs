@@ -12,11 +12,13 @@
 //! - `reconciliation`: finds messages whose push was lost.
 //! - `drain_service`: moves all devices to other gateways on an operator's request (gRPC).
 //! - `drain_state`: whether devices may log in.
+//! - `home_redirects`: moves devices to the cell of their user.
 
 pub(crate) mod delivery_service;
 pub(crate) mod drain_service;
 pub(crate) mod drain_state;
 mod held_responses;
+pub(crate) mod home_redirects;
 pub(crate) mod lease;
 mod peer_gateway;
 pub(crate) mod receipt_relay;

@@ -100,6 +100,9 @@ pub struct Hello {
     /// The device can acknowledge direct receipts; see `Receipt.seq`.
     #[prost(bool, tag = "8")]
     pub accepts_direct_receipts: bool,
+    /// The device follows a Redirect with the reason HOME. Otherwise a gateway of any cell serves it.
+    #[prost(bool, tag = "9")]
+    pub accepts_home_redirect: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Send {
@@ -651,6 +654,9 @@ pub struct Redirect {
     pub retry_after_ms: u64,
     #[prost(enumeration = "redirect::Reason", tag = "3")]
     pub reason: i32,
+    /// With HOME: where devices reach the gateways of the user's cell, on any transport.
+    #[prost(string, repeated, tag = "4")]
+    pub home_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Nested message and enum types in `Redirect`.
 pub mod redirect {
@@ -671,6 +677,8 @@ pub mod redirect {
         Replaced = 1,
         Overloaded = 2,
         LeaseLost = 3,
+        /// The user belongs to another cell; see `home_urls`.
+        Home = 4,
     }
     impl Reason {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -683,6 +691,7 @@ pub mod redirect {
                 Self::Replaced => "REPLACED",
                 Self::Overloaded => "OVERLOADED",
                 Self::LeaseLost => "LEASE_LOST",
+                Self::Home => "HOME",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -692,6 +701,7 @@ pub mod redirect {
                 "REPLACED" => Some(Self::Replaced),
                 "OVERLOADED" => Some(Self::Overloaded),
                 "LEASE_LOST" => Some(Self::LeaseLost),
+                "HOME" => Some(Self::Home),
                 _ => None,
             }
         }

@@ -1,5 +1,7 @@
 //! Tests a connector with a clock and a network that the test controls.
 
+mod home_cell;
+
 use switchboard_api::device::v1::{Error, Redirect, Renewed, redirect};
 
 use super::*;

@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     encryption::{Notice, StoredRecord},
+    limits::PASSED_MESSAGES_MAX,
     protocol::Login,
 };
 
@@ -51,6 +52,9 @@ pub(super) struct MailboxMemory {
     /// Whether this device has ever lost messages. They may be from users whom it meets only later.
     #[prost(bool, tag = "9")]
     pub(super) has_lost_messages: bool,
+    /// The messages that are not handled, although later ones may be.
+    #[prost(fixed64, repeated, tag = "10")]
+    passed_seqs: Vec<u64>,
 }
 
 impl MailboxMemory {
@@ -65,7 +69,9 @@ impl MailboxMemory {
     /// Whether a message was handled before, and its acknowledgement was lost. The time is compared
     /// too, because the seqs of a store that was created anew begin again.
     pub(super) fn has_handled(&self, message: &ReceivedMessage) -> bool {
-        (1..=self.seq).contains(&message.seq) && message.stored_at_ms <= self.stored_at_ms
+        (1..=self.seq).contains(&message.seq)
+            && message.stored_at_ms <= self.stored_at_ms
+            && !self.passed_seqs.contains(&message.seq)
     }
 }
 
@@ -77,7 +83,23 @@ impl MessengerState {
             .push(Change::PutRecord(StoredRecord { name: RECORD_NAME.to_owned(), value }));
     }
 
+    pub(super) fn record_passed(&mut self, seq: u64) {
+        let seqs = &mut self.mailbox.passed_seqs;
+        if !seqs.contains(&seq) {
+            // Only messages that have expired in the mailbox can fill the list.
+            if seqs.len() > 2 * PASSED_MESSAGES_MAX {
+                seqs.remove(0);
+            }
+            seqs.push(seq);
+            self.store_mailbox_memory();
+        }
+    }
+
     pub(super) fn record_handled(&mut self, seq: u64, stored_at_ms: u64) {
+        if let Some(position) = self.mailbox.passed_seqs.iter().position(|it| *it == seq) {
+            self.mailbox.passed_seqs.remove(position);
+            self.store_mailbox_memory();
+        }
         if seq != 0 && (seq > self.mailbox.seq || stored_at_ms > self.mailbox.stored_at_ms) {
             if seq < self.mailbox.seq {
                 // The store was created anew, and its seqs begin again.

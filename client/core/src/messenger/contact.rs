@@ -41,6 +41,8 @@ pub(super) struct Contact {
     pub(super) has_no_usable_list: bool,
     /// Whether a request is in flight that claims keys for new encryption sessions.
     pub(super) is_claiming: bool,
+    /// Whether the last of these requests has found the user unreachable. It stays in flight.
+    pub(super) is_unreachable: bool,
     /// Devices that have published no usable key.
     pub(super) without_keys: DeviceSet,
     /// Devices with which a new session has to start, because the old one was lost.

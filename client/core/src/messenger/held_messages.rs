@@ -2,12 +2,12 @@
 //!
 //! A message is held until its sender's device list is known, and until it is certain that the
 //! mailbox belongs to this device. All later messages wait behind it, because they may belong to
-//! the same conversation.
+//! the same conversation. If the sender is unreachable, the messages of other users *pass* it.
 
 use std::collections::VecDeque;
 
 use super::{Action, MessageState, MessengerOutput, MessengerState};
-use crate::encryption::FrankingTag;
+use crate::{encryption::FrankingTag, limits::PASSED_MESSAGES_MAX};
 
 /// A message from the mailbox of this device.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -120,29 +120,53 @@ impl MessengerState {
             return self.open_messages_of_own_devices();
         }
         self.apply_held_receipts();
+        let mut passed = 0;
         while self.owns_mailbox()
-            && let Some(held) = self.held.messages.pop_front()
+            && let Some(mut held) = self.held.messages.remove(passed)
         {
-            if self.awaits_access(&held.message.from_user, held.last_request) {
-                return self.held.messages.push_front(held);
+            let (user, seq) = (held.message.from_user.clone(), held.message.seq);
+            if self.awaits_access(&user, held.last_request) {
+                return self.held.messages.insert(passed, held);
             }
-            let HeldMessage { message, tag, last_request, awaits_list } = held;
-            let user = message.from_user.clone();
-            let contact = self.contacts.get(&user);
-            let is_requested = contact.is_some_and(|contact| contact.is_requested);
-            let answered = contact.map_or(0, |contact| contact.answered_request);
-            let (seq, stored_at_ms) = (message.seq, message.stored_at_ms);
-            let waiting = match awaits_list && is_requested {
-                true => Some(message),
-                false => self.open(message, tag, answered > last_request),
-            };
-            if let Some(message) = waiting {
-                let held = HeldMessage { message, tag, last_request, awaits_list: true };
-                self.held.messages.push_front(held);
+            if !self.held.messages.iter().take(passed).any(|it| it.message.from_user == user) {
+                let Some(waiting) = self.try_to_open(held) else { continue };
+                held = waiting;
+            }
+            self.held.messages.insert(passed, held);
+            if !self.is_list_unreachable(&user) {
                 return self.request_devices(&user);
             }
+            self.record_passed(seq);
+            passed += 1;
+            if passed > PASSED_MESSAGES_MAX
+                && let Some(oldest) = self.held.messages.pop_front()
+            {
+                self.record_handled(oldest.message.seq, oldest.message.stored_at_ms);
+                self.store_and_request_again(oldest.message);
+                passed = 0;
+            }
+        }
+    }
+
+    /// Returns the message if it needs the list of its sender's devices.
+    fn try_to_open(&mut self, held: HeldMessage) -> Option<HeldMessage> {
+        let contact = self.contacts.get(&held.message.from_user);
+        if held.awaits_list && contact.is_some_and(|contact| contact.is_requested) {
+            return Some(held);
+        }
+        let answered = contact.map_or(0, |contact| contact.answered_request);
+        let (seq, stored_at_ms) = (held.message.seq, held.message.stored_at_ms);
+        let waiting = self.open(held.message, held.tag, answered > held.last_request);
+        if waiting.is_none() {
             self.record_handled(seq, stored_at_ms);
         }
+        Some(HeldMessage { message: waiting?, awaits_list: true, ..held })
+    }
+
+    /// Whether anything is held, apart from the messages of unreachable users.
+    pub(crate) fn is_receiving(&self) -> bool {
+        !self.held.receipts.is_empty()
+            || self.held.messages.iter().any(|it| !self.is_list_unreachable(&it.message.from_user))
     }
 
     /// Stores and acknowledges the receipts that need not wait.

@@ -377,7 +377,7 @@ impl MessengerState {
     }
 
     /// Stores a message in the state `Missing`, and requests it again.
-    fn store_and_request_again(&mut self, message: ReceivedMessage) {
+    pub(super) fn store_and_request_again(&mut self, message: ReceivedMessage) {
         self.replace_doubtful_keys();
         if is_for_one_device(&message.body)
             || self.room_for_missing(&message.from_user, &message.from_user) == 0

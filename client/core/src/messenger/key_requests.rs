@@ -111,6 +111,20 @@ impl MessengerState {
         })
     }
 
+    /// Lets other work pass what waits for the keys of `user`. Nothing works without the own ones.
+    pub(crate) fn keys_unreachable(&mut self, user: &[u8], now_ms: u64) -> MessengerOutput {
+        self.call(now_ms, |messenger| {
+            if let Some(contact) = messenger.contacts.get_mut(user) {
+                contact.is_unreachable = user != messenger.user;
+            }
+            messenger.open_held();
+        })
+    }
+
+    pub(super) fn is_list_unreachable(&self, user: &[u8]) -> bool {
+        self.contacts.get(user).is_some_and(|it| it.is_requested && it.is_unreachable)
+    }
+
     pub(super) fn has_request(&self, is_wanted: fn(&KeyRequestPurpose) -> bool) -> bool {
         self.requests.values().any(is_wanted)
     }
@@ -125,7 +139,7 @@ impl MessengerState {
     pub(super) fn request_devices(&mut self, user: &[u8]) {
         let contact = self.contacts.entry(user.to_vec()).or_default();
         if !std::mem::replace(&mut contact.is_requested, true) {
-            contact.is_request_outdated = false;
+            (contact.is_request_outdated, contact.is_unreachable) = (false, false);
             let purpose = KeyRequestPurpose::Devices { user: user.to_vec() };
             let request = v1::DevicesRequest { user: user.to_vec().into() };
             self.send_key_request(purpose, Request::Devices(request));

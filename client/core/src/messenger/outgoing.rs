@@ -46,6 +46,8 @@ pub(super) struct OutgoingQueue {
     is_wait_reported: bool,
     /// The same for `WaitingForConfirmation`.
     is_hold_reported: bool,
+    /// The last message that was accepted without its copy.
+    late_copy: Option<[u8; 16]>,
 }
 
 #[derive(Clone, Debug)]
@@ -60,8 +62,10 @@ pub(super) struct UnsentMessage {
     to_device: Option<u16>,
     /// For a message in flight: the version of the device list that it was encrypted for.
     list_version: u64,
-    /// For a message in flight: how many messages this process had encrypted before it.
-    encrypted_before: u64,
+    /// For a message in flight: how many copies were abandoned before it was encrypted.
+    abandoned_before: u64,
+    /// For a message in flight: whether it waits for an unreachable recipient, without its copy.
+    is_postponed: bool,
 }
 
 impl OutgoingQueue {
@@ -89,7 +93,11 @@ impl OutgoingQueue {
     /// request for this queue is in flight.
     fn is_active(&self, awaits_keys: bool) -> bool {
         let is_waiting = !self.waiting.is_empty() || !self.to_single_devices.is_empty();
-        !self.in_flight.is_empty() || (awaits_keys && is_waiting)
+        !self.is_postponed() && (!self.in_flight.is_empty() || (awaits_keys && is_waiting))
+    }
+
+    fn is_postponed(&self) -> bool {
+        self.in_flight.front().is_some_and(|message| message.is_postponed)
     }
 }
 
@@ -205,7 +213,8 @@ impl MessengerState {
             to_device,
             extension,
             list_version: 0,
-            encrypted_before: 0,
+            abandoned_before: 0,
+            is_postponed: false,
         };
         let queue = self.outgoing.entry(to_user.to_vec()).or_default();
         match to_device {
@@ -231,7 +240,7 @@ impl MessengerState {
         if self.access.is_blocked(user) {
             self.drop_repairs(user);
         }
-        let Some(queue) = self.outgoing.get(user) else { return };
+        let Some(queue) = self.outgoing.get(user).filter(|it| !it.is_postponed()) else { return };
         let is_empty = queue.waiting.is_empty()
             && (queue.to_single_devices.is_empty() || !self.may_repair(user));
         // If the list of the user's devices has changed, this device may have been removed.
@@ -275,7 +284,8 @@ impl MessengerState {
             return;
         }
         queue.is_wait_reported = false;
-        while self.may_encrypt()
+        while self.may_encrypt(user)
+            && !self.awaits_late_copy(user)
             && let Some(message) = self.take_next_permitted(user)
         {
             self.encrypt_and_send(user, message, &recipients, &own);
@@ -290,7 +300,7 @@ impl MessengerState {
             let device = message.to_device.unwrap_or(0);
             if self.awaits_confirmed_key(user, &message.content, message.extension.stamp.as_ref()) {
                 self.postpone_resend(message.message_id);
-            } else if self.may_encrypt()
+            } else if self.may_encrypt(user)
                 && self.may_repair(user)
                 && readers.iter().any(|reader| reader.device == device)
             {
@@ -382,9 +392,13 @@ impl MessengerState {
             device_list_version: to_device.is_none().then_some(list_version),
         }));
         let queue = self.outgoing.entry(user.to_vec()).or_default();
-        let encrypted_before = self.encrypted_messages;
-        queue.in_flight.push_back(UnsentMessage { list_version, encrypted_before, ..message });
-        self.encrypted_messages += 1;
+        let abandoned_before = self.abandoned_copies;
+        queue.in_flight.push_back(UnsentMessage {
+            list_version,
+            abandoned_before,
+            is_postponed: false,
+            ..message
+        });
     }
 
     fn fail_message(&mut self, message: &UnsentMessage, reason: String) {
@@ -459,17 +473,19 @@ impl MessengerState {
     }
 
     /// Whether this device still waits for the store. That is the case while it sends messages,
-    /// requests messages again, or links another device. Messages to users without keys do not
-    /// count.
+    /// requests messages again, or links another device. Messages to users who have no keys or
+    /// are unreachable do not count.
     #[must_use]
     pub fn is_sending(&self) -> bool {
         let awaits_keys = |user: &[u8]| {
-            self.contacts.get(user).is_some_and(|it| it.is_requested || it.is_claiming)
+            self.contacts
+                .get(user)
+                .is_some_and(|it| (it.is_requested || it.is_claiming) && !it.is_unreachable)
         };
         let awaits_own_keys = awaits_keys(&self.user);
         let mut queues = self.outgoing.iter();
         self.is_changing_list
-            || !self.look_ups.is_empty()
+            || self.look_ups.iter().any(|user| !self.is_list_unreachable(user))
             || (self.is_online && !self.knows_blocks())
             || queues.any(|(user, queue)| queue.is_active(awaits_own_keys || awaits_keys(user)))
     }

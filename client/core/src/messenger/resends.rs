@@ -10,6 +10,7 @@
 use std::collections::HashSet;
 
 use serde::{Deserialize, Serialize};
+use switchboard_api::silent_message;
 
 use super::{Action, Change, LocalMessage, MessageState, MessengerOutput, MessengerState};
 use crate::{
@@ -81,11 +82,21 @@ impl MessengerState {
             let request =
                 ResendRequest { message_id, for_user, for_device, progress: ResendProgress::New };
             // The repeated message gets this id, also after a restart.
-            let request_id = self.next_request_id();
+            let mut request_id = self.next_request_id();
+            if request.for_user == self.user {
+                // Like a copy, it wakes no device.
+                request_id = silent_message::mark(request_id);
+            }
             self.output.changes.push(Change::PutRecord(request.to_record(request_id)));
             self.resend_requests.insert(request_id, request);
         }
         self.load_requested_messages();
+    }
+
+    pub(super) fn is_resending_to_own_device(&self, message_id: [u8; 16]) -> bool {
+        self.resend_requests
+            .values()
+            .any(|it| it.message_id == message_id && it.for_user == self.user)
     }
 
     pub(super) fn room_for_resends(&self, user: &[u8]) -> usize {

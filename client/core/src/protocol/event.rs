@@ -153,6 +153,13 @@ pub enum Event {
         /// Differs after each change.
         version: u64,
     },
+    /// Only for a messenger: these messages wait for an unreachable recipient. They will be sent
+    /// without a copy for the user's other devices.
+    #[doc(hidden)]
+    Postponed { ids: Vec<[u8; 16]> },
+    /// Only for a messenger: a request for the keys of this user waits until the user is reachable.
+    #[doc(hidden)]
+    KeysUnreachable { user: Bytes },
 }
 
 /// The state of a device's public keys at the store.

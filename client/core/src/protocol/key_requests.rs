@@ -5,12 +5,13 @@
 
 use std::{collections::VecDeque, time::Duration};
 
+use bytes::Bytes;
 use switchboard_api::device::v1::{
     KeyRequest, KeyResponse, error::Code, file_request::Operation, key_request::Request,
     key_response::Response,
 };
 
-use super::{Callback, disconnect::retry_after, event::SendError};
+use super::{Callback, disconnect::retry_after, event::SendError, probe::ProbeBackoff};
 use crate::limits::{ANSWER_TIMEOUT, CHUNK_DELAY_MAX, CHUNKS_IN_FLIGHT_MAX};
 
 #[derive(Debug)]
@@ -21,6 +22,18 @@ struct PendingRequest {
     /// on this connection.
     due_at: Duration,
     is_chunk: bool,
+    backoff: ProbeBackoff,
+}
+
+impl PendingRequest {
+    /// The user whose keys are requested.
+    fn user(&self) -> Option<Bytes> {
+        match &self.request.request {
+            Some(Request::Devices(it)) => Some(it.user.clone()),
+            Some(Request::Claim(it)) => Some(it.user.clone()),
+            _ => None,
+        }
+    }
 }
 
 /// The requests that no gateway has answered.
@@ -46,6 +59,7 @@ impl KeyRequests {
             on_response,
             due_at: Duration::ZERO,
             is_chunk,
+            backoff: ProbeBackoff::default(),
         });
     }
 
@@ -72,14 +86,21 @@ impl KeyRequests {
         due.filter(|due_at| !due_at.is_zero()).min()
     }
 
-    pub(super) fn receive(&mut self, response: KeyResponse, now: Duration) {
-        let position = self.pending.iter().position(|it| it.request.id == response.id);
-        let Some(position) = position else { return };
+    /// Returns the user whose keys were requested, at the first `UNAVAILABLE` for a request.
+    pub(super) fn receive(&mut self, response: KeyResponse, now: Duration) -> Option<Bytes> {
+        let position = self.pending.iter().position(|it| it.request.id == response.id)?;
         let result = match response.response {
             Some(Response::Error(error)) => match error.code() {
                 Code::RateLimited | Code::Overloaded | Code::Unavailable => {
-                    self.pending[position].due_at = now + retry_after(error.retry_after_ms);
-                    return;
+                    let (probes, pending) = (self.pending.len(), &mut self.pending[position]);
+                    let user = pending.user().filter(|_| error.code() == Code::Unavailable);
+                    let (is_first, mut pause) =
+                        (!pending.backoff.was_refused(), retry_after(error.retry_after_ms));
+                    if user.is_some() {
+                        pause = pending.backoff.next_pause(pause, probes);
+                    }
+                    pending.due_at = now + pause;
+                    return user.filter(|_| is_first);
                 }
                 code => Err(SendError::Refused { code, message: error.message }),
             },
@@ -100,6 +121,7 @@ impl KeyRequests {
             }
             answered.on_response.call(result);
         }
+        None
     }
 
     /// Fails all requests, because the device shuts down.

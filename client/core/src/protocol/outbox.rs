@@ -13,10 +13,13 @@
 //! An outbox that is stored on disk has to follow the same rules for the order and for removing
 //! messages. It need not store `next`, which belongs to the connection.
 
+mod unreachable;
+
 use std::{collections::VecDeque, time::Duration};
 
 use bytes::Bytes;
 
+use self::unreachable::UnreachableRecipient;
 use super::{
     Callback,
     event::{Accepted, SendError},
@@ -58,7 +61,8 @@ struct OutboxEntry {
     outgoing: Outgoing,
     on_result: ResultCallback,
     options: SendOptions,
-    is_automatic: bool,
+    /// Whether the message comes from a messenger.
+    is_encrypted: bool,
     /// Whether the message was sent before, on any connection.
     was_sent: bool,
 }
@@ -71,6 +75,9 @@ pub(crate) struct Outbox {
     set_aside: VecDeque<OutboxEntry>,
     paused_recipients: Vec<Bytes>,
     recipients_resume_at: Option<Duration>,
+    unreachable: Vec<UnreachableRecipient>,
+    /// The encrypted messages that have moved to `unreachable`, until an event reports them.
+    pub(crate) postponed: Vec<[u8; 16]>,
     /// The position of the next message to send.
     next: usize,
     in_flight_bytes: usize,
@@ -93,39 +100,48 @@ impl Outbox {
         &mut self,
         outgoing: Outgoing,
         options: SendOptions,
-        is_automatic: bool,
+        is_encrypted: bool,
         on_result: ResultCallback,
     ) -> Result<(), ResultCallback> {
         if self.len() >= OUTBOX_MAX {
             return Err(on_result);
         }
-        let is_paused = self.paused_recipients.contains(&outgoing.to_user);
-        let queue = if is_paused { &mut self.set_aside } else { &mut self.entries };
-        queue.push_back(OutboxEntry {
-            outgoing,
-            on_result,
-            options,
-            is_automatic,
-            was_sent: false,
-        });
+        let entry = OutboxEntry { outgoing, on_result, options, is_encrypted, was_sent: false };
+        let user = &entry.outgoing.to_user;
+        match self.unreachable.iter_mut().find(|it| it.user == user) {
+            Some(recipient) => recipient.push(entry, &mut self.postponed),
+            None if self.paused_recipients.contains(user) => self.set_aside.push_back(entry),
+            None => self.entries.push_back(entry),
+        }
         Ok(())
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.entries.len() + self.set_aside.len()
+        let unreachable: usize = self.unreachable.iter().map(|it| it.entries.len()).sum();
+        self.entries.len() + self.set_aside.len() + unreachable
     }
 
     /// Marks all messages to be sent again on a new connection.
     pub(crate) fn restart(&mut self) {
         self.resume_recipients();
+        self.unreachable.iter_mut().for_each(|it| it.schedule_probe(Duration::ZERO));
         self.next = 0;
         self.in_flight_bytes = 0;
         self.paused_until = None;
         self.overdue_at = None;
     }
 
-    /// Returns the next message to send, if one may be sent now, and whether it is automatic.
+    /// Returns the next message to send, if one may be sent now, and whether it is encrypted.
     pub(crate) fn next_to_send(&mut self, now: Duration) -> Option<(&Outgoing, SendOptions, bool)> {
+        let entry = match self.advance(now) {
+            Some(position) => &self.entries[position],
+            None => self.take_due_probe(now)?,
+        };
+        Some((&entry.outgoing, entry.options, entry.is_encrypted))
+    }
+
+    /// Takes the next message into the window if there is room, and returns its position.
+    fn advance(&mut self, now: Duration) -> Option<usize> {
         if self.recipients_resume_at.is_some_and(|at| at <= now) {
             self.resume_recipients();
         }
@@ -148,13 +164,17 @@ impl Outbox {
         if std::mem::replace(&mut entry.was_sent, true) {
             self.resends += 1;
         }
-        Some((&entry.outgoing, entry.options, entry.is_automatic))
+        Some(next)
     }
 
     /// Removes a message that a gateway has accepted or refused permanently. Returns `None` if the
     /// message is no longer in the outbox, because an earlier attempt was answered.
     pub(crate) fn complete(&mut self, message_id: &[u8], now: Duration) -> Option<ResultCallback> {
-        let Some(position) = self.find(message_id) else {
+        let position = self.find(message_id).or_else(|| {
+            self.mark_reachable(message_id);
+            self.find(message_id)
+        });
+        let Some(position) = position else {
             let position =
                 self.set_aside.iter().position(|it| it.outgoing.message_id == message_id)?;
             return self.set_aside.remove(position).map(|entry| entry.on_result);
@@ -189,6 +209,15 @@ impl Outbox {
         let has_room = self.paused_recipients.len() < PAUSED_RECIPIENTS_MAX;
         let Some(first) = self.find(message_id).filter(|_| has_room) else { return false };
         let user = self.entries[first].outgoing.to_user.clone();
+        self.set_aside_from(first, &user);
+        self.paused_recipients.push(user);
+        self.recipients_resume_at =
+            Some(self.recipients_resume_at.map_or(until, |at| at.min(until)));
+        true
+    }
+
+    /// Sets the messages to `user` aside, beginning at the position `first`.
+    fn set_aside_from(&mut self, first: usize, user: &Bytes) {
         for (position, entry) in std::mem::take(&mut self.entries).into_iter().enumerate().rev() {
             if position < first || entry.outgoing.to_user != user {
                 self.entries.push_front(entry);
@@ -202,10 +231,6 @@ impl Outbox {
             self.set_aside.push_front(entry);
         }
         self.overdue_at = self.overdue_at.filter(|_| self.next > 0);
-        self.paused_recipients.push(user);
-        self.recipients_resume_at =
-            Some(self.recipients_resume_at.map_or(until, |at| at.min(until)));
-        true
     }
 
     fn resume_recipients(&mut self) {
@@ -226,13 +251,19 @@ impl Outbox {
     /// Returns when to call [`Outbox::next_to_send`] again if nothing else happens.
     pub(crate) fn wake_at(&self) -> Option<Duration> {
         let pause_end = self.paused_until.filter(|_| self.next < self.entries.len());
-        [pause_end, self.overdue_at, self.recipients_resume_at].into_iter().flatten().min()
+        // A new connection sends its probes without a timer.
+        let probe_at = self.next_probe().map(|(at, _)| at).filter(|at| !at.is_zero());
+        [pause_end, self.overdue_at, self.recipients_resume_at, probe_at]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Fails all messages, because the device shuts down.
     pub(crate) fn close(&mut self) {
         self.restart();
-        for entry in self.entries.drain(..) {
+        let unreachable = self.unreachable.drain(..).flat_map(|it| it.entries);
+        for entry in self.entries.drain(..).chain(unreachable) {
             entry.on_result.call(Err(SendError::Closed));
         }
     }

@@ -8,18 +8,23 @@ use std::{
 use bytes::Bytes;
 use switchboard_api::device::v1::Read;
 
+use super::probe::ProbeBackoff;
 use crate::limits::{ANSWER_TIMEOUT, READ_FRAMES_IN_FLIGHT_MAX, READ_IDS_MAX};
 
 /// Ids of messages from one user, which are sent in one frame.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct ReadBatch {
     from_user: Bytes,
     ids: Vec<[u8; 16]>,
+    /// While the user is unreachable: when the batch is sent again.
+    probe_at: Duration,
+    backoff: ProbeBackoff,
 }
 
 impl ReadBatch {
     fn to_frame(&self) -> Read {
-        let message_ids = self.ids.iter().map(|id| Bytes::copy_from_slice(id)).collect();
+        let message_ids =
+            self.ids.iter().take(READ_IDS_MAX).map(|id| Bytes::copy_from_slice(id)).collect();
         Read { to_user: self.from_user.clone(), message_ids }
     }
 }
@@ -31,7 +36,9 @@ pub(super) struct ReadReceipts {
     waiting: VecDeque<ReadBatch>,
     /// Batches that were sent but not accepted completely.
     in_flight: VecDeque<ReadBatch>,
-    /// All ids in `waiting` and `in_flight`, each with the sender of the message.
+    /// One batch of any size for each unreachable user. They do not count as in flight.
+    unreachable: VecDeque<ReadBatch>,
+    /// The ids of all batches, each with the sender of the message.
     pending: HashMap<[u8; 16], Bytes>,
     /// The time at which the batches in flight are sent again.
     overdue_at: Option<Duration>,
@@ -50,9 +57,11 @@ impl ReadReceipts {
                 Some(batch) if batch.from_user == from_user && batch.ids.len() < READ_IDS_MAX => {
                     batch.ids.push(id);
                 }
-                _ => self
-                    .waiting
-                    .push_back(ReadBatch { from_user: from_user.clone(), ids: vec![id] }),
+                _ => self.waiting.push_back(ReadBatch {
+                    from_user: from_user.clone(),
+                    ids: vec![id],
+                    ..<_>::default()
+                }),
             }
         }
     }
@@ -64,25 +73,62 @@ impl ReadReceipts {
 
     /// Marks all pending receipts to be sent again on a new connection.
     pub(super) fn restart(&mut self) {
+        self.unreachable.iter_mut().for_each(|batch| batch.probe_at = Duration::ZERO);
+        self.repeat_in_flight();
+    }
+
+    fn repeat_in_flight(&mut self) {
         while let Some(batch) = self.in_flight.pop_back() {
             self.waiting.push_front(batch);
         }
         (self.overdue_at, self.is_paused) = (None, false);
     }
 
-    /// Sends nothing before `until`, if `id` is that of a pending receipt.
-    pub(super) fn postpone(&mut self, id: &[u8], until: Duration) {
-        if <[u8; 16]>::try_from(id).is_ok_and(|id| self.pending.contains_key(&id)) {
-            (self.overdue_at, self.is_paused) = (Some(until), true);
+    /// Lets other receipts pass those for the sender of the message `id`.
+    pub(super) fn mark_unreachable(&mut self, id: &[u8]) {
+        let position = self.in_flight.iter().position(|it| it.ids.iter().any(|it| it == id));
+        if let Some(batch) = position.and_then(|at| self.in_flight.remove(at))
+            && let Some(batch) = self.join_unreachable(batch)
+        {
+            self.unreachable.push_back(batch);
+        }
+    }
+
+    /// Returns the batch unless its user is unreachable.
+    fn join_unreachable(&mut self, batch: ReadBatch) -> Option<ReadBatch> {
+        let known = self.unreachable.iter_mut().find(|it| it.from_user == batch.from_user);
+        let Some(known) = known else { return Some(batch) };
+        known.ids.extend_from_slice(&batch.ids);
+        None
+    }
+
+    /// Pauses if `id` is that of a pending receipt. For an unreachable user, only its batch pauses.
+    pub(super) fn postpone(&mut self, id: &[u8], now: Duration, pause: Duration) {
+        let Some(user) = <[u8; 16]>::try_from(id).ok().and_then(|id| self.pending.get(&id)) else {
+            return;
+        };
+        let probes = self.unreachable.len();
+        match self.unreachable.iter_mut().find(|it| it.from_user == user) {
+            Some(batch) => batch.probe_at = now + batch.backoff.next_pause(pause, probes),
+            None => (self.overdue_at, self.is_paused) = (Some(now + pause), true),
         }
     }
 
     /// Returns the next frame to send, if one may be sent now.
     pub(super) fn next_to_send(&mut self, now: Duration) -> Option<Read> {
+        if let Some(batch) = self.unreachable.iter_mut().find(|it| it.probe_at <= now) {
+            batch.probe_at = now + ANSWER_TIMEOUT;
+            return Some(batch.to_frame());
+        }
         if self.is_paused || self.in_flight.len() >= READ_FRAMES_IN_FLIGHT_MAX {
             return None;
         }
-        let batch = self.waiting.pop_front()?;
+        let batch = loop {
+            let next = self.waiting.pop_front()?;
+            if let Some(batch) = self.join_unreachable(next) {
+                break batch;
+            }
+        };
         let read = batch.to_frame();
         self.in_flight.push_back(batch);
         self.overdue_at.get_or_insert(now + ANSWER_TIMEOUT);
@@ -101,16 +147,15 @@ impl ReadReceipts {
             .filter_map(|id| <[u8; 16]>::try_from(id.as_ref()).ok())
             .filter(|id| self.pending.remove(id).is_some())
             .collect();
-        let pending = &self.pending;
-        for queue in [&mut self.in_flight, &mut self.waiting] {
-            // Gateways answer in order, so only the first batches can be complete.
-            while let Some(batch) = queue.front_mut() {
-                batch.ids.retain(|id| pending.contains_key(id));
-                if !batch.ids.is_empty() {
-                    break;
+        for queue in [&mut self.in_flight, &mut self.unreachable, &mut self.waiting] {
+            queue.retain_mut(|batch| {
+                // A gateway accepts whole frames.
+                if batch.ids.first().is_some_and(|id| !self.pending.contains_key(id)) {
+                    batch.ids.retain(|id| self.pending.contains_key(id));
+                    batch.probe_at = now;
                 }
-                queue.pop_front();
-            }
+                !batch.ids.is_empty()
+            });
         }
         if !self.is_paused {
             self.overdue_at = (!self.in_flight.is_empty()).then(|| now + ANSWER_TIMEOUT);
@@ -121,13 +166,14 @@ impl ReadReceipts {
     /// Marks all pending receipts to be sent again if an answer is overdue.
     pub(super) fn restart_if_overdue(&mut self, now: Duration) {
         if self.overdue_at.is_some_and(|at| at <= now) {
-            self.restart();
+            self.repeat_in_flight();
         }
     }
 
-    /// Returns when an answer is overdue.
+    /// Returns when an answer is overdue, or a probe is due.
     pub(super) fn wake_at(&self) -> Option<Duration> {
-        self.overdue_at
+        let probes = self.unreachable.iter().map(|batch| batch.probe_at).filter(|at| !at.is_zero());
+        probes.chain(self.overdue_at).min()
     }
 }
 

@@ -1,5 +1,7 @@
 //! Tests duplicates, acknowledgements, refusals and resends.
 
+mod unreachable_users;
+
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -157,6 +159,7 @@ fn a_replaced_device_is_distinguished_from_a_redirected_one() {
             address: "other:1".to_owned(),
             retry_after_ms: 9,
             reason: reason.into(),
+            home_urls: Vec::new(),
         };
         let frame = server_frame_of(server_frame::Frame::Redirect(redirect));
         let Err(disconnect) = connected_protocol(false).receive_frame(frame, now) else {

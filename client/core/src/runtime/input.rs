@@ -108,6 +108,8 @@ impl Runtime {
                 messenger.receive_signal(&from_user, from_device, &body, now_ms)
             }
             Event::AccessChanged { version } => messenger.access_changed(version, now_ms),
+            Event::Postponed { ids } => messenger.postponed(&ids, now_ms),
+            Event::KeysUnreachable { user } => messenger.keys_unreachable(&user, now_ms),
             Event::KeysLow { .. } => messenger.keys_low(now_ms),
             Event::Drained => {
                 self.is_draining = true;

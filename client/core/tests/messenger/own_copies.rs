@@ -25,6 +25,28 @@ fn copies_stay_readable_when_another_conversation_overtakes_them() {
 }
 
 #[test]
+fn unanswered_messages_hold_up_no_other_conversation_and_their_copies_stay_readable() {
+    let mut cluster = alice_and_bob();
+    cluster.add_linked(BOB_2, BOB);
+    let texts: Vec<String> = (0..60).map(|number| number.to_string()).collect();
+    cluster.send(BOB, "alice", &texts[0]);
+    cluster.run();
+    texts[1..].iter().for_each(|text| _ = cluster.send(BOB, "alice", text));
+    for text in &texts {
+        cluster.send(BOB, "bob", text);
+        cluster.device(BOB).overtake_with_messages_to("bob");
+        cluster.take_turn(BOB);
+        assert_eq!(cluster.device(BOB).messages.last().unwrap().state, MessageState::Sent);
+    }
+    while cluster.device(BOB).count_unsent() > 0 {
+        cluster.take_turn(BOB);
+    }
+    // The sender gets no turn to repair anything.
+    (0..2 * texts.len()).for_each(|_| cluster.deliver(BOB_2));
+    assert_eq!(cluster.device(BOB_2).texts("alice"), texts);
+}
+
+#[test]
 fn a_delivered_message_is_sent_again_until_its_copy_is_stored() {
     let mut cluster = alice_and_bob();
     cluster.add_linked(BOB_2, BOB);

@@ -44,6 +44,19 @@ pub enum AddressError {
 }
 
 impl GatewayAddress {
+    /// Browsers get the same URLs, so one for WebSocket may leave out the default port.
+    pub(crate) fn from_redirect(url: &str) -> Result<Self, AddressError> {
+        url.parse().or_else(|error| {
+            let (scheme, rest, port) = match url.split_once("://") {
+                Some(("ws", rest)) => ("ws", rest, 80),
+                Some(("wss", rest)) => ("wss", rest, 443),
+                _ => return Err(error),
+            };
+            let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
+            format!("{scheme}://{host}:{port}/{path}").parse()
+        })
+    }
+
     /// Whether the gateway authenticates itself with a certificate.
     #[must_use]
     pub fn is_secure(&self) -> bool {
@@ -99,6 +112,14 @@ impl fmt::Display for GatewayAddress {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_redirect_may_leave_out_the_default_port_of_a_websocket() {
+        let follow = |url| GatewayAddress::from_redirect(url).ok().map(|it| it.to_string());
+        assert_eq!(follow("wss://b.example/chat").unwrap(), "wss://b.example:443/chat");
+        assert_eq!(follow("ws://[::1]").unwrap(), "ws://[::1]:80/");
+        assert_eq!(["", "tls://b", "wss://", "wss://name@b"].map(follow), [None, None, None, None]);
+    }
 
     #[test]
     fn addresses_are_parsed_and_formatted() {

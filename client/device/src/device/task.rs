@@ -58,7 +58,7 @@ impl DeviceTask {
     ) -> Self {
         let mut connector = Connector::new(ConnectorOptions {
             gateways: options.gateways.iter().map(ToString::to_string).collect(),
-            follows_redirect: |address| address.parse::<GatewayAddress>().is_ok(),
+            follows_redirect: |url| GatewayAddress::from_redirect(url).is_ok(),
             user: options.user.clone(),
             device: options.device,
             window: options.window,
@@ -214,7 +214,7 @@ impl DeviceTask {
     fn open(&mut self, address: &str) -> Result<OpenFuture, Box<dyn std::error::Error>> {
         let gateway = match self.options.gateways.iter().find(|it| it.to_string() == address) {
             Some(configured) => configured.clone(),
-            None => address.parse()?,
+            None => GatewayAddress::from_redirect(address)?,
         };
         if gateway.is_secure() && self.options.trust.is_none() {
             self.options.trust = Some(Trust::system()?);

@@ -26,7 +26,9 @@ use switchboard_engine::{
 use super::{PlantedBug, Server};
 
 pub(crate) struct Connection {
-    device: DeviceId,
+    pub(super) device: DeviceId,
+    /// For each recipient, the message that the device must repeat before any other.
+    pub(super) first_refused: BTreeMap<Bytes, Bytes>,
     pub(crate) epoch: u64,
     pub(crate) login: Login,
     delivered_up_to: u64,
@@ -67,8 +69,15 @@ impl Server {
                 .then_some(history),
         };
         let (epoch, unacked) = (claimed.epoch, BTreeMap::new());
-        let connection =
-            Connection { device, epoch, login, delivered_up_to: 0, unacked, is_drained: false };
+        let connection = Connection {
+            device,
+            first_refused: BTreeMap::new(),
+            epoch,
+            login,
+            delivered_up_to: 0,
+            unacked,
+            is_drained: false,
+        };
         (claimed.status == CommandStatus::Ok).then_some(connection)
     }
 
@@ -124,6 +133,9 @@ impl Server {
         connection: &mut Connection,
         frame: client_frame::Frame,
     ) -> Option<Frame> {
+        if let Some(refusal) = self.refuse_unreachable(connection, &frame) {
+            return Some(refusal);
+        }
         let from = connection.device.clone();
         match frame {
             client_frame::Frame::Send(send) => return Some(self.send(from, send)),

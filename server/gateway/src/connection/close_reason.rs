@@ -1,10 +1,11 @@
 //! Why the gateway closes a connection, and the last frame that the device gets.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use switchboard_api::device::v1::{
-    Error, Redirect, error::Code, redirect::Reason, server_frame::Frame,
+use switchboard_api::{
+    device::v1::{Error, Redirect, error::Code, redirect::Reason, server_frame::Frame},
+    v1::CellRoute,
 };
 
 /// Why a connection ends.
@@ -16,6 +17,8 @@ pub(crate) enum CloseReason {
     Error(Error),
     /// The device has to connect again, or has connected elsewhere.
     Redirect { reason: Reason, retry_after_ms: u64 },
+    /// The device has to connect to this cell.
+    Home(Arc<CellRoute>),
 }
 
 impl CloseReason {
@@ -34,9 +37,14 @@ impl CloseReason {
             Self::DeviceGone => None,
             Self::Error(error) => Some(Frame::Error(error)),
             Self::Redirect { reason, retry_after_ms } => Some(Frame::Redirect(Redirect {
-                address: String::new(),
                 retry_after_ms,
                 reason: reason.into(),
+                ..Redirect::default()
+            })),
+            Self::Home(cell) => Some(Frame::Redirect(Redirect {
+                reason: Reason::Home.into(),
+                home_urls: cell.device_urls.clone(),
+                ..Redirect::default()
             })),
         }
     }
@@ -54,6 +62,6 @@ impl CloseReason {
     /// message before this claim, the gateway finds no connection for the push and releases the
     /// session.
     pub(crate) fn releases_session(&self) -> bool {
-        !matches!(self, Self::Redirect { .. })
+        !matches!(self, Self::Redirect { .. } | Self::Home(_))
     }
 }

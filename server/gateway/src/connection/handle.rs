@@ -69,6 +69,7 @@ pub(crate) struct ConnectionHandle {
     /// When the login token expires, Unix time in seconds; 0 for never.
     token_expires_at_s: AtomicU32,
     is_redirected: AtomicBool,
+    accepts_home_redirect: AtomicBool,
     accepts_signals: AtomicBool,
     accepts_direct_receipts: AtomicBool,
     /// `None` while there are no events, to save memory. Many tasks add events and one takes them;
@@ -94,6 +95,7 @@ impl ConnectionHandle {
             last_data_at: AtomicU32::new(now.0.get()),
             token_expires_at_s: AtomicU32::new(0),
             is_redirected: AtomicBool::new(false),
+            accepts_home_redirect: AtomicBool::new(false),
             accepts_signals: AtomicBool::new(false),
             accepts_direct_receipts: AtomicBool::new(false),
             pending: Mutex::default(),
@@ -163,8 +165,19 @@ impl ConnectionHandle {
         self.is_redirected.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn accepts_home_redirect(&self) -> bool {
+        self.accepts_home_redirect.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_accepts_home_redirect(&self, accepts: bool) {
+        self.accepts_home_redirect.store(accepts, Ordering::Relaxed);
+    }
+
     pub(crate) fn send_event(&self, event: ConnectionEvent) {
-        if matches!(event, ConnectionEvent::Close(CloseReason::Redirect { .. })) {
+        if matches!(
+            event,
+            ConnectionEvent::Close(CloseReason::Redirect { .. } | CloseReason::Home(_))
+        ) {
             self.is_redirected.store(true, Ordering::Relaxed);
         }
         self.pending.lock().get_or_insert_default().events.push_back(event);

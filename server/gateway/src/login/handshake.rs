@@ -30,7 +30,7 @@ use crate::{
     gateway::{Gateway, RegisteredConnection},
     limits::{CLAIM_RETRY_AFTER, LEGACY_PUSH_TOKEN_BYTES_MAX},
     metrics::GatewayMetrics,
-    sessions::store_requests::SessionClaim,
+    sessions::{home_redirects::find_redirect, store_requests::SessionClaim},
     tokens::{TokenGrant, TokenRefusal},
     transport::{DeviceSocket, SocketError, SocketEvent},
 };
@@ -51,6 +51,11 @@ pub(super) async fn log_in<S: AsyncRead + AsyncWrite + Unpin + Send>(
         CloseReason::error(Code::Invalid, fault.to_string(), Duration::ZERO)
     })?;
     let token = login.gateway.tokens.check(&hello).await.map_err(token_refused_reason)?;
+    if hello.accepts_home_redirect
+        && let Some(redirect) = find_redirect(login.gateway.store.client(), &hello.user)
+    {
+        return Err(redirect);
+    }
     // After the token, so that nobody can use up the logins of another user.
     if let Some(pause) = login.gateway.user_limits.admit_login(&hello.user, now()) {
         return Err(CloseReason::error(Code::RateLimited, "too many logins of this user", pause));
@@ -121,6 +126,7 @@ async fn claim_session<S: AsyncRead + AsyncWrite + Unpin + Send>(
     // it.
     let connection = gateway.register(&device, token, lease.incarnation);
     let handle = &connection.handle;
+    handle.set_accepts_home_redirect(hello.accepts_home_redirect);
     handle.set_accepts_signals(hello.accepts_signals);
     handle.set_accepts_direct_receipts(
         hello.accepts_direct_receipts && gateway.config.direct_receipts,

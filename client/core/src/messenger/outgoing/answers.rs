@@ -14,6 +14,7 @@ impl MessengerState {
         self.call(now_ms, |messenger| {
             let Some((user, message)) = messenger.take_in_flight(message_id) else { return };
             messenger.confirm_sent(&message);
+            messenger.send_late_copy(&user, &message);
             messenger.end_resend_request(message_id);
             messenger.end_request(&message);
             if messenger.end_read_notice(message_id) {
@@ -37,6 +38,7 @@ impl MessengerState {
     ) -> MessengerOutput {
         self.call(now_ms, |messenger| {
             let Some((user, message)) = messenger.take_in_flight(message_id) else { return };
+            messenger.abandoned_copies += u64::from(!message.is_postponed);
             match code {
                 Code::DevicesChanged => {
                     messenger.forget_readers(&user, message_id);

@@ -2,17 +2,74 @@
 //!
 //! The server stores a copy after its message, and keeps the order only within one conversation.
 //! So a later message can overtake a copy, and a receipt can arrive before the copy is stored.
+//!
+//! Any number of messages can overtake one to an unreachable recipient. Such a *postponed* message
+//! loses its copy. When it is accepted, the other devices get it as if they had requested it.
 
-use crate::{limits::ENCRYPTED_AHEAD_MAX, messenger::MessengerState};
+use super::UnsentMessage;
+use crate::{
+    limits::{ENCRYPTED_AHEAD_MAX, ENCRYPTED_AHEAD_RESERVE},
+    messenger::{MessengerOutput, MessengerState},
+};
 
 impl MessengerState {
-    /// Whether another message may be encrypted now. A copy in flight becomes unreadable if too
-    /// many later messages overtake it; see [`ENCRYPTED_AHEAD_MAX`].
-    pub(super) fn may_encrypt(&self) -> bool {
-        let in_flight = self.outgoing.values().filter_map(|queue| queue.in_flight.front());
-        let oldest = in_flight.map(|message| message.encrypted_before).min();
-        self.is_only_device()
-            || oldest.is_none_or(|oldest| self.encrypted_messages - oldest < ENCRYPTED_AHEAD_MAX)
+    /// Whether another message to `user` may be encrypted now. A copy in flight becomes unreadable if
+    /// its reader has to skip too many later ones; see [`ENCRYPTED_AHEAD_MAX`].
+    pub(super) fn may_encrypt(&self, user: &[u8]) -> bool {
+        if self.is_only_device() {
+            return true;
+        }
+        let (mut in_flight, mut abandoned) = (0, 0);
+        for queue in self.outgoing.values() {
+            for message in queue.in_flight.iter().filter(|it| !it.is_postponed) {
+                in_flight += 1;
+                abandoned = abandoned.max(self.abandoned_copies - message.abandoned_before);
+            }
+        }
+        let is_busy = self.outgoing.get(user).is_some_and(|queue| !queue.in_flight.is_empty());
+        let reserve = if is_busy { ENCRYPTED_AHEAD_RESERVE } else { 0 };
+        in_flight + abandoned + reserve < ENCRYPTED_AHEAD_MAX
+    }
+
+    /// Lets other conversations pass these messages. Those to the own user still count as in flight,
+    /// because they share their encryption sessions with the copies.
+    pub(crate) fn postponed(&mut self, ids: &[[u8; 16]], now_ms: u64) -> MessengerOutput {
+        self.call(now_ms, |messenger| {
+            for (user, queue) in &mut messenger.outgoing {
+                for message in &mut queue.in_flight {
+                    if !message.is_postponed
+                        && *user != messenger.user
+                        && ids.contains(&message.message_id)
+                    {
+                        message.is_postponed = true;
+                        messenger.abandoned_copies += 1;
+                    }
+                }
+            }
+            messenger.continue_after_answer();
+        })
+    }
+
+    pub(super) fn send_late_copy(&mut self, user: &[u8], message: &UnsentMessage) {
+        if !message.is_postponed
+            || message.to_device.is_some()
+            || message.transient_until_ms().is_some()
+        {
+            return;
+        }
+        let own_user = self.user.clone();
+        for reader in self.devices_with_session(&own_user) {
+            self.accept_resend_requests(&own_user, reader.device, vec![message.message_id]);
+        }
+        if let Some(queue) = self.outgoing.get_mut(user) {
+            queue.late_copy = Some(message.message_id);
+        }
+    }
+
+    /// Whether the copy of the next message to `user` would overtake a late one.
+    pub(super) fn awaits_late_copy(&self, user: &[u8]) -> bool {
+        let late_copy = self.outgoing.get(user).and_then(|queue| queue.late_copy);
+        late_copy.is_some_and(|id| self.is_resending_to_own_device(id))
     }
 
     /// Whether the server may still lack the copy of a message to `user`. If so, receipts for the

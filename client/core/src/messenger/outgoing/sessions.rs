@@ -49,7 +49,7 @@ impl MessengerState {
             return false;
         }
         if let Some(contact) = self.contacts.get_mut(user) {
-            contact.is_claiming = true;
+            (contact.is_claiming, contact.is_unreachable) = (true, false);
         }
         if self.outgoing.get(user).is_some_and(|queue| queue.waiting.is_empty()) {
             self.charge_repair(user, CLAIM_REPAIR_COST * devices.len() as u32);

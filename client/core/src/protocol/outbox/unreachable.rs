@@ -1,0 +1,101 @@
+//! Keeps the messages to unreachable recipients out of the way of all others.
+//!
+//! Only the oldest message to such a recipient is repeated, as a *probe* outside the window. When it
+//! is accepted or refused permanently, the later ones return to the window.
+
+use std::{collections::VecDeque, time::Duration};
+
+use bytes::Bytes;
+
+use super::{Outbox, OutboxEntry};
+use crate::{
+    limits::{ANSWER_TIMEOUT, PROBES_IN_FLIGHT_MAX, UNREACHABLE_RECIPIENTS_MAX},
+    protocol::probe::ProbeBackoff,
+};
+
+#[derive(Debug, Default)]
+pub(super) struct UnreachableRecipient {
+    pub(super) user: Bytes,
+    /// All messages to the user, in order. There is at least one.
+    pub(super) entries: VecDeque<OutboxEntry>,
+    probe_at: Duration,
+    is_probing: bool,
+    backoff: ProbeBackoff,
+}
+
+impl UnreachableRecipient {
+    /// The copy of an encrypted message would be overtaken so often that no device could read it. So
+    /// it is left out, and the id is added to `postponed` for the messenger, which sends a new copy.
+    pub(super) fn push(&mut self, mut entry: OutboxEntry, postponed: &mut Vec<[u8; 16]>) {
+        if entry.is_encrypted {
+            entry.options.to_own_devices = false;
+            postponed.push(entry.outgoing.message_id);
+        }
+        self.entries.push_back(entry);
+    }
+
+    pub(super) fn schedule_probe(&mut self, at: Duration) {
+        (self.probe_at, self.is_probing) = (at, false);
+    }
+}
+
+impl Outbox {
+    /// Takes all messages to the recipient of this one out of the window.
+    pub(crate) fn mark_unreachable(&mut self, message_id: &[u8]) {
+        let has_room = self.unreachable.len() < UNREACHABLE_RECIPIENTS_MAX;
+        let Some(position) = self.find(message_id).filter(|_| has_room) else { return };
+        let user = self.entries[position].outgoing.to_user.clone();
+        self.set_aside_from(0, &user);
+        let mut recipient = UnreachableRecipient { user, ..<_>::default() };
+        for entry in std::mem::take(&mut self.set_aside) {
+            match entry.outgoing.to_user == recipient.user {
+                true => recipient.push(entry, &mut self.postponed),
+                false => self.set_aside.push_back(entry),
+            }
+        }
+        self.paused_recipients.retain(|user| *user != recipient.user);
+        self.unreachable.push(recipient);
+    }
+
+    /// Handles a temporary refusal, if the message is a probe.
+    pub(crate) fn postpone_probe(&mut self, message_id: &[u8], now: Duration, pause: Duration) {
+        let probes = self.unreachable.len();
+        for recipient in &mut self.unreachable {
+            if recipient.entries[0].outgoing.message_id == message_id {
+                let pause = recipient.backoff.next_pause(pause, probes);
+                recipient.schedule_probe(now + pause);
+            }
+        }
+    }
+
+    /// Returns the messages to the recipient of an answered message to the window.
+    pub(super) fn mark_reachable(&mut self, message_id: &[u8]) {
+        let has_message = |recipient: &UnreachableRecipient| {
+            recipient.entries.iter().any(|it| it.outgoing.message_id == message_id)
+        };
+        if let Some(position) = self.unreachable.iter().position(has_message) {
+            for entry in self.unreachable.swap_remove(position).entries {
+                self.entries.push_back(entry);
+            }
+        }
+    }
+
+    /// The time of the next probe, and the position of its recipient.
+    pub(super) fn next_probe(&self) -> Option<(Duration, usize)> {
+        let has_room =
+            self.unreachable.iter().filter(|it| it.is_probing).count() < PROBES_IN_FLIGHT_MAX;
+        let recipients = self.unreachable.iter().enumerate();
+        recipients
+            .filter(|(_, it)| has_room || it.is_probing)
+            .map(|(at, it)| (it.probe_at, at))
+            .min()
+    }
+
+    pub(super) fn take_due_probe(&mut self, now: Duration) -> Option<&OutboxEntry> {
+        let (_, position) = self.next_probe().filter(|(at, _)| *at <= now)?;
+        let recipient = &mut self.unreachable[position];
+        (recipient.probe_at, recipient.is_probing) = (now + ANSWER_TIMEOUT, true);
+        self.resends += 1;
+        recipient.entries.front()
+    }
+}
