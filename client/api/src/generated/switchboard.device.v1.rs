@@ -100,6 +100,9 @@ pub struct Hello {
     /// The device can acknowledge direct receipts; see `Receipt.seq`.
     #[prost(bool, tag = "8")]
     pub accepts_direct_receipts: bool,
+    /// The device follows a Redirect with the reason HOME. Otherwise a gateway of any cell serves it.
+    #[prost(bool, tag = "9")]
+    pub accepts_home_redirect: bool,
     /// After UNAVAILABLE for a Send or Read, the device goes on with other recipients. It then gets this
     /// error while a recipient's cell is unreachable. Otherwise the gateway holds such frames.
     #[prost(bool, tag = "10")]
@@ -655,6 +658,9 @@ pub struct Redirect {
     pub retry_after_ms: u64,
     #[prost(enumeration = "redirect::Reason", tag = "3")]
     pub reason: i32,
+    /// With HOME: where devices reach the gateways of the user's cell, on any transport.
+    #[prost(string, repeated, tag = "4")]
+    pub home_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Nested message and enum types in `Redirect`.
 pub mod redirect {
@@ -675,6 +681,8 @@ pub mod redirect {
         Replaced = 1,
         Overloaded = 2,
         LeaseLost = 3,
+        /// The user belongs to another cell; see `home_urls`.
+        Home = 4,
     }
     impl Reason {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -687,6 +695,7 @@ pub mod redirect {
                 Self::Replaced => "REPLACED",
                 Self::Overloaded => "OVERLOADED",
                 Self::LeaseLost => "LEASE_LOST",
+                Self::Home => "HOME",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -696,6 +705,7 @@ pub mod redirect {
                 "REPLACED" => Some(Self::Replaced),
                 "OVERLOADED" => Some(Self::Overloaded),
                 "LEASE_LOST" => Some(Self::LeaseLost),
+                "HOME" => Some(Self::Home),
                 _ => None,
             }
         }
