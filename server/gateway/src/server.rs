@@ -33,7 +33,10 @@ use crate::{
     metrics::GatewayMetrics,
     reachability,
     sessions::{
-        delivery_service::DeliveryServer, drain_service::DrainServer, lease, reconciliation,
+        delivery_service::DeliveryServer,
+        drain_service::DrainServer,
+        home_redirects, lease,
+        reconciliation::{self, Reconciler},
     },
     start_error::GatewayStartError,
     tokens::{TokenChecker, TokenVerifier},
@@ -162,6 +165,7 @@ fn spawn_background_tasks(gateway: &Gateway, client: Client, stop: &Cancellation
         stop,
         lease::follow(gateway.lease.clone(), connections.clone(), gateway.drain.clone()),
     );
+    spawn_until(stop, home_redirects::run(client.clone(), connections.clone()));
     spawn_until(stop, close_overdue_connections(connections.clone(), gateway.config.keepalive()));
     spawn_until(stop, charging::run(gateway.user_limits.clone(), client.clone()));
     let sweep_interval = Duration::from_millis(gateway.config.attachments.sweep_ms);
@@ -171,9 +175,8 @@ fn spawn_background_tasks(gateway: &Gateway, client: Client, stop: &Cancellation
     spawn_until(
         stop,
         reconciliation::run(
-            client,
-            connections.clone(),
-            gateway.metrics.clone(),
+            Reconciler::new(client, connections.clone(), gateway.metrics.clone()),
+            gateway.lease.clone(),
             gateway.chat_stream_ended.clone(),
             Duration::from_millis(gateway.config.reconcile_ms),
         ),
@@ -234,6 +237,7 @@ impl GatewayServer {
         let mut lease: watch::Receiver<Lease> = self.gateway.lease.clone();
         // Cannot fail: the registration in `self` keeps the sender alive.
         let _ = lease.wait_for(Lease::is_held).await;
+        let _ = self.gateway.store.client().watch_shard_map().wait_for(Option::is_some).await;
     }
 
     /// Resolves if the gRPC server fails. Otherwise it never resolves.
