@@ -76,10 +76,10 @@ retry() {
   done
 }
 
-# Gives all later processes one certificate with all roles. Its CA is in "$work/certs".
+# use_certificates [FLAG…]: gives all later processes one certificate with all roles. Its CA is in "$work/certs".
 use_certificates() {
   "$binary" cert init --dir "$work/certs" >/dev/null
-  "$binary" cert issue all --dir "$work/certs" --role node,gateway,chat,operator >/dev/null
+  "$binary" cert issue all --dir "$work/certs" --role node,gateway,chat,operator "$@" >/dev/null
   export SWITCHBOARD_CLUSTER_CA=$work/certs/ca.pem SWITCHBOARD_CLUSTER_CERT=$work/certs/all.pem \
     SWITCHBOARD_CLUSTER_KEY=$work/certs/all.key
 }

@@ -39,6 +39,8 @@ enum BenchesCommand {
     /// Run one seed of a fault campaign in this process; used by the campaign
     #[command(hide = true)]
     FaultSeed { plan: String },
+    /// Send messages between devices in all shards, and record the latency of each
+    ShardTraffic(faults::ShardTrafficArgs),
     /// Plot the JSON of `switchboard bench storm`
     PlotStorm(PlotStormArgs),
     /// Run one measurement in this process; used by the report
@@ -129,6 +131,7 @@ fn run(command: BenchesCommand) -> Result<()> {
         BenchesCommand::Faults(args) => faults::run_campaign(&args, deployment::binary),
         BenchesCommand::PlotFaults(args) => faults::plot_campaigns(&args),
         BenchesCommand::FaultSeed { plan } => faults::run_seed_process(&plan),
+        BenchesCommand::ShardTraffic(args) => faults::run_shard_traffic(&args),
         BenchesCommand::PlotStorm(PlotStormArgs { json, plot }) => {
             let svg = plot::plot_storm(&serde_json::from_str(&read_file(&json)?)?);
             write_file(&plot, &svg)

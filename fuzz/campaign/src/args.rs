@@ -54,11 +54,11 @@ pub struct CampaignArgs {
     #[arg(default_value_if("short", "true", "5"))]
     #[arg(value_parser = value_parser!(u64).range(1..=RATE_MAX))]
     pub(super) rate: u64,
-    /// Number of shards [default: 4, and 16 for a scenario without --short]
+    /// Number of shards [default: 4, and 16 for a scenario without --short, except move-cells]
     #[arg(long, value_name = "N", value_parser = parse_shards)]
     pub(super) shards: Option<u32>,
-    /// Inject only these kinds of faults [default: all but damaged-segment, grow-shrink, move-shard
-    /// and backup]
+    /// Inject only these kinds of faults [default: all but damaged-segment, grow-shrink, move-shard,
+    /// split-shards, move-cells and backup]
     #[arg(long, value_name = "KINDS", value_delimiter = ',')]
     pub(super) only: Vec<FaultKind>,
     /// The binary of the last release; even seeds begin with it and upgrade under faults

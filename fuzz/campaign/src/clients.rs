@@ -19,5 +19,5 @@ pub(super) use histories::{check_histories, ensure_histories_were_decided};
 pub(super) use logins::DeviceLogins;
 pub(super) use sessions::check_sessions;
 pub(super) use store_calls::{first_device, locate_sessions, store_message};
-pub(super) use traffic::{DeviceTraffic, user_name};
+pub(super) use traffic::{DeviceTraffic, USERS_PER_GROUP, user_name};
 pub(super) use values::check_values;

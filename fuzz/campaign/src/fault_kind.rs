@@ -55,6 +55,8 @@ pub(super) enum FaultKind {
     MoveShard,
     /// The shards are doubled, while store nodes are killed
     SplitShards,
+    /// Half of the shards move to a second cell and back, while processes of both are killed
+    MoveCells,
     /// A backup is made, verified, and restored beside the cluster
     Backup,
     /// The leaderships of all shards are transferred
@@ -107,6 +109,7 @@ impl FaultKind {
                 | Self::GrowShrink
                 | Self::MoveShard
                 | Self::SplitShards
+                | Self::MoveCells
                 | Self::Backup
         )
     }
@@ -120,8 +123,8 @@ impl FaultKind {
             Kill | KillBeforeSilence | Restart | Pause | DeadGateway => "processes",
             PowerCut | CheckpointCut | Blackout | LostWrites | FullDisk | SlowDisk
             | FailingDisk | FlippedBit | DamagedSegment | LostDisk => "disks",
-            ReplaceNode | GrowShrink | MoveShard | SplitShards | Backup | TransferLeaders
-            | Flood => "operations",
+            ReplaceNode | GrowShrink | MoveShard | SplitShards | MoveCells | Backup
+            | TransferLeaders | Flood => "operations",
             Upgrade => "upgrade",
         }
     }

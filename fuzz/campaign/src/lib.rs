@@ -27,8 +27,10 @@ mod sandbox;
 mod scenario;
 mod schedule;
 mod seed_run;
+mod shard_traffic;
 mod testbed;
 
 pub use args::{CampaignArgs, PlotFaultsArgs};
 pub use campaign::{plot_campaigns, run_campaign};
 pub use seed_run::run_seed_process;
+pub use shard_traffic::{ShardTrafficArgs, run_shard_traffic};

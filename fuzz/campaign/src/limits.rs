@@ -9,7 +9,7 @@ pub(super) const HOURS_MAX: f64 = 1_000.0;
 pub(super) const SEED_LENGTH_MAX: Duration = Duration::from_secs(600);
 /// Maximum number of seeds of a campaign.
 pub(super) const SEEDS_MAX: u64 = 10_000;
-/// Maximum number of seeds that run at the same time. Each needs five loop devices.
+/// Maximum number of seeds that run at the same time. Each needs up to eight loop devices.
 pub(super) const PARALLEL_SEEDS_MAX: u64 = 32;
 /// Maximum number of messages per second. A mailbox must not fill up while its user is offline.
 pub(super) const RATE_MAX: u64 = 500;
@@ -31,6 +31,8 @@ pub(super) const OUTAGE_MS: Range<u64> = 300..8_000;
 pub(super) const MAJORITY_OUTAGE_MS: Range<u64> = 100..2_500;
 /// About as long as the hand-over of one shard, so that kills hit each of its steps.
 pub(super) const SPLIT_KILL_PAUSE_MS: Range<u64> = 0..300;
+/// The operator tries to abort one in this many moves between cells.
+pub(super) const ABORTED_MOVE_ONE_IN: u32 = 6;
 /// How long a clock is wrong. Nodes read each other's clocks once a second.
 pub(super) const WRONG_CLOCK_MS: Range<u64> = 3_000..12_000;
 /// Delay of each fault after the start of its episode.
@@ -83,6 +85,11 @@ pub(super) const LONG_TEXT_ONE_IN: u32 = 50;
 /// Clients that record a history, and the length of one history.
 pub(super) const HISTORY_CLIENTS: u64 = 4;
 pub(super) const HISTORY_LENGTH: Duration = Duration::from_secs(8);
+
+/// Messages per second of `shard-traffic`. Each of its 64 devices may send 100.
+pub(super) const SHARD_TRAFFIC_RATE_MAX: i64 = 6_400;
+/// How long `shard-traffic` waits for its last messages.
+pub(super) const SHARD_TRAFFIC_DRAIN_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Size of the disk of a store. It is a sparse file in memory.
 pub(super) const DISK_BYTES: u64 = 512 << 20;

@@ -59,7 +59,7 @@ impl SeedPlan {
             + match self.episodes {
                 EpisodeSource::Random { length, .. } => length,
                 EpisodeSource::Scenario { scenario, rounds } => {
-                    RECOVERY_TIMEOUT * (scenario.round().len() * rounds) as u32
+                    RECOVERY_TIMEOUT * (scenario.round(self.is_short).len() * rounds) as u32
                 }
             }
     }
@@ -74,14 +74,20 @@ pub(super) fn plan_seeds(args: &CampaignArgs, binary: &Path) -> Result<Vec<SeedP
     let old_binary = args.old_binary.as_deref().map(find_binary).transpose()?;
     let logs = args.logs.as_deref().map(std::path::absolute).transpose()?;
     let has_upgrades = args.only.is_empty() || args.only.contains(&FaultKind::Upgrade);
-    let is_long_scenario = !args.short && !args.scenario.is_empty();
-    let shards = if is_long_scenario { SCENARIO_SHARDS } else { *SHARDS.start() };
     let plan = |episodes: &EpisodeSource, seed: u64| {
         let log_dir = match episodes {
             EpisodeSource::Scenario { scenario, .. } if !args.scenario.is_empty() => {
                 format!("{}-seed-{seed}", scenario.name_and_help().0)
             }
             _ => format!("seed-{seed}"),
+        };
+        let shards = match *episodes {
+            EpisodeSource::Scenario { scenario, .. }
+                if !args.short && scenario != Scenario::MoveCells =>
+            {
+                SCENARIO_SHARDS
+            }
+            _ => *SHARDS.start(),
         };
         SeedPlan {
             seed,
@@ -166,6 +172,7 @@ mod tests {
             (&["--short"][..], Scenario::Mixed, 1, 4, 5),
             (&["--short", "--scenario", "move-shard"], Scenario::MoveShard, 1, 4, 20),
             (&["--scenario", "move-shard"], Scenario::MoveShard, 5, 16, 20),
+            (&["--scenario", "move-cells"], Scenario::MoveCells, 1, 4, 20),
             (&["--scenario=backup", "--rounds=7", "--shards=8"], Scenario::Backup, 7, 8, 20),
         ] {
             let [plan] = &plan(arguments).unwrap()[..] else { panic!("{arguments:?}") };

@@ -21,6 +21,8 @@ pub(crate) enum Scenario {
     MoveShard,
     /// Each round doubles the shards, while store nodes are killed
     SplitShards,
+    /// 4 shards become 64, and half of them move to a second cell and back, all under kills
+    MoveCells,
     /// One node has a damaged log segment, one loses its disk, and both are rebuilt
     LostDisk,
     /// The cluster is backed up under traffic, and the backup is restored
@@ -40,7 +42,7 @@ type ScenarioEpisode = &'static [(FaultKind, FaultTarget)];
 
 impl Scenario {
     /// The episodes of one round.
-    pub(crate) fn round(self) -> &'static [ScenarioEpisode] {
+    pub(crate) fn round(self, is_short: bool) -> &'static [ScenarioEpisode] {
         use FaultKind::*;
         use FaultTarget::*;
         match self {
@@ -52,6 +54,14 @@ impl Scenario {
             Self::GrowShrink => &[&[(GrowShrink, Any)]],
             Self::MoveShard => &[&[(MoveShard, Any)]],
             Self::SplitShards => &[&[(SplitShards, Any)]],
+            Self::MoveCells if is_short => &[&[(SplitShards, Any)], &[(MoveCells, Any)]],
+            Self::MoveCells => &[
+                &[(SplitShards, Any)],
+                &[(SplitShards, Any)],
+                &[(SplitShards, Any)],
+                &[(SplitShards, Any)],
+                &[(MoveCells, Any)],
+            ],
             Self::LostDisk => &[&[(DamagedSegment, Any)], &[(LostDisk, Any)]],
             Self::Backup => &[&[(Backup, Any)]],
             Self::StoreKills => {
@@ -78,6 +88,7 @@ impl Scenario {
     /// The number of rounds without `--short`.
     pub(crate) fn default_rounds(self) -> usize {
         match self {
+            Self::MoveCells => 1,
             Self::Mixed | Self::GrowShrink | Self::SplitShards | Self::LostDisk | Self::Backup => 2,
             Self::MoveShard | Self::StoreKills | Self::ProcessKills | Self::DeviceAccidents => 5,
             Self::Linearizability => 15,
@@ -85,9 +96,9 @@ impl Scenario {
     }
 
     /// Round after round, without end. The seed fixes the details of each fault.
-    pub(crate) fn episodes(self, seed: u64) -> impl Iterator<Item = FaultEpisode> {
+    pub(crate) fn episodes(self, seed: u64, is_short: bool) -> impl Iterator<Item = FaultEpisode> {
         let mut random = StdRng::seed_from_u64(seed);
-        self.round().iter().cycle().map(move |faults| {
+        self.round(is_short).iter().cycle().map(move |faults| {
             let mut episode = FaultEpisode::default();
             for &(kind, target) in *faults {
                 let lane = match kind.lane() {
@@ -114,7 +125,7 @@ mod tests {
     #[test]
     fn no_fault_of_a_scenario_displaces_another_and_an_exclusive_one_is_alone() {
         for scenario in Scenario::value_variants() {
-            for (faults, episode) in scenario.round().iter().zip(scenario.episodes(1)) {
+            for (faults, episode) in scenario.round(false).iter().zip(scenario.episodes(1, false)) {
                 let scheduled = [episode.network, episode.clocks, episode.servers];
                 assert_eq!(scheduled.iter().flatten().count(), faults.len(), "{scenario:?}");
                 let has_exclusive = faults.iter().any(|(kind, _)| kind.is_exclusive());
@@ -125,7 +136,7 @@ mod tests {
 
     #[test]
     fn a_seed_repeats_a_scenario_and_each_round_has_other_details() {
-        let episodes = |seed| Scenario::MoveShard.episodes(seed).take(2).collect::<Vec<_>>();
+        let episodes = |seed| Scenario::MoveShard.episodes(seed, false).take(2).collect::<Vec<_>>();
         assert_eq!(episodes(1), episodes(1));
         assert_ne!(episodes(1), episodes(2));
         assert_ne!(episodes(1)[0], episodes(1)[1]);

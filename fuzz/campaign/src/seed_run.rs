@@ -8,7 +8,6 @@ use anyhow::{Context, Result, anyhow, ensure};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-use switchboard_api::v1::compare_replicas_response::Outcome;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
 
@@ -24,7 +23,9 @@ use super::results::{Guarantee, SeedJournal, SeedRecord};
 use super::sandbox::enter_sandbox;
 use super::scenario::Scenario;
 use super::schedule::{FaultEpisode, FaultSchedule, ScheduledFault};
-use super::testbed::{ClusterOperator, HostClocks, HostNetwork, RecoveryFailure, ServerSet};
+use super::testbed::{
+    ClusterOperator, HostClocks, HostNetwork, RecoveryFailure, ServerSet, TestCell,
+};
 
 /// Runs the seed that `plan` describes as JSON, and prints its record as one line of JSON.
 pub fn run_seed_process(plan: &str) -> Result<()> {
@@ -123,8 +124,9 @@ impl SeedRun {
                 }
             }
             EpisodeSource::Scenario { scenario, rounds } => {
-                let per_round = scenario.round().len();
-                let mut episodes = scenario.episodes(plan.seed).take_while(|_| is_intact());
+                let per_round = scenario.round(plan.is_short).len();
+                let mut episodes =
+                    scenario.episodes(plan.seed, plan.is_short).take_while(|_| is_intact());
                 episodes
                     .by_ref()
                     .take(rounds * per_round)
@@ -209,33 +211,13 @@ impl SeedRun {
         })
     }
 
-    /// Waits until the system has recovered, and compares the replicas. Under traffic, the replicas
-    /// of a shard may never be at the same index; after it, each comparison needs a result.
+    /// Waits until the system has recovered, and compares the replicas.
     fn check_health(&mut self, has_traffic_ended: bool) -> Result<()> {
         let SeedClients { operator, journal, .. } = &*self.clients;
         operator.wait_until_healthy(&mut self.servers)?;
         journal.add_checks(Guarantee::Recovery, 1);
         journal.end_episode();
-        let shards = operator.repeat("compare the replicas", async |client| {
-            let shards = client.compare_replicas(Vec::new()).await?;
-            let unknown = shards.iter().find(|shard| shard.outcome() == Outcome::Unknown);
-            ensure!(!has_traffic_ended || unknown.is_none(), "no result: {unknown:?}");
-            Ok(shards)
-        })?;
-        for shard in shards {
-            match shard.outcome() {
-                Outcome::Unknown => journal.count("comparisons of replicas without a result", 1),
-                outcome => {
-                    journal.check(Guarantee::ReplicasAgree, outcome == Outcome::Equal, || {
-                        format!(
-                            "the replicas of shard {} differ: {:?}",
-                            shard.shard, shard.replicas
-                        )
-                    })
-                }
-            }
-        }
-        Ok(())
+        operator.check_replicas(TestCell::First, journal, has_traffic_ended)
     }
 }
 
@@ -243,7 +225,7 @@ impl SeedRun {
 fn ensure_scenario_has_tested(record: &SeedRecord) -> Result<()> {
     let Some(scenario) = record.scenario else { return Ok(()) };
     ensure!(record.checks(Guarantee::ShownOnce) > 0, "no message was shown: raise --rate");
-    if scenario == Scenario::Linearizability {
+    if matches!(scenario, Scenario::Linearizability | Scenario::MoveCells) {
         ensure_histories_were_decided(record)?;
         ensure!(record.checks(Guarantee::Values) > 0, "no history of values was checked");
     }

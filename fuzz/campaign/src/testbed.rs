@@ -13,7 +13,7 @@ mod tool;
 
 pub(super) use clocks::{HostClocks, find_libfaketime};
 pub(super) use disk::StoreDisk;
-pub(super) use host::TestHost;
+pub(super) use host::{TestCell, TestHost};
 pub(super) use network::{DirectedLink, HostNetwork};
 pub(super) use operator::ClusterOperator;
 pub(super) use servers::{CA_FILE, LOGIN_KEY_FILE, RecoveryFailure, ServerRelease, ServerSet};

@@ -16,6 +16,7 @@ use switchboard_histories::{
 };
 use switchboard_sdk::{Client, Lease, Load, Registration};
 
+use super::store_calls::list_node_addresses;
 use crate::limits::{HISTORY_CLIENTS, HISTORY_LENGTH, POLL_INTERVAL, RECOVERY_TIMEOUT};
 use crate::plan::SeedPlan;
 use crate::results::{Guarantee, SeedJournal, SeedRecord};
@@ -44,16 +45,15 @@ pub(crate) async fn check_histories(
     while !stop.load(Ordering::Relaxed) {
         number += 1;
         let gateway = wait_for_lease(&registration).await?;
-        let nodes = client.shard_map().await.map(|map| map.nodes).unwrap_or_default();
-        if nodes.is_empty() {
-            // No node has answered, or one that waits for its cluster.
+        let addresses = list_node_addresses(client).await;
+        if addresses.is_empty() {
             tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         }
         let round = HistoryRound {
             number,
             seed: plan.seed.wrapping_mul(1_000).wrapping_add(number),
-            addresses: nodes.into_iter().map(|node| node.address).collect(),
+            addresses,
             gateway,
             reads: ReadMode::Linearizable,
             pause_max: Duration::from_secs_f64(2.0 * HISTORY_CLIENTS as f64 / calls_per_second),

@@ -6,6 +6,8 @@ use switchboard_api::v1::{DeviceRef, ItemStatus, Read, SessionInfo, enqueue_requ
 use switchboard_device::new_message_id;
 use switchboard_sdk::Client;
 
+use crate::testbed::{TestCell, TestHost};
+
 pub(crate) fn first_device(user: &str) -> DeviceRef {
     DeviceRef { user: user.to_owned().into(), device: 1 }
 }
@@ -27,4 +29,15 @@ pub(crate) async fn locate_sessions(client: &Client, user: &str) -> Result<Vec<S
     let result = located.results.pop().context("the look-up has no result")?;
     ensure!(result.status() == ItemStatus::Ok, "the look-up failed: {:?}", result.status());
     Ok(result.sessions)
+}
+
+/// The addresses of the nodes of all cells that own shards. Empty if no node has answered, or one
+/// that waits for its cluster.
+pub(super) async fn list_node_addresses(client: &Client) -> Vec<String> {
+    let map = client.shard_map().await.unwrap_or_default();
+    let mut addresses: Vec<_> = map.nodes.into_iter().map(|node| node.address).collect();
+    if map.other_cells.iter().any(|cell| !cell.shards.is_empty()) {
+        addresses.extend(TestCell::Second.first_stores().map(TestHost::address));
+    }
+    addresses
 }

@@ -25,7 +25,7 @@ use crate::results::{Guarantee, SeedJournal};
 
 /// Users write only within their group. The first group does not encrypt, and the second does. Each
 /// user of a group has another transport.
-const USERS_PER_GROUP: usize = 4;
+pub(crate) const USERS_PER_GROUP: usize = 4;
 /// Bursts that are written just before the silence.
 const BURSTS_BEFORE_SILENCE: usize = 8;
 

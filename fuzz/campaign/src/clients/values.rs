@@ -10,6 +10,7 @@ use switchboard_histories::values::{KEYS, TimeTolerance, grpc_client::ValueRound
 use switchboard_sdk::Client;
 use tokio::time::{sleep, timeout};
 
+use super::store_calls::list_node_addresses;
 use crate::limits::{
     CLOCK_STEP_EFFECT, HISTORY_CLIENTS, HISTORY_LENGTH, LOG_TIME_AHEAD_MS_MAX,
     LOG_TIME_BEHIND_MS_MAX, POLL_INTERVAL, RECOVERY_TIMEOUT,
@@ -33,13 +34,12 @@ pub(crate) async fn check_values(
     let pause_max = Duration::from_secs_f64(2.0 * HISTORY_CLIENTS as f64 / calls_per_second);
     let mut seed = plan.seed.wrapping_mul(1_000);
     while !stop.load(Ordering::Relaxed) {
-        let nodes = client.shard_map().await.map(|map| map.nodes).unwrap_or_default();
-        if nodes.is_empty() || !has_new_format.load(Ordering::Relaxed) {
+        let addresses = list_node_addresses(client).await;
+        if addresses.is_empty() || !has_new_format.load(Ordering::Relaxed) {
             sleep(POLL_INTERVAL).await;
             continue;
         }
         seed = seed.wrapping_add(1);
-        let addresses = nodes.into_iter().map(|node| node.address).collect();
         let round = ValueRound { seed, addresses, pause_max, history: Mutex::default() };
         let began = Instant::now();
         let clients = (1..=HISTORY_CLIENTS).map(|id| round.run_client(id, began + HISTORY_LENGTH));

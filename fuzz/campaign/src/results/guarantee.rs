@@ -164,6 +164,7 @@ impl Guarantee {
                         | GrowShrink
                         | MoveShard
                         | SplitShards
+                        | MoveCells
                 )
             }
             Self::NothingMissed => fault == KillBeforeSilence,

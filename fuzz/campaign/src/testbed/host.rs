@@ -3,6 +3,34 @@
 use std::fmt;
 use std::net::Ipv4Addr;
 
+pub(super) const REPLICAS: usize = 3;
+
+/// A cluster with its chat processes and gateways. Only moves between cells start the second one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum TestCell {
+    First,
+    Second,
+}
+
+impl TestCell {
+    pub(crate) const BOTH: [Self; 2] = [Self::First, Self::Second];
+
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::First => "first",
+            Self::Second => "second",
+        }
+    }
+
+    /// The stores with which the cluster is created.
+    pub(crate) fn first_stores(self) -> [TestHost; REPLICAS] {
+        std::array::from_fn(|index| match self {
+            Self::First => TestHost::STORES[index],
+            Self::Second => TestHost::SECOND_CELL[index],
+        })
+    }
+}
+
 /// A network namespace with at most one server. The numbers count from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum TestHost {
@@ -19,10 +47,16 @@ impl TestHost {
         [Self::Store(1), Self::Store(2), Self::Store(3), Self::Store(4), Self::Store(5)];
     pub(crate) const CHATS: [Self; 2] = [Self::Chat(1), Self::Chat(2)];
     pub(crate) const GATEWAYS: [Self; 2] = [Self::Gateway(1), Self::Gateway(2)];
+    pub(crate) const SECOND_CELL: [Self; 5] =
+        [Self::Store(6), Self::Store(7), Self::Store(8), Self::Chat(3), Self::Gateway(3)];
 
-    /// All hosts that can run a server.
+    /// All hosts that can run a server of the first cell.
     pub(crate) fn servers() -> impl Iterator<Item = Self> {
         Self::STORES.into_iter().chain(Self::CHATS).chain(Self::GATEWAYS)
+    }
+
+    pub(super) fn cell(self) -> TestCell {
+        if Self::SECOND_CELL.contains(&self) { TestCell::Second } else { TestCell::First }
     }
 
     pub(crate) fn is_store(self) -> bool {

@@ -42,7 +42,7 @@ impl HostNetwork {
         ] {
             run_tool(&format!("ip {command}"))?;
         }
-        for host in TestHost::servers() {
+        for host in TestHost::servers().chain(TestHost::SECOND_CELL) {
             std::fs::write(format!("{host}.net"), "")?;
             run_tool(&format!("unshare --net={host}.net true"))?;
             run_tool(&format!("ip link add {host} type veth peer name eth0 netns ./{host}.net"))?;

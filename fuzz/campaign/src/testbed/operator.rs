@@ -4,15 +4,15 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
+use switchboard_api::v1::compare_replicas_response::Outcome;
 use switchboard_api::v1::register_request::Kind;
 use switchboard_sdk::{Client, ClientOptions};
 use tokio::runtime::Handle;
 
-use super::host::TestHost;
+use super::host::{REPLICAS, TestCell, TestHost};
 use super::servers::{RecoveryFailure, ServerSet};
 use crate::limits::{POLL_INTERVAL, RECOVERY_TIMEOUT};
-
-const REPLICAS: usize = 3;
+use crate::results::{Guarantee, SeedJournal};
 
 /// A client of the store for threads outside the runtime.
 pub(crate) struct ClusterOperator {
@@ -25,21 +25,7 @@ impl ClusterOperator {
     /// Starts three stores, the chat processes and the gateways, and waits until they are healthy.
     pub(crate) fn install(servers: &mut ServerSet, shards: u32, runtime: &Handle) -> Result<Self> {
         let release = servers.operator_release();
-        let stores = &TestHost::STORES[..REPLICAS];
-        stores.iter().try_for_each(|host| servers.add(*host, release))?;
-        let peer = |host: &TestHost| format!("{}={}", servers.node_id(*host), host.address());
-        let peers = stores.iter().map(peer).collect::<Vec<_>>().join(",");
-        let first = stores[0].address();
-        let init = format!("cluster init --store {first} --peers {peers} --shards {shards}");
-        let started = Instant::now();
-        while let Err(error) = servers.run(release, &init) {
-            stores.iter().try_for_each(|host| servers.ensure_running(*host))?;
-            if stores.iter().all(|host| servers.is_ready(*host)) {
-                break;
-            }
-            ensure!(started.elapsed() < RECOVERY_TIMEOUT, error);
-            std::thread::sleep(POLL_INTERVAL);
-        }
+        servers.create_cluster(TestCell::First, shards)?;
         for host in TestHost::CHATS.into_iter().chain(TestHost::GATEWAYS) {
             servers.add(host, release)?;
         }
@@ -49,6 +35,14 @@ impl ClusterOperator {
         let operator = Self { client, runtime: runtime.clone(), shards: shards.into() };
         operator.wait_until_healthy(servers)?;
         Ok(operator)
+    }
+
+    /// Must be called within the runtime.
+    pub(crate) fn client_of(&self, cell: TestCell) -> Result<Client> {
+        if cell == TestCell::First {
+            return Ok(self.client.clone());
+        }
+        Ok(Client::connect(&cell.first_stores().map(TestHost::address), ClientOptions::default())?)
     }
 
     /// The number of shards that a healthy cluster has.
@@ -77,17 +71,44 @@ impl ClusterOperator {
         }
     }
 
+    /// Compares the replicas of each shard. Under traffic, they may never be at the same index;
+    /// after it, each comparison needs a result.
+    pub(crate) fn check_replicas(
+        &self,
+        cell: TestCell,
+        journal: &SeedJournal,
+        has_traffic_ended: bool,
+    ) -> Result<()> {
+        let shards = self.repeat("compare the replicas", async |_| {
+            let shards = self.client_of(cell)?.compare_replicas(Vec::new()).await?;
+            let unknown = shards.iter().find(|shard| shard.outcome() == Outcome::Unknown);
+            ensure!(!has_traffic_ended || unknown.is_none(), "no result: {unknown:?}");
+            Ok(shards)
+        })?;
+        for shard in shards {
+            match shard.outcome() {
+                Outcome::Unknown => journal.count("comparisons of replicas without a result", 1),
+                outcome => {
+                    journal.check(Guarantee::ReplicasAgree, outcome == Outcome::Equal, || {
+                        format!(
+                            "the replicas of shard {} differ: {:?}",
+                            shard.shard, shard.replicas
+                        )
+                    })
+                }
+            }
+        }
+        Ok(())
+    }
+
     /// Waits until all servers are ready and registered, and all replicas have caught up. Fails at
     /// once if a process has exited.
     pub(crate) fn wait_until_healthy(&self, servers: &mut ServerSet) -> Result<()> {
         // Each replica has to reach the index that its shard had at the first answer.
         let mut goals = Vec::new();
         self.repeat("get a healthy cluster", async |client| {
-            for host in servers.hosts() {
-                if let Err(exit) = servers.ensure_running(host) {
-                    return Ok(Err(exit));
-                }
-                ensure!(servers.is_ready(host), "{host} is not ready");
+            if let Err(exit) = servers.check_readiness()? {
+                return Ok(Err(exit));
             }
             check_nodes(client).await?;
             check_shards(client, self.shards(), &mut goals).await?;

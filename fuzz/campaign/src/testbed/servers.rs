@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use switchboard_loadgen::process::{ChildProcess, SwitchboardProcess};
 
 use super::clocks::HostClocks;
 use super::disk::StoreDisk;
-use super::host::TestHost;
+use super::host::{TestCell, TestHost};
 use super::logs::ServerLogs;
 use super::tool::{run_command, tool_command};
-use crate::limits::{RECOVERY_TIMEOUT, STOP_TIMEOUT};
+use crate::limits::{POLL_INTERVAL, RECOVERY_TIMEOUT, STOP_TIMEOUT};
 use crate::plan::SeedPlan;
 
 /// The key that signs login tokens, and the authority of the gateways' certificate.
@@ -56,7 +56,8 @@ pub(crate) struct ServerSet {
     plan: SeedPlan,
     clocks: HostClocks,
     servers: BTreeMap<TestHost, HostedServer>,
-    last_node_id: u64,
+    /// By cell, so that both use the same ids.
+    last_node_ids: [u64; 2],
     pub(crate) logs: ServerLogs,
     /// Whether the cluster writes the format of the old release.
     pub(crate) has_old_format: bool,
@@ -68,9 +69,16 @@ impl ServerSet {
         let has_old_format = plan.old_binary.is_some();
         let servers = BTreeMap::new();
         let logs = ServerLogs::create(plan.logs.as_deref())?;
-        let set =
-            Self { plan: plan.clone(), clocks, servers, last_node_id: 0, logs, has_old_format };
-        let gateways = TestHost::GATEWAYS.map(|host| host.ip().to_string()).join(",");
+        let set = Self {
+            plan: plan.clone(),
+            clocks,
+            servers,
+            last_node_ids: [0; 2],
+            logs,
+            has_old_format,
+        };
+        let ([first, second], [.., third]) = (TestHost::GATEWAYS, TestHost::SECOND_CELL);
+        let gateways = [first, second, third].map(|host| host.ip().to_string()).join(",");
         set.run(ServerRelease::New, &format!("token key {LOGIN_KEY_FILE}"))?;
         set.run(ServerRelease::New, "cert init")?;
         set.run(ServerRelease::New, &format!("cert issue gateway --host {gateways}"))?;
@@ -124,12 +132,33 @@ impl ServerSet {
         let mut node_id = 0;
         if host.is_store() {
             StoreDisk(host).create()?;
-            self.last_node_id += 1;
-            node_id = self.last_node_id;
+            let last = &mut self.last_node_ids[host.cell() as usize];
+            *last += 1;
+            node_id = *last;
         }
         self.servers
             .insert(host, HostedServer { node_id, release, process: None, is_ready: false });
         self.start(host)
+    }
+
+    /// Starts three stores, and makes a cluster of them.
+    pub(crate) fn create_cluster(&mut self, cell: TestCell, shards: u32) -> Result<()> {
+        let (release, stores) = (self.operator_release(), cell.first_stores());
+        stores.iter().try_for_each(|host| self.add(*host, release))?;
+        let peer = |host: &TestHost| format!("{}={}", self.node_id(*host), host.address());
+        let peers = stores.iter().map(peer).collect::<Vec<_>>().join(",");
+        let first = stores[0].address();
+        let init = format!("cluster init --store {first} --peers {peers} --shards {shards}");
+        let started = Instant::now();
+        while let Err(error) = self.run(release, &init) {
+            stores.iter().try_for_each(|host| self.ensure_running(*host))?;
+            if stores.iter().all(|host| self.is_ready(*host)) {
+                break;
+            }
+            ensure!(started.elapsed() < RECOVERY_TIMEOUT, error);
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        Ok(())
     }
 
     /// Kills a store, and takes its disk away.
@@ -139,11 +168,19 @@ impl ServerSet {
     }
 
     pub(crate) fn hosts(&self) -> Vec<TestHost> {
-        self.servers.keys().copied().collect()
+        self.hosts_of(TestCell::First)
     }
 
     pub(crate) fn stores(&self) -> Vec<TestHost> {
-        self.servers.keys().copied().filter(|host| host.is_store()).collect()
+        self.stores_of(TestCell::First)
+    }
+
+    pub(crate) fn hosts_of(&self, cell: TestCell) -> Vec<TestHost> {
+        self.servers.keys().copied().filter(|host| host.cell() == cell).collect()
+    }
+
+    pub(crate) fn stores_of(&self, cell: TestCell) -> Vec<TestHost> {
+        self.hosts_of(cell).into_iter().filter(|host| host.is_store()).collect()
     }
 
     pub(crate) fn free_store_host(&self) -> Result<TestHost> {
@@ -167,7 +204,10 @@ impl ServerSet {
     fn arguments(&self, host: TestHost) -> String {
         // Chat processes and gateways have to learn the last address from the cluster.
         let [stores @ .., _] = TestHost::STORES.map(TestHost::address);
-        let stores = stores.join(",");
+        let stores = match host.cell() {
+            TestCell::First => stores.join(","),
+            cell @ TestCell::Second => cell.first_stores().map(TestHost::address).join(","),
+        };
         let mut arguments = match host {
             TestHost::Store(_) => {
                 let (node_id, data) = (self.node_id(host), StoreDisk(host).data_dir());
@@ -217,6 +257,17 @@ impl ServerSet {
         let Some(process) = &mut server.process else { return false };
         server.is_ready = server.is_ready || process.wait_ready(Duration::ZERO).is_ok();
         server.is_ready
+    }
+
+    /// Fails while a server of any cell is not ready. The inner error is final: a process has exited.
+    pub(crate) fn check_readiness(&mut self) -> Result<Result<()>> {
+        for host in TestCell::BOTH.map(|cell| self.hosts_of(cell)).concat() {
+            if let Err(exit) = self.ensure_running(host) {
+                return Ok(Err(exit));
+            }
+            ensure!(self.is_ready(host), "{host} is not ready");
+        }
+        Ok(Ok(()))
     }
 
     /// Sends SIGKILL and waits for the exit. Fails if the process had exited by itself.

@@ -28,3 +28,4 @@ mod usage;
 mod values;
 mod web_chat;
 mod with_chat;
+mod zone_loss;
