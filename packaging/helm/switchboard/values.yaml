@@ -4,6 +4,7 @@ imagePullSecrets: []
 
 # Required: three values of the label topology.kubernetes.io/zone. Never change them or their order.
 zones: []
+# Pods advertise names in this domain. All other cells must resolve and reach them.
 clusterDomain: cluster.local
 
 # The number of shards of a new cell: a power of two.
@@ -21,6 +22,7 @@ store:
   config: ""
 
 gateway:
+  # 0 for a further cell, until `switchboard cell add` has added it.
   replicas: 3
   resources:
     requests: { cpu: "1", memory: 1Gi }
@@ -38,6 +40,7 @@ gateway:
     quic: false
 
 # Where attachments and the backups for recovery lie. Without a bucket or a claim, both are refused.
+# All cells need the same.
 attachments:
   # The secret of the access key is the file s3-secret in the gateways' Secret.
   s3: { url: "", bucket: "", region: us-east-1, accessKeyId: "" }
