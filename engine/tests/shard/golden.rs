@@ -227,3 +227,40 @@ fn the_bytes_of_a_split_in_an_entry_and_in_exports_are_stable() {
     }
     assert_golden("split-v5.hex", &bytes, include_str!("golden/split-v5.hex"));
 }
+
+#[test]
+fn the_bytes_of_cells_in_an_entry_and_in_exports_are_stable() {
+    use switchboard_engine::{CellCommand, CellGateways, CellMap};
+    let successor = ShardRange::new(0, 2).unwrap().group_at_version(1).unwrap();
+    let (mut map, mut gateways) = (Box::<CellMap>::default(), CellGateways::default());
+    (map.cells, map.shards) = (vec![Default::default(); 2], vec![Default::default(); 2]);
+    (map.cells[1].name, map.cells[1].addresses) = ("b".into(), vec!["b:1".into()]);
+    (map.shards[0].group, map.shards[1].cell, map.shards[1].version) = (Some(1), 1, 3);
+    let departure = map.departure.get_or_insert_default();
+    (departure.successor, departure.partner, departure.sources) =
+        (successor, 1, vec!["a:1".into()]);
+    (gateways.version, gateways.live) = (9, [(1 << 24, (8, "g:1".into()))].into());
+    let (meta, shard) =
+        (crate::splits::create_cluster(), TestReplica::new(1, ShardOptions::default()));
+    let based_on = meta.0.shard.meta(|it| it.version());
+    let commands = [
+        Command::HandOver(HandOverCommand::BeginMove(successor)),
+        Command::HandOver(HandOverCommand::Seal(2 << 16)),
+        Command::Cell(CellCommand::SetMap { based_on, map, nodes: vec![1] }),
+        Command::Cell(CellCommand::SetGateways(1, gateways)),
+    ];
+    let mut entry = EntryBuilder::new(START_MS);
+    commands.iter().for_each(|command| entry.push(command).expect("room"));
+    let mut bytes = entry.finish().to_vec();
+    let driver = LogDriver::initialize(&[&shard], Rules::default());
+    for (replica, mut driver) in [(shard, driver), meta] {
+        driver.propose(&[&replica], &commands);
+        let (start, copy) = (bytes.len(), TestReplica::of_group(2, replica.shard.group()));
+        replica.shard.export(&mut bytes).expect("export");
+        copy.shard.import(&mut &bytes[start..]).expect("import");
+        assert_eq!(copy.shard.state_hash(), replica.shard.state_hash());
+        let has_gateway = copy.shard.meta(|it| it.gateway_address(1 << 24, 8).is_some());
+        assert_ne!(has_gateway, copy.shard.range() == ShardRange::NONE);
+    }
+    assert_golden("cells-v5.hex", &bytes, include_str!("golden/cells-v5.hex"));
+}

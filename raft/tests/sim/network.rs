@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use switchboard_engine::fs::sim::Random;
@@ -65,6 +66,14 @@ pub enum SimMessage {
         range: ShardRange,
         answer: oneshot::Sender<HandOverProgress>,
     },
+    /// A request between cells, or the response to one. The call fails at once if it is lost.
+    Cell {
+        from: NodeId,
+        to: NodeId,
+        is_response: bool,
+        content: Bytes,
+        answer: oneshot::Sender<Bytes>,
+    },
     ClientRequest {
         to: NodeId,
         request: ClientRequest,
@@ -83,6 +92,7 @@ impl SimMessage {
             | Self::PeerResponse { from, to, .. }
             | Self::Snapshot { from, to, .. }
             | Self::HandOverPoll { from, to, .. }
+            | Self::Cell { from, to, .. }
             | Self::SnapshotInstalled { from, to, .. } => Some((*from, *to)),
             Self::ClientRequest { .. } | Self::ClientResponse { .. } => None,
         }
@@ -96,6 +106,7 @@ impl SimMessage {
             | Self::Snapshot { call, .. }
             | Self::SnapshotInstalled { call, .. } => Some(*call),
             Self::HandOverPoll { .. }
+            | Self::Cell { .. }
             | Self::ClientRequest { .. }
             | Self::ClientResponse { .. } => None,
         }
@@ -123,6 +134,7 @@ impl SimMessage {
             Self::Snapshot { from, to, group, .. } => format!("{from}>{to}/{group} snapshot"),
             Self::SnapshotInstalled { from, to, .. } => format!("{from}>{to} snapshot installed"),
             Self::HandOverPoll { from, to, range, .. } => format!("{from}>{to} poll {range:?}"),
+            Self::Cell { from, to, content, .. } => format!("{from}>{to} cell {}", content.len()),
             Self::ClientRequest { to, request } => format!("client>{to} {request:?}"),
             Self::ClientResponse { from, response } => format!("{from}>client {response:?}"),
         }
@@ -382,6 +394,23 @@ pub struct SimTransport {
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Transport for SimTransport {
+    fn call_cell(
+        &self,
+        address: &str,
+        content: Bytes,
+    ) -> BoxFuture<'static, std::io::Result<Bytes>> {
+        let to = address.trim_start_matches("node-").parse().expect("the address of a node");
+        let (answer, response) = oneshot::channel();
+        self.network.send(SimMessage::Cell {
+            from: self.from,
+            to,
+            is_response: false,
+            content,
+            answer,
+        });
+        Box::pin(async { response.await.map_err(std::io::Error::other) })
+    }
+
     fn hand_over_progress(
         &self,
         to: NodeId,

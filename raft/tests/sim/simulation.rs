@@ -29,6 +29,7 @@ use crate::process::{NodeCrash, NodeProcess, STEP_MS};
 use crate::trace::EventTrace;
 use crate::value_clients::ValueClients;
 
+mod cells;
 mod disk_replacement;
 mod fault_injection;
 mod message_delivery;

@@ -73,6 +73,23 @@ impl Simulation {
                     let _ = answer.send(node.hand_over_progress(range));
                 }
             }
+            SimMessage::Cell { is_response: true, content, answer, .. } => {
+                drop(answer.send(content))
+            }
+            SimMessage::Cell { from, to, content, answer, .. } => {
+                let process = &self.processes[to as usize - 1];
+                let Some(node) = process.node() else { return };
+                process.spawn(async move {
+                    let content = node.answer_cell(content).await;
+                    network.send(SimMessage::Cell {
+                        from: to,
+                        to: from,
+                        is_response: true,
+                        content,
+                        answer,
+                    });
+                });
+            }
             SimMessage::ClientRequest { to, request } => {
                 let process = &self.processes[to as usize - 1];
                 let (client, number) = (request.client, request.number);

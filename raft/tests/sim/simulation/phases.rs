@@ -96,9 +96,9 @@ impl Simulation {
     /// Adds a linearizable fetch of a mailbox to the history, for the invariants that are checked
     /// at the end. The leader serves it directly, without the network.
     fn fetch_mailbox(&mut self, user: usize) -> CheckResult {
-        let node = self.leader_index(0).and_then(|leader| self.processes[leader].node());
+        let mut nodes = self.processes.iter().filter_map(|process| process.node());
         let replica =
-            node.and_then(|node| find_replica(&node, &device(user).user, group_of(user), false));
+            nodes.find_map(|node| find_replica(&node, &device(user).user, group_of(user), false));
         let group = replica.map_or(group_of(user), |it| it.id());
         let operation = self.history.invoke(user, ClientAction::Fetch);
         // `None` while a request is in flight, and `Some(None)` after a failed request.

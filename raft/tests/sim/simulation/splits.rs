@@ -53,11 +53,15 @@ impl Simulation {
             it.repeat_in_meta_group(|| commands.clone());
             it.holds_on_all_nodes(|meta| meta.shards() > 0)
         })?;
-        // A node that forgot the number of shards would route as in the runs without splits.
+        self.flush_logs();
+        Ok(())
+    }
+
+    /// A node that forgot the number of shards would route as in the runs without splits.
+    pub(super) fn flush_logs(&self) {
         self.processes
             .iter()
             .for_each(|it| it.node().expect("open").log().flush().expect("no fault yet"));
-        Ok(())
     }
 
     fn split_under_faults(&mut self) -> CheckResult {
@@ -93,7 +97,7 @@ impl Simulation {
     }
 
     /// Faults at random times hardly ever hit the few milliseconds between seal and takeover.
-    fn disturb_seal(&mut self, node: usize, group: u32) {
+    pub(super) fn disturb_seal(&mut self, node: usize, group: u32) {
         let hand_over = self.replica(node, group).and_then(|it| it.shard().hand_over());
         if hand_over.is_some_and(|it| it.phase == HandOverPhase::Sealed) && self.random.one_in(30) {
             let operation = 1 + self.random.below(10);

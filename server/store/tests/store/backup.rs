@@ -20,7 +20,7 @@ fn user(n: u64) -> String {
 }
 
 /// Makes a backup file as `switchboard backup create` does.
-async fn back_up(store: &mut TestStore) -> Vec<u8> {
+pub(crate) async fn back_up(store: &mut TestStore) -> Vec<u8> {
     let stream =
         store.cluster.backup(v1::BackupRequest::default()).await.expect("the backup begins");
     let mut stream = stream.into_inner();
@@ -34,7 +34,8 @@ async fn back_up(store: &mut TestStore) -> Vec<u8> {
         made_by: sent.version,
     };
     let mut bytes = Vec::new();
-    let mut backup = BackupWriter::new(&mut bytes, &manifest).expect("memory");
+    let mut backup =
+        BackupWriter::with_groups(&mut bytes, &manifest, &sent.cell_groups).expect("memory");
     while let Some(content) = next().await {
         let written = match content {
             Content::Part(part) => backup.begin_part(&Part {
@@ -52,7 +53,7 @@ async fn back_up(store: &mut TestStore) -> Vec<u8> {
     bytes
 }
 
-fn restore_into(
+pub(crate) fn restore_into(
     bytes: &[u8],
     data: &Path,
 ) -> Result<switchboard_store::RestoredCluster, RestoreError> {
