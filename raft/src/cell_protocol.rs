@@ -55,7 +55,8 @@ pub enum CellChange {
     /// Undoes a move that is not decided.
     AbortMove { shard: u32 },
     /// Lets this restored cluster serve as the cell; with `force`, although other cells do not answer.
-    Resume { name: String, force: bool },
+    /// `address` is empty, or a node of another cell.
+    Resume { name: String, address: String, force: bool },
 }
 
 /// What the leader of a cell's meta group tells others.
@@ -78,6 +79,8 @@ pub(crate) enum ArrivalStage {
     Copying,
     Ready,
     TakenOver,
+    /// The move is decided, and a majority has not got the seal. So the successor has never served.
+    Unsealed,
 }
 
 #[derive(Clone, Debug)]
@@ -88,7 +91,7 @@ pub(crate) enum CellRequest {
     Change(CellChange, u32),
     /// For the leader of the meta group, which answers with the cluster's id if it can become a cell.
     CheckEmpty,
-    /// The answer has two flags: the node has a replica of a shard, and it has users or values.
+    /// The answer has two flags: the node has a replica of a shard, and it has data.
     Inventory,
     /// For a node with the predecessor of this group.
     Copy(GroupId, CopyPart),
@@ -113,11 +116,11 @@ impl CellReport {
     }
 
     pub(crate) fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
-        use ArrivalStage::{Copying, Ready, Stalled, TakenOver};
+        use ArrivalStage::{Copying, Ready, Stalled, TakenOver, Unsealed};
         Ok(Self {
             map: CellMap::decode(reader)?,
             failures: reader.strings("failure", TEXT_BYTES_MAX)?,
-            arrival: *[Stalled, Copying, Ready, TakenOver]
+            arrival: *[Stalled, Copying, Ready, TakenOver, Unsealed]
                 .get(usize::from(reader.u8()?))
                 .unwrap_or(&Stalled),
             gateways: CellGateways::decode(reader)?,
@@ -134,7 +137,7 @@ impl CellChange {
             Self::Set { name, device_urls } => (3, 0, name, "", device_urls),
             Self::BeginMove { shard, to } => (4, *shard, to, "", &[]),
             Self::AbortMove { shard } => (5, *shard, "", "", &[]),
-            Self::Resume { name, force } => (6, (*force).into(), name, "", &[]),
+            Self::Resume { name, address, force } => (6, (*force).into(), name, address, &[]),
         }
     }
 
@@ -158,7 +161,7 @@ impl CellChange {
             3 => Self::Set { name, device_urls },
             4 => Self::BeginMove { shard: number, to: name },
             5 => Self::AbortMove { shard: number },
-            6 => Self::Resume { name, force: number != 0 },
+            6 => Self::Resume { name, address, force: number != 0 },
             tag => return Err(DecodeError::Tag { what: "change of cells", tag, at }),
         })
     }

@@ -29,5 +29,3 @@ pub const STALE_SUCCESSOR: PlantedBug = PlantedBug("stale-successor");
 pub const READ_AFTER_SEAL: PlantedBug = PlantedBug("read-after-seal");
 /// A cell drops a shard as soon as it has decided the new owner.
 pub const DROP_BEFORE_TAKEOVER: PlantedBug = PlantedBug("drop-before-takeover");
-/// A cell aborts a move after it has decided the new owner.
-pub const ABORT_AFTER_DECISION: PlantedBug = PlantedBug("abort-after-decision");

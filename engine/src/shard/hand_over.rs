@@ -1,4 +1,4 @@
-//! What a shard tells of its splits.
+//! What a shard tells of its hand-overs.
 
 use super::Shard;
 use crate::{GroupId, HandOver, LogId, ShardRange};
@@ -9,6 +9,12 @@ impl Shard {
     #[must_use]
     pub fn range(&self) -> ShardRange {
         self.state.load().range()
+    }
+
+    /// Whether dropping the shard would lose users, values, access lists, reports or revocations.
+    #[must_use]
+    pub fn has_data(&self) -> bool {
+        self.stats().users + self.value_stats().values > 0 || self.state.load().has_rules_of_users()
     }
 
     /// The hand-over that the shard takes part in.

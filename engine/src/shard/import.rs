@@ -109,20 +109,26 @@ impl Shard {
     }
 
     /// Like [`Self::import`], for an export that `predecessor` has made while it was
-    /// [being copied](crate::HandOverPhase::Copying) for this group.
+    /// [being copied](crate::HandOverPhase::Copying) for this group. A shard that is already sealed for
+    /// another cell gets `generation`, because a lost copy may have given out further positions.
     ///
     /// # Errors
     /// See [`ImportError`].
     pub fn import_predecessor(
         &self,
         predecessor: GroupId,
+        generation: u8,
         input: &mut dyn Read,
     ) -> Result<(), ImportError> {
         let _guard = self.checkpoint_lock.lock();
         self.import_with(predecessor, input, |state| {
             let reason = "the state is not being copied for this group";
             let refusal = StateLoadError::Inconsistent { at: 0, reason };
-            if state.assign_to_successor(self.group) { Ok(()) } else { Err(refusal.into()) }
+            if state.assign_to_successor(self.group, generation) {
+                Ok(())
+            } else {
+                Err(refusal.into())
+            }
         })
     }
 

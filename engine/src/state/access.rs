@@ -57,6 +57,10 @@ struct AccessBucket {
 }
 
 impl AccessTable {
+    pub(super) fn is_unused(&self) -> bool {
+        self.buckets.is_empty() && self.reports.is_empty()
+    }
+
     fn bucket(&self, user: &[u8]) -> Option<&AccessBucket> {
         self.buckets.get(bucket_of(user)).map(Arc::as_ref)
     }

@@ -23,13 +23,17 @@ impl ReplicatedState {
         ShardRange(self.range.load(Ordering::Acquire))
     }
 
+    pub(crate) fn has_rules_of_users(&self) -> bool {
+        !self.revocations.read().is_empty() || !self.access.read().is_unused()
+    }
+
     pub(crate) fn hand_over(&self) -> Option<HandOver> {
         self.header.read().hand_over
     }
 
     /// Makes a copy of the predecessor's state the state of `successor`. Returns false unless that
     /// state is being copied for it.
-    pub(crate) fn assign_to_successor(&self, successor: GroupId) -> bool {
+    pub(crate) fn assign_to_successor(&self, successor: GroupId, generation: u8) -> bool {
         let mut header = self.header.write();
         header.group = successor;
         let Some(it) = header.hand_over.filter(|it| it.successor == successor) else {
@@ -37,7 +41,7 @@ impl ReplicatedState {
         };
         // A restored cell copies a shard that was sealed for the lost one.
         if it.is_move() && it.phase == HandOverPhase::Sealed {
-            header.range = it.range;
+            (header.range, header.generation) = (it.range, header.generation.max(generation));
             self.range.store(it.range.0, Ordering::Release);
         }
         it.is_move() || it.phase == HandOverPhase::Copying

@@ -42,6 +42,7 @@ impl ReplicatedState {
     ) {
         let mut header = self.header.write();
         header.generation = generation;
+        header.hand_over.take_if(|it| it.is_move());
         header.membership = header.applied.map(|at| (at, membership));
         let mut meta = self.meta.write();
         let mut next = Arc::unwrap_or_clone(Arc::clone(&meta));

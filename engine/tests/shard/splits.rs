@@ -35,7 +35,7 @@ fn after_a_hand_over_each_user_is_whole_in_exactly_one_group() {
     let copy = || {
         let mut export = Vec::new();
         lower.shard.export(&mut export).unwrap();
-        upper.shard.import_predecessor(GROUP, &mut &export[..])
+        upper.shard.import_predecessor(GROUP, 0, &mut &export[..])
     };
     copy().unwrap_err();
     driver.propose_one(&[&lower], Command::HandOver(HandOverCommand::Begin(ShardRange::ALL)));

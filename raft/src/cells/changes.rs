@@ -73,7 +73,7 @@ impl Node {
         let id = self.meta().shard().meta(check_can_become_cell)?;
         if self.take_inventory().await?.1 {
             return Err(Refused(
-                "the new cluster has users or values: only an empty one can be added".to_owned(),
+                "the new cluster has data: only an empty one can be added".to_owned(),
             ));
         }
         Ok(id)
@@ -128,10 +128,7 @@ impl Node {
                 return Err(CellError::unavailable("this cell does not have the shard"));
             }
             let mut moving = CellMove::default();
-            let replicas = meta.nodes().filter(|it| meta.replicas_of(range).contains(&it.node_id));
-            (moving.partner, moving.sources) =
-                (partner, replicas.map(|it| it.address.clone()).collect());
-            moving.successor = next_group(map, range)?;
+            (moving.partner, moving.successor) = (partner, next_group(map, range)?);
             map.departure = Some(moving);
             Ok(())
         })
@@ -148,7 +145,7 @@ impl Node {
                 return Ok(());
             }
             Err(Refused(format!(
-                "shard {} already has its new owner: move it back instead",
+                "shard {} already has its new owner: move it back when the move has ended",
                 range.shard()
             )))
         })

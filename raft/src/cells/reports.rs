@@ -30,7 +30,8 @@ impl Node {
         join_all(map.cells.iter().map(|cell| self.request_report(cell, None))).await
     }
 
-    async fn request_report(
+    /// A `cell` without a name stands for any.
+    pub(super) async fn request_report(
         &self,
         cell: &CellInfo,
         own: Option<Box<CellReport>>,
@@ -38,10 +39,12 @@ impl Node {
         let response =
             self.call_cell(cell, &CellRequest::Report(own), CELL_REPORT_WAIT_MAX).await?;
         let report = CellReport::decode(&mut ByteReader::new(response))?;
-        if !self.belongs_to(&report.map) || report.map.cell(report.map.own).name != cell.name {
+        if !self.belongs_to(&report.map)
+            || !["", &report.map.cell(report.map.own).name].contains(&cell.name.as_str())
+        {
             return Err(CellError::Refused(format!(
-                "another cluster answers at the address of cell {}",
-                cell.name
+                "another cluster answers at {}",
+                cell.addresses.join(", ")
             )));
         }
         Ok(report)
@@ -71,14 +74,20 @@ impl Node {
         let is_wanted = |id| id == u64::from(arrival.successor);
         if replicas.iter().any(|(_, it)| it.has_taken_over && is_wanted(it.copied_for)) {
             report.arrival = ArrivalStage::TakenOver;
+        } else if report.map.is_decided(arrival.successor) {
+            let waiting = replicas.iter().filter(|(_, it)| is_wanted(it.copied_for) && !it.is_done);
+            if 2 * waiting.count() > replicas.len() {
+                report.arrival = ArrivalStage::Unsealed;
+            }
         } else if are_copies_ready(&replicas, is_wanted) {
             report.arrival = ArrivalStage::Ready;
         } else if has_working_majority(&replicas) {
             report.arrival = ArrivalStage::Copying;
         }
+        let cell = &report.map.cell(report.map.own).name;
         let failed = replicas.iter().filter(|(_, it)| !it.failure.is_empty());
         report.failures = failed
-            .map(|(node, it)| format!("node {node} makes no copy: {:.1000}", it.failure))
+            .map(|(node, it)| format!("node {node} of {cell} makes no copy: {:.1000}", it.failure))
             .collect();
         Ok(report)
     }
@@ -143,7 +152,7 @@ impl Node {
         }
     }
 
-    /// Whether any node has a replica of a shard, and whether any has users or values.
+    /// Whether any node has a replica of a shard, and whether any has data.
     pub(super) async fn take_inventory(&self) -> Result<(bool, bool), CellError> {
         let (nodes, request) = (self.known_nodes(), CellRequest::Inventory.encode(false));
         let calls = nodes

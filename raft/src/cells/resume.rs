@@ -4,7 +4,10 @@
 //! dropped. One that has arrived is not in the backup, and starts empty.
 
 use switchboard_engine::limits::GENERATION_MAX;
-use switchboard_engine::{CellMap, CellPhase, Command, ShardRange, SplitCommand};
+use switchboard_engine::{
+    CellInfo, CellMap, CellPhase, ClusterInfo, Command, Init, InitCluster, Position, ShardRange,
+    SplitCommand,
+};
 
 use super::changes::{check_serving, next_group};
 use super::rules::MapDraft;
@@ -12,8 +15,17 @@ use crate::cell_protocol::CellError::{self, Busy, Refused};
 use crate::cell_protocol::{ArrivalStage, CellReport};
 use crate::node::Node;
 
+const UNHEARD_HELP: &str = "name a node of a running cell with `--cell-store`, or add `--force` if no shard has \
+                            moved since the backup";
+
 impl Node {
-    pub(super) async fn resume_cell(&self, name: &str, force: bool) -> Result<(), CellError> {
+    /// Returns the shards that start empty.
+    pub(super) async fn resume_cell(
+        &self,
+        name: &str,
+        address: &str,
+        force: bool,
+    ) -> Result<Vec<u32>, CellError> {
         let map = self.cell_map()?;
         let own = &map.cell(map.own).name;
         if own != name {
@@ -24,37 +36,82 @@ impl Node {
         if map.phase != CellPhase::Restored {
             check_serving(&map)?;
         }
-        let reports = self.hear_all_cells(map.clone(), force).await?;
-        // No shard moves before all owners have split. So no map is finer than theirs.
-        let owners = reports
-            .iter()
-            .map(|it| &it.map)
-            .filter(|it| it.shards.iter().any(|shard| shard.cell == it.own));
-        let shards = owners.map(|it| it.shards.len()).min().unwrap_or(0);
+        let reports = self.hear_all_cells(map.clone(), address, force).await?;
+        let generation = self.raise_generation(&map, &reports).await?;
+        // A shard that waits for this cell can arrive only with the numbers of its old owner.
+        let maps = || reports.iter().map(|it| &it.map);
+        let waiting =
+            maps().find(|it| it.departure.as_ref().is_some_and(|it| it.partner == map.own));
+        let shards =
+            waiting.or(maps().max_by_key(|it| it.shards.len())).map_or(0, |it| it.shards.len());
         if shards > map.shards.len() {
             self.commit_in_meta(Command::Split(SplitCommand::Begin(shards as u32))).await?;
         }
-        self.change_map(|draft| catch_up(draft, &reports)).await?;
-        self.recreate_lost_shards(&reports).await
+        self.change_map(|draft| catch_up(draft, &reports, generation)).await?;
+        self.recreate_lost_shards(&reports, generation).await
+    }
+
+    /// Returns a generation that no shard has had. Since the backup, a shard may have visited another cell,
+    /// and may have been restored there.
+    async fn raise_generation(
+        &self,
+        map: &CellMap,
+        reports: &[CellReport],
+    ) -> Result<u8, CellError> {
+        let (cluster, version) = self.meta().shard().meta(|meta| (meta.cluster(), meta.version()));
+        let ClusterInfo { cluster_id, shards } =
+            cluster.ok_or_else(|| CellError::unavailable("no cluster"))?;
+        let others =
+            reports.iter().flat_map(|it| &it.map.cells).filter(|it| it.cluster_id != cluster_id);
+        let own = Position::clamped(version).generation();
+        let generation = others.map(|it| it.generation() + 1).fold(own, u8::max);
+        if generation > GENERATION_MAX {
+            return Err(Refused(format!(
+                "the cells have reached the limit of {GENERATION_MAX} restores"
+            )));
+        }
+        if generation > own && map.phase == CellPhase::Restored {
+            for id in map.shards.iter().filter_map(|it| it.group) {
+                let group = self
+                    .group(id)
+                    .ok_or_else(|| Busy("the restored node must lead all groups".to_owned()))?;
+                // An initialized shard takes only the generation from this command.
+                let init = Command::Init(Init {
+                    generation,
+                    dedup_key: [0; 16],
+                    rules: group.shard().rules(),
+                });
+                group
+                    .propose(vec![init])
+                    .map_err(CellError::unavailable)?
+                    .await
+                    .map_err(CellError::unavailable)?;
+            }
+            self.commit_in_meta(Command::InitCluster(InitCluster {
+                cluster_id,
+                shards,
+                generation,
+            }))
+            .await?;
+        }
+        Ok(generation)
     }
 
     /// Returns the reports of the other cells, also of those that were added or restored after the backup.
     async fn hear_all_cells(
         &self,
         mut map: CellMap,
+        address: &str,
         force: bool,
     ) -> Result<Vec<CellReport>, CellError> {
+        if !address.is_empty() {
+            let mut unknown = CellInfo::default();
+            unknown.addresses = vec![address.to_owned()];
+            learn_cells(&mut map, &self.request_report(&unknown, None).await?);
+        }
         let answers = loop {
             let (answers, asked) = (self.ask_cells(&map).await, map.cells.clone());
-            for theirs in answers.iter().flatten().map(|it| &it.map.cells) {
-                let newer = map
-                    .cells
-                    .iter_mut()
-                    .zip(theirs)
-                    .filter(|(known, told)| told.version > known.version);
-                newer.for_each(|(known, told)| known.clone_from(told));
-                map.cells.extend(theirs.iter().skip(map.cells.len()).cloned());
-            }
+            answers.iter().flatten().for_each(|report| learn_cells(&mut map, report));
             if map.cells.iter().map(|it| &it.addresses).eq(asked.iter().map(|it| &it.addresses)) {
                 break answers;
             }
@@ -69,20 +126,24 @@ impl Node {
                 }
                 (false, Ok(report)) => reports.push(report),
                 (false, Err(error)) if !force => {
-                    return Err(Refused(format!(
-                        "{error}; if no shard has moved since the backup, add `--force`"
-                    )));
+                    return Err(Refused(format!("{error}; {UNHEARD_HELP}")));
                 }
                 _ => {}
             }
         }
+        if reports.is_empty() && !force {
+            return Err(Refused(format!("the backup knows no other cell; {UNHEARD_HELP}")));
+        }
         Ok(reports)
     }
 
-    async fn recreate_lost_shards(&self, reports: &[CellReport]) -> Result<(), CellError> {
+    async fn recreate_lost_shards(
+        &self,
+        reports: &[CellReport],
+        generation: u8,
+    ) -> Result<Vec<u32>, CellError> {
         let map = self.cell_map()?;
-        // The sum rises with every restore, so no shard has had it before.
-        let restores = map.cells.iter().fold(0_u8, |sum, it| sum.saturating_add(it.generation()));
+        let mut lost = Vec::new();
         for range in (0..).map_while(|shard| ShardRange::new(shard, map.shards.len() as u32)) {
             let owner = map.owner(range);
             let is_offered =
@@ -91,9 +152,7 @@ impl Node {
                 continue;
             }
             let group = next_group(&map, range)?;
-            self.create_lone_shard(group, restores.min(GENERATION_MAX))
-                .await
-                .map_err(CellError::unavailable)?;
+            self.create_lone_shard(group, generation).await.map_err(CellError::unavailable)?;
             self.change_map(|draft| {
                 if draft.map.owner(range) != owner || draft.map.shards.len() != map.shards.len() {
                     return Err(CellError::unavailable("the map has changed meanwhile"));
@@ -105,12 +164,25 @@ impl Node {
             })
             .await?;
             tracing::warn!(shard = range.shard(), "shard is not in the backup, and starts empty");
+            lost.push(range.shard());
         }
-        Ok(())
+        Ok(lost)
     }
 }
 
-fn catch_up(draft: &mut MapDraft<'_>, reports: &[CellReport]) -> Result<(), CellError> {
+fn learn_cells(map: &mut CellMap, report: &CellReport) {
+    let theirs = &report.map.cells;
+    let newer =
+        map.cells.iter_mut().zip(theirs).filter(|(known, told)| told.version > known.version);
+    newer.for_each(|(known, told)| known.clone_from(told));
+    map.cells.extend(theirs.iter().skip(map.cells.len()).cloned());
+}
+
+fn catch_up(
+    draft: &mut MapDraft<'_>,
+    reports: &[CellReport],
+    generation: u8,
+) -> Result<(), CellError> {
     if draft.meta.split().is_some() {
         return Err(Busy("the shards are being split as in the other cells".to_owned()));
     }
@@ -119,28 +191,33 @@ fn catch_up(draft: &mut MapDraft<'_>, reports: &[CellReport]) -> Result<(), Cell
     }
     let own = draft.map.own;
     draft.map.phase = CellPhase::Serving;
+    draft.map.cells[usize::from(own)].version =
+        Position::new(generation, 0, 0).map_or(0, Position::get);
     draft.describe_own_cell();
-    // The seal of such a move was lost with the cell, so its shard comes back.
-    let stranded = reports.iter().filter(|it| it.arrival != ArrivalStage::TakenOver);
-    let stranded = stranded.filter_map(|it| {
-        it.map.arrival.as_ref().filter(|moving| it.map.is_decided(moving.successor))
-    });
-    for moving in stranded.filter(|it| it.partner == own) {
-        draft.set_owner(moving.range(), own, moving.version() + 1);
+    for CellReport { map, arrival, .. } in reports {
+        let decided =
+            map.arrival.as_ref().filter(|it| it.partner == own && map.is_decided(it.successor));
+        match (decided, arrival) {
+            (None, _) | (_, ArrivalStage::TakenOver) => {}
+            // The seal was lost with the cell, so the shard comes back.
+            (Some(it), ArrivalStage::Unsealed) => {
+                draft.set_owner(it.range(), own, it.version() + 1)
+            }
+            (Some(it), _) => {
+                return Err(Busy(format!(
+                    "cell {} is taking over shard {}",
+                    map.cell(map.own).name,
+                    it.range().shard()
+                )));
+            }
+        }
     }
-    for report in reports {
-        let mut report = report.clone();
+    for mut report in reports.iter().cloned() {
         // The backup of another restored cell also knows of moves.
         if report.map.phase == CellPhase::Restored {
             report.map.phase = CellPhase::Serving;
         }
         draft.absorb(&report);
-        if draft.map.phase == CellPhase::Replaced {
-            let next = u32::from(report.map.cell(own).generation()) + 1;
-            return Err(Refused(format!(
-                "the cell was restored before: restore it again with `--generation {next}`"
-            )));
-        }
     }
     Ok(())
 }

@@ -90,10 +90,9 @@ impl MapDraft<'_> {
 
     /// Returns false if that is too late.
     pub(super) fn abort_departure(&mut self) -> bool {
-        let is_open = |successor| {
-            !self.map.is_decided(successor) || planted_bugs::ABORT_AFTER_DECISION.is_planted()
-        };
-        let Some(moving) = self.map.departure.clone().filter(|it| is_open(it.successor)) else {
+        let Some(moving) =
+            self.map.departure.clone().filter(|it| !self.map.is_decided(it.successor))
+        else {
             return false;
         };
         self.set_owner(moving.range(), self.map.own, moving.version());
@@ -142,6 +141,10 @@ impl MapDraft<'_> {
         let Some(mut moving) = theirs.departure.clone().filter(|it| it.partner == map.own) else {
             return;
         };
+        if let Some(arrival) = map.arrival.as_mut().filter(|it| it.successor == moving.successor) {
+            arrival.sources = moving.sources;
+            return;
+        }
         let (owner, shard) = (map.owner(moving.range()), moving.range().shard() as usize);
         // Only a restored cell learns of a move after its decision.
         let is_late = (owner.cell, owner.version) == (map.own, moving.version());
@@ -163,7 +166,7 @@ impl MapDraft<'_> {
         }
     }
 
-    /// Brings the cell's own entry up to date.
+    /// Brings the cell's own entry, and the addresses of its departure, up to date.
     pub(super) fn describe_own_cell(&mut self) {
         let (meta, own) = (self.meta, self.map.own);
         let cell = &mut self.map.cells[usize::from(own)];
@@ -172,7 +175,12 @@ impl MapDraft<'_> {
             meta.nodes().take(CELL_ADDRESSES_MAX).map(|it| it.address.clone()).collect();
         cell.shards = if self.map.phase == CellPhase::Joining { 0 } else { meta.shards() };
         if meta.cells().is_none_or(|before| before.cell(own) != cell) {
-            cell.version = meta.version();
+            cell.version = cell.version.max(meta.version());
+        }
+        if let Some(moving) = &mut self.map.departure {
+            let replicas =
+                meta.nodes().filter(|it| meta.replicas_of(moving.range()).contains(&it.node_id));
+            moving.sources = replicas.map(|it| it.address.clone()).collect();
         }
     }
 }

@@ -13,8 +13,9 @@ use crate::node::Node;
 use crate::read::barrier::Consistency;
 
 impl Node {
-    /// Returns when the change is durable in the cell that decides it. Safe to repeat.
-    pub fn change_cells(&self, change: CellChange) -> BoxFuture<'_, Result<(), CellError>> {
+    /// Returns when the change is durable in the cell that decides it. Safe to repeat. After
+    /// [`CellChange::Resume`], the result has the shards that were not in the backup.
+    pub fn change_cells(&self, change: CellChange) -> BoxFuture<'_, Result<Vec<u32>, CellError>> {
         Box::pin(async move {
             check_change(&change)?;
             let shards = self.shard_count().unwrap_or(0);
@@ -29,10 +30,11 @@ impl Node {
                     return self
                         .call_cell(map.cell(decider), &request, CELL_CHANGE_WAIT_MAX)
                         .await
-                        .map(drop);
+                        .map(|_| Vec::new());
                 }
             }
-            self.answer(request, false).await.map(drop)
+            let shards = self.answer(request, false).await?;
+            Ok(shards.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect())
         })
     }
 
@@ -63,18 +65,14 @@ impl Node {
         }
         match request {
             CellRequest::Report(theirs) => self.answer_report(theirs.as_deref()).await,
-            CellRequest::Change(change, shards) => {
-                self.decide(change, shards).await.map(|()| Bytes::new())
-            }
+            CellRequest::Change(change, shards) => self.decide(change, shards).await,
             CellRequest::CheckEmpty => Ok(self.check_empty().await?.to_vec().into()),
             CellRequest::Copy(successor, part) => self.read_for_copy(successor, part).await,
             CellRequest::Inventory => {
-                let has_replicas = self.cell_map().is_err()
-                    || !self.opener().stored_groups().is_empty()
-                    || self.groups().len() > 1;
+                let has_replicas =
+                    !self.opener().stored_groups().is_empty() || self.groups().len() > 1;
                 let mut shards = self.groups().into_iter().filter(|it| it.id() != META_GROUP);
-                let has_data =
-                    shards.any(|it| it.shard().stats().users + it.shard().value_stats().values > 0);
+                let has_data = shards.any(|it| it.shard().has_data());
                 Ok(vec![has_replicas.into(), has_data.into()].into())
             }
         }
@@ -94,7 +92,7 @@ impl Node {
         Ok(out.freeze())
     }
 
-    async fn decide(&self, change: CellChange, shards: u32) -> Result<(), CellError> {
+    async fn decide(&self, change: CellChange, shards: u32) -> Result<Bytes, CellError> {
         check_change(&change)?;
         if !matches!(change, CellChange::Init { .. } | CellChange::Resume { .. }) {
             let map = self.cell_map()?;
@@ -113,7 +111,10 @@ impl Node {
             CellChange::AbortMove { shard } => {
                 self.abort_departure(find_range(shard, shards)?).await
             }
-            CellChange::Resume { name, force } => self.resume_cell(&name, force).await,
+            CellChange::Resume { name, address, force } => {
+                let lost = self.resume_cell(&name, &address, force).await?;
+                return Ok(lost.into_iter().flat_map(u32::to_le_bytes).collect());
+            }
             CellChange::Set { device_urls, .. } => {
                 self.change_map(|draft| {
                     draft.map.cells[usize::from(draft.map.own)].device_urls = device_urls;
@@ -122,6 +123,7 @@ impl Node {
                 .await
             }
         }
+        .map(|()| Bytes::new())
     }
 }
 

@@ -36,13 +36,17 @@ pub(super) fn find_due(node: &Node) -> Option<GroupId> {
     due.filter(|id| node.group(*id).is_none())
 }
 
-/// `None` unless `range` is arriving. `copied_for` names the successor.
+/// `None` unless `range` is arriving. `copied_for` names the successor, after the decision even without a copy.
 pub(super) fn progress(node: &Node, range: ShardRange) -> Option<HandOverProgress> {
     let arrival = node.meta().shard().meta(|meta| meta.cells()?.arrival.clone());
     let id = arrival.filter(|it| it.range() == range)?.successor;
     let Some(group) = node.group(id) else {
         let (reported_for, progress) = node.copy_progress().lock().clone();
-        return Some(if reported_for == id { progress } else { HandOverProgress::default() });
+        let mut progress = if reported_for == id { progress } else { HandOverProgress::default() };
+        if node.meta().shard().meta(|meta| meta.cells().is_some_and(|map| map.is_decided(id))) {
+            progress.copied_for = id.into();
+        }
+        return Some(progress);
     };
     let has_taken_over = group.shard().is_initialized() && group.shard().hand_over().is_none();
     Some(HandOverProgress {

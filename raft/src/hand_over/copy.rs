@@ -8,7 +8,7 @@ use futures::{FutureExt, StreamExt};
 use switchboard_engine::log::{AppendError, Log, ReadError, Record};
 use switchboard_engine::{
     ApplyError, Command, DecodeError, EntryPayload, EntryReader, GroupId, HandOverPhase,
-    ImportError, LogId, Shard,
+    ImportError, LogId, Position, Shard,
 };
 use tokio::time::{sleep, timeout};
 
@@ -64,9 +64,12 @@ pub(super) async fn import(
     }
     remove_files(node, id).await?;
     let copy = node.opener().load(id).await?;
+    let generation =
+        Position::clamped(node.meta().shard().meta(|meta| meta.version())).generation();
     blocking::run_or_panic(move || {
         copy.import_predecessor(
             Shard::read_export_group(&mut file.reader()?)?,
+            generation,
             &mut file.reader()?,
         )?;
         Ok(Some(copy))

@@ -444,8 +444,7 @@ pub(crate) fn shard_of_other_cell(shard: u32) -> Status {
 }
 
 pub(crate) fn cell_busy() -> Status {
-    let message =
-        "a shard is moving between cells, or this cell does not serve: see `switchboard cell list`";
+    let message = "a shard is moving between cells: see `switchboard cell list`";
     placement_refused("CELL_BUSY", message.to_owned())
 }
 

@@ -12938,6 +12938,9 @@ pub mod change_cells_request {
         /// Go on although other cells do not answer.
         #[prost(bool, tag = "2")]
         pub force: bool,
+        /// A node of another cell, if the backup has no working address of one.
+        #[prost(string, tag = "3")]
+        pub address: ::prost::alloc::string::String,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Change {
@@ -12961,8 +12964,12 @@ pub mod change_cells_request {
         Resume(Resume),
     }
 }
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ChangeCellsResponse {}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ChangeCellsResponse {
+    /// After `resume`: the shards that were not in the backup, and start empty.
+    #[prost(uint32, repeated, tag = "1")]
+    pub lost_shards: ::prost::alloc::vec::Vec<u32>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListCellsRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -159,11 +159,11 @@ impl Client {
     pub async fn change_cells(
         &self,
         change: v1::change_cells_request::Change,
-    ) -> Result<(), Error> {
+    ) -> Result<v1::ChangeCellsResponse, Error> {
         let request = &v1::ChangeCellsRequest { change: Some(change) };
         self.core
             .call_any_node(RetryPolicy::AfterFailure, |node| async move {
-                node.cells().change(request.clone()).await.map(drop)
+                Ok(node.cells().change(request.clone()).await?.into_inner())
             })
             .await
     }

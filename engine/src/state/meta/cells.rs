@@ -29,10 +29,17 @@ impl MetaState {
         })
     }
 
-    /// Whether a shard is being split, or moving between this cell and another. No replica moves then.
+    /// Whether a shard is being split, or moving between this cell and another.
     #[must_use]
     pub fn has_hand_over(&self) -> bool {
         self.split.is_some() || self.cells().is_some_and(|map| map.moves().next().is_some())
+    }
+
+    /// Whether a hand-over needs the replicas of a shard to stay where they are.
+    #[must_use]
+    pub fn is_pinned(&self, shard: u32) -> bool {
+        self.split.is_some()
+            || self.cells().is_some_and(|map| map.moves().any(|it| it.range().shard() == shard))
     }
 
     /// Whether this cell will never need the group again, however outdated this state is.

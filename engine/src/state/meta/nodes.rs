@@ -72,7 +72,8 @@ impl MetaState {
         now_ms: u64,
     ) -> CommandStatus {
         let ReadmitNode { node_id, disk_id, is_forgotten } = *command;
-        let has_hand_over = self.has_hand_over();
+        let is_pinned = self.split.is_some()
+            || self.placement.shards_on(node_id).iter().any(|it| self.is_pinned(*it));
         let Some(node) = self.nodes.get_mut(&node_id) else { return CommandStatus::Invalid };
         let returning_disk = self.placement.returning.get(&node_id).copied();
         if is_forgotten && returning_disk != Some(disk_id) {
@@ -81,7 +82,7 @@ impl MetaState {
         let has_old_disk_again = returning_disk.is_some() && node.disk_id == disk_id;
         let gets_replicas_back = is_forgotten || has_old_disk_again;
         if gets_replicas_back
-            && (has_hand_over || !self.placement.begin_readmission(node_id, position, now_ms))
+            && (is_pinned || !self.placement.begin_readmission(node_id, position, now_ms))
         {
             return CommandStatus::Fenced;
         }
@@ -110,7 +111,7 @@ impl MetaState {
         position: u64,
         now_ms: u64,
     ) -> CommandStatus {
-        if self.has_hand_over() {
+        if command.moves.iter().any(|it| self.is_pinned(it.shard)) {
             return CommandStatus::Fenced;
         }
         let BeginMoves { placement_version, moves } = command;

@@ -207,7 +207,6 @@ fn planted_bugs_of_a_move_between_cells_are_found() {
     for (bug, invariants) in [
         (planted::WRITE_AFTER_SEAL, lost),
         (planted_bugs::STALE_SUCCESSOR, lost),
-        (planted_bugs::ABORT_AFTER_DECISION, &["one owner"]),
         (planted_bugs::DROP_BEFORE_TAKEOVER, &["recovery"]),
     ] {
         let _guard = bug.plant();

@@ -102,11 +102,10 @@ impl StoreNode {
     }
 
     fn check_no_split_since(&self, shards: Option<u32>) -> Result<(), Status> {
-        self.check_no_hand_over()?;
-        if self.raft_node.cell_map().is_ok_and(|map| !map.is_active()) {
-            return Err(errors::cell_busy());
+        if let Some(reason) = self.explain_inactive_cell() {
+            return Err(errors::placement_refused("CELL_REFUSED", reason.to_owned()));
         }
-        let is_unchanged = self.raft_node.shard_count() == shards;
+        let is_unchanged = self.active_split().is_none() && self.raft_node.shard_count() == shards;
         if is_unchanged { Ok(()) } else { Err(errors::split_under_way()) }
     }
 
@@ -171,10 +170,13 @@ impl StoreNode {
     /// All groups of the cluster, the meta group last. A backup request that names no groups asks
     /// for all of them.
     fn all_groups(&self) -> Vec<GroupId> {
-        self.raft_node
-            .meta()
-            .shard()
-            .meta(|meta| meta.shard_groups().map(|it| it.1).chain([META_GROUP]).collect())
+        self.raft_node.meta().shard().meta(|meta| {
+            meta.shard_groups()
+                .filter(|it| meta.serves(it.0))
+                .map(|it| it.1)
+                .chain([META_GROUP])
+                .collect()
+        })
     }
 
     /// This node's replicas of the named groups. If `groups` is empty, returns all replicas on this

@@ -14,7 +14,10 @@ use crate::{errors, store_node::StoreNode};
 const URL_SCHEMES: [&str; 5] = ["wss://", "tls://", "quic://", "ws://", "tcp://"];
 
 impl StoreNode {
-    pub(crate) async fn change_cells(&self, request: v1::ChangeCellsRequest) -> Result<(), Status> {
+    pub(crate) async fn change_cells(
+        &self,
+        request: v1::ChangeCellsRequest,
+    ) -> Result<Vec<u32>, Status> {
         let invalid =
             || errors::placement_refused("INVALID", "the request has no change".to_owned());
         let change = match request.change.ok_or_else(invalid)? {
@@ -30,7 +33,9 @@ impl StoreNode {
             }
             Change::BeginMove(it) => CellChange::BeginMove { shard: it.shard, to: it.to },
             Change::AbortMove(shard) => CellChange::AbortMove { shard },
-            Change::Resume(it) => CellChange::Resume { name: it.name, force: it.force },
+            Change::Resume(it) => {
+                CellChange::Resume { name: it.name, address: it.address, force: it.force }
+            }
         };
         self.raft_node.shard_count().ok_or_else(errors::not_initialized)?;
         self.catch_up_with_leader(self.raft_node.meta()).await?;

@@ -64,6 +64,7 @@ impl StoreNode {
     /// text.
     pub(crate) fn alarms(&self) -> Vec<(&'static str, String)> {
         let mut alarms = self.peers.alarms();
+        alarms.extend(self.explain_inactive_cell().map(|text| ("cell", text.to_owned())));
         let own = self
             .raft_node
             .known_nodes()

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use switchboard_api::v1::{self, forwarded_answer::Answer, forwarded_call::Call};
-use switchboard_engine::CellId;
+use switchboard_engine::{CellId, CellPhase};
 use switchboard_raft::{NodeId, shard_of};
 use tonic::Status;
 
@@ -17,7 +17,7 @@ use crate::{
 
 impl StoreNode {
     pub(crate) fn is_cell(&self) -> bool {
-        self.raft_node.meta().shard().meta(|meta| meta.cells().is_some())
+        self.cell_phase().is_some()
     }
 
     /// Whether no request is ever forwarded.
@@ -31,6 +31,22 @@ impl StoreNode {
             let map = meta.cells().filter(|map| map.is_active())?;
             Some(map.shards.get(shard as usize)?.cell).filter(|cell| *cell != map.own)
         })
+    }
+
+    pub(crate) fn cell_phase(&self) -> Option<CellPhase> {
+        self.raft_node.meta().shard().meta(|meta| meta.cells().map(|map| map.phase))
+    }
+
+    pub(crate) fn explain_inactive_cell(&self) -> Option<&'static str> {
+        match self.cell_phase()? {
+            CellPhase::Restored => {
+                Some("this restored cell serves nobody until `switchboard cell resume`")
+            }
+            CellPhase::Replaced => {
+                Some("a restored cluster has replaced this cell: stop its nodes")
+            }
+            _ => None,
+        }
     }
 
     /// The shards that this cluster serves.

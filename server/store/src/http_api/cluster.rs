@@ -17,7 +17,8 @@ pub(super) async fn describe(api: Arc<HttpApi>) -> ApiResult {
         store.ask_meta_leader(processes(Kind::Chat)),
     );
     let (nodes, shards) = (nodes.nodes, shards.shards);
-    let is_healthy = !shards.is_empty()
+    let is_healthy = store.raft_node.shard_count().is_some()
+        && store.explain_inactive_cell().is_none()
         && shards.iter().all(|shard| shard.leader_node_id != 0)
         && nodes.iter().all(|node| node.status.is_some());
     Ok(json!({

@@ -30,7 +30,7 @@ impl StoreNode {
         }
         let shards = self.raft_node.shard_table();
         let led = shards.iter().flatten().filter(|group| group.is_leader()).count();
-        let share = led.max(1) as f64 / shards.len().max(1) as f64;
+        let share = led.max(1) as f64 / self.own_shards().len().max(1) as f64;
         follow_queue_delay(self.logins_per_s, &self.activity.report(Instant::now()), share)
     }
 

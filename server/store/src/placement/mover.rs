@@ -37,7 +37,7 @@ pub(crate) async fn run(store: Arc<StoreNode>) {
         if let Ok(_placement) = store.placement_lock.try_lock() {
             store.record_placement().await;
             store.update_meta_members().await;
-            if store.check_no_hand_over().is_ok() {
+            if store.active_split().is_none() {
                 store.move_from_draining_nodes().await;
             }
         }
@@ -127,7 +127,9 @@ impl StoreNode {
                 let (nodes, shards) = planner::collect_input(meta, without_room);
                 let is_draining = |node| meta.placement().role(node).state == NodeState::Draining;
                 let planned = planner::plan(&nodes, &shards).into_iter();
-                let moves: Vec<_> = planned.filter(|planned| is_draining(planned.from)).collect();
+                let moves: Vec<_> = planned
+                    .filter(|planned| is_draining(planned.from) && !meta.is_pinned(planned.shard))
+                    .collect();
                 (meta.placement().version(), moves)
             })
         };

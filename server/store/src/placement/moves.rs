@@ -34,7 +34,11 @@ impl StoreNode {
 
     /// Refuses moves that are impossible, or that would stop a shard.
     pub(crate) async fn check_moves(&self, moves: &[ReplicaMove]) -> Result<(), Status> {
-        self.check_no_hand_over()?;
+        let is_pinned =
+            |it: &ReplicaMove| self.raft_node.meta().shard().meta(|meta| meta.is_pinned(it.shard));
+        if self.active_split().is_some() || moves.iter().any(is_pinned) {
+            self.check_no_hand_over()?;
+        }
         for replica_move in moves {
             self.check_own_shard(replica_move.shard)?;
             self.check_move(*replica_move)?;

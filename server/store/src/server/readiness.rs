@@ -33,7 +33,8 @@ pub(super) async fn keep_up_to_date(store: Arc<StoreNode>, readiness: Readiness)
                 led_at = Instant::now();
             }
             store.update_lost_shards();
-            readiness.set(led_at.elapsed() < limits::LEADERLESS_MAX);
+            let is_replaced = store.cell_phase() == Some(switchboard_engine::CellPhase::Replaced);
+            readiness.set(led_at.elapsed() < limits::LEADERLESS_MAX && !is_replaced);
             sleep(limits::READINESS_INTERVAL).await;
         }
     };

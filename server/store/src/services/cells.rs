@@ -14,8 +14,8 @@ impl CellService for StoreApi {
         &self,
         request: Request<v1::ChangeCellsRequest>,
     ) -> GrpcResult<v1::ChangeCellsResponse> {
-        self.0.change_cells(request.into_inner()).await?;
-        Ok(Response::new(v1::ChangeCellsResponse {}))
+        let lost_shards = self.0.change_cells(request.into_inner()).await?;
+        Ok(Response::new(v1::ChangeCellsResponse { lost_shards }))
     }
 
     async fn list(&self, _: Request<v1::ListCellsRequest>) -> GrpcResult<v1::ListCellsResponse> {

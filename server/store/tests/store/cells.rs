@@ -20,8 +20,8 @@ use crate::{
     cluster::{TestStores, fetch_message_ids, send},
     disk_failures::GatedFiles,
     harness::{
-        TestStore, address, assert_error, config, device, member_config, message, single,
-        start_configured, start_on,
+        TestStore, address, config, device, member_config, message, single, start_configured,
+        start_on,
     },
     retries::{retry_unavailable, wait_for, wait_until},
     values::{connect, write_at},
@@ -53,7 +53,7 @@ fn begin_move(shard: u32, to: &str) -> Change {
 }
 
 fn resume(name: &str, force: bool) -> Change {
-    Change::Resume(Resume { name: name.into(), force })
+    Change::Resume(Resume { name: name.into(), force, ..Default::default() })
 }
 
 /// Repeats the request until it is carried out or refused for good.
@@ -216,7 +216,7 @@ async fn a_restored_cell_serves_only_what_it_owns_today() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_move_names_a_full_disk_and_can_be_aborted() {
+async fn a_move_names_a_full_disk_and_allows_backups_and_an_abort() {
     let (dir, files) = (tempfile::tempdir().unwrap(), GatedFiles::default());
     let mut a = start(dir.path(), "a").await;
     let mut b = start_on(Arc::new(files.clone()), config(&dir.path().join("b"))).await.unwrap();
@@ -232,8 +232,10 @@ async fn a_move_names_a_full_disk_and_can_be_aborted() {
     })
     .await;
     send(&mut b, &user_in(0), 0).await;
-    let refusal = a.cluster.backup(v1::BackupRequest::default()).await.unwrap_err();
-    assert_error(&refusal, Code::FailedPrecondition, "CELL_BUSY", false);
+    for (store, groups) in [(&mut a, 5), (&mut b, 1)] {
+        let backup = back_up(store).await;
+        assert_eq!(switchboard_store::verify(&mut &backup[..], drop).unwrap().1.len(), groups);
+    }
     change(&b, Change::AbortMove(0)).await.unwrap();
     wait_for_owner(&b, 0, "a").await;
     assert_eq!(fetch_message_ids(&mut b, &user_in(0)).await, [0]);
@@ -244,8 +246,19 @@ async fn a_move_names_a_full_disk_and_can_be_aborted() {
 #[tokio::test(flavor = "multi_thread")]
 async fn mistakes_of_operators_are_named_and_lose_nothing() {
     let dir = tempfile::tempdir().unwrap();
-    let (a, mut used) = (start(dir.path(), "a").await, start(dir.path(), "used").await);
-    send(&mut used, "bob", 0).await;
+    let (a, used) = (start(dir.path(), "a").await, start(dir.path(), "used").await);
+    let entries =
+        vec![v1::AccessEntry { user: "eve".into(), blocked: Some(true), ..Default::default() }];
+    let block =
+        v1::change_access_request::Item { user: "bob".into(), entries, ..Default::default() };
+    let client = connect(&used);
+    wait_until("a block", async || {
+        client
+            .change_access(vec![block.clone()])
+            .await
+            .is_ok_and(|it| single(it).status() == ItemStatus::Ok)
+    })
+    .await;
     assert_refused(&a, add("b", &used), "not a cell").await;
     assert_refused(&a, Change::Init(settings("a\u{1b}[2J")), "invalid name `a\\u{1b}").await;
     for _ in 0..2 {
@@ -265,7 +278,52 @@ async fn mistakes_of_operators_are_named_and_lose_nothing() {
         assert_refused(&a, request, words).await;
     }
     assert_eq!(single(list(&a).await.cells).shards, [0, 1, 2, 3]);
-    assert_eq!(fetch_message_ids(&mut used, "bob").await, [0]);
+    assert_eq!(list(&used).await.cells, []);
     a.server.shutdown().await;
     used.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_from_before_the_second_cell_needs_its_address_and_never_repeats_a_generation() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut a, b) = (start(dir.path(), "a").await, start(dir.path(), "b").await);
+    change(&a, Change::Init(settings("a"))).await.unwrap();
+    let backup = back_up(&mut a).await;
+    join(&a, &b).await;
+    move_shard(&a, 1, "b").await;
+    for generation in [1, 2] {
+        a.server.shutdown().await;
+        let name = format!("a-{generation}");
+        restore_into(&backup, &dir.path().join(&name)).unwrap();
+        a = start(dir.path(), &name).await;
+        assert_refused(&a, resume("a", false), "--cell-store").await;
+        let address = address(&b.server, "store-grpc").to_string();
+        let request = Change::Resume(Resume { name: "a".into(), address, force: false });
+        wait_until("the cell is resumed", async || change(&a, request.clone()).await.is_ok()).await;
+        wait_until("the other cell knows", async || {
+            list(&b).await.cells[0].generation == generation
+        })
+        .await;
+        wait_for_owner(&a, 1, "b").await;
+        send(&mut a, &user_in(0), 0).await;
+        let seq = single(a.fetch(device(&user_in(0), 1)).await.messages).seq;
+        assert_eq!(u32::from(switchboard_engine::Position::clamped(seq).generation()), generation);
+    }
+    a.server.shutdown().await;
+    b.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_move_goes_on_when_the_old_owner_returns_at_another_address() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut a, mut b) = (start(dir.path(), "a").await, start(dir.path(), "b").await);
+    send(&mut a, &user_in(2), 0).await;
+    join(&a, &b).await;
+    change(&a, begin_move(2, "b")).await.unwrap();
+    a.server.shutdown().await;
+    a = start(dir.path(), "a").await;
+    wait_for_owner(&b, 2, "b").await;
+    assert_eq!(fetch_message_ids(&mut b, &user_in(2)).await, [0]);
+    a.server.shutdown().await;
+    b.server.shutdown().await;
 }

@@ -60,6 +60,9 @@ pub(crate) enum CellCommand {
         /// The lost cell
         #[arg(long)]
         name: String,
+        /// A node of another cell, if the backup has no working address of one
+        #[arg(long, value_name = "ADDRESS")]
+        cell_store: Option<String>,
         /// Go on although other cells do not answer. Safe only if no shard has moved since the backup
         #[arg(long)]
         force: bool,
@@ -99,9 +102,14 @@ impl CellCommand {
                 (store, Some(Change::BeginMove(Move { shard, to })))
             }
             Self::Move { shard, store, .. } => (store, Some(Change::AbortMove(shard))),
-            Self::Resume { name, force, store } => {
-                (store, Some(Change::Resume(Resume { name, force })))
-            }
+            Self::Resume { name, cell_store, force, store } => (
+                store,
+                Some(Change::Resume(Resume {
+                    name,
+                    force,
+                    address: cell_store.unwrap_or_default(),
+                })),
+            ),
         };
         let client = store.connect_with_timeout(CALL_TIMEOUT).await?;
         let Some(change) = change else { return print_cells(&client.list_cells().await?, output) };

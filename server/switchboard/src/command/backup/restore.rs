@@ -71,7 +71,7 @@ impl BackupRestoreArgs {
             (self.data.display().to_string(), self.node_id, restored.generation);
         let next_step = format!(
             "restored with generation {generation}; start the node with `switchboard store --data \
-             {data} --node-id {node_id} --single`"
+             {data} --node-id {node_id} --single`. A cell then needs `switchboard cell resume`"
         );
         let result = object! {
             data,

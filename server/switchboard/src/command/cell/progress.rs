@@ -37,13 +37,10 @@ impl CellOperation {
     }
 
     pub(super) async fn run(mut self) -> Result<ListCellsResponse, CommandError> {
-        loop {
-            match self.client.change_cells(self.change.clone()).await {
-                Err(Error::Rejected { reason, message }) if reason == "CELL_BUSY" => {
-                    self.show_and_pause(format!("waiting: {message}")).await
-                }
-                other => break other?,
-            }
+        for shard in self.request().await? {
+            telemetry::print(&format!(
+                "warning: shard {shard} is not in the backup, and starts empty"
+            ));
         }
         let mut heard_at = Instant::now();
         loop {
@@ -64,6 +61,24 @@ impl CellOperation {
                 return Err(CommandError::new(line).with_help(REPEAT_HELP));
             }
             self.show_and_pause(line).await;
+        }
+    }
+
+    /// Returns the shards that a restore has lost.
+    async fn request(&mut self) -> Result<Vec<u32>, Error> {
+        let mut heard_at = Instant::now();
+        loop {
+            let message = match self.client.change_cells(self.change.clone()).await {
+                Err(Error::Rejected { reason, message }) if reason == "CELL_BUSY" => {
+                    heard_at = Instant::now();
+                    message
+                }
+                Err(Error::Retryable { message, .. }) if heard_at.elapsed() < CALL_TIMEOUT => {
+                    message
+                }
+                other => return other.map(|it| it.lost_shards),
+            };
+            self.show_and_pause(format!("waiting: {message}")).await;
         }
     }
 
