@@ -12,6 +12,7 @@ mod chunks;
 mod directory;
 mod error;
 mod name;
+mod ownership;
 mod records;
 mod s3;
 mod sweep;
@@ -40,7 +41,11 @@ pub(crate) struct FileService {
 impl FileService {
     pub(crate) fn new(config: &AttachmentsConfig, client: Client) -> io::Result<Self> {
         Ok(Self {
-            records: FileRecords { client, quota_bytes: config.quota_bytes },
+            records: FileRecords {
+                client,
+                quota_bytes: config.quota_bytes,
+                has_admitted: false.into(),
+            },
             chunks: ChunkStore::new(config)?,
             retention: Duration::from_secs(86_400) * config.retention_days,
             slots: PerLane::new(|_| Semaphore::new(FILE_REQUESTS_IN_FLIGHT_MAX)),

@@ -219,9 +219,34 @@ pub(crate) mod tests {
 
     use switchboard_api::device::v1::redirect::Reason;
     use switchboard_sdk::{ClientOptions, LeaseState};
+    use switchboard_store::{StoreConfig, StoreServer};
 
     use super::*;
     use crate::{connection::CloseReason, limits::BATCH_QUEUE_MAX, tokens::TokenVerifier};
+
+    /// Starts a real store with two shards.
+    pub(crate) async fn start_store(data: &std::path::Path) -> (StoreServer, Client) {
+        let any_port = ([127, 0, 0, 1], 0).into();
+        let config = StoreConfig {
+            data: data.to_owned(),
+            single: true,
+            shards: 2,
+            listen: any_port,
+            http: any_port,
+            segment_bytes: 4 << 20,
+            lease_ms: 60_000,
+            ..StoreConfig::default()
+        };
+        let store = switchboard_store::start(config).await.unwrap();
+        store.ready().await;
+        let address = store.addresses().iter().find(|it| it.0 == "store-grpc").unwrap().1;
+        let patience = Duration::from_secs(60);
+        let mut options = ClientOptions::default().with_deadline(patience);
+        options.keep_alive_timeout = patience;
+        let client = Client::connect(&[address.to_string()], options).unwrap();
+        client.ready(patience).await.unwrap();
+        (store, client)
+    }
 
     /// Starts a gateway that has no lease. Also returns the listener that stands in for the store:
     /// it accepts connections and never answers.

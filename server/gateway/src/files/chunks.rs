@@ -84,6 +84,13 @@ impl ChunkStore {
         }
     }
 
+    pub(super) async fn create_folder(&self, folder: &str) -> io::Result<()> {
+        match self {
+            Self::Directory { root, .. } => on_disk(root.join(folder), directory::create).await,
+            Self::S3(bucket) => bucket.write(&format!("{folder}/0"), Bytes::new()).await,
+        }
+    }
+
     pub(super) async fn delete(&self, name: &FileName) -> io::Result<()> {
         match self {
             Self::Directory { root, .. } => {

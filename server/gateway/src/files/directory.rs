@@ -12,9 +12,13 @@ use bytes::Bytes;
 /// The folder of a file, its group, the directory, and the parent of that.
 const FOLDER_DEPTH: usize = 4;
 
+pub(super) fn create(folder: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(folder)
+}
+
 /// A chunk gets its name only when it is whole.
 pub(super) fn write(folder: &Path, index: u32, data: &[u8], reserve_bytes: u64) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    create(folder)?;
     let disk = rustix::fs::statvfs(folder)?;
     if disk.f_bavail.saturating_mul(disk.f_frsize) < reserve_bytes {
         return Err(ErrorKind::StorageFull.into());

@@ -4,7 +4,10 @@
 //! first writes a reservation, which is its size after a `?`, and then adds all records up. Of two
 //! concurrent files, at least one sees the other.
 
-use std::time::Duration;
+use std::{
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use switchboard_api::{
@@ -19,6 +22,8 @@ use crate::limits::{FILE_QUOTA_BYTES_MIN, FILE_RECORDS_PER_CALL_MAX, FILE_RESERV
 pub(super) struct FileRecords {
     pub(super) client: Client,
     pub(super) quota_bytes: u64,
+    /// Whether this process has admitted any file.
+    pub(super) has_admitted: AtomicBool,
 }
 
 fn parse_size(digits: &[u8]) -> Option<u64> {
@@ -78,6 +83,7 @@ impl FileRecords {
         self.client
             .write_value(ValueWrite::put(name.record(), bytes.to_string()).with_ttl(life))
             .await?;
+        self.has_admitted.store(true, Ordering::Relaxed);
         Ok(())
     }
 

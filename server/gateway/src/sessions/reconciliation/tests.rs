@@ -3,10 +3,11 @@
 use switchboard_api::v1::{
     BeginSplitRequest, DeviceRef, claim_request, enqueue_request, register_request::Kind,
 };
-use switchboard_sdk::{ClientOptions, Load, Registration};
-use switchboard_store::{StoreConfig, StoreServer};
+use switchboard_sdk::{Load, Registration};
+use switchboard_store::StoreServer;
 
 use super::*;
+use crate::gateway::tests::start_store;
 
 struct TestGateway {
     reconciler: Reconciler,
@@ -20,25 +21,8 @@ struct TestGateway {
 
 impl TestGateway {
     async fn start() -> Self {
-        let (data, any_port) = (tempfile::tempdir().unwrap(), ([127, 0, 0, 1], 0).into());
-        let config = StoreConfig {
-            data: data.path().to_owned(),
-            single: true,
-            shards: 2,
-            listen: any_port,
-            http: any_port,
-            segment_bytes: 4 << 20,
-            lease_ms: 60_000,
-            ..StoreConfig::default()
-        };
-        let store = switchboard_store::start(config).await.unwrap();
-        store.ready().await;
-        let address = store.addresses().iter().find(|it| it.0 == "store-grpc").unwrap().1;
-        let patience = Duration::from_secs(60);
-        let mut options = ClientOptions::default().with_deadline(patience);
-        options.keep_alive_timeout = patience;
-        let client = Client::connect(&[address.to_string()], options).unwrap();
-        client.ready(patience).await.unwrap();
+        let data = tempfile::tempdir().unwrap();
+        let (store, client) = start_store(data.path()).await;
         let registration =
             Registration::start(client.clone(), "gateway", "none", Kind::Gateway, Load::default)
                 .unwrap();
