@@ -7,7 +7,7 @@ use switchboard_api::{
     limits::GRPC_MESSAGE_BYTES_MAX,
     v1::{
         access_service_client::AccessServiceClient, api_key_service_client::ApiKeyServiceClient,
-        cluster_service_client::ClusterServiceClient,
+        cell_service_client::CellServiceClient, cluster_service_client::ClusterServiceClient,
         gateway_event_service_client::GatewayEventServiceClient,
         gateway_service_client::GatewayServiceClient, key_service_client::KeyServiceClient,
         mailbox_service_client::MailboxServiceClient, report_service_client::ReportServiceClient,
@@ -149,6 +149,10 @@ impl NodeClient {
 
     pub(crate) fn api_keys(&self) -> ApiKeyServiceClient<Channel> {
         ApiKeyServiceClient::new(self.unary_calls.clone())
+    }
+
+    pub(crate) fn cells(&self) -> CellServiceClient<Channel> {
+        CellServiceClient::new(self.unary_calls.clone())
     }
 
     pub(crate) fn splits(&self) -> SplitServiceClient<Channel> {
