@@ -15,13 +15,6 @@ fi
 . scripts/cluster.sh
 declare -gA stores_of=() gateway_of=()
 
-keep_logs() {
-  local status=$?
-  [ -z "${LOGS:-}" ] || { mkdir -p "$LOGS" && cp "$work"/*.{out,err} "$LOGS"; }
-  return $status
-}
-trap 'set +e; keep_logs; clean_up' EXIT
-
 # start_cell_stores CELL SHARDS HOST [PREFIX…]: starts a cluster of three nodes. The prefix is a
 # command that runs each process.
 start_cell_stores() {

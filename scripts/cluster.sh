@@ -2,7 +2,7 @@
 #
 # Sets `binary` to BINARY, or to a new build with the caller's `profile`. Sets `work` to a temporary
 # directory. When the script ends, the directory is removed and all started processes are killed. If
-# the script fails, it first prints the end of their error output.
+# the script fails, it first prints the end of their error output. LOGS names a directory for all of it.
 
 if [ -z "${BINARY:-}" ]; then
   # Cargo writes the build of its profile `dev` to the directory `debug`.
@@ -36,6 +36,7 @@ clean_up() {
   wait 2>/dev/null || true
   remove_network
   [ "$status" = 0 ] || print_error_output
+  [ -z "${LOGS:-}" ] || { mkdir -p "$LOGS" && cp "$work"/*.{out,err} "$LOGS"; } || true
   rm -rf "$work"
 }
 trap clean_up EXIT

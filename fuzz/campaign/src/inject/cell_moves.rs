@@ -1,5 +1,6 @@
 //! Moves shards to a second cell and back, while processes of both cells are killed.
 
+use std::io::Write as _;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
@@ -14,6 +15,12 @@ use crate::clients::{USERS_PER_GROUP, user_name};
 use crate::limits::{ABORTED_MOVE_ONE_IN, HISTORY_LENGTH};
 use crate::testbed::{ServerRelease, TestCell, TestHost};
 
+const COMMAND_LOG: &str = "cell-move";
+/// The last words of the lines in that log.
+const STEPS: [&str; 3] = ["beginning", "copying", "ending"];
+/// Lets kills reach the last steps also if moves become slower.
+const KILL_SPAN_GROWTH: f64 = 1.03;
+
 impl ServerFaultInjector<'_> {
     pub(super) fn move_between_cells(&mut self) -> Result<String> {
         if self.servers.hosts_of(TestCell::Second).is_empty() {
@@ -23,9 +30,9 @@ impl ServerFaultInjector<'_> {
         // The first move shows over which time the kills have to be spread.
         let began = Instant::now();
         self.run_command(&move_command(shards[0], TestCell::Second))?;
-        let usual = began.elapsed();
+        let mut usual = began.elapsed();
         for shard in &shards[1..] {
-            self.move_with_kill(*shard, TestCell::Second, usual)?;
+            self.move_with_kill(*shard, TestCell::Second, &mut usual)?;
         }
         self.wait_until_second_cell_owns(&shards)?;
         std::thread::sleep(HISTORY_LENGTH);
@@ -33,7 +40,7 @@ impl ServerFaultInjector<'_> {
             self.operator.check_replicas(cell, self.journal, false)?;
         }
         for shard in &shards {
-            self.move_with_kill(*shard, TestCell::First, usual)?;
+            self.move_with_kill(*shard, TestCell::First, &mut usual)?;
         }
         self.wait_until_second_cell_owns(&[])?;
         Ok(format!("{} shards move to a second cell and back, under SIGKILL", shards.len()))
@@ -64,18 +71,25 @@ impl ServerFaultInjector<'_> {
     }
 
     /// Kills servers and the operator's command at a random moment, and then repeats the command.
-    fn move_with_kill(&mut self, shard: u32, to: TestCell, usual: Duration) -> Result<()> {
+    /// Adapts `usual` to the time that a move takes.
+    fn move_with_kill(&mut self, shard: u32, to: TestCell, usual: &mut Duration) -> Result<()> {
         let (arguments, victims) = (move_command(shard, to), self.choose_victims());
         let asked = self.servers.stores_of(choose(&TestCell::BOTH, self.random))[0].address();
         let mut command =
             self.servers.command(ServerRelease::New, &format!("{arguments} --store {asked}"));
         command.stdin(Stdio::null()).stdout(Stdio::null());
-        let mut moving = ChildProcess::spawn(command.stderr(self.servers.logs.open("cell-move")?))?;
-        std::thread::sleep(usual.mul_f64(self.random.random()));
-        let moment = if moving.is_running() { "during" } else { "just after" };
+        let mut log = self.servers.logs.open(COMMAND_LOG)?;
+        writeln!(log, "{arguments}: beginning")?;
+        let (began, mut moving) = (Instant::now(), ChildProcess::spawn(command.stderr(log))?);
+        let exit = moving.wait(usual.mul_f64(self.random.random()))?;
+        let is_done = exit.is_some_and(|status| status.success());
+        *usual = if is_done { began.elapsed() } else { usual.mul_f64(KILL_SPAN_GROWTH) };
+        let shown = self.servers.logs.last_lines(COMMAND_LOG);
+        let step = STEPS.into_iter().find(|step| shown.ends_with(step)).unwrap_or("failing");
+        let step = if is_done { "just done" } else { step };
         victims.iter().try_for_each(|host| self.servers.kill(*host))?;
         moving.kill()?;
-        self.journal.count(&format!("kills {moment} a move between cells"), 1);
+        self.journal.count(&format!("kills while a move between cells is {step}"), 1);
         victims.iter().try_for_each(|host| self.servers.start(*host))?;
         if self.random.random_ratio(1, ABORTED_MOVE_ONE_IN) {
             // It is refused if the move is decided.
