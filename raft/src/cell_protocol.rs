@@ -28,7 +28,7 @@ pub enum CellError {
 }
 
 impl CellError {
-    pub(crate) fn unavailable(cause: impl ToString) -> Self {
+    pub(crate) fn unavailable(cause: impl std::fmt::Display) -> Self {
         Self::Unavailable(cause.to_string())
     }
 }
