@@ -454,7 +454,7 @@ impl Connector {
         let (first, longest) = self.options.backoff;
         let whole = first.saturating_mul(1 << self.failures.min(20)).min(longest);
         self.failures = self.failures.saturating_add(1);
-        whole - (whole / 2).mul_f64((self.options.random)())
+        options::shorten(whole, (self.options.random)())
     }
 }
 

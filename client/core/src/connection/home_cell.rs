@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use super::options::shorten;
 use crate::limits::{
     HOME_ATTEMPTS_MAX, HOME_REDIRECTS_MAX, HOME_RETRY_DOUBLINGS_MAX, HOME_RETRY_PAUSE,
 };
@@ -77,7 +78,7 @@ impl HomeCell {
     pub(super) fn log_in(&mut self, now: Duration, random: f64) {
         if !self.accepts_redirect() {
             let pause = HOME_RETRY_PAUSE * (1 << self.failed_retries.min(HOME_RETRY_DOUBLINGS_MAX));
-            self.retry_at.get_or_insert(now + pause.mul_f64(1.0 - random / 2.0));
+            self.retry_at.get_or_insert(now + shorten(pause, random));
         } else if self.attempts_left == 0 {
             *self = Self::default();
         } else {

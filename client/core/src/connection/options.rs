@@ -59,3 +59,8 @@ pub struct ConnectorOptions {
     /// Returns a random number that is at least 0 and below 1.
     pub random: fn() -> f64,
 }
+
+/// Subtracts up to half of a pause. `Duration::mul_f64` would make the web package larger.
+pub(super) fn shorten(pause: Duration, random: f64) -> Duration {
+    pause.saturating_sub(Duration::from_micros((pause.as_secs_f64() * random * 500_000.0) as u64))
+}

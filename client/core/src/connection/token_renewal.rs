@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use switchboard_api::device::v1::Welcome;
 
-use super::options::{ConnectorOptions, LoginToken};
+use super::options::{ConnectorOptions, LoginToken, shorten};
 use crate::limits::TOKEN_RETRY_MIN;
 
 #[derive(Clone, Copy, Debug)]
@@ -80,7 +80,7 @@ impl TokenRenewal {
         let (server_ms, received_at) = self.server_clock;
         let life = Duration::from_millis(self.expires_at_ms.saturating_sub(server_ms));
         let remaining = life.saturating_sub(now.saturating_sub(received_at));
-        let pause = remaining.mul_f64(0.5 + (self.random)() / 4.0).max(pause_min);
+        let pause = (remaining - shorten(remaining / 2, (self.random)())).max(pause_min);
         self.state = match self.expires_at_ms {
             0 => RenewalState::Idle,
             _ => RenewalState::DueAt(now + pause),

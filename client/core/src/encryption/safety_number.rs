@@ -18,9 +18,8 @@ impl SafetyNumber {
     /// Calculates the number for two users, in either order.
     #[must_use]
     pub fn new(one: (&[u8], &Ed25519PublicKey), other: (&[u8], &Ed25519PublicKey)) -> Self {
-        let mut halves = [compute_digit_groups(one), compute_digit_groups(other)];
-        halves.sort_unstable();
-        Self(halves)
+        let (one, other) = (compute_digit_groups(one), compute_digit_groups(other));
+        Self(if one <= other { [one, other] } else { [other, one] })
     }
 }
 

@@ -4,8 +4,6 @@
 //! mailbox belongs to this device. All later messages wait behind it, because they may belong to
 //! the same conversation. If the sender is unreachable, the messages of other users *pass* it.
 
-use std::collections::VecDeque;
-
 use super::{Action, MessageState, MessengerOutput, MessengerState};
 use crate::{encryption::FrankingTag, limits::PASSED_MESSAGES_MAX};
 
@@ -43,7 +41,7 @@ pub struct ReceivedReceipt {
 #[derive(Clone, Debug, Default)]
 pub struct HeldMessages {
     /// In the order of arrival.
-    messages: VecDeque<HeldMessage>,
+    messages: Vec<HeldMessage>,
     receipts: Vec<ReceivedReceipt>,
 }
 
@@ -102,7 +100,7 @@ impl MessengerState {
         let user = message.from_user.clone();
         let held =
             HeldMessage { message, tag, last_request: self.last_request, awaits_list: false };
-        self.held.messages.push_back(held);
+        self.held.messages.push(held);
         let is_behind_others = self.held.messages.len() > 1;
         if self.is_online
             && self.may_answer(&user)
@@ -121,9 +119,8 @@ impl MessengerState {
         }
         self.apply_held_receipts();
         let mut passed = 0;
-        while self.owns_mailbox()
-            && let Some(mut held) = self.held.messages.remove(passed)
-        {
+        while self.owns_mailbox() && passed < self.held.messages.len() {
+            let mut held = self.held.messages.remove(passed);
             let (user, seq) = (held.message.from_user.clone(), held.message.seq);
             if self.awaits_access(&user, held.last_request) {
                 return self.held.messages.insert(passed, held);
@@ -138,9 +135,8 @@ impl MessengerState {
             }
             self.record_passed(seq);
             passed += 1;
-            if passed > PASSED_MESSAGES_MAX
-                && let Some(oldest) = self.held.messages.pop_front()
-            {
+            if passed > PASSED_MESSAGES_MAX {
+                let oldest = self.held.messages.remove(0);
                 self.record_handled(oldest.message.seq, oldest.message.stored_at_ms);
                 self.store_and_request_again(oldest.message);
                 passed = 0;
@@ -196,7 +192,7 @@ impl MessengerState {
                     self.store_mailbox_memory();
                     self.accept_decrypted(held.message, decrypted, None);
                 }
-                _ => self.held.messages.push_back(held),
+                _ => self.held.messages.push(held),
             }
         }
     }

@@ -33,6 +33,10 @@ pub enum RemoveDeviceError {
     ThisDevice,
 }
 
+fn sort_by_number(devices: &mut [DeviceIdentity]) {
+    devices.sort_unstable_by_key(|device| device.device);
+}
+
 impl MessengerState {
     /// Publishes keys if too few are left or if they are old, and requests the list of the user's
     /// devices if it has changed.
@@ -101,7 +105,7 @@ impl MessengerState {
 
     /// Makes a list of the user's devices. Its version is higher than all earlier versions.
     pub(super) fn build_next_list(&self, mut devices: Vec<DeviceIdentity>) -> DeviceList {
-        devices.sort_by_key(|device| device.device);
+        sort_by_number(&mut devices);
         let known = self.contacts.get(&self.user).map_or(0, |own| own.version());
         let last = known.max(self.key_status.device_list_version);
         let version = self.server_clock.now_ms().max(last.saturating_add(1));
@@ -180,7 +184,7 @@ impl MessengerState {
             Some(known.device) != removed && !added.iter().any(|new| new.device == known.device)
         });
         devices.extend(added);
-        devices.sort_by_key(|device| device.device);
+        sort_by_number(&mut devices);
         if devices == current && removed.is_none() {
             return;
         }

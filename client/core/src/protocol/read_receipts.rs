@@ -87,7 +87,7 @@ impl ReadReceipts {
     /// Lets other receipts pass those for the sender of the message `id`.
     pub(super) fn mark_unreachable(&mut self, id: &[u8]) {
         let position = self.in_flight.iter().position(|it| it.ids.iter().any(|it| it == id));
-        if let Some(batch) = position.and_then(|at| self.in_flight.remove(at))
+        if let Some(batch) = position.and_then(|at| self.in_flight.swap_remove_back(at))
             && let Some(batch) = self.join_unreachable(batch)
         {
             self.unreachable.push_back(batch);
