@@ -11,6 +11,8 @@ use crate::{
 };
 
 const EVENTS: usize = 60;
+/// From this seed on, each user is cut off from the others for ten events.
+const FIRST_PARTITIONED_SEED: u64 = 1_000_000;
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
@@ -28,7 +30,7 @@ pub fn run_history(seed: u64, planted: Option<PlantedBug>) -> Result<Tally, Stri
     USERS.iter().for_each(|user| _ = world.install(user, None));
     let mut events = Vec::new();
     for step in 0..EVENTS {
-        if seed % 5 == 2 && step % 10 == 0 {
+        if seed >= FIRST_PARTITIONED_SEED && step % 10 == 0 {
             let users = if step % 20 == 0 { &[] } else { &USERS[step / 20..][..1] };
             world.cut_off(users);
             events.push(format!("cut off: {users:?}"));

@@ -9,6 +9,7 @@ mod dev;
 mod encrypted_devices;
 mod encrypted_kills;
 mod encrypted_traffic;
+mod home_redirects;
 mod key_service;
 mod operators;
 mod outside_services;

@@ -1,0 +1,61 @@
+//! Devices that know only the gateway of one cell find the cell of their user.
+
+use std::path::Path;
+
+use crate::support::cluster::TestServer;
+use crate::support::{TestProcess, run, wait_until};
+
+fn start_store(data: &Path) -> TestServer {
+    let args = ["--single", "--shards", "1", "--data", data.to_str().unwrap()];
+    TestServer::start("store", &args, &["--listen", "--http"])
+}
+
+fn start_gateway(store: &TestServer) -> TestServer {
+    let args = ["--store", &store.arg("--listen"), "--with-chat", "--chat-port", "0"];
+    let addresses = ["--listen", "--listen-tcp", "--listen-ws", "--http"];
+    let mut gateway = TestServer::start("gateway", &args, &addresses);
+    gateway.process.wait_ready();
+    gateway
+}
+
+#[test]
+fn devices_follow_their_shard_and_are_served_away_while_its_gateway_is_down() {
+    let dir = tempfile::tempdir().unwrap();
+    let stores = ["a", "b"].map(|name| start_store(&dir.path().join(name)));
+    let operate = |command: &str| {
+        let line = format!("cell {command} --store {}", stores[0].arg("--listen"));
+        wait_until(&line, || run(line.split(' ')).status.success());
+    };
+    operate("init --name a");
+    operate(&format!("add --name b --cell-store {}", stores[1].arg("--listen")));
+    let [away, mut home] = stores.each_ref().map(start_gateway);
+    operate(&format!("set --name b --device-url ws://{}", home.arg("--listen-ws")));
+    let start_chat = |user, partner| {
+        TestProcess::start([
+            "device",
+            "--as",
+            user,
+            "--gateway",
+            &away.arg("--listen-tcp"),
+            "chat",
+            partner,
+        ])
+    };
+    let wait_for_devices_at_home = |count: u32| {
+        let line = format!("switchboard_gateway_connections {count}\n");
+        wait_until(&line, || home.metrics().contains(&line));
+    };
+
+    let mut alice = start_chat("alice", "bob");
+    alice.write_line("before the move");
+    alice.wait_for_line("✓ before the move");
+    operate("move --shard 0 --to b");
+    wait_for_devices_at_home(1);
+    let mut bob = start_chat("bob", "alice");
+    assert_eq!(bob.wait_for_line("before the move"), "alice: before the move");
+    wait_for_devices_at_home(2);
+
+    home.kill();
+    alice.write_line("forwarded");
+    assert_eq!(bob.wait_for_line("forwarded"), "alice: forwarded");
+}
