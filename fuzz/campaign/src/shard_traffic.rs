@@ -83,8 +83,10 @@ async fn exchange(args: &ShardTrafficArgs) -> Result<ShardTraffic> {
     let names: Vec<Bytes> = (0..USERS).map(name_in_shard).collect();
     let start = |(user, name): (usize, &Bytes)| {
         let gateway = args.gateway[user * args.gateway.len() / USERS].clone();
-        let (device, mut events) =
-            Device::start(DeviceOptions::new(name.clone(), 1, vec![gateway]));
+        let mut options = DeviceOptions::new(name.clone(), 1, vec![gateway]);
+        // Otherwise the checker could see a receipt while its message still waits in another channel.
+        options.manual_ack = true;
+        let (device, mut events) = Device::start(options);
         (device, poll_fn(move |context| events.poll_recv(context)).map(move |it| (user, it)))
     };
     let (devices, events): (Vec<_>, Vec<_>) = names.iter().enumerate().map(start).unzip();
@@ -163,6 +165,7 @@ impl ShardTraffic {
                 {
                     messages[shown.message].latency_us = Some(shown.latency_us);
                 }
+                self.devices[user].acknowledge(it.seq);
             }
             Event::Receipt { message_id, state, by_user, .. } => {
                 checker.on_receipt(user, &message_id, index_of(&by_user), state, now_us);
