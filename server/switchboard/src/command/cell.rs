@@ -12,6 +12,10 @@ use crate::output::{CommandError, OutputFormat, object, row, table};
 
 /// Spread the shards over several clusters, the cells
 #[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  switchboard cell init --name eu
+  switchboard cell add --name us --cell-store 10.1.0.1:7400
+  switchboard cell move --shard 3 --to us")]
 pub(crate) enum CellCommand {
     /// Make this cluster the first cell, which owns all shards
     #[command(
