@@ -3014,7 +3014,7 @@ pub mod stat_request {
     pub struct Item {
         #[prost(message, optional, tag = "1")]
         pub device: ::core::option::Option<super::DeviceRef>,
-        /// Also return `connected` and `push_token`, for a chat process that may wake the device up.
+        /// Also return the push token, and what is known of the device's session.
         #[prost(bool, tag = "2")]
         pub with_push_token: bool,
     }
@@ -3055,7 +3055,7 @@ pub mod stat_response {
         /// Set only with `with_push_token`.
         #[prost(uint64, tag = "10")]
         pub last_seen_ms: u64,
-        /// The epoch of the device's session; 0 if it has none.
+        /// The epoch of the device's session; 0 if it has none. Set only with `with_push_token`.
         #[prost(uint64, tag = "11")]
         pub epoch: u64,
         /// The result includes the shard's log up to this entry. Set only together with `epoch`.

@@ -140,13 +140,13 @@ impl Reconciler {
                 let tails = self.tails.clone();
                 AbortOnDropHandle::new(tokio::spawn(async move {
                     for batch in guests.chunks(BATCH_ITEMS_MAX) {
-                        tails.read(batch).await;
+                        tails.read(batch, false).await;
                     }
                 }))
             });
         }
         for batch in home.chunks(BATCH_ITEMS_MAX) {
-            let mut results = self.tails.read(batch).await.into_iter();
+            let mut results = self.tails.read(batch, true).await.into_iter();
             for connection in batch {
                 let (result, log_index) =
                     (results.next().unwrap_or_default(), doubts[&connection.connection_id]);
@@ -168,10 +168,14 @@ struct TailReader {
 }
 
 impl TailReader {
-    async fn read(&self, batch: &[Arc<ConnectionHandle>]) -> Vec<stat_response::Result> {
+    async fn read(
+        &self,
+        batch: &[Arc<ConnectionHandle>],
+        with_session: bool,
+    ) -> Vec<stat_response::Result> {
         let item = |connection: &Arc<ConnectionHandle>| {
             let device = Some(connection.device_ref());
-            stat_request::Item { device, ..stat_request::Item::default() }
+            stat_request::Item { device, with_push_token: with_session }
         };
         let results = self.client.stat(batch.iter().map(item).collect()).await;
         let results = results.inspect_err(|error| debug!(%error, "reconciliation failed"));

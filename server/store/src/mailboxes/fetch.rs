@@ -85,13 +85,14 @@ impl StoreNode {
             return v1::StatRequest::status_only_result(ItemStatus::Unavailable);
         };
         let shard = group.shard();
-        let log_index = shard.applied().map_or(0, |log_id| log_id.index);
+        let applied = shard.applied().map_or(0, |log_id| log_id.index);
         let stat = shard.stat(&device);
-        let session = shard.session(&device.user, device.device);
-        let (epoch, log_index) = session.as_ref().map_or((0, 0), |it| (it.epoch, log_index));
+        let (mut epoch, mut log_index) = (0, 0);
         let (mut connected, mut push_token) = (false, String::new());
         let (mut expires_at_ms, mut last_seen_ms) = (0, 0);
         if item.with_push_token {
+            let session = shard.session(&device.user, device.device);
+            (epoch, log_index) = session.as_ref().map_or((0, 0), |it| (it.epoch, applied));
             connected = session.is_some_and(|s| !self.has_ended(s.gateway_id, s.incarnation));
             // The conversion loses nothing, because claims refuse tokens that are not UTF-8.
             let token = shard.push_token(&device).unwrap_or_default();

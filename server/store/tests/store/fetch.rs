@@ -167,12 +167,10 @@ async fn a_stat_returns_the_push_token_on_request() {
         ..Default::default()
     };
     let request = v1::ClaimRequest { items: vec![claim], gateway_id, incarnation };
-    let epoch = single(store.sessions.claim(request).await.unwrap().into_inner().results).epoch;
-    let found = stat(&mut store).await;
-    assert!(found.log_index >= switchboard_engine::Position::clamped(epoch).index());
+    store.sessions.claim(request).await.unwrap();
     assert_eq!(
-        found,
-        v1::stat_response::Result { epoch, log_index: found.log_index, ..Default::default() },
+        stat(&mut store).await,
+        v1::stat_response::Result::default(),
         "without the token by default"
     );
 
