@@ -74,6 +74,13 @@ impl ShardRange {
         (range > 0 && version > 0).then_some((Self(range), version))
     }
 
+    /// The range whose split or move creates this group.
+    #[must_use]
+    pub fn of_successor(group: crate::GroupId) -> Option<Self> {
+        let split = (2..=SHARDS_MAX).contains(&group).then(|| Self(group - 1));
+        split.or(Self::of_moved_group(group).map(|(range, _)| range))
+    }
+
     fn depth(self) -> u32 {
         self.0.max(1).ilog2()
     }

@@ -284,11 +284,15 @@ impl Group {
             return Ok(());
         }
         let mut applied = self.notifier.watch_applied();
-        match tokio::time::timeout_at(deadline, applied.wait_for(is_reached)).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) => Err(WaitError::Stopped),
-            Err(_) => Err(WaitError::Timeout { index }),
-        }
+        let reached = async {
+            while !is_reached(&applied.borrow_and_update()) {
+                crate::shared_watch::changed(&mut applied).await.map_err(|_| WaitError::Stopped)?;
+            }
+            Ok(())
+        };
+        tokio::time::timeout_at(deadline, reached)
+            .await
+            .unwrap_or(Err(WaitError::Timeout { index }))
     }
 
     /// Returns a receiver for the log id of the last entry that is applied on this node.

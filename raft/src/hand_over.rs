@@ -18,11 +18,10 @@
 //! Both tasks derive their work from replicated state and the log, and so continue after any crash.
 
 use futures::future::join_all;
-use switchboard_engine::{GroupId, HandOverPhase, ShardRange, log::SpaceLevel};
+use switchboard_engine::{GroupId, HandOverPhase, META_GROUP, ShardRange, log::SpaceLevel};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::NodeId;
 use crate::group::Group;
 use crate::limits::{
     HAND_OVER_ANSWER_WAIT_MAX, HAND_OVER_IDLE_PAUSE, HAND_OVER_RETRY_PAUSE,
@@ -30,6 +29,7 @@ use crate::limits::{
 };
 use crate::node::{Node, WeakNode};
 use crate::openraft::transport::HandOverProgress;
+use crate::{NodeId, shared_watch};
 
 pub(crate) mod arrival;
 mod copy;
@@ -67,7 +67,7 @@ async fn pause(node: Node, is_busy: bool) {
     let is_busy = is_busy || node.meta().shard().meta(|meta| meta.has_hand_over());
     drop(node);
     let pause = if is_busy { HAND_OVER_STEP_PAUSE } else { HAND_OVER_IDLE_PAUSE };
-    let _ = timeout(pause, meta_entries.changed()).await;
+    let _ = timeout(pause, shared_watch::changed(&mut meta_entries)).await;
 }
 
 impl Group {
@@ -78,12 +78,21 @@ impl Group {
 }
 
 impl Node {
-    /// How far this node has come in splitting `range`, or in taking it over from another cell.
+    /// How far this node has come in the split or move that creates the group `id`.
+    ///
+    /// A range would not identify the hand-over: a node that lags behind may know an earlier one of it.
     #[must_use]
-    pub fn hand_over_progress(&self, range: ShardRange) -> HandOverProgress {
-        if let Some(progress) = arrival::progress(self, range) {
-            return progress;
+    pub fn hand_over_progress(&self, id: GroupId) -> HandOverProgress {
+        match ShardRange::of_successor(id).filter(|range| range.successor_group() == id) {
+            Some(range) => self.split_progress(range),
+            None => arrival::progress(self, id).unwrap_or_else(|| HandOverProgress {
+                failure: self.find_obstacle(META_GROUP).unwrap_or_default().to_owned(),
+                ..Default::default()
+            }),
         }
+    }
+
+    fn split_progress(&self, range: ShardRange) -> HandOverProgress {
         // `Some` after the seal, with the phase until the end.
         let phase_after_seal = |id| {
             let group = self.group(id).filter(|it| !it.shard().range().covers(range))?;
@@ -106,34 +115,34 @@ impl Node {
     }
 
     /// Why this node may never get to its copy. The others must not wait for it, because their logs grow.
-    fn find_obstacle(&self, predecessor: GroupId) -> Option<&'static str> {
+    fn find_obstacle(&self, needed: GroupId) -> Option<&'static str> {
         if self.log().space().level != SpaceLevel::Ample {
             return Some("its disk is almost full");
         }
-        let is_current =
-            self.group(predecessor).is_some_and(|it| it.is_leader() || it.is_current());
-        (!is_current).then_some("its replica is behind")
+        let is_current = |id| self.group(id).is_some_and(|it| it.is_leader() || it.is_current());
+        (!is_current(needed) || !is_current(META_GROUP)).then_some("its replica is behind")
     }
 
-    /// Asks each node with a replica of `range`. A node that does not answer has a `failure`.
-    pub async fn poll_hand_over(&self, range: ShardRange) -> Vec<(NodeId, HandOverProgress)> {
+    /// Asks each node that gets a replica of `successor`. A node that does not answer has a `failure`.
+    pub async fn poll_hand_over(&self, successor: GroupId) -> Vec<(NodeId, HandOverProgress)> {
+        let Some(range) = ShardRange::of_successor(successor) else { return Vec::new() };
         let nodes = self.meta().shard().meta(|meta| meta.replicas_of(range).to_vec());
         join_all(nodes.into_iter().map(|id| async move {
-            let progress = self.ask_for_progress(id, range).await;
+            let progress = self.ask_for_progress(id, successor).await;
             let failure = "it does not answer".to_owned();
             (id, progress.unwrap_or(HandOverProgress { failure, ..Default::default() }))
         }))
         .await
     }
 
-    async fn ask_for_progress(&self, id: NodeId, range: ShardRange) -> Option<HandOverProgress> {
+    async fn ask_for_progress(&self, id: NodeId, successor: GroupId) -> Option<HandOverProgress> {
         if self.meta().shard().meta(|meta| meta.placement().is_returning(id)) {
             return None;
         }
         if id == self.node_id() {
-            return Some(self.hand_over_progress(range));
+            return Some(self.hand_over_progress(successor));
         }
-        let asked = self.options().transport.hand_over_progress(id, range);
+        let asked = self.options().transport.hand_over_progress(id, successor);
         timeout(HAND_OVER_ANSWER_WAIT_MAX, asked).await.ok()?.ok()
     }
 }

@@ -54,6 +54,7 @@ mod read;
 mod replicas;
 mod restore;
 mod shard_of;
+mod shared_watch;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 mod startup;

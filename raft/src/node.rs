@@ -50,6 +50,8 @@ struct NodeInner {
     open_lock: tokio::sync::Mutex<()>,
     /// What the task that copies shards reports, and for which successor.
     copy_progress: Mutex<(GroupId, HandOverProgress)>,
+    /// Notified when a copy has become a replica.
+    takeovers: Arc<tokio::sync::Notify>,
     cell_work: CellWork,
     tasks: Mutex<Vec<JoinHandle<()>>>,
     stop: CancellationToken,
@@ -105,6 +107,7 @@ impl Node {
                 open_lock: tokio::sync::Mutex::default(),
                 tasks: Mutex::default(),
                 copy_progress: Mutex::default(),
+                takeovers: Arc::default(),
                 cell_work: CellWork::default(),
                 stop: CancellationToken::new(),
                 failure: watch::Sender::new(None),
@@ -273,6 +276,10 @@ impl Node {
 
     pub(crate) fn copy_progress(&self) -> &Mutex<(GroupId, HandOverProgress)> {
         &self.inner.copy_progress
+    }
+
+    pub(crate) fn takeovers(&self) -> &Arc<tokio::sync::Notify> {
+        &self.inner.takeovers
     }
 
     /// Whether `nodes` names this node with the disk that it has now.

@@ -110,14 +110,15 @@ impl Shard {
 
     /// Like [`Self::import`], for an export that `predecessor` has made while it was
     /// [being copied](crate::HandOverPhase::Copying) for this group. A shard that is already sealed for
-    /// another cell gets `generation`, because a lost copy may have given out further positions.
+    /// another cell is refused without a `generation`. It gets that one, because a lost copy may have given
+    /// out further positions.
     ///
     /// # Errors
     /// See [`ImportError`].
     pub fn import_predecessor(
         &self,
         predecessor: GroupId,
-        generation: u8,
+        generation: Option<u8>,
         input: &mut dyn Read,
     ) -> Result<(), ImportError> {
         let _guard = self.checkpoint_lock.lock();

@@ -137,12 +137,17 @@ impl ReplicatedState {
         self.drop_expired(previous_ms, now_ms, &rules, format);
         self.values.begin_entry(now_ms, commands.len());
         let mut replies = Vec::with_capacity(commands.len());
-        let mut commands = commands.into_iter();
+        let (mut commands, was_copy) = (commands.into_iter(), self.is_unsealed_copy());
         while commands.len() > 0 {
             let hashes = self.prefetch(commands.as_slice());
             // `hashes` must be on the left of `zip`, which advances that side first. With the
             // commands on the left, `zip` would consume and lose a command when the hashes run out.
             for (hash, decoded) in hashes.into_iter().zip(commands.by_ref()) {
+                // The callers get the predecessor's replies to a sealing entry, and it refuses the rest.
+                if was_copy && !self.is_unsealed_copy() && decoded.command.routing_key().is_some() {
+                    replies.push(decoded.command.build_refusal(CommandStatus::Unavailable));
+                    continue;
+                }
                 let place = u16::try_from(replies.len()).unwrap_or(u16::MAX);
                 replies.push(self.apply_command(at, place, now_ms, decoded, hash));
             }

@@ -31,20 +31,31 @@ impl ReplicatedState {
         self.header.read().hand_over
     }
 
+    pub(super) fn is_unsealed_copy(&self) -> bool {
+        let header = self.header.read();
+        header
+            .hand_over
+            .is_some_and(|it| (it.successor, it.phase) == (header.group, HandOverPhase::Copying))
+    }
+
     /// Makes a copy of the predecessor's state the state of `successor`. Returns false unless that
     /// state is being copied for it.
-    pub(crate) fn assign_to_successor(&self, successor: GroupId, generation: u8) -> bool {
+    pub(crate) fn assign_to_successor(&self, successor: GroupId, generation: Option<u8>) -> bool {
         let mut header = self.header.write();
         header.group = successor;
         let Some(it) = header.hand_over.filter(|it| it.successor == successor) else {
             return false;
         };
         // A restored cell copies a shard that was sealed for the lost one.
-        if it.is_move() && it.phase == HandOverPhase::Sealed {
+        if let Some(generation) = generation
+            && it.is_move()
+            && it.phase == HandOverPhase::Sealed
+        {
             (header.range, header.generation) = (it.range, header.generation.max(generation));
             self.range.store(it.range.0, Ordering::Release);
+            return true;
         }
-        it.is_move() || it.phase == HandOverPhase::Copying
+        it.phase == HandOverPhase::Copying
     }
 
     pub(super) fn apply_hand_over(&self, command: HandOverCommand, position: u64) -> CommandStatus {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use switchboard_engine::{
     AccessCommand, Command, CommandStatus, HandOverCommand, InitCluster, META_GROUP, MetaState,
-    PublishKeys, Reply, Revoke, Rules, SetNode, SetPlacement, ShardRange, SplitCommand,
+    Position, PublishKeys, Reply, Revoke, Rules, SetNode, SetPlacement, ShardRange, SplitCommand,
 };
 
 use crate::support::{GROUP, LogDriver, TestReplica, claim, device, enqueue, enqueue_reply};
@@ -27,19 +27,14 @@ fn give_one_of_everything(number: u64) -> [Command; 5] {
 
 #[test]
 fn after_a_hand_over_each_user_is_whole_in_exactly_one_group() {
-    let (lower, upper) = (TestReplica::of_group(1, GROUP), TestReplica::of_group(2, 2));
+    let lower = TestReplica::of_group(1, GROUP);
     let mut driver = LogDriver::initialize(&[&lower], Rules::default());
     let commands: Vec<_> = (0..USERS).flat_map(give_one_of_everything).collect();
     let (early, late) = commands.split_at(commands.len() - 100);
     early.chunks(500).for_each(|entry| drop(driver.propose(&[&lower], entry)));
-    let copy = || {
-        let mut export = Vec::new();
-        lower.shard.export(&mut export).unwrap();
-        upper.shard.import_predecessor(GROUP, 0, &mut &export[..])
-    };
-    copy().unwrap_err();
+    assert!(copy_for(2, &lower, None).is_none());
     driver.propose_one(&[&lower], Command::HandOver(HandOverCommand::Begin(ShardRange::ALL)));
-    copy().unwrap();
+    let upper = copy_for(2, &lower, None).unwrap();
     driver.continue_after(&upper);
     driver.propose(&[&lower, &upper], late);
     assert_eq!(upper.shard.state_hash(), lower.shard.state_hash_for(2));
@@ -81,6 +76,48 @@ fn after_a_hand_over_each_user_is_whole_in_exactly_one_group() {
         }
     }
     assert_eq!(total, USERS);
+}
+
+fn copy_for(successor: u32, source: &TestReplica, generation: Option<u8>) -> Option<TestReplica> {
+    let (copy, mut export) = (TestReplica::of_group(2, successor), Vec::new());
+    source.shard.export(&mut export).unwrap();
+    copy.shard.import_predecessor(GROUP, generation, &mut &export[..]).ok().map(|()| copy)
+}
+
+#[test]
+fn a_write_that_is_refused_in_the_sealing_entry_has_no_effect_in_the_successor() {
+    let moved = ShardRange::ALL.group_at_version(1).unwrap();
+    for (begin, successor) in
+        [(HandOverCommand::Begin(ShardRange::ALL), 2), (HandOverCommand::BeginMove(moved), moved)]
+    {
+        let old = TestReplica::of_group(1, GROUP);
+        let mut driver = LogDriver::initialize(&[&old], Rules::default());
+        driver.propose_one(&[&old], Command::HandOver(begin));
+        let new = copy_for(successor, &old, None).unwrap();
+        let seal = HandOverCommand::Seal(old.shard.hand_over().unwrap().id);
+        let mut entry = vec![enqueue("early", 1, 99, ""), Command::HandOver(seal)];
+        entry.extend((0..20).map(|number| enqueue(&format!("user-{number}"), 1, number, "")));
+        let last = driver.propose(&[&old], &entry).split_off(2);
+        assert!(last.into_iter().any(|it| enqueue_reply(it).status == CommandStatus::Unavailable));
+        driver.continue_after(&new);
+        driver.propose(&[&new], &entry);
+        assert_eq!(new.shard.stats().messages, 1);
+    }
+}
+
+#[test]
+fn a_sealed_shard_is_copied_only_with_a_generation_for_its_positions() {
+    let (old, moved) =
+        (TestReplica::of_group(1, GROUP), ShardRange::ALL.group_at_version(1).unwrap());
+    let mut driver = LogDriver::initialize(&[&old], Rules::default());
+    driver.propose_one(&[&old], Command::HandOver(HandOverCommand::BeginMove(moved)));
+    let seal = HandOverCommand::Seal(old.shard.hand_over().unwrap().id);
+    driver.propose_one(&[&old], Command::HandOver(seal));
+    assert!(copy_for(moved, &old, None).is_none());
+    let new = copy_for(moved, &old, Some(3)).unwrap();
+    driver.continue_after(&new);
+    let stored = enqueue_reply(driver.propose_one(&[&new], enqueue("bob", 1, 1, ""))).stored;
+    assert_eq!(Position::clamped(stored[0].seq).generation(), 3);
 }
 
 /// The meta group of one node with two shards.

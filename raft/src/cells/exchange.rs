@@ -9,6 +9,7 @@ use tokio_util::sync::CancellationToken;
 use crate::cell_protocol::{ArrivalStage, CellError};
 use crate::limits::{CELL_MOVE_STALL_MAX, CELL_REPORT_INTERVAL, CELL_STEP_PAUSE};
 use crate::node::{Node, WeakNode};
+use crate::shared_watch;
 
 pub(crate) async fn run(weak: WeakNode, stop: CancellationToken) {
     let Some(node) = weak.upgrade() else { return };
@@ -26,8 +27,8 @@ pub(crate) async fn run(weak: WeakNode, stop: CancellationToken) {
             }
             tokio::select! {
                 biased;
-                Ok(()) = entries.changed() => {}
-                Ok(()) = roles.changed() => {}
+                Ok(()) = shared_watch::changed(&mut entries) => {}
+                Ok(()) = shared_watch::changed(&mut roles) => {}
                 else => return,
             }
         }
@@ -47,7 +48,7 @@ fn prepare_pause(node: &Node, is_busy: bool) -> impl Future<Output = ()> + use<>
     entries.mark_unchanged();
     async move {
         let pause = if is_busy { CELL_STEP_PAUSE } else { CELL_REPORT_INTERVAL };
-        if let Ok(Err(_)) = timeout(pause, entries.changed()).await {
+        if let Ok(Err(_)) = timeout(pause, shared_watch::changed(&mut entries)).await {
             sleep(pause).await;
         }
     }
@@ -101,12 +102,10 @@ async fn take_own_steps(node: &Node, map: &CellMap) -> Result<(), CellError> {
     let has_joined = map.phase == CellPhase::Joining && !node.take_inventory().await?.0;
     let has_arrived = match map.arrival.as_ref().filter(|it| map.is_decided(it.successor)) {
         Some(arrival) => {
-            let replicas = node.poll_hand_over(arrival.range()).await;
+            let replicas = node.poll_hand_over(arrival.successor).await;
             // A node that has not reached the seal would need a snapshot.
             replicas.iter().all(|(_, it)| it.is_done || !it.failure.is_empty())
-                && replicas.iter().any(|(_, it)| {
-                    it.has_taken_over && it.copied_for == u64::from(arrival.successor)
-                })
+                && replicas.iter().any(|(_, it)| it.has_taken_over)
         }
         None => false,
     };

@@ -70,9 +70,9 @@ impl Node {
         let arrival = map.arrival.clone().filter(|_| needs_stage(&map));
         let mut report = CellReport { map, gateways, ..CellReport::default() };
         let Some(arrival) = arrival else { return Ok(report) };
-        let replicas = self.poll_hand_over(arrival.range()).await;
+        let replicas = self.poll_hand_over(arrival.successor).await;
         let is_wanted = |id| id == u64::from(arrival.successor);
-        if replicas.iter().any(|(_, it)| it.has_taken_over && is_wanted(it.copied_for)) {
+        if replicas.iter().any(|(_, it)| it.has_taken_over) {
             report.arrival = ArrivalStage::TakenOver;
         } else if report.map.is_decided(arrival.successor) {
             let waiting = replicas.iter().filter(|(_, it)| is_wanted(it.copied_for) && !it.is_done);

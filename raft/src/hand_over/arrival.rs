@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use openraft::Membership;
 use switchboard_engine::codec::ByteReader;
-use switchboard_engine::{CellMove, EntryPayload, GroupId, LogId, MetaState, Shard, ShardRange};
+use switchboard_engine::{CellMove, EntryPayload, GroupId, LogId, MetaState, Shard};
 use tokio::time::{Instant, sleep};
 
 use super::copy::{self, ShardCopyError, is_copying};
@@ -36,10 +36,10 @@ pub(super) fn find_due(node: &Node) -> Option<GroupId> {
     due.filter(|id| node.group(*id).is_none())
 }
 
-/// `None` unless `range` is arriving. `copied_for` names the successor, after the decision even without a copy.
-pub(super) fn progress(node: &Node, range: ShardRange) -> Option<HandOverProgress> {
+/// `None` unless the group is arriving. `copied_for` names it, after the decision even without a copy.
+pub(super) fn progress(node: &Node, id: GroupId) -> Option<HandOverProgress> {
     let arrival = node.meta().shard().meta(|meta| meta.cells()?.arrival.clone());
-    let id = arrival.filter(|it| it.range() == range)?.successor;
+    arrival.filter(|it| it.successor == id)?;
     let Some(group) = node.group(id) else {
         let (reported_for, progress) = node.copy_progress().lock().clone();
         let mut progress = if reported_for == id { progress } else { HandOverProgress::default() };

@@ -8,7 +8,7 @@ use futures::{FutureExt, StreamExt};
 use switchboard_engine::log::{AppendError, Log, ReadError, Record};
 use switchboard_engine::{
     ApplyError, Command, DecodeError, EntryPayload, EntryReader, GroupId, HandOverPhase,
-    ImportError, LogId, Position, Shard,
+    ImportError, LogId, Position, Shard, ShardRange,
 };
 use tokio::time::{sleep, timeout};
 
@@ -64,8 +64,11 @@ pub(super) async fn import(
     }
     remove_files(node, id).await?;
     let copy = node.opener().load(id).await?;
-    let generation =
-        Position::clamped(node.meta().shard().meta(|meta| meta.version())).generation();
+    // A snapshot from after the seal has entries that other copies lack, so only a sole replica may use it.
+    let generation = node.meta().shard().meta(|meta| {
+        let is_sole = meta.replicas_of(ShardRange::of_successor(id)?).len() == 1;
+        is_sole.then(|| Position::clamped(meta.version()).generation())
+    });
     blocking::run_or_panic(move || {
         copy.import_predecessor(
             Shard::read_export_group(&mut file.reader()?)?,
@@ -144,6 +147,7 @@ pub(super) async fn take_over(
     node.insert_group(successor.clone());
     node.update_shard_table();
     drop(lock);
+    node.takeovers().notify_one();
     tracing::info!(group, %seal, "took over the users of a shard");
     if is_first_candidate {
         let _ = timeout(ELECTION_TIMEOUT_MIN, elect_early(&successor)).await;

@@ -25,7 +25,8 @@ pub(super) async fn propose_next(node: &Node) {
             Some(it) => Command::HandOver(choose_step(node, group, it, own_turn).await?),
             None => {
                 let range = own_turn.filter(|range| group.shard().range().covers(*range))?;
-                let can_begin = has_working_majority(&node.poll_hand_over(range).await);
+                let can_begin =
+                    has_working_majority(&node.poll_hand_over(range.successor_group()).await);
                 can_begin.then_some(Command::HandOver(HandOverCommand::Begin(range)))?
             }
         };
@@ -38,7 +39,7 @@ pub(super) async fn propose_next(node: &Node) {
 }
 
 async fn choose_split_step(node: &Node, range: ShardRange) -> Option<SplitCommand> {
-    let replicas = node.poll_hand_over(range).await;
+    let replicas = node.poll_hand_over(range.successor_group()).await;
     let is_in_other_cell = replicas.is_empty();
     if is_doubled(node, range) {
         (is_in_other_cell || replicas.iter().any(|(_, it)| it.is_done))
@@ -59,7 +60,7 @@ async fn choose_step(
     match phase {
         HandOverPhase::Copying if own_turn != Some(range) => Some(HandOverCommand::Abort(id)),
         HandOverPhase::Copying => {
-            let replicas = node.poll_hand_over(range).await;
+            let replicas = node.poll_hand_over(range.successor_group()).await;
             if !has_working_majority(&replicas) {
                 // The log would grow for as long as the copies fail.
                 return Some(HandOverCommand::Abort(id));
@@ -68,7 +69,7 @@ async fn choose_step(
             can_seal.then_some(HandOverCommand::Seal(id))
         }
         HandOverPhase::Sealed if group.id() == predecessor => {
-            let replicas = node.poll_hand_over(range).await;
+            let replicas = node.poll_hand_over(range.successor_group()).await;
             replicas.iter().any(|(_, it)| it.has_taken_over).then_some(HandOverCommand::Trim(id))
         }
         _ => Some(HandOverCommand::Trim(id)),

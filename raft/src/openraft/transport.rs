@@ -17,7 +17,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
 };
-use switchboard_engine::{GroupId, ShardRange};
+use switchboard_engine::GroupId;
 
 use super::snapshot::SnapshotFile;
 use super::types::{RaftVote, TypeConfig};
@@ -167,7 +167,7 @@ pub trait Transport: Send + Sync + 'static {
     fn hand_over_progress(
         &self,
         to: NodeId,
-        _range: ShardRange,
+        _successor: GroupId,
     ) -> BoxFuture<'static, Result<HandOverProgress, TransportError>> {
         Box::pin(async move { Err(TransportError::Unreachable(to)) })
     }

@@ -38,8 +38,8 @@ struct PlacementDiff {
 
 /// Keeps this node's replicas in line with the placement until the node shuts down.
 pub(crate) async fn follow_placement(node: WeakNode, stop: CancellationToken) {
-    let mut applied = match node.upgrade() {
-        Some(node) => node.meta().watch_applied(),
+    let (mut applied, takeovers) = match node.upgrade() {
+        Some(node) => (node.meta().watch_applied(), node.takeovers().clone()),
         None => return,
     };
     loop {
@@ -54,6 +54,8 @@ pub(crate) async fn follow_placement(node: WeakNode, stop: CancellationToken) {
             biased;
             () = stop.cancelled() => return,
             changed = applied.changed() => if changed.is_err() { return },
+            // A late copy may become a replica after its shard has left this node.
+            () = takeovers.notified() => {}
             () = tokio::time::sleep(pause) => {}
         }
     }

@@ -15,8 +15,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use switchboard_engine::GroupId;
 use switchboard_engine::fs::sim::Random;
-use switchboard_engine::{GroupId, ShardRange};
 use switchboard_raft::{
     HandOverProgress, NodeId, PeerRequest, PeerResponse, RaftVote, SnapshotFile, Transport,
     TransportError,
@@ -63,7 +63,7 @@ pub enum SimMessage {
     HandOverPoll {
         from: NodeId,
         to: NodeId,
-        range: ShardRange,
+        successor: GroupId,
         answer: oneshot::Sender<HandOverProgress>,
     },
     /// A request between cells, or the response to one. The call fails at once if it is lost.
@@ -133,7 +133,9 @@ impl SimMessage {
             }
             Self::Snapshot { from, to, group, .. } => format!("{from}>{to}/{group} snapshot"),
             Self::SnapshotInstalled { from, to, .. } => format!("{from}>{to} snapshot installed"),
-            Self::HandOverPoll { from, to, range, .. } => format!("{from}>{to} poll {range:?}"),
+            Self::HandOverPoll { from, to, successor, .. } => {
+                format!("{from}>{to} poll {successor}")
+            }
             Self::Cell { from, to, content, .. } => format!("{from}>{to} cell {}", content.len()),
             Self::ClientRequest { to, request } => format!("client>{to} {request:?}"),
             Self::ClientResponse { from, response } => format!("{from}>client {response:?}"),
@@ -414,10 +416,10 @@ impl Transport for SimTransport {
     fn hand_over_progress(
         &self,
         to: NodeId,
-        range: ShardRange,
+        successor: GroupId,
     ) -> BoxFuture<'static, Result<HandOverProgress, TransportError>> {
         let (answer, response) = oneshot::channel();
-        self.network.send(SimMessage::HandOverPoll { from: self.from, to, range, answer });
+        self.network.send(SimMessage::HandOverPoll { from: self.from, to, successor, answer });
         Box::pin(wait_for_response(to, Duration::MAX, response))
     }
 

@@ -34,7 +34,7 @@ use switchboard_api::v1::{
     self, forwarded_answer, forwarded_call, peer_answer, peer_call,
     peer_service_client::PeerServiceClient,
 };
-use switchboard_engine::{Formats, GroupId, NodeInfo, ShardRange};
+use switchboard_engine::{Formats, GroupId, NodeInfo};
 use switchboard_raft::{
     HandOverProgress, NodeId, PeerRequest, PeerResponse, RaftVote, SnapshotFile, Transport,
     TransportError,
@@ -340,9 +340,9 @@ impl Transport for PeerNodes {
     fn hand_over_progress(
         &self,
         to: NodeId,
-        range: ShardRange,
+        successor: GroupId,
     ) -> BoxFuture<'static, Result<HandOverProgress, TransportError>> {
-        let request = v1::HandOverRequest { shard: range.shard(), shards: range.shards() };
+        let request = v1::HandOverRequest { successor };
         let answer = self.forward(to, forwarded_call::Call::HandOver(request));
         Box::pin(async move {
             let Ok(forwarded_answer::Answer::HandOver(answer)) = answer.await else {

@@ -10123,13 +10123,12 @@ pub struct ChangePlacementResponse {
     #[prost(uint64, tag = "1")]
     pub placement_version: u64,
 }
-/// Asks a node how far it has come in splitting a shard. The numbers are those from before the split.
+/// Asks a node how far it has come in a split, or in a move between cells.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HandOverRequest {
+    /// The group that the hand-over creates.
     #[prost(uint32, tag = "1")]
-    pub shard: u32,
-    #[prost(uint32, tag = "2")]
-    pub shards: u32,
+    pub successor: u32,
 }
 /// The fields of `HandOverProgress` in the crate `switchboard-raft`.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

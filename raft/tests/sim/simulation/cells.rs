@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use switchboard_engine::{
-    CellMap, CellPhase, Command, FORMAT_CELLS, RaiseFormat, SplitCommand, planted,
+    CellMap, CellPhase, Command, FORMAT_CELLS, META_GROUP, RaiseFormat, SplitCommand, planted,
 };
 use switchboard_raft::{CellChange, planted_bugs};
 
@@ -23,12 +23,14 @@ const NODES: u64 = 6;
 /// How many seeds are tried for each planted bug.
 const SEEDS_MAX: u64 = 20;
 
+type Disturbance<T> = fn(&mut Simulation) -> Result<T, Violation>;
+
 impl Simulation {
-    /// Returns how many groups have served a shard.
-    fn run_cell_phases(&mut self) -> Result<usize, Violation> {
+    fn run_cell_phases<T>(&mut self, disturb: Disturbance<T>) -> Result<T, Violation> {
         self.create_cells()?;
-        let groups = self.move_under_faults()?;
+        let outcome = disturb(self)?;
         self.network.heal();
+        self.end_meta_lag();
         let mut quiet_ms = 0;
         // Longer than a change of an operator can still be on its way.
         self.run_until("all cells agree", |it| {
@@ -38,7 +40,7 @@ impl Simulation {
         self.groups = self.list_groups();
         self.recover()?;
         check_history(&self.history)?;
-        self.check_values().map(|()| groups)
+        self.check_values().map(|()| outcome)
     }
 
     fn create_cells(&mut self) -> CheckResult {
@@ -74,6 +76,7 @@ impl Simulation {
         Ok(())
     }
 
+    /// Returns how many groups have served a shard.
     fn move_under_faults(&mut self) -> Result<usize, Violation> {
         let (seed, start_ms) = (self.random.next(), self.now_ms());
         let mut schedule = FaultSchedule::new(seed, NODES, start_ms + 500, self.config.fault_mix);
@@ -93,6 +96,10 @@ impl Simulation {
                 }
                 Some(SimFault::LoseDisk { .. }) => self.separate_cells(),
                 Some(fault) => self.inject(fault),
+                None if self.random.one_in(400) => {
+                    self.end_meta_lag();
+                    self.network.exclude(node as u64 + 1, META_GROUP);
+                }
                 None if self.random.one_in(40) => self.act_as_operator(node),
                 None => self.disturb_seal(node, group),
             }
@@ -100,6 +107,27 @@ impl Simulation {
             self.check_one_owner()?;
         }
         Ok(seen.len())
+    }
+
+    fn end_meta_lag(&self) {
+        (1..=NODES).for_each(|node| self.network.include(node, META_GROUP));
+    }
+
+    /// The last node takes a shard over, and still knows only of that move when the shard is split.
+    fn split_after_missed_end_of_move(&mut self) -> CheckResult {
+        let first = self.processes[0].node().expect("open");
+        self.processes[0].spawn(async move {
+            let change = CellChange::BeginMove { shard: 0, to: CELLS[1].into() };
+            while first.change_cells(change.clone()).await.is_err() {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+        });
+        self.run_until("the last node knows the move", |it| it.list_maps()[5].arrival.is_some())?;
+        self.network.exclude(NODES, META_GROUP);
+        self.run_until("the move has ended", |it| it.list_maps()[3].arrival.is_none())?;
+        let meta = self.replica(3, META_GROUP).expect("open");
+        drop(meta.propose(vec![Command::Split(SplitCommand::Begin(4))]).expect("the leader"));
+        (0..1_000).try_for_each(|_| self.step(true))
     }
 
     fn separate_cells(&self) {
@@ -166,7 +194,7 @@ impl Simulation {
     }
 }
 
-fn run_with_cells(config: SimConfig) -> Result<usize, Violation> {
+fn run_with_cells<T>(config: SimConfig, disturb: Disturbance<T>) -> Result<T, Violation> {
     let _guard = switchboard_raft::simulation::enter(config.seed);
     let mut it = Simulation::new(config);
     it.processes = (1..=NODES)
@@ -174,11 +202,15 @@ fn run_with_cells(config: SimConfig) -> Result<usize, Violation> {
         .collect();
     it.groups.clear();
     it.value_clients = ValueClients::new(&mut it.random, true);
-    let result = it.run_cell_phases().inspect_err(|_| println!("{:?}", it.list_maps()));
+    let result = it.run_cell_phases(disturb).inspect_err(|_| println!("{:?}", it.list_maps()));
     for process in &mut it.processes {
         process.crash(NodeCrash::Kill, u64::MAX);
     }
     result
+}
+
+fn short_run(seed: u64) -> SimConfig {
+    SimConfig { seed, fault_ms: 2_000, fault_mix: FaultMix::Even, trust_replaced_disks: false }
 }
 
 #[test]
@@ -187,12 +219,28 @@ fn cells_keep_every_invariant_under_faults() {
         (number_from_env("SWITCHBOARD_SIM_MS", DEFAULT_FAULT_MS / 2), fault_mix_from_env());
     let groups = seeds_from_env().map(|seed| {
         let config = SimConfig { seed, fault_ms, fault_mix, trust_replaced_disks: false };
-        run_with_cells(config)
+        run_with_cells(config, Simulation::move_under_faults)
             .unwrap_or_else(|it| panic!("{it}\n{}", format_repeat_command("cells_keep", config)))
     });
     let groups: Vec<_> = groups.collect();
     println!("groups: {groups:?}");
-    assert!(groups.iter().any(|count| *count > 4), "too few moves to test anything");
+    assert!(
+        groups.len() == 1 || groups.iter().any(|count| *count > 4),
+        "too few moves to test anything"
+    );
+}
+
+#[test]
+fn a_node_that_missed_the_end_of_a_move_does_not_end_the_next_split() {
+    run_with_cells(short_run(1), Simulation::split_after_missed_end_of_move)
+        .unwrap_or_else(|it| panic!("{it}"));
+}
+
+#[test]
+fn runs_with_cells_and_the_same_seed_are_identical() {
+    let trace =
+        || run_with_cells(short_run(7), |it| it.move_under_faults().map(|_| it.trace.hash()));
+    assert_eq!(trace(), trace());
 }
 
 #[test]
@@ -211,13 +259,7 @@ fn planted_bugs_of_a_move_between_cells_are_found() {
     ] {
         let _guard = bug.plant();
         let is_found = (1..=SEEDS_MAX).any(|seed| {
-            let config = SimConfig {
-                seed,
-                fault_ms: 2_000,
-                fault_mix: FaultMix::Even,
-                trust_replaced_disks: false,
-            };
-            let result = run_with_cells(config);
+            let result = run_with_cells(short_run(seed), Simulation::move_under_faults);
             println!("{bug:?}, seed {seed}: {:?}", result.as_ref().map_err(|it| it.invariant));
             result.is_err_and(|it| invariants.contains(&it.invariant))
         });

@@ -68,9 +68,9 @@ impl Simulation {
                 self.counters.snapshots += 1;
                 network.complete_snapshot(call, vote);
             }
-            SimMessage::HandOverPoll { to, range, answer, .. } => {
+            SimMessage::HandOverPoll { to, successor, answer, .. } => {
                 if let Some(node) = self.processes[to as usize - 1].node() {
-                    let _ = answer.send(node.hand_over_progress(range));
+                    let _ = answer.send(node.hand_over_progress(successor));
                 }
             }
             SimMessage::Cell { is_response: true, content, answer, .. } => {

@@ -136,7 +136,7 @@ node_requests! {
     DeepestMailboxes(DeepestMailboxesRequest) -> DeepestMailboxesResponse:
         |store, request| store.find_deepest_mailboxes(request).await,
     HandOver(HandOverRequest) -> HandOverResponse:
-        |store, request| store.describe_hand_over(request),
+        |store, request| Ok(store.describe_hand_over(request)),
     Leads(LeadsRequest) -> LeadsResponse: |store, _request| Ok(store.led_shards()),
     ReadPoint(ReadPointRequest) -> ReadPointResponse:
         |store, request| store.query_applied_index(request).await,

@@ -62,7 +62,8 @@ impl StoreNode {
         let Some(split) = split else {
             return v1::SplitProgress { shards, to: shards, ..Default::default() };
         };
-        let replicas = self.raft_node.poll_hand_over(split.range).await.into_iter();
+        let replicas =
+            self.raft_node.poll_hand_over(split.range.successor_group()).await.into_iter();
         let failed = replicas.filter(|(_, it)| !it.failure.is_empty());
         let failures =
             failed.map(|(node, it)| format!("node {node} makes no copy: {}", it.failure)).collect();
@@ -74,14 +75,9 @@ impl StoreNode {
         }
     }
 
-    pub(crate) fn describe_hand_over(
-        &self,
-        request: v1::HandOverRequest,
-    ) -> Result<v1::HandOverResponse, Status> {
-        let range = ShardRange::new(request.shard, request.shards)
-            .ok_or_else(|| errors::unknown_shard(request.shard))?;
+    pub(crate) fn describe_hand_over(&self, request: v1::HandOverRequest) -> v1::HandOverResponse {
         let HandOverProgress { copied_for, has_taken_over, is_done, failure, .. } =
-            self.raft_node.hand_over_progress(range);
-        Ok(v1::HandOverResponse { copied_for, has_taken_over, is_done, failure })
+            self.raft_node.hand_over_progress(request.successor);
+        v1::HandOverResponse { copied_for, has_taken_over, is_done, failure }
     }
 }
