@@ -65,8 +65,9 @@ pub(crate) struct CellWork {
     pub(crate) map_lock: tokio::sync::Mutex<()>,
     /// For each cell by name, which of its addresses to try first.
     pub(crate) contacts: Mutex<BTreeMap<String, usize>>,
-    /// The snapshot of a departing shard, and its successor. Locked while the snapshot is made.
-    pub(crate) export: tokio::sync::Mutex<Option<(GroupId, SnapshotFile)>>,
+    /// The successor of a departing shard, whether the shard was unsealed, and its snapshot. Locked while
+    /// the snapshot is made.
+    pub(crate) export: tokio::sync::Mutex<Option<(GroupId, bool, SnapshotFile)>>,
 }
 
 /// The groups of a node, without the meta group.

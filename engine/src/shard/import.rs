@@ -109,9 +109,9 @@ impl Shard {
     }
 
     /// Like [`Self::import`], for an export that `predecessor` has made while it was
-    /// [being copied](crate::HandOverPhase::Copying) for this group. A shard that is already sealed for
-    /// another cell is refused without a `generation`. It gets that one, because a lost copy may have given
-    /// out further positions.
+    /// [being copied](crate::HandOverPhase::Copying) for this group. With a `generation`, it must instead
+    /// be sealed for another cell. It gets that generation, because a lost copy may have given out further
+    /// positions.
     ///
     /// # Errors
     /// See [`ImportError`].

@@ -55,7 +55,7 @@ impl ReplicatedState {
             self.range.store(it.range.0, Ordering::Release);
             return true;
         }
-        it.phase == HandOverPhase::Copying
+        it.phase == HandOverPhase::Copying && generation.is_none()
     }
 
     pub(super) fn apply_hand_over(&self, command: HandOverCommand, position: u64) -> CommandStatus {

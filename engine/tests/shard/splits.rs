@@ -112,6 +112,7 @@ fn a_sealed_shard_is_copied_only_with_a_generation_for_its_positions() {
     let mut driver = LogDriver::initialize(&[&old], Rules::default());
     driver.propose_one(&[&old], Command::HandOver(HandOverCommand::BeginMove(moved)));
     let seal = HandOverCommand::Seal(old.shard.hand_over().unwrap().id);
+    assert!(copy_for(moved, &old, Some(3)).is_none());
     driver.propose_one(&[&old], Command::HandOver(seal));
     assert!(copy_for(moved, &old, None).is_none());
     let new = copy_for(moved, &old, Some(3)).unwrap();

@@ -29,6 +29,7 @@ impl MapDraft<'_> {
             return false;
         }
         self.merge_owners(theirs);
+        self.end_overtaken_moves(theirs);
         self.advance_departure(report);
         self.abort_forgotten_departure(theirs);
         self.release_groups();
@@ -65,6 +66,25 @@ impl MapDraft<'_> {
             {
                 (known.version, known.cell) = told;
             }
+        }
+    }
+
+    /// The partner may have ended a move, split the shard and moved a part. This cell can merge that only
+    /// after its own split, which waits for the end of the move.
+    fn end_overtaken_moves(&mut self, theirs: &CellMap) {
+        let map = &mut self.map;
+        if theirs.shards.len() <= map.shards.len() {
+            return;
+        }
+        map.departure.take_if(|it| {
+            it.partner == theirs.own && theirs.owner(it.range()).version > it.version()
+        });
+        // The partner cannot have completed a move whose decision is unknown here.
+        if let Some(moving) = map.arrival.clone().filter(|it| it.partner == theirs.own)
+            && theirs.is_decided(moving.successor)
+            && !map.is_decided(moving.successor)
+        {
+            self.set_owner(moving.range(), theirs.own, moving.version());
         }
     }
 
@@ -199,4 +219,37 @@ fn choose_nodes(meta: &MetaState, count: usize) -> Vec<NodeId> {
     let mut chosen: Vec<_> = ranked.into_iter().take(count).map(|(_, id)| id).collect();
     chosen.sort_unstable();
     chosen
+}
+
+#[cfg(test)]
+mod tests {
+    use switchboard_engine::{CellInfo, CellMove, ShardOwner};
+
+    use super::*;
+
+    fn map_of(own: CellId, owners: &[(CellId, u32)]) -> CellMap {
+        let mut map = CellMap::default();
+        (map.own, map.cells) = (own, vec![CellInfo::default(); 3]);
+        for told in owners {
+            let mut owner = ShardOwner::default();
+            (owner.cell, owner.version) = *told;
+            map.shards.push(owner);
+        }
+        map
+    }
+
+    #[test]
+    fn a_move_ends_although_the_partner_has_given_half_of_the_shard_to_a_third_cell() {
+        let mut moving = CellMove::default();
+        (moving.successor, moving.partner) = (ShardRange::ALL.group_at_version(1).unwrap(), 1);
+        let (mut taker, mut giver) = (map_of(0, &[(1, 0)]), map_of(0, &[(1, 1)]));
+        (taker.shards[0].group, giver.shards[0].group) = (Some(moving.successor), Some(1));
+        (taker.arrival, giver.departure) = (Some(moving.clone()), Some(moving));
+        let report = CellReport { map: map_of(1, &[(2, 2), (1, 1)]), ..CellReport::default() };
+        for map in [taker, giver] {
+            let mut draft = MapDraft { meta: &MetaState::default(), map, nodes: Vec::new() };
+            assert!(draft.absorb(&report));
+            assert_eq!(draft.map, map_of(0, &[(1, 1)]));
+        }
+    }
 }

@@ -44,7 +44,7 @@ impl Node {
 
     pub(super) fn drop_unused_export(&self) {
         if let Ok(mut export) = self.cell_work().export.try_lock() {
-            export.take_if(|(successor, _)| self.find_predecessor(*successor).is_none());
+            export.take_if(|(successor, ..)| self.find_predecessor(*successor).is_none());
         }
     }
 
@@ -55,8 +55,9 @@ impl Node {
         offset: u64,
     ) -> io::Result<Bytes> {
         let mut export = self.cell_work().export.lock().await;
-        let file = match export.take().filter(|it| it.0 == successor) {
-            Some((_, file)) => file,
+        let is_copying = super::copy::is_copying(group.shard());
+        let file = match export.take().filter(|it| (it.0, it.1) == (successor, is_copying)) {
+            Some((.., file)) => file,
             None => {
                 let (shard, dir) = (group.shard().clone(), self.opener().snapshots.clone());
                 if !self
@@ -69,7 +70,7 @@ impl Node {
                 SnapshotData::Live { shard, dir }.into_file().await?
             }
         };
-        *export = Some((successor, file.clone()));
+        *export = Some((successor, is_copying, file.clone()));
         drop(export);
         blocking::run_or_panic(move || {
             let mut out = Vec::new();

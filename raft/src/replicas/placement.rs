@@ -85,7 +85,8 @@ async fn apply_placement(node: &Node) -> bool {
 fn diff_placement(node: &Node) -> PlacementDiff {
     node.meta().shard().meta(|meta| {
         let node_id = node.node_id();
-        let is_known = meta.nodes().any(|known| known.node_id == node_id);
+        // A node with a new disk replays placements that were meant for the old one.
+        let is_known = node.is_among(meta, &[node_id]);
         let placement = meta.placement();
         let mut diff = PlacementDiff::default();
         for (shard, id) in meta.shard_groups() {
