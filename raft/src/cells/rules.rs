@@ -79,7 +79,7 @@ impl MapDraft<'_> {
         map.departure.take_if(|it| {
             it.partner == theirs.own && theirs.owner(it.range()).version > it.version()
         });
-        // The partner cannot have completed a move whose decision is unknown here.
+        // The partner has aborted this move: to complete it, it would have needed this cell to confirm.
         if let Some(moving) = map.arrival.clone().filter(|it| it.partner == theirs.own)
             && theirs.is_decided(moving.successor)
             && !map.is_decided(moving.successor)

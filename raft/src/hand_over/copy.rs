@@ -65,7 +65,7 @@ pub(super) async fn import(
     remove_files(node, id).await?;
     let copy = node.opener().load(id).await?;
     // A snapshot from after the seal has entries that other copies lack, so only a sole replica may use it.
-    // After the decision it has to, because an earlier snapshot cannot get a new generation.
+    // Once the move is decided, a sole replica needs such a snapshot: no other can get a new generation.
     let generation = node.meta().shard().meta(|meta| {
         let is_sole = meta.replicas_of(ShardRange::of_successor(id)?).len() == 1;
         (is_sole && meta.cells()?.is_decided(id))

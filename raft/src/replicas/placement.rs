@@ -85,7 +85,7 @@ async fn apply_placement(node: &Node) -> bool {
 fn diff_placement(node: &Node) -> PlacementDiff {
     node.meta().shard().meta(|meta| {
         let node_id = node.node_id();
-        // A node with a new disk replays placements that were meant for the old one.
+        // A node with a new disk replays the meta log, and must skip the placements of its old disk.
         let is_known = node.is_among(meta, &[node_id]);
         let placement = meta.placement();
         let mut diff = PlacementDiff::default();

@@ -113,7 +113,7 @@ impl Simulation {
         (1..=NODES).for_each(|node| self.network.include(node, META_GROUP));
     }
 
-    /// The last node takes a shard over, and still knows only of that move when the shard is split.
+    /// Cuts one node off from its meta group during a move, and then splits the moved shard.
     fn split_after_missed_end_of_move(&mut self) -> CheckResult {
         let first = self.processes[0].node().expect("open");
         self.processes[0].spawn(async move {
@@ -224,10 +224,7 @@ fn cells_keep_every_invariant_under_faults() {
     });
     let groups: Vec<_> = groups.collect();
     println!("groups: {groups:?}");
-    assert!(
-        groups.len() == 1 || groups.iter().any(|count| *count > 4),
-        "too few moves to test anything"
-    );
+    assert!(groups.iter().any(|count| *count > 4), "too few moves to test anything");
 }
 
 #[test]
