@@ -74,7 +74,8 @@ impl PushDispatcher {
         dispatcher
     }
 
-    /// The number of this cell's gateways to which a stream is open. Only these open one in return.
+    /// The number of this cell's gateways to which a stream is open. Gateways of other cells are
+    /// not counted, because they open no stream to this chat.
     pub(crate) fn open_streams(&self) -> usize {
         let live = self.gateways.borrow().clone();
         let senders = self.senders.read();

@@ -10,8 +10,8 @@ pub(crate) const STREAM_ITEMS_MAX: usize = 8_192;
 /// The largest window for a gateway. It is below `STREAM_ITEMS_MAX`, because at that limit the
 /// stream is not read, and its direct receipts would wait too.
 pub(crate) const STREAM_WINDOW_MAX: usize = STREAM_ITEMS_MAX - 1_024;
-/// The streams share at least this many unanswered items. If the store is too slow even for these,
-/// sends are refused, so that they do not wait in the gateways for long.
+/// The minimum number of unanswered items that the windows of all streams allow together. If the
+/// store is too slow even for these, sends are refused instead of waiting in the gateways.
 pub(crate) const SHARED_ITEMS_MIN: usize = 2_048;
 /// Maximum total body size of the unanswered messages on one Route stream.
 pub(crate) const STREAM_BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -40,7 +40,7 @@ pub(crate) const STORE_ITEMS_MAX: usize = 16 * 1024;
 pub(crate) const STORE_ITEMS_INITIAL: usize = 1_024;
 /// Minimum time between two adjustments of the concurrency limit.
 pub(crate) const LIMIT_ADJUST_INTERVAL: Duration = Duration::from_millis(50);
-/// The most latency that counts as the distance of another cell.
+/// Maximum part of a cell's latency that is attributed to its distance, and not to load.
 pub(crate) const DISTANCE_MAX: Duration = Duration::from_millis(400);
 /// The distance is the shortest round trip in the current and the previous period of this length.
 pub(crate) const DISTANCE_PERIOD: Duration = Duration::from_secs(10);
@@ -96,7 +96,8 @@ pub(crate) const PUSHED_DEVICES_AGE_MAX: Duration = Duration::from_secs(120);
 pub(crate) const PUSHED_DEVICES_MAX: usize = GATEWAY_PUSHES_MAX;
 /// Maximum number of devices whose push tokens are looked up in one request.
 pub(crate) const LOOKUP_DEVICES_MAX: usize = 256;
-/// Maximum number of devices of one other cell whose look-up is in flight. Further ones are postponed.
+/// Maximum number of devices of one other cell whose look-up is in flight. Further ones are
+/// postponed.
 pub(crate) const LOOKUP_DEVICES_PER_CELL_MAX: usize = 4_096;
 /// Maximum number of wake-ups that wait for the webhook or for one push service. Further wake-ups
 /// are postponed.

@@ -12,7 +12,8 @@ use crate::limits::PUSH_SUCCESS_AGE_MAX;
 #[derive(Clone, Debug)]
 pub(super) struct PushAnswer {
     pub(super) outcome: RequestOutcome,
-    /// Whether a wrong setting may be the cause, but also a bad push token or a short outage.
+    /// True if the cause of a failure is unclear: a wrong setting, a bad push token or a short
+    /// outage.
     pub(super) is_doubtful: bool,
     /// What happened, and what the operator can do. It contains no push token.
     pub(super) text: String,

@@ -36,7 +36,8 @@ impl ChatApi {
     /// Serves the streams of a gateway in this process, each on the event loop that opens it.
     pub(crate) fn serve_in(self: &Arc<Self>, local: &InProcessNetwork, address: &str) {
         let api = Arc::downgrade(self);
-        // These streams count as one, because one stream leads back to that gateway.
+        // The reachability check counts these streams as one, because only one stream leads back to
+        // the gateway.
         let shared_inbound = Mutex::new(Weak::new());
         local.serve(address, move |LocalStream { requests, responses }| {
             let api = api.upgrade().ok_or_else(|| Status::unavailable("shutting down"))?;

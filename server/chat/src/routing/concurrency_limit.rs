@@ -51,11 +51,11 @@ pub(super) struct ConcurrencyLimit {
     in_flight: usize,
     waiting: usize,
     window: MeasurementWindow,
-    /// `None` for the own cell.
+    /// The distance of another cell; `None` for this process's cell.
     distance: Option<CellDistance>,
 }
 
-/// The shortest round trips to another cell. This part of the latency is no sign of load.
+/// The shortest round trips to another cell. This part of the latency does not indicate load.
 #[derive(Debug)]
 struct CellDistance {
     period_began_at: Instant,
@@ -176,9 +176,9 @@ impl ConcurrencyLimit {
         }
     }
 
-    /// How many unanswered items one of `streams` Route streams should have, if it has `items` now: an
-    /// equal share, or more while the others leave room. Together they stay below the point of
-    /// refusal, unless the store is very slow.
+    /// Returns the window of a Route stream that has `items` unanswered items. Each of the
+    /// `streams` streams gets an equal share, or more if the others leave room. Unless the store is
+    /// very slow, the windows together stay below the point at which sends are refused.
     pub(super) fn stream_window(&self, items: usize, streams: usize) -> usize {
         let shared = (SHARED_TO_LIMIT_RATIO * self.limit()).max(SHARED_ITEMS_MIN);
         let room = shared.saturating_sub(self.in_flight + self.waiting);

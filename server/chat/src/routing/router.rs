@@ -66,7 +66,7 @@ impl Router {
         }
     }
 
-    /// Callers have split their items by node, so all are in one lane.
+    /// Returns the lane of a call. Callers split their items by node, so the first item decides.
     fn lane_of(&self, call: &QueuedEnqueue) -> Lane {
         let to = call.items.first().and_then(|item| item.to.as_ref());
         to.map_or(Lane::HOME, |to| self.store.lane_of(&to.user))

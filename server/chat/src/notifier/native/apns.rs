@@ -26,7 +26,7 @@ const PRODUCTION_URL: &str = "https://api.push.apple.com";
 const SANDBOX_URL: &str = "https://api.sandbox.push.apple.com";
 /// Apple refuses a new provider token within 20 minutes of the last one.
 const TOKEN_AGE_MIN_S: u64 = 20 * 60;
-/// Apple refuses a provider token after 60 minutes.
+/// The age at which a provider token is renewed. Apple refuses one after 60 minutes.
 const TOKEN_AGE_MAX_S: u64 = 40 * 60;
 /// Apple asks for this pause after an error of its servers.
 const SERVER_ERROR_PAUSE: Duration = Duration::from_secs(15 * 60);
@@ -69,7 +69,7 @@ impl ApnsSender {
         wake_up: &WakeUp,
         now_s: u64,
     ) -> PushAnswer {
-        // The device has chosen the token, and it becomes part of the path.
+        // Validate the token: it comes from the device, and becomes part of the URL path.
         let is_hex =
             !device_token.is_empty() && device_token.bytes().all(|it| it.is_ascii_hexdigit());
         let built =
@@ -82,8 +82,8 @@ impl ApnsSender {
         };
         let http = self.http.lock().clone();
         let response = http.send(request, self.timeout, RESPONSE_BYTES_MAX).await;
-        // A connection can get stuck: APNs answers its pings but not its requests, or keeps throttling
-        // it after too many provider tokens. Only a new connection helps.
+        // A connection can get stuck: APNs answers its pings but not its requests, or keeps
+        // throttling it after too many provider tokens. Only a new connection helps.
         let is_stuck = match &response {
             Ok(response) => read_body(response)["reason"] == "TooManyProviderTokenUpdates",
             Err(error) => matches!(error, HttpClientError::Timeout(_)),

@@ -34,7 +34,7 @@ const QUOTA_PAUSE: Duration = Duration::from_secs(60);
 pub(in crate::notifier) struct FcmSender {
     url: String,
     account: ServiceAccount,
-    /// Says what Apple devices show.
+    /// The settings of the notification that FCM passes on to Apple devices.
     apple: ApnsConfig,
     http: HttpClient,
     timeout: Duration,
@@ -96,8 +96,8 @@ impl FcmSender {
         answer
     }
 
-    /// The message has no collapse key: after 20 messages with one, FCM delivers only one in 3
-    /// minutes.
+    /// Builds the request for a wake-up. It has no collapse key, because FCM throttles such
+    /// messages to one in 3 minutes after the first 20.
     fn message(&self, device_token: &str, wake_up: &WakeUp, now_s: u64) -> Value {
         let ttl_s = compute_ttl_s(wake_up.expires_at_ms, now_s);
         let AppleNotification { headers, payload } =
@@ -117,7 +117,8 @@ fn interpret(response: &Response<Option<Bytes>>, device_token: &str) -> PushAnsw
     let body = response.body().as_deref().unwrap_or_default();
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
     let error = &body["error"];
-    // Only this code speaks of the device. `status` is `NOT_FOUND` also for a wrong project.
+    // Only `errorCode` reliably identifies a bad device token. `status` is also `NOT_FOUND` for a
+    // wrong project.
     let details = error["details"].as_array().into_iter().flatten();
     let code = details.filter_map(|detail| detail["errorCode"].as_str()).next();
     let text = |advice: &str| {

@@ -65,7 +65,8 @@ impl ServiceAccount {
         Ok(account)
     }
 
-    /// Returns the current access token, or the answer for a wake-up that cannot be sent without.
+    /// Returns the current access token, and requests a new one if needed. On failure, returns the
+    /// answer to record for the wake-up.
     pub(super) async fn access_token(
         &self,
         http: &HttpClient,
@@ -80,7 +81,8 @@ impl ServiceAccount {
             Ok((token, life_s)) => (Ok(token), life_s - RENEWAL_MARGIN_S.min(life_s / 2)),
             Err(answer) => (Err(answer), RETRY_PAUSE.as_secs()),
         };
-        // A wake-up that has waited for the lock has an earlier time.
+        // The range begins in the past, because callers that wait for the lock read `now_s`
+        // earlier.
         let valid_s = now_s.saturating_sub(RENEWAL_MARGIN_S)..now_s + use_s;
         last.insert(TokenResult { token, valid_s }).token.clone()
     }
