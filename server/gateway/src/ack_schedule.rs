@@ -1,7 +1,7 @@
 //! Divides `ack_delay_ms` between gateway and store, so that removals cost almost nothing.
 //!
-//! The connections of a gateway hand in their acks in *rounds*, so that they share one wake-up and one
-//! request. At the store, the acks then wait for the next entry of their shard.
+//! The connections of a gateway submit their acks in *rounds*, so that they share one wake-up and
+//! one request. At the store, the acks then wait for the next entry of their shard.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,8 @@ impl AckSchedule {
         self.delay * 2 / 5
     }
 
-    /// The time until the last round that leaves the store its part.
+    /// How long an ack waits in the gateway: until the last round that still leaves
+    /// [`Self::store_wait`] within the total delay.
     pub(crate) fn gateway_wait(self, now: Instant) -> Duration {
         let wait_max = self.delay - self.store_wait();
         let latest = now.saturating_duration_since(self.first_round) + wait_max;

@@ -1,7 +1,7 @@
 //! Finds out which other cells are *cut off*: none of their shards has answered for some time.
 //!
-//! A cell is probed only while there is traffic for it, and while it is cut off. A shard that moves or
-//! elects a leader does not cut its cell off.
+//! A cell is probed only while there is traffic for it, and while it is cut off. A shard that moves
+//! or elects a leader does not cut its cell off.
 
 use std::sync::{
     Arc,
@@ -73,18 +73,20 @@ impl CellDirectory for CellHealth {
     }
 }
 
-/// Locates made-up users of the cell. Fails with the cell's name if none of their shards answers.
+/// Probes a cell by looking up made-up users in its shards. Fails with the cell's name if no shard
+/// answers.
 async fn ask_cell(client: Client, lane: Lane) -> Result<(), String> {
     let candidates = (0..CELL_PROBE_CANDIDATES_MAX).map(|n| Bytes::from(format!("probe-{n}")));
     let users: Vec<_> =
         candidates.filter(|user| client.lane_of(user) == lane).take(CELL_PROBE_USERS).collect();
-    // What waits for a cell without shards can go to their new owners.
+    // A cell without shards counts as reachable, so that waiting sends go on to the new owners.
     let Some(cell) = users.first().and_then(|user| client.other_cell_of(user)) else {
         return Ok(());
     };
     let mut unanswered = FuturesUnordered::new();
     let ask_in_turn = async {
-        // Separate requests, because a batch would wait for a shard that hangs. Usually one is enough.
+        // Send one request for each user, because a batch would wait for a hung shard. Usually the
+        // first one is answered.
         for user in users {
             unanswered.push(client.locate(vec![user], Read::Lease));
             if timeout(CELL_PROBE_STEP, wait_for_answer(&mut unanswered)).await == Ok(true) {

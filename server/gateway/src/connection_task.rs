@@ -219,8 +219,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
         }
     }
 
-    /// Handles the events that other tasks have sent, and then polls the conversation. Returns when the
-    /// early pushes are due, which stay queued.
+    /// Handles the events that other tasks have sent, and then polls the conversation. Early pushes
+    /// stay queued; the result is the time at which they stop waiting.
     fn process_events(&mut self) -> Result<Option<Instant>, CloseReason> {
         let (context, mut actions) = (self.context(), Vec::new());
         let (pending, pushes_due_at) = self.handle().take_due_events(context.now);
@@ -250,7 +250,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
     }
 
     /// Handles `first`, and then the frames that are already in the socket's read buffer. Stops
-    /// after `FRAMES_PER_TURN_MAX` frames, when the throttle is due, or when the write queue is full.
+    /// after `FRAMES_PER_TURN_MAX` frames, when the throttle is due, or when the write queue is
+    /// full.
     fn handle_frames(&mut self, first: Option<client_frame::Frame>) -> Result<(), CloseReason> {
         self.handle().record_data(self.gateway().connections.coarse_now());
         let (context, mut actions) = (self.context(), Vec::new());

@@ -4,8 +4,9 @@
 //!  FileRequest ─┬─ records   values in the owner's shard: which files exist, and their sizes
 //!               └─ chunks    a directory or an S3 bucket ◀── sweep
 //! ```
-//! A file exists as long as its record does, or the backup index names it. Both are values, so they
-//! expire and are erased with their user. The sweep then deletes the chunks.
+//! A file exists while the store has its record, or while a backup index lists it. Records and
+//! indexes are values, so erasing a user removes them, and records expire. The sweep then deletes
+//! the chunks.
 
 mod backups;
 mod chunks;
@@ -107,14 +108,15 @@ impl FileService {
             Some(known) if known == bytes => {}
             Some(_) => return Err(FileRequestError::Invalid("the file exists with another size")),
         }
-        // An upload that is resumed gets the whole time again.
+        // Resuming an upload restarts the retention period.
         self.records.admit(name, bytes, self.retention).await?;
         let mut durable = vec![0; bytes.div_ceil(SEALED_CHUNK_BYTES as u64) as usize];
         let stored = self.chunks.list_chunks(name).await?;
         if stored.iter().all(|index| *index < durable.len()) {
             stored.into_iter().for_each(|index| durable[index] = 1);
         } else {
-            // A larger file had this id and has expired. Its chunks would escape the quota.
+            // These chunks belong to a larger, expired file with the same id. No quota counts them,
+            // so delete them.
             self.chunks.delete(name).await?;
         }
         Ok(durable.into())

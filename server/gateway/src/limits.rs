@@ -54,8 +54,9 @@ pub(crate) const CLAIM_RETRY_AFTER: Duration = Duration::from_millis(500);
 
 /// How much the clocks of the issuer and of the gateway may differ.
 pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
-/// For this time after its `iat` in whole seconds, a revoked token may be newer than the revocation.
-/// It covers the rest of that second, and the way of the token to the gateway.
+/// A token whose `iat` has whole seconds can look revoked although it was issued just after the
+/// revocation. For this long after `iat`, the device is told to retry. The time covers the rest of
+/// that second, and the token's way to the gateway.
 pub(crate) const REVOCATION_DOUBT_MAX_MS: u64 = 5_000;
 /// Maximum number of keys from one file or URL.
 pub(crate) const AUTH_KEYS_MAX: usize = 64;
@@ -118,7 +119,8 @@ pub(crate) const FENCED_WAIT: Duration = Duration::from_secs(1);
 
 /// How long a push that has overtaken its predecessor waits for it, before both are fetched.
 pub(crate) const EARLY_PUSH_WAIT_MAX: Duration = Duration::from_millis(100);
-/// Responses to pushes that share a write. A chat has four times as many requests in flight.
+/// Maximum number of responses to pushes that share a write. A chat allows four times as many
+/// requests in flight.
 pub(crate) const DELIVER_RESPONSES_HELD_MAX: usize = 8;
 /// How long a response to pushes waits for others.
 pub(crate) const DELIVER_RESPONSE_DELAY_MAX: Duration = Duration::from_millis(250);
@@ -131,22 +133,22 @@ pub(crate) const PAGE_BYTES_MAX: usize = 256 * 1024;
 pub(crate) const KEY_REQUESTS_IN_FLIGHT_MAX: usize = 1_024;
 /// Requests about files in flight, over all connections. Each holds at most one chunk.
 pub(crate) const FILE_REQUESTS_IN_FLIGHT_MAX: usize = 256;
-/// A smaller file takes this much of the quota, because its record takes memory at the store.
+/// The least quota that a file uses, because its record takes memory at the store.
 pub(crate) const FILE_QUOTA_BYTES_MIN: u64 = 256 * 1024;
 /// How long a part of a backup is kept if no index names it.
 pub(crate) const UNLISTED_PART_LIFE: Duration = Duration::from_secs(86_400);
-/// How long a file takes its quota if the gateway dies before it has admitted the file.
+/// How long a reservation of quota lasts if the gateway dies before it admits the file.
 pub(crate) const FILE_RESERVATION_LIFE: Duration = Duration::from_secs(300);
 /// Records of files in one request to the store.
 pub(crate) const FILE_RECORDS_PER_CALL_MAX: usize = 1_024;
 pub(crate) const S3_TIMEOUT: Duration = Duration::from_secs(30);
-/// A page of a listing is the largest response.
+/// Maximum size of a response from S3. The largest responses are pages of listings.
 pub(crate) const S3_RESPONSE_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of key requests in flight for one user.
 pub(crate) const KEY_REQUESTS_PER_USER_MAX: u32 = 32;
-/// The same while more than half of all slots are taken.
+/// Maximum number of key requests in flight for one user while over half of all slots are taken.
 pub(crate) const KEY_REQUESTS_PER_USER_WHEN_BUSY: u32 = 2;
-/// The time to wait that a device is told if no slot for a key request is free.
+/// The retry delay for a device when no slot for a key request is free.
 pub(crate) const KEY_REQUEST_RETRY_AFTER: Duration = Duration::from_millis(250);
 /// Maximum number of fetches in flight, over all connections.
 pub(crate) const FETCHES_IN_FLIGHT_MAX: usize = 256;
@@ -267,11 +269,12 @@ pub(crate) const NOTICES_QUEUED_MAX: usize = 8_192;
 /// are dropped.
 pub(crate) const REPORTS_QUEUED_MAX: usize = 65_536;
 
-/// The back end hears this often that a user waits for the first keys of another one.
+/// Minimum time between two reports that one user waits for the first keys of another.
 pub(crate) const KEY_WAIT_REPORT_INTERVAL_MS: u64 = 60 * 60 * 1000;
 
-/// The numbers that new devices get. They are random, so that a removed device's number, whose
-/// tokens are revoked, hardly ever returns. Lower ones are left to applications.
+/// The range from which a new device gets a random number. Random numbers make it unlikely that a
+/// new device inherits the number, and the revocation, of a removed one. Lower numbers are left to
+/// applications.
 pub(crate) const NEW_DEVICE_NUMBERS: std::ops::RangeInclusive<u32> = 1_000..=9_999;
 /// Maximum number of replacement notices in one request.
 pub(crate) const NOTICES_BATCH_MAX: usize = 1_024;
@@ -299,10 +302,11 @@ pub(crate) const DRAIN_RATE_MAX: u32 = 100_000;
 pub(crate) const DRAIN_INTERVAL: Duration = Duration::from_millis(100);
 /// Devices that a drain redirects together connect again within this time, in milliseconds.
 pub(crate) const DRAIN_SPREAD_MS: u64 = 200;
-/// Connected devices that are sent to another cell in each [`DRAIN_INTERVAL`]. This is slower than a
-/// drain, because all gateways of a cell do it at the same time.
+/// Connected devices that are sent to another cell in each [`DRAIN_INTERVAL`]. This is slower than
+/// a drain, because all gateways of a cell do it at the same time.
 pub(crate) const HOME_REDIRECTS_PER_INTERVAL: usize = 20;
-/// The time that the gateways of another cell get to learn of a move, before devices are sent there.
+/// The delay before devices are redirected after a move, so that the gateways of the other cell
+/// learn of the move first.
 pub(crate) const HOME_REDIRECT_DELAY: Duration = Duration::from_secs(2);
 /// How long a shutdown waits for the connections to close. It then waits up to the same time again
 /// for the requests in flight.
@@ -317,20 +321,20 @@ pub(crate) const CELL_PROBE_TIMEOUT: Duration = Duration::from_millis(1_500);
 pub(crate) const CELL_PROBE_USERS: usize = 8;
 /// How long a probe waits before it also asks about the next user.
 pub(crate) const CELL_PROBE_STEP: Duration = Duration::from_millis(125);
-/// The names among which a probe looks for users of the cell.
+/// Maximum number of made-up names that a probe hashes to find users of the cell.
 pub(crate) const CELL_PROBE_CANDIDATES_MAX: usize = 16_384;
 /// A cell is cut off when its probes have failed for this time.
 pub(crate) const CELL_CUT_OFF_AFTER: Duration = Duration::from_secs(2);
-/// The time after which a device or a connection tries a cell again that is cut off.
+/// The retry delay of devices and connections for a cell that is cut off.
 pub(crate) const CUT_OFF_RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Batches of receipts that one connection has sent to another cell, and that are not durable yet.
 pub(crate) const CELL_RECEIPT_BATCHES_MAX: usize = 256;
-/// So many messages whose receipt waits for another cell do not count towards
-/// [`MAILBOX_ACKS_PENDING_MAX`]. It is more than a mailbox holds by default.
+/// Maximum number of messages that are exempt from [`MAILBOX_ACKS_PENDING_MAX`] because their
+/// receipts wait for another cell. A mailbox holds fewer by default.
 pub(crate) const CELL_RECEIPTS_WAITING_MAX: usize = 65_536;
-/// How long a claim is repeated, because its shard may be moving to another cell.
+/// How long a failed claim is retried, in case its shard is moving to another cell.
 pub(crate) const CELL_MOVE_WAIT_MAX: Duration = Duration::from_millis(800);
-/// The pause between these attempts.
+/// The pause between retries of a claim during [`CELL_MOVE_WAIT_MAX`].
 pub(crate) const CELL_MOVE_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 // Signals. A signal that exceeds a bound is dropped.
@@ -359,7 +363,8 @@ pub(crate) const ACCOUNT_STRIPES: usize = 64;
 pub(crate) const ACCOUNT_IDLE_MAX: Duration = Duration::from_secs(30);
 /// The store learns what users have spent at least this often.
 pub(crate) const CHARGE_INTERVAL: Duration = Duration::from_secs(2);
-/// A user who has spent this part of a budget is charged before the next round.
+/// A user whose uncharged spending reaches this share of a budget, as refill time, is charged
+/// before the next round.
 pub(crate) const UNCHARGED_NS_MAX: u64 = switchboard_api::limits::BUDGET_REFILL_NS / 32;
 /// The shortest time between two batches of charges.
 pub(crate) const URGENT_CHARGE_INTERVAL: Duration = Duration::from_millis(50);
@@ -367,34 +372,39 @@ pub(crate) const URGENT_CHARGE_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) const LAST_CHARGES_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of recipients in one batch of charges.
 pub(crate) const CHARGE_BATCH_RECIPIENTS_MAX: usize = 8_192;
-/// Maximum number of a user's recipients that wait for a charge. A further one stays a stranger until
-/// the next message.
+/// Maximum number of a user's recipients that wait for a charge. A further recipient is not
+/// reported, so the store treats it as a stranger until the next message.
 pub(crate) const UNCHARGED_RECIPIENTS_MAX: usize = 4_096;
 /// How many recipients an account remembers, so that it does not name them in each charge.
 pub(crate) const RECENT_RECIPIENTS_MAX: usize = 448;
-/// The longest wait that a device is told, because the back end may raise the budget meanwhile.
+/// The longest retry delay for a spent budget. It is short because the back end may raise the
+/// budget meanwhile.
 pub(crate) const BUDGET_PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Removing a device costs as much as changing this many entries of the access list.
 pub(crate) const DEVICE_REMOVAL_CHANGES: usize = 50;
-/// A smaller upload of keys costs this many bytes, because each is a write to the log.
+/// The least that an upload of keys takes from its budget, because each upload is a log write.
 pub(crate) const KEY_UPLOAD_BYTES_MIN: usize = 4_096;
-/// So many logins of a user in each [`CHARGE_INTERVAL`] create no account.
+/// The number of logins that a user can make in each [`CHARGE_INTERVAL`] without getting an
+/// account.
 pub(crate) const LOGINS_UNCHECKED: u8 = 4;
-/// Number of counters for these logins. Users who share one get an account, but no lower rate.
+/// Number of login counters. Users whose hashes share a counter may get an account sooner, but
+/// their rate is not lowered.
 pub(crate) const LOGIN_COUNTERS: usize = 65_536;
-/// The work that a user can always do, in small messages. It matches the default budget.
+/// The sustained rate that every user gets, in small messages. It matches the default budget.
 pub(crate) const WORK_PER_SECOND: u32 = 10;
-/// A user who is this far ahead of [`WORK_PER_SECOND`] is heavy. A device's burst of sends fits.
+/// A user who exceeds [`WORK_PER_SECOND`] by this much work is heavy. One device's burst of sends
+/// stays below it.
 pub(crate) const WORK_BURST: u32 = 600;
 /// The work per second and core that all heavy users share.
 pub(crate) const HEAVY_WORK_PER_CORE: u32 = 500;
-/// So many bytes are as much work as a small message.
+/// The number of bytes that count as one unit of work, which is one small message.
 pub(crate) const WORK_UNIT_BYTES: u32 = 4_096;
 /// The work of a login, or of a request that needs a call and a write of its own.
 pub(crate) const LOG_WRITE_WORK: u32 = 16;
-/// The work of a chunk of a file, with its bytes. They pass through no log and no mailbox.
+/// The work of a file chunk, including its bytes. It is low because chunks pass through no log and
+/// no mailbox.
 pub(crate) const CHUNK_WORK: u32 = 2;
-/// The most work that the unacknowledged messages of one connection count as.
+/// Maximum work that a closing connection is charged for its unacknowledged messages.
 pub(crate) const CLOSE_WORK_MAX: u32 = WORK_BURST;
 /// A connection reports its work to the account in steps of this size.
 pub(crate) const WORK_STEP: u32 = 32;

@@ -1,4 +1,4 @@
-//! What a user may do, over all of the user's connections.
+//! Enforces each user's budgets and rates, across all of the user's connections.
 //!
 //! ```text
 //!   frame ─▶ demand ─▶ the user's account ─▶ admitted, or a time to wait
@@ -6,9 +6,10 @@
 //!                        ▼          │
 //!                     charging ─▶ the user's shard
 //! ```
-//! No frame waits for the store: the gateway decides by its own copy of the debts, and charges in the
-//! background. Only users who have been active lately have an account, so an idle connection costs
-//! nothing.
+//! A *debt* is the time that a budget needs to refill. A *charge* reports spent amounts to the
+//! user's shard. No frame waits for the store: the gateway decides from its own copy of the debts,
+//! and sends charges in the background. Only recently active users have an account, so an idle
+//! connection costs nothing.
 
 mod account;
 pub(crate) mod charging;
@@ -57,14 +58,14 @@ pub(crate) struct UserLimits {
     prices: BudgetPrices,
     send_rate: SendRate,
     fair_share: FairShare,
-    /// Users whose costs should not wait for the next round of charges.
+    /// Users to charge at once, before the next periodic round.
     urgent: Mutex<Vec<Box<[u8]>>>,
     urgent_added: Notify,
 }
 
 impl UserLimits {
     pub(crate) fn new(config: &GatewayConfig) -> Self {
-        // An operator who allows faster devices does not want the defaults to hold them back.
+        // If the operator raises `sends_per_second`, the default budgets grow by the same factor.
         let scale = config.sends_per_second.div_ceil(SENDS_PER_SECOND);
         let mut amounts = config.budgets.amounts();
         for ((_, amount), (_, default)) in
@@ -106,8 +107,8 @@ impl UserLimits {
         access(account)
     }
 
-    /// Spends a demand and one send of the device's rate. If either is used up, spends nothing and
-    /// returns how long the device has to wait.
+    /// Takes `demand` from the user's budgets, and one send from the device's rate. If either is
+    /// used up, takes nothing and returns how long the device has to wait.
     pub(crate) fn admit(
         &self,
         (user, device): (&[u8], u32),
@@ -139,7 +140,7 @@ impl UserLimits {
             .is_none()
     }
 
-    /// Returns how long the device has to wait, if its user is ahead of the fair share.
+    /// Counts a login. Returns how long the device has to wait if its user exceeds the fair share.
     pub(crate) fn admit_login(&self, user: &[u8], now: Instant) -> Option<Duration> {
         let counter = &self.login_counters[self.hasher.hash_one(user) as usize % LOGIN_COUNTERS];
         let count = |count: u8| (count < LOGINS_UNCHECKED).then(|| count + 1);
@@ -148,7 +149,8 @@ impl UserLimits {
             return None;
         }
         self.with_account(user, now, |account| {
-            // One busy device of the user is at most a step ahead, and must not lock the others out.
+            // A busy device pauses its user for at most one `WORK_STEP`. Tolerate that much, so
+            // that the user's other devices can still log in.
             let step = Duration::from_secs(WORK_STEP.div_ceil(WORK_PER_SECOND).into());
             if let Some(pause) = account.workload.pause(now + step) {
                 return Some(account.hold_back("logins", pause));
@@ -158,7 +160,7 @@ impl UserLimits {
         })
     }
 
-    /// Counts work that is done already. Returns how long the socket must not be read.
+    /// Records completed work. Returns how long the connection must stop reading its socket.
     pub(crate) fn count_work(&self, user: &[u8], units: u32, now: Instant) -> Option<Duration> {
         self.with_account(user, now, |account| {
             self.fair_share.count(&mut account.workload, units, account.factor, now);
@@ -192,12 +194,13 @@ impl UserLimits {
         });
     }
 
-    /// Takes over the debts and the factor that the store has reported.
+    /// Updates the user's account with the debts and the budget factor from the store.
     pub(crate) fn update(&self, user: &[u8], budgets: &charge_response::Result, now: Instant) {
         self.with_account(user, now, |account| account.update(budgets, &self.prices, now));
     }
 
-    /// Charges the user's costs now, because a device may go on at another gateway.
+    /// Charges the user without waiting for the next round, because a device may reconnect to
+    /// another gateway.
     pub(crate) fn charge_soon(&self, user: &[u8]) {
         if let Some(account) = self.stripe(user).lock().get_mut(user) {
             self.mark_urgent(user, account);

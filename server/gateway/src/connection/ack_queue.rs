@@ -140,7 +140,8 @@ impl AckQueue {
     ) -> Option<(u64, ack_request::Item)> {
         let may_wait =
             !delay.is_zero() && self.ready.len() < ACK_BATCH_MESSAGES && !self.has_large_message;
-        // An urgent ack repeats one that the store may delay, and does not wait for its answer.
+        // The store may be delaying the ack in flight. An urgent ack includes its seqs, and does
+        // not wait for its answer.
         if let Some((_, seqs)) = self.in_flight.take_if(|_| self.may_last_ack_wait && !may_wait) {
             self.ready.extend(seqs);
         }

@@ -226,8 +226,8 @@ impl ConnectionHandle {
         self.accepts_direct_receipts.store(accepts, Ordering::Relaxed);
     }
 
-    /// Queues a direct receipt. Returns false if the connection has ended, or if too many pushes are
-    /// queued.
+    /// Queues a direct receipt. Returns false if the connection has ended, or if too many pushes
+    /// are queued.
     pub(crate) fn queue_direct_receipt(&self, receipt: Receipt, answer_to: AnswerAddress) -> bool {
         let mut guard = self.pending.lock();
         let pending = guard.get_or_insert_default();
@@ -291,8 +291,8 @@ impl ConnectionHandle {
         self.changed.notify_one();
     }
 
-    /// Takes the events, except for early pushes, and returns when those are due. Without early
-    /// pushes, frees the queue's memory, since most connections are idle.
+    /// Takes all events except early pushes. Also returns the time at which the early pushes stop
+    /// waiting. If there are none, the queue's memory is freed, since most connections are idle.
     pub(crate) fn take_due_events(&self, now: Instant) -> (PendingEvents, Option<Instant>) {
         let mut pending = self.pending.lock();
         let Some(mut due) = pending.take() else { return Default::default() };

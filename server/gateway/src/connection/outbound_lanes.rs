@@ -1,10 +1,13 @@
-//! The sends and receipts of one connection, with queues, bounds and overload control for each cell.
+//! The sends and receipts of one connection, with queues, bounds and overload control for each
+//! cell.
 //!
 //! Invariants:
-//! - The sends to one user are in one queue, also while the user's shard moves. That keeps their order.
-//! - Nothing leaves for a cell that is cut off. *Delivered* receipts wait here. Sends and *read* receipts
-//!   go back to a device that parks them. For other devices they wait here too, because any refusal
-//!   would pause all conversations of such a device.
+//! - All pending sends to one user are in the same queue, even while that user's shard moves. This
+//!   keeps their order.
+//! - Nothing is sent to a cell that is cut off. *Delivered* receipts wait here. Sends and *read*
+//!   receipts are *handed back*: the device is told to repeat them later. If the device has not set
+//!   `Hello.parks_sends`, they wait here too, because a refusal would pause all of its
+//!   conversations.
 
 use std::{
     iter::once,
@@ -29,7 +32,7 @@ pub(super) struct OutboundLane {
     lane: Lane,
     pub(super) sends: SendQueue,
     pub(super) receipts: ReceiptQueue,
-    /// When to look again. `Some` while the cell is cut off.
+    /// `Some` while the cell is cut off, with the time of the next check.
     check_at: Option<Instant>,
 }
 
@@ -140,7 +143,8 @@ impl OutboundLanes {
         }
     }
 
-    /// The acknowledged messages that must not pause the delivery, because they wait for other cells.
+    /// The number of acknowledged messages whose receipts wait for other cells. These messages do
+    /// not count towards the limit that pauses delivery.
     pub(super) fn exempt_acks(&self) -> usize {
         let waiting: usize = self.others.iter().map(|it| it.receipts.delivered_receipts()).sum();
         waiting.min(CELL_RECEIPTS_WAITING_MAX)

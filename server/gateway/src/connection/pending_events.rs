@@ -1,8 +1,8 @@
 //! The events that the task of a connection has not taken yet.
 //!
-//! Messages of different senders come over different streams, so a push can overtake its predecessor.
-//! Such an *early* push waits here for a moment. Otherwise the connection would fetch both messages and
-//! store their receipts, which costs most when the servers are busiest.
+//! Messages of different senders come over different streams, so a push can overtake its
+//! predecessor. Such an *early* push waits here for a moment. Otherwise the connection would fetch
+//! both messages and store their receipts, which costs most when the servers are busiest.
 
 use std::{collections::VecDeque, time::Instant};
 
@@ -52,7 +52,8 @@ impl PendingEvents {
         self.events.insert(position, ConnectionEvent::Push { epoch, message, receipt_to });
     }
 
-    /// Removes the pushes whose predecessor is neither delivered nor queued, unless they are due.
+    /// Splits off the first push whose predecessor is neither delivered nor queued, and all pushes
+    /// after it. Returns `None` if there is no such push, or if its wait has ended.
     pub(super) fn split_off_early_pushes(
         &mut self,
         delivered_up_to: u64,
@@ -66,7 +67,8 @@ impl PendingEvents {
             reached = reached.max(message.seq);
             is_early
         })?;
-        // Once a gap has closed, the wait for the next one begins.
+        // If an earlier push is ready, the previous gap has closed. The new gap gets a new
+        // deadline.
         let is_same_gap = !self.events.iter().take(first_early).any(is_push);
         let due_at = self.early_pushes_due_at.filter(|_| is_same_gap);
         let due_at = due_at.unwrap_or(now + EARLY_PUSH_WAIT_MAX);

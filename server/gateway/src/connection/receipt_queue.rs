@@ -64,9 +64,9 @@ pub(crate) struct ReceiptQueue {
     retries: Vec<(Instant, ReceiptBatch)>,
     /// Number of batches with read receipts in `unsent`, `in_flight` and `retries`.
     read_batches: usize,
-    /// Number of *delivered* receipts in these three.
+    /// Number of *delivered* receipts in `unsent`, `in_flight` and `retries`.
     delivered_receipts: usize,
-    /// Batches stay in `unsent` while `in_flight` and `retries` have this many.
+    /// Maximum number of batches in `in_flight` and `retries` together. Others stay in `unsent`.
     sent_max: usize,
     retry_backoff: SeededBackoff,
 }
@@ -93,7 +93,7 @@ impl ReceiptQueue {
     pub(crate) fn push_delivered(&mut self, message: DeliveredMessage, at_ms: u64) {
         let DeliveredMessage { from, message_id, seq, .. } = message;
         self.delivered_receipts += 1;
-        // The window limits the number of batches with one time, and so the cost of this search.
+        // This search is short: the delivery window bounds the batches with the same `at_ms`.
         for batch in self.unsent.iter_mut().rev().take_while(|batch| batch.at_ms == at_ms) {
             if let ReceiptPurpose::AckMailbox(seqs) = &mut batch.purpose
                 && (&batch.to.0, batch.to.1) == (&from.user, from.device)

@@ -159,7 +159,8 @@ impl SendQueue {
         recipient.waiting.push_back(send);
     }
 
-    /// Returns false for a repeat of a pending send, and for a send that would overtake a refused one.
+    /// Returns false for a repeat of a pending send, and for a send that would overtake a refused
+    /// one.
     fn check_turn(&mut self, send: &Send, now: Instant, replies: &mut Vec<SendReply>) -> bool {
         if self.is_pending(send) {
             // The device repeats a pending send: one reply answers both copies.
@@ -193,7 +194,8 @@ impl SendQueue {
         }
     }
 
-    /// Whether this queue knows something that the order of `send` depends on.
+    /// True if `send` must go through this queue to keep its order: the queue has pending or
+    /// refused sends that it must follow.
     pub(crate) fn orders(&self, send: &Send) -> bool {
         self.recipients.contains_key(&send.to_user) || self.refused.knows(send)
     }

@@ -1,5 +1,6 @@
-//! Answers the requests of a device about public keys, its access list, reports and files. The store has the
-//! data; the gateway only makes sure that a device acts for its own user, within the user's limits.
+//! Answers the requests of a device about public keys, its access list, reports and files. The
+//! store has the data; the gateway only makes sure that a device acts for its own user, within the
+//! user's limits.
 
 use std::{io::ErrorKind, time::Duration};
 
@@ -67,8 +68,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
         });
     }
 
-    /// Takes a slot of the gateway and one of the user, and spends the request's demand. The error is
-    /// the time to wait.
+    /// Takes a request slot of the gateway and one of the user, and spends the request's demand. On
+    /// failure, returns how long the device has to wait.
     fn admit_key_request(
         &self,
         request: &Request,
@@ -89,7 +90,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
         }
         let demand = Demand::of_request(user, request);
         if is_file && demand.is_empty() {
-            // Chunks leave the device's rate to its messages. The read throttle counts their bytes.
+            // File chunks do not count against the device's send rate. The read throttle counts
+            // them instead.
             return Ok(permit);
         }
         let Some(pause) = limits.admit(device, &demand, now) else {
@@ -224,7 +226,8 @@ fn response_from_file_error(gateway: &Gateway, error: FileRequestError) -> Respo
     }
 }
 
-/// Among cells, the usual reason for no answer is a shard that moves, which is soon over.
+/// The retry delay after the store has not answered. With several cells it is shorter, because the
+/// usual cause is the brief pause of a moving shard.
 fn store_retry_after(gateway: &Gateway) -> Duration {
     if gateway.store.client().has_other_cells() {
         KEY_REQUEST_RETRY_AFTER

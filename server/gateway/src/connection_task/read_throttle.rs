@@ -1,5 +1,5 @@
-//! Counts the work that a connection causes, and stops reading while its user has to wait. An error for
-//! each frame would cost the gateway as much as the frame.
+//! Counts the work that a connection causes, and stops reading its socket while the user has to
+//! wait. Refusing each frame instead would cost the gateway as much as handling it.
 
 use std::time::Instant;
 
@@ -17,18 +17,21 @@ use crate::{
 
 #[derive(Debug, Default)]
 pub(super) struct ReadThrottle {
-    /// Work that the user's account does not know yet. A unit is [`WORK_UNIT_BYTES`].
+    /// Work that is not yet reported to the user's account, in bytes. One unit of work is
+    /// [`WORK_UNIT_BYTES`].
     work_bytes: u32,
-    /// The socket's count at the last poll, plus the bytes of chunks since.
+    /// The bytes of the socket that need no further counting: all up to the last poll, and the file
+    /// chunks received since.
     bytes_read: u32,
-    /// So many acks and read receipts are free, because other users have caused them.
+    /// The number of acks and read receipts that the device may send for free, because they answer
+    /// frames that it has received.
     expected_answers: u32,
     /// Boxed to keep idle connections small.
     paused_until: Option<Box<Instant>>,
 }
 
 impl ReadThrottle {
-    /// `None` is a part of a frame, or a frame of an unknown kind.
+    /// Counts the work of a received frame. `frame` is `None` for a partial or unknown frame.
     pub(super) fn count_received(&mut self, frame: Option<&Frame>) {
         let units = match frame {
             None => return self.add(WORK_UNIT_BYTES / 16),
@@ -63,8 +66,8 @@ impl ReadThrottle {
         }
     }
 
-    /// A device that reconnects without acknowledging gets the same messages again. So a connection
-    /// that ends pays for them.
+    /// Counts unacknowledged messages as work when the connection closes, because the gateway has
+    /// to deliver them again at the next login.
     pub(super) fn count_close(&mut self, unacked_bytes: usize) {
         self.add(unacked_bytes.min((CLOSE_WORK_MAX * WORK_UNIT_BYTES) as usize) as u32);
     }
@@ -91,7 +94,8 @@ impl ReadThrottle {
         user: &[u8],
         bytes_read: u32,
     ) -> Option<Instant> {
-        // A chunk that arrived in pieces was counted before it was known. Later bytes make up for that.
+        // The difference is negative if earlier polls counted the first pieces of a chunk as
+        // ordinary bytes. Later bytes are then free until it is positive again.
         if let new @ 1.. = bytes_read.wrapping_sub(self.bytes_read).cast_signed() {
             self.add(new.cast_unsigned());
             self.bytes_read = bytes_read;

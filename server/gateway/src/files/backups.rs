@@ -37,7 +37,7 @@ fn index_key(user: &Bytes) -> ValueRef {
 }
 
 impl FileService {
-    /// Also returns the version, which is 0 if there is no index.
+    /// Returns the user's backup index and its version. The version is 0 if there is no index.
     pub(super) async fn load_index(
         &self,
         user: &Bytes,
@@ -58,7 +58,8 @@ impl FileService {
         request: FileRequest,
     ) -> Result<FileResponse, FileRequestError> {
         let new = StoredIndex { parts: request.parts, encrypted: request.data };
-        // The store keeps the index in memory, so its parts have to pay for its size.
+        // The store keeps the index in memory. Bound its size by the number of parts, which count
+        // against the quota.
         if new.ids().len() > BACKUP_PARTS_MAX || new.encrypted.len() > new.parts.len() + 1024 {
             return Err(Outcome::QuotaExceeded.into());
         }
@@ -99,7 +100,8 @@ impl FileService {
         self.chunks.read(name, 0).await
     }
 
-    /// The part is admitted last, so that an index names only durable parts.
+    /// Stores a part of a backup. Its record is admitted after the data is durable, so an index can
+    /// list only durable parts.
     pub(super) async fn write_part(
         &self,
         name: &FileName,

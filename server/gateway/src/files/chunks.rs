@@ -1,4 +1,5 @@
-//! Where chunks lie. Each is a file or an object, named by its index, in the folder of its file.
+//! Stores chunks in a directory or an S3 bucket. Each attachment has a folder, and each chunk is a
+//! file or object in it, named by its index.
 
 use std::{io, path::PathBuf};
 
@@ -47,7 +48,8 @@ impl ChunkStore {
         }
     }
 
-    /// An oversized chunk is cut off after one byte too many, so the device finds it damaged.
+    /// Reads a chunk. An oversized chunk is truncated to one byte above the limit, so that the
+    /// device reports it as damaged.
     pub(super) async fn read(
         &self,
         name: &FileName,

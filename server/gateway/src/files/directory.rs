@@ -9,14 +9,16 @@ use std::{
 
 use bytes::Bytes;
 
-/// The folder of a file, its group, the directory, and the parent of that.
+/// The levels that a new file may add an entry to: its own folder, its group's folder, the storage
+/// directory, and that directory's parent.
 const FOLDER_DEPTH: usize = 4;
 
 pub(super) fn create(folder: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(folder)
 }
 
-/// A chunk gets its name only when it is whole.
+/// Writes a chunk under a temporary name, syncs it and renames it. So no reader sees a partial
+/// chunk.
 pub(super) fn write(folder: &Path, index: u32, data: &[u8], reserve_bytes: u64) -> io::Result<()> {
     create(folder)?;
     let disk = rustix::fs::statvfs(folder)?;
@@ -53,7 +55,8 @@ pub(super) fn list(folder: &Path) -> io::Result<Vec<String>> {
     }
 }
 
-/// Like [`list`]. A gateway may have died between naming a chunk and syncing that name.
+/// Like [`list`], but also syncs the folders. A gateway may have died between the rename of a chunk
+/// and the sync of its folder.
 pub(super) fn list_durable(folder: &Path) -> io::Result<Vec<String>> {
     let names = list(folder)?;
     if !names.is_empty() {
@@ -64,7 +67,7 @@ pub(super) fn list_durable(folder: &Path) -> io::Result<Vec<String>> {
 
 pub(super) fn delete(folder: &Path) -> io::Result<()> {
     match fs::remove_dir_all(folder) {
-        // The sweep finds a chunk that was written meanwhile.
+        // If a chunk was written concurrently, a later sweep deletes it.
         Err(error)
             if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::DirectoryNotEmpty) =>
         {

@@ -1,7 +1,9 @@
-//! Keeps a cluster from sweeping the files of another one, which would all look expired to it.
+//! Prevents a cluster from deleting another cluster's files. It has no records for them, so its
+//! sweep would take them for expired.
 //!
-//! The first cluster that sweeps and has files in the storage leaves a *mark*: a random name, as a
-//! value at the store and as a folder. Cells share their values, so they also share the mark.
+//! The first cluster that sweeps while it has files in the storage creates a *mark*: a random name,
+//! stored both as a value and as a folder. A folder without its value belongs to another cluster.
+//! Cells share their values, so they also share the mark.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +13,8 @@ use super::{FileService, error::FileRequestError};
 
 const MARKS_FOLDER: &str = "owner";
 
-/// The marks that the store is known to have. They are read once, because they may be in another cell.
+/// Marks that were found at the store. They are cached, because their values may be in another
+/// cell.
 pub(super) type OwnMarks = BTreeSet<String>;
 
 fn value_of(mark: &str) -> ValueRef {

@@ -1,8 +1,9 @@
-//! The records of files, and the quota. A record is the size as a decimal number.
+//! The records of files, and the quota. A record is a value that holds the file's size in decimal.
 //!
-//! The used quota is the sum of a user's records, so expiry frees it without a counter. A new file
-//! first writes a reservation, which is its size after a `?`, and then adds all records up. Of two
-//! concurrent files, at least one sees the other.
+//! A user's used quota is the sum of the user's records, so expiry frees quota without a counter.
+//! An upload first writes a *reservation*, `?SIZE`, and then sums all records. So of two concurrent
+//! uploads, at least one counts the other. If the quota suffices, the file is *admitted*: its
+//! record loses the `?`.
 
 use std::{
     sync::atomic::{AtomicBool, Ordering},
@@ -36,12 +37,12 @@ fn quota_of(record: &StoredValue) -> u64 {
 }
 
 impl FileRecords {
-    /// `None` unless the file is admitted.
+    /// Returns the size of a file, or `None` if the file is missing or only reserved.
     pub(super) async fn size(&self, name: &FileName) -> Result<Option<u64>, FileRequestError> {
         Ok(self.client.get_value(name.record()).await?.and_then(|it| parse_size(&it.data)))
     }
 
-    /// Like [`Self::size`]. It is also `None` if the file's shard has not answered.
+    /// Like [`Self::size`], for several files. A size is also `None` if its shard has not answered.
     pub(super) async fn sizes(
         &self,
         names: &[FileName],

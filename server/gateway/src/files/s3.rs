@@ -40,7 +40,7 @@ impl S3Bucket {
             .with_endpoint(url)
             .with_region(&config.s3_region)
             .with_bucket_name(&config.s3_bucket)
-            // Devices repeat their requests.
+            // No retries here: the device repeats a failed request.
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
             .with_http_connector(S3Transport(Arc::new(client)));
         builder.build().map(Self).map_err(to_io_error)
@@ -78,7 +78,8 @@ fn last_name(path: &Path) -> String {
 }
 
 fn to_io_error(error: Error) -> io::Error {
-    // A listing wraps every status in a generic error, so the transport marks the refusals.
+    // For listings, `object_store` hides the HTTP status in a generic error. So look for the
+    // `AccessDenied` that `S3Transport` returns for a 403.
     let first: &(dyn std::error::Error + 'static) = &error;
     let is_denied =
         std::iter::successors(Some(first), |it| (*it).source()).any(|it| it.is::<AccessDenied>());
@@ -94,7 +95,8 @@ fn to_io_error(error: Error) -> io::Error {
 #[error("access denied: check the access key, its rights, the region and the clock")]
 struct AccessDenied;
 
-/// Gives S3 the proxies, certificates and bounds of all other outgoing requests.
+/// Sends S3 requests through our HTTP client, so that they use the same proxies, certificates and
+/// limits as all other outgoing requests.
 #[derive(Clone, Debug)]
 struct S3Transport(Arc<HttpClient>);
 
@@ -119,7 +121,7 @@ impl HttpService for S3Transport {
             HttpError::new(HttpErrorKind::Interrupted, io::Error::from(ErrorKind::UnexpectedEof))
         };
         let body = body.ok_or_else(cut_off)?;
-        // The client may have unpacked the body.
+        // The HTTP client may have decompressed the body, which changes its length.
         head.headers.insert(hyper::header::CONTENT_LENGTH, body.len().into());
         Ok(HttpResponse::from_parts(head, body.into()))
     }

@@ -61,8 +61,8 @@ impl FileService {
         result
     }
 
-    /// Deletes only after the store has said that the file is gone. A part has its record before an
-    /// index names it, so the record is read first.
+    /// Deletes a file's chunks if the store has neither its record nor an index that lists it. A
+    /// backup part gets its record before it is listed, so the record must be read first.
     async fn delete_if_gone(&self, name: &FileName) -> Result<(), FileRequestError> {
         let exists = self.records.client.get_value(name.record()).await?.is_some()
             || (name.is_backup && self.load_index(&name.owner).await?.0.ids().contains(&name.id));

@@ -56,7 +56,8 @@ pub(super) async fn log_in<S: AsyncRead + AsyncWrite + Unpin + Send>(
     {
         return Err(redirect);
     }
-    // After the token, so that nobody can use up the logins of another user.
+    // Count the login only after its token is verified, so that no client can use up the logins of
+    // another user.
     if let Some(pause) = login.gateway.user_limits.admit_login(&hello.user, now()) {
         return Err(CloseReason::error(Code::RateLimited, "too many logins of this user", pause));
     }
@@ -114,7 +115,8 @@ async fn claim_session<S: AsyncRead + AsyncWrite + Unpin + Send>(
 ) -> Result<(RegisteredConnection, Box<DeviceConversation>), CloseReason> {
     let gateway = &login.gateway;
     let lease = current_lease(gateway)?;
-    // All devices of a lost cell may come here. They must not use up the rate of logins.
+    // All devices of a lost cell may try this gateway. Refuse them before they use up its login
+    // rate.
     if gateway.cells.is_user_cut_off(&hello.user) {
         let message = "the servers of this user cannot be reached";
         return Err(CloseReason::error(Code::Unavailable, message, CUT_OFF_RETRY_AFTER));

@@ -94,10 +94,10 @@ impl ChatStream {
 
     fn start_lane(&self) -> Arc<Self> {
         let stream = Arc::new(Self::new(self.target.clone()));
-        // The first batches wait for the connection.
+        // Open the queue now, so that the first batches wait for the connection instead of failing.
         stream.source.with_queue(RouteQueue::open);
         let running = stream.clone();
-        // If the chat process dies, the stream of the own cell breaks too, and reports it.
+        // No `on_break` is needed: if the chat process dies, the home cell's stream reports that.
         tokio::spawn(async move { running.run(|| {}).await });
         stream
     }
@@ -124,8 +124,8 @@ impl ChatStream {
         self.source.with_queue(|queue| queue.report_connection_changes(changes))
     }
 
-    /// Connects, and reconnects until the target is stopped. Calls `on_break` each time an open stream
-    /// ends.
+    /// Connects, and reconnects until the target is stopped. Calls `on_break` each time an open
+    /// stream ends.
     pub(super) async fn run(&self, on_break: impl Fn()) {
         let ChatTarget { address, stop, .. } = &*self.target;
         let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);

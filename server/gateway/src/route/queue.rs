@@ -26,7 +26,7 @@ pub(super) struct RouteQueue {
     /// The items in flight, by their id on the stream. Declared before `waiting`, so that on drop
     /// these older items get their replies first.
     in_flight: HashMap<u64, PendingReply>,
-    /// Batches wait while this many items are in flight. Each response sets it.
+    /// The window: the maximum number of items in flight. Each response of the chat updates it.
     in_flight_max: usize,
     waiting: VecDeque<RouteBatch>,
     /// Devices that disconnected before they got their messages, for the next request.
@@ -213,7 +213,7 @@ impl RequestQueue for RouteQueue {
             ..Default::default()
         };
         let items_max = self.room_in_window().min(ROUTE_ITEMS_MAX);
-        // A send causes two relayed items, which must not fall behind until they time out.
+        // Relayed items go first. Each send causes two of them, and they time out if they lag.
         let Some(first) = self.waiting.pop_front_if(|_| items_max > 0 && self.relayed.is_empty())
         else {
             return Some(request);

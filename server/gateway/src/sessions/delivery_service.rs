@@ -191,7 +191,8 @@ pub(crate) fn handle_request(
     DeliverResponse { id: request.id, statuses }
 }
 
-/// Does not compare epochs, because the notice may overtake the answer to the claim.
+/// Applies a notice that a user's access list has changed. Epochs are not compared, because the
+/// notice may arrive before the answer to the claim.
 fn handle_access_change(
     connections: &ConnectionTable,
     limits: &UserLimits,

@@ -1,5 +1,5 @@
-//! Holds back the responses to successful pushes, so that several share one write and one wake-up.
-//! They only open the chat's window, and no device waits for them.
+//! Delays the responses to successful pushes, so that several share one write and one wake-up. No
+//! device waits for these responses; they only let the chat send further requests.
 
 use switchboard_api::v1::{DeliverRequest, DeliverResponse, ItemStatus};
 use tokio::{
@@ -24,8 +24,8 @@ pub(super) fn is_from_chat(request: &DeliverRequest) -> bool {
 }
 
 impl HeldResponses {
-    /// Adds a response, and returns whether all may wait for more. After a fenced push, the chat has
-    /// to wake the device up.
+    /// Adds a response. Returns false if the held responses must be sent now: there are too many,
+    /// or a push has failed and the chat may have to wake its device up.
     pub(super) fn push(&mut self, response: DeliverResponse) -> bool {
         let is_success = response.statuses().all(|status| status == ItemStatus::Ok);
         self.responses.push(response);

@@ -1,5 +1,5 @@
-//! Sends devices to the cell that owns their user's shard, if they accept that. All others are served
-//! here, because the store forwards their requests.
+//! Redirects devices to the cell that owns their user's shard. A device that does not accept
+//! redirects stays here, and the store forwards its requests.
 
 use std::sync::Arc;
 

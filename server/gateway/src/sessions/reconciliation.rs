@@ -1,8 +1,9 @@
 //! Finds messages whose push was lost, for example because a chat process died after storing them.
 //!
-//! The leader of each shard names the connections that have got messages since the previous run, so an
-//! idle connection costs nothing. If a leader cannot tell, the shard's connections are *in doubt*. So is
-//! a connection whose session has ended. Each run reads the mailbox tails of the connections in doubt.
+//! The leader of each shard lists the connections that have got messages since the previous run, so
+//! an idle connection costs nothing. If a leader's list is incomplete, all connections of its shard
+//! are *in doubt*. A connection is also in doubt when its session has ended. Each run reads the
+//! mailbox tails of the connections in doubt.
 //!
 //! Reconciliation runs periodically, and twice after the stream of a chat has ended. The second run
 //! is needed because the store may apply the chat's last requests after the first run.
@@ -68,9 +69,10 @@ struct ReconciliationCost {
 pub(crate) struct Reconciler {
     tails: TailReader,
     connections: Arc<ConnectionTable>,
-    /// By shard.
+    /// For each shard, the position in its leader's list of changes.
     cursors: Vec<u64>,
-    /// By connection id: the log index that a replica must have for its answer to end the doubt.
+    /// The connections in doubt, by id, each with a log index. Only an answer from a replica that
+    /// has applied this index ends the doubt.
     doubts: HashMap<u64, u64>,
     /// Mailboxes in other cells are read in the background, by at most one task for each cell.
     other_cells: HashMap<Lane, AbortOnDropHandle<()>>,
@@ -133,7 +135,8 @@ impl Reconciler {
         let home = lanes.remove(&Lane::HOME).unwrap_or_default();
         let mut mailboxes = home.len();
         self.other_cells.retain(|_, task| !task.is_finished());
-        // Their shards have no cursor, so these connections are in doubt again in the next run.
+        // Shards of other cells have no cursor, so the next run puts these connections in doubt
+        // again.
         for (lane, guests) in lanes {
             self.other_cells.entry(lane).or_insert_with(|| {
                 mailboxes += guests.len();

@@ -67,7 +67,7 @@ pub(crate) struct ChatReports {
     chats: Arc<ChatStreams>,
     missed_messages: ReportQueue<DeviceRef>,
     connections: ReportQueue<ConnectionChange>,
-    /// When a wait was last reported, by the waiting and the awaited user.
+    /// The time of the last report of a wait for keys, by (waiting user, awaited user).
     reported_waits: Mutex<HashMap<(Bytes, Vec<u8>), u64>>,
 }
 
@@ -111,7 +111,8 @@ impl ChatReports {
     }
 
     /// Reports that a device waits for the first keys of a user, if a chat process has asked for
-    /// reports. The device asks again and again, and most repeats are left out.
+    /// reports. The device polls for the keys, so each pair of users is reported at most once per
+    /// [`KEY_WAIT_REPORT_INTERVAL_MS`].
     pub(crate) fn report_wait_for_keys(&self, device: DeviceRef, waits_for_user: Bytes) {
         if !self.chats.wants_connection_reports() {
             return;

@@ -71,7 +71,7 @@ async fn send_batches<I, R, C, F>(
 {
     let in_flight = Arc::new(Semaphore::new(BATCHES_IN_FLIGHT_MAX));
     while let Some(first) = items.recv().await {
-        // Waiting for the items instead would cost a wake-up for each.
+        // Sleep once. Awaiting each further item would cost a wake-up for each.
         if 1 + items.len() < BATCH_ITEMS_MAX {
             sleep(BATCH_WAIT).await;
         }

@@ -146,7 +146,7 @@ impl SignalRouter {
         }
         match timeout(SIGNAL_LOCATE_TIMEOUT, self.client.check_access(items)).await {
             Ok(Ok(results)) => results.iter().map(|result| result.status()).collect(),
-            // Such a store has no access lists.
+            // A store that needs an upgrade has no access lists, so every signal is allowed.
             Ok(Err(error)) if needs_upgrade(&error) => vec![ItemStatus::Ok; count],
             _ => vec![ItemStatus::Unavailable; count],
         }

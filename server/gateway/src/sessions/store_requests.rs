@@ -50,7 +50,8 @@ struct LaneRequests {
     claims: RequestBatcher<SessionClaim, claim_response::Result>,
     releases: RequestBatcher<release_request::Item, ItemStatus>,
     acks: RequestBatcher<ack_request::Item, ItemStatus>,
-    /// Acks that may wait at the store have their own requests, so that they hold up no others.
+    /// Acks that the store may delay. They are batched separately, so that they do not delay urgent
+    /// acks.
     waiting_acks: RequestBatcher<ack_request::Item, ItemStatus>,
     fetches: Semaphore,
     key_requests: Arc<Semaphore>,

@@ -16,9 +16,9 @@ use crate::limits::{CLOCK_SKEW_MAX, REVOCATION_DOUBT_MAX_MS};
 
 /// The claim that names the user, unless another one is configured.
 pub(super) const SUBJECT_CLAIM: &str = "sub";
-/// Begins the user id of a subject that is too long to be one.
+/// The prefix of a user id that is the hash of a subject. Long subjects are hashed.
 const DIGEST_PREFIX: &str = "sha256:";
-/// The length of such a user id.
+/// The length of a hashed user id, including [`DIGEST_PREFIX`].
 const DIGEST_ID_BYTES: usize = 50;
 
 /// What a valid token allows.
@@ -45,8 +45,9 @@ impl TokenGrant {
         has_expired(self.expires_at_s, unix_ms)
     }
 
-    /// Returns the refusal for a token that the store has found revoked. A new token with whole
-    /// seconds may be from just after the revocation, and a token of a later second is accepted.
+    /// Returns the refusal for a token that the store reports as revoked. If `iat` is recent and
+    /// has whole seconds, the token may be from just after the revocation. The device is then told
+    /// to retry, because a token from a later second will be accepted.
     pub(crate) fn refusal_if_revoked(self, unix_ms: u64) -> TokenRefusal {
         match self.has_whole_seconds && unix_ms < self.issued_at_ms + REVOCATION_DOUBT_MAX_MS {
             true => TokenRefusal::RevokedJustNow,
@@ -76,8 +77,8 @@ pub(crate) struct ExpectedClaims {
     /// Empty: any issuer.
     pub(crate) issuers: Vec<String>,
     pub(crate) audiences: Vec<String>,
-    /// Whether `aud` is not checked. Otherwise, a token with an audience is for that audience only
-    /// (RFC 7519).
+    /// True if `aud` is not checked. If false, a token that has an `aud` must name one of
+    /// `audiences` (RFC 7519).
     pub(crate) accepts_any_audience: bool,
     pub(crate) user_claim: Option<String>,
 }
@@ -142,7 +143,7 @@ impl Claims {
             None => user_id_of(&text).into_bytes(),
         };
         require(user == hello.user, TokenRefusal::OtherUser)?;
-        // Anybody can enter another person's address at a provider.
+        // A user can enter another person's email address at a provider, so refuse unverified ones.
         let is_unverified =
             self.get("email_verified").is_some_and(|it| *it == false || *it == "false");
         require(user_claim != "email" || !is_unverified, TokenRefusal::UnverifiedEmail)?;
@@ -218,15 +219,15 @@ fn as_text(value: &Value) -> Option<Cow<'_, str>> {
     }
 }
 
-/// Returns the items, and also the text that a flag or a variable had before it was split at its
-/// commas.
+/// Returns each item, and then all items joined by commas. Flags and variables are split at commas,
+/// but a comma may be part of a single name.
 fn with_joined(items: &[String]) -> impl Iterator<Item = Cow<'_, str>> {
     let joined = (items.len() > 1).then(|| items.join(",").into());
     items.iter().map(Cow::from).chain(joined)
 }
 
-/// Whether `named` means the issuer `expected`. Providers differ in the slash at the end, and Google
-/// may leave out the scheme.
+/// Whether `named` means the issuer `expected`. Providers differ in the slash at the end, and
+/// Google may leave out the scheme.
 pub(super) fn is_same_issuer(expected: &str, named: &str) -> bool {
     let [expected, named] = [expected, named].map(|issuer| issuer.trim_end_matches('/'));
     expected == named || expected.strip_prefix("https://") == Some(named)

@@ -238,8 +238,8 @@ impl LoginKeys {
         self.ring.read().sources.iter().any(|keys| !keys.is_empty())
     }
 
-    /// Describes the problems that keep devices out. A URL that is down does not, as long as its
-    /// keys are known.
+    /// Describes the problems that prevent logins. A URL that is down is not such a problem while
+    /// its last keys are still loaded.
     pub(super) fn alarm(&self) -> Option<String> {
         let ring = self.ring.read().clone();
         let problems = self.problems.lock();
@@ -286,8 +286,8 @@ impl LoginKeys {
         }
     }
 
-    /// Asks all URLs for their keys, and returns whether all have answered. An answer that shows a
-    /// permanent problem counts, because a device would wait in vain for a better one.
+    /// Asks all URLs for their keys, and returns whether all have answered. A permanent problem
+    /// counts as an answer, because a retry would not help the device.
     async fn refresh_keys_from_urls(&self) -> bool {
         let began_at_ms = unix_ms();
         let refreshes = (0..self.sources.len()).map(|index| self.refresh_keys_from(index));
@@ -307,7 +307,8 @@ impl LoginKeys {
         has_answered
     }
 
-    /// Replaces the keys of a source, also by none. After a problem, the current keys stay valid.
+    /// Replaces the keys of a source, even with an empty list. If loading has failed, the current
+    /// keys stay valid.
     fn update(&self, index: usize, loaded: Result<Vec<VerificationKey>, KeyProblem>) {
         let source = self.sources[index].name();
         let problem = match loaded {

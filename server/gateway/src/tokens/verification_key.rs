@@ -37,8 +37,8 @@ impl Curve {
     }
 }
 
-/// The kind of a key decides which algorithms it verifies. So a token cannot have a public key
-/// used as a shared secret.
+/// The kind of a key determines which algorithms it verifies. So a token's `alg` cannot make the
+/// gateway use a public key as an HMAC secret.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) enum KeyMaterial {
     Rsa { modulus: Vec<u8>, exponent: Vec<u8> },
@@ -53,7 +53,8 @@ impl KeyMaterial {
         RSA_BYTES.contains(&modulus.len()).then_some(Self::Rsa { modulus, exponent })
     }
 
-    /// Libraries for large numbers add a zero byte to a coordinate, or drop its leading zeros.
+    /// Builds an ECDSA key. The coordinates are padded to their full length, because some libraries
+    /// add a leading zero byte and others drop leading zeros.
     pub(super) fn ecdsa(curve: Curve, x: &[u8], y: &[u8]) -> Option<Self> {
         let mut point = vec![4];
         for coordinate in [x, y].map(trim_zeros) {

@@ -50,13 +50,13 @@ pub(super) struct DeviceRates {
 }
 
 pub(super) struct UserAccount {
-    /// When each budget is full again.
+    /// For each budget, the time at which it will be full again.
     paid_at: [Instant; BUDGETS],
     pub(super) factor: u32,
-    /// The amounts that the store does not know yet. Each recipient counts as new until then.
+    /// Amounts spent since the last charge. A recipient counts as new until it has been charged.
     uncharged: [u64; BUDGETS],
     uncharged_recipients: Vec<Recipient>,
-    /// Hashes of recipients that need no further charge.
+    /// Hashes of recipients that were already charged or queued for a charge.
     recent_recipients: HashSet<u64>,
     devices: Vec<DeviceRates>,
     pub(super) workload: Workload,
@@ -64,7 +64,7 @@ pub(super) struct UserAccount {
     pub(super) key_requests: Vec<Lane>,
     pub(super) used_at: Instant,
     pub(super) is_urgent: bool,
-    /// The name of a limit that has held the user back since it was last reported.
+    /// The limit that last delayed the user. Each round reports and clears this field.
     pub(super) limited_by: Option<&'static str>,
     is_charging: bool,
 }
@@ -87,7 +87,8 @@ impl UserAccount {
         }
     }
 
-    /// A user who keeps changing device numbers shares the last rates among them.
+    /// Returns the rates of a device. Devices beyond `DEVICES_PER_USER_MAX` share the last entry,
+    /// so new device numbers gain a user nothing.
     pub(super) fn device(&mut self, number: u32, now: Instant) -> &mut DeviceRates {
         let known = self.devices.iter().position(|device| device.number == number);
         if known.is_none() && self.devices.len() < DEVICES_PER_USER_MAX {
@@ -108,7 +109,7 @@ impl UserAccount {
         Duration::from_nanos(prices.unit_ns[budget].saturating_mul(amount) / u64::from(self.factor))
     }
 
-    /// Spends all of the demand, or else returns how long to wait.
+    /// Takes `demand` from the budgets. If one is too low, takes nothing and returns the wait.
     pub(super) fn spend(
         &mut self,
         demand: &Demand,
@@ -121,7 +122,7 @@ impl UserAccount {
         let (mut amounts, mut paid_at) = (demand.amounts, self.paid_at);
         amounts[NEW_RECIPIENTS] = recipient.is_some().into();
         for (budget, amount) in amounts.into_iter().enumerate().filter(|(_, it)| *it > 0) {
-            // A demand above the whole budget passes when the budget is full.
+            // A demand that exceeds the whole budget is admitted once the budget is full.
             let cost = self.cost(prices, budget, amount).min(REFILL);
             let debt = paid_at[budget].saturating_duration_since(now) + cost;
             if debt > REFILL {
@@ -151,13 +152,14 @@ impl UserAccount {
         costs.any(|(amount, unit_ns)| unit_ns.saturating_mul(*amount) >= UNCHARGED_NS_MAX)
     }
 
-    /// `None` if there is nothing to charge, or if the previous charge is still in flight.
+    /// Moves the uncharged amounts into a request. Returns `None` if there are none, or if the
+    /// previous charge is still in flight.
     pub(super) fn begin_charge(
         &mut self,
         user: &[u8],
         prices: &BudgetPrices,
     ) -> Option<charge_request::Item> {
-        // An urgent charge that has to wait is begun when the previous one ends.
+        // While a charge is in flight, keep the flag: its completion starts the urgent charge.
         self.is_urgent &= self.is_charging;
         if self.is_charging || self.uncharged == [0; BUDGETS] {
             return None;
@@ -172,8 +174,8 @@ impl UserAccount {
         Some(charge_request::Item { user, costs_ns: costs.collect(), recipients })
     }
 
-    /// `to_repeat` are the recipients of a charge that has failed. Its other costs are not repeated,
-    /// because the store may have them.
+    /// Completes the charge in flight. After a failure, `to_repeat` has its recipients. The other
+    /// costs are not retried, because the store may already have applied them.
     pub(super) fn end_charge(&mut self, to_repeat: Vec<Recipient>) {
         self.is_charging = false;
         self.keep_recipients(to_repeat);
@@ -190,7 +192,8 @@ impl UserAccount {
         prices: &BudgetPrices,
         now: Instant,
     ) {
-        // These debts may lack the charge in flight. Its answer brings newer ones.
+        // The reported debts may not include the charge in flight. Wait for the reply to that
+        // charge.
         if self.is_charging && self.factor == budgets.budget_factor {
             return;
         }
@@ -204,7 +207,7 @@ impl UserAccount {
         }
     }
 
-    /// Whether a new account would give the user hardly more than this one.
+    /// True if the account is idle and its budgets are almost full, so evicting it changes little.
     pub(super) fn can_be_forgotten(&self, now: Instant) -> bool {
         let soon = now + Duration::from_nanos(UNCHARGED_NS_MAX);
         now >= self.used_at + ACCOUNT_IDLE_MAX

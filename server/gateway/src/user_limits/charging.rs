@@ -37,7 +37,7 @@ pub(crate) async fn run(limits: Arc<UserLimits>, client: Client) {
     }
 }
 
-/// Charges what is left when the gateway shuts down.
+/// Sends the remaining charges at shutdown.
 pub(crate) async fn finish(limits: Arc<UserLimits>, client: Client) {
     let items = limits.begin_round(now());
     send(limits, client, items).await;

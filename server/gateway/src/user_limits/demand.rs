@@ -12,7 +12,7 @@ use crate::limits::{DEVICE_REMOVAL_CHANGES, KEY_UPLOAD_BYTES_MIN};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Demand {
-    /// The index is a [`Budget`].
+    /// The amount for each budget, indexed by [`Budget`].
     pub(super) amounts: [u64; BUDGETS],
     pub(super) recipient: Option<Recipient>,
 }
@@ -36,7 +36,8 @@ impl Demand {
     pub(crate) fn of_request(user: &[u8], request: &Request) -> Self {
         let (budget, amount) = match request {
             Request::Publish(it) => (Budget::KeyBytes, it.encoded_len().max(KEY_UPLOAD_BYTES_MIN)),
-            // Every message needs sessions with the user's own devices, and these claims harm nobody.
+            // Claims of the user's own keys are free: every message needs them, and they affect no
+            // other user.
             Request::Claim(claim) if claim.user == user => return Self::default(),
             Request::Claim(claim) => (Budget::KeyClaims, claim.devices.len()),
             Request::Remove(_) => (Budget::AccountChanges, DEVICE_REMOVAL_CHANGES),

@@ -1,8 +1,8 @@
-//! Keeps the gateway quick for ordinary users while some others spend their budgets at once, or send
-//! frames that no budget pays for. The unit of work is one small message.
+//! Protects ordinary users from those who spend their budgets in a burst, or who send frames that
+//! no budget covers. One unit of work is one small message.
 //!
-//! A user who has worked far above the sustained rate is *heavy*. While ordinary users send, the
-//! heavy ones share one rate, but each keeps at least the sustained rate.
+//! A user is *heavy* after exceeding the sustained rate by `WORK_BURST` units. While ordinary users
+//! are sending, all heavy users share one rate. Each still gets at least the sustained rate.
 
 use std::{
     sync::atomic::{AtomicU32, Ordering::Relaxed},
@@ -11,14 +11,14 @@ use std::{
 
 use crate::limits::{CHARGE_INTERVAL, HEAVY_WORK_PER_CORE, WORK_BURST, WORK_PER_SECOND};
 
-/// The time in which a user at rest earns a whole burst.
+/// The time that an idle user needs to regain a whole burst.
 const BURST: Duration = Duration::from_secs((WORK_BURST / WORK_PER_SECOND) as u64);
 
 /// The work of one user.
 pub(super) struct Workload {
-    /// When the sustained rate will have paid for all work so far.
+    /// The time at which all work so far would have finished at the sustained rate.
     paid_at: Instant,
-    /// When a heavy user may go on.
+    /// The end of a heavy user's pause.
     resume_at: Option<Instant>,
 }
 
@@ -27,7 +27,8 @@ impl Workload {
         Self { paid_at: now, resume_at: None }
     }
 
-    /// Far from heavy, so that users under the same load do not make way for each other.
+    /// True if the user is not throttled and has used at most an eighth of the burst. The wide
+    /// margin keeps users with similar loads from throttling each other.
     pub(super) fn is_ordinary(&self, now: Instant) -> bool {
         self.paid_at <= now + BURST / 8 && !self.shares_rate(now)
     }
@@ -53,7 +54,8 @@ pub(super) struct FairShare {
     scale: u32,
     shared_per_second: u32,
     heavy_users: AtomicU32,
-    /// For how many more rounds the heavy users make way for others.
+    /// The number of remaining rounds in which heavy users share one rate. Each request of an
+    /// ordinary user resets the count.
     contended_rounds: AtomicU32,
 }
 
@@ -66,7 +68,7 @@ impl FairShare {
     }
 
     pub(super) fn note_ordinary_user(&self) {
-        // Most calls only read, so that the cores keep sharing the cache line.
+        // Write only on a change, so that the cache line does not move between cores.
         if self.contended_rounds.load(Relaxed) != 2 {
             self.contended_rounds.store(2, Relaxed);
         }
@@ -77,7 +79,7 @@ impl FairShare {
         let _ = self.contended_rounds.fetch_update(Relaxed, Relaxed, |it| it.checked_sub(1));
     }
 
-    /// Counts work that is done already. `factor` is that of the user's budgets.
+    /// Records completed work, and pauses a heavy user. `factor` is the user's budget factor.
     pub(super) fn count(&self, load: &mut Workload, units: u32, factor: u32, now: Instant) {
         let at_one_per_second = Duration::from_secs(units.into()) / self.scale / factor;
         let sustained = at_one_per_second / WORK_PER_SECOND;
@@ -91,7 +93,7 @@ impl FairShare {
         let is_contended = self.contended_rounds.load(Relaxed) > 0;
         let sharers = if is_contended { self.heavy_users.load(Relaxed).max(1) } else { 1 };
         let shared = at_one_per_second / self.shared_per_second * sharers;
-        // The time since the last pause counts too, so a user below the rate never waits.
+        // Credit up to a second since the last pause, so that a user below the rate never waits.
         let earliest = now.checked_sub(Duration::from_secs(1)).unwrap_or(now);
         let from = load.resume_at.map_or(now, |at| at.max(earliest));
         load.resume_at = Some(from + shared.min(sustained));

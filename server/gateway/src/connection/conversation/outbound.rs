@@ -9,7 +9,7 @@ use super::{super::chat_reply::ChatReply, ConversationAction, DeviceConversation
 use crate::{cell_health::CellDirectory, limits::CUT_OFF_RETRY_AFTER};
 
 impl DeviceConversation {
-    /// Keeps the traffic for each cell apart from now on. `parks_sends` comes from the device's Hello.
+    /// Switches to separate queues for each cell. `parks_sends` comes from the device's Hello.
     pub(crate) fn use_cells(
         &mut self,
         cells: &Arc<impl CellDirectory + 'static>,
@@ -64,7 +64,8 @@ impl DeviceConversation {
     }
 }
 
-/// The error names the first message; the device repeats the whole frame.
+/// Tells the device to repeat a `Read` frame later. The error identifies the frame by its first
+/// message id.
 pub(super) fn hand_back_read(first_id: &[u8; 16]) -> ConversationAction {
     ConversationAction::Write(Frame::Error(Error {
         code: Code::Unavailable.into(),
