@@ -118,7 +118,7 @@ impl Runtime {
     /// Makes the device publish and keep fewer one-time keys. Computing them would take most of the
     /// time of a simulation.
     pub fn divide_key_counts(&mut self, divisor: std::num::NonZeroUsize) {
-        self.messenger.key_divisor = divisor.get();
+        self.messenger.set_key_divisor(divisor.get());
     }
 
     /// After a failed transaction, it is ahead of the database until the next one.

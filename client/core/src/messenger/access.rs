@@ -1,10 +1,12 @@
 //! Keeps a copy of the user's access list, and sends the changes of this device to the store.
 //!
-//! The store keeps a blocked user's messages out of the mailbox. The device needs the list for those
-//! that are there already, and to send nothing by itself to such a user.
+//! The store keeps a blocked user's messages out of the mailbox. The device uses its copy to drop the
+//! messages that are already there, and to send no automatic answers to a blocked user.
+//!
+//! A sender takes its blocked messages for lost, so repairs would fetch them after the block has
+//! ended. A device therefore remembers when each block ended, and tells the user's other devices.
 
 mod list;
-mod unblocks;
 
 use prost::Message as _;
 use switchboard_api::{
@@ -15,13 +17,16 @@ use switchboard_api::{
 
 use self::list::apply_change;
 pub use self::list::{AccessChange, AccessList, AccessPolicy};
-use super::{Change, KeyRequestPurpose, MessengerEvent, MessengerOutput, MessengerState};
+use super::{
+    io::{AccessReading, KeyRequestPurpose, MessengerIo},
+    output::MessengerEvent,
+};
 use crate::{
-    encryption::{StoredRecord, Unblock},
-    limits::UNSENT_ACCESS_CHANGES_MAX,
+    encryption::{Notice, StoredRecord, Unblock, Unblocks},
+    limits::{UNBLOCKS_MAX, UNSENT_ACCESS_CHANGES_MAX},
 };
 
-pub(super) const RECORD_NAME: &str = "access";
+const RECORD_NAME: &str = "access";
 /// The version of a copy that may lack changes of other devices.
 const UNKNOWN_VERSION: u64 = u64::MAX;
 
@@ -29,7 +34,7 @@ const UNKNOWN_VERSION: u64 = u64::MAX;
 struct AccessRecord {
     #[prost(message, required, tag = "1")]
     confirmed: GetAccessResponse,
-    /// They are sent one by one, so that they keep their order.
+    /// The changes of this device. They are sent one by one, so that they keep their order.
     #[prost(message, repeated, tag = "2")]
     unsent: Vec<Item>,
     /// Oldest first.
@@ -46,9 +51,9 @@ struct AccessRecord {
 
 /// See the module documentation.
 #[derive(Debug, Default)]
-pub(super) struct AccessState {
+pub(crate) struct AccessState {
     stored: AccessRecord,
-    /// Follows from `stored`.
+    /// The confirmed list with the unsent changes applied.
     list: AccessList,
     /// The last version that the gateway has named.
     announced: u64,
@@ -62,189 +67,164 @@ pub(super) struct AccessState {
     is_sharing: bool,
 }
 
-/// A reading of the list, which takes one request for each page.
-#[derive(Debug)]
-pub(super) struct AccessReading {
-    first_request: u64,
-    announced: u64,
-    earlier_pages: Option<GetAccessResponse>,
-}
-
 impl AccessState {
+    pub(crate) fn matches_record(record: &StoredRecord) -> bool {
+        record.name == RECORD_NAME
+    }
+
     /// `None` if the record is damaged.
-    pub(super) fn from_record(record: &StoredRecord) -> Option<Self> {
-        let stored = AccessRecord::decode(&record.value[..]).ok()?;
-        let list = AccessList::new(&stored.confirmed, &stored.unsent);
-        Some(Self { announced: stored.confirmed.version, stored, list, ..Self::default() })
+    pub(crate) fn add_record(&mut self, record: &StoredRecord) -> Option<()> {
+        self.stored = AccessRecord::decode(&record.value[..]).ok()?;
+        self.list = AccessList::new(&self.stored.confirmed, &self.stored.unsent);
+        self.announced = self.stored.confirmed.version;
+        Some(())
     }
 
-    /// Adds what `running` knows of the connection to a state from the database.
-    pub(super) fn continuing(self, running: &Self) -> Self {
-        Self {
-            stored: self.stored,
-            list: self.list,
-            answered_request: 0,
-            is_sharing: false,
-            ..*running
-        }
+    /// Replaces the stored part, and keeps what the gateway has announced.
+    pub(crate) fn refresh(&mut self, loaded: Self) {
+        (self.stored, self.list) = (loaded.stored, loaded.list);
+        (self.answered_request, self.is_sharing) = (0, false);
     }
 
-    pub(super) fn log_in(&mut self, version: u64) {
+    pub(crate) fn log_in(&mut self, version: u64) {
         (self.announced, self.is_from_login) = (version, true);
         // Servers that keep no lists name the version 0 too, and may never answer.
         self.is_behind = ![0, self.stored.confirmed.version].contains(&version);
     }
 
-    pub(super) fn is_blocked(&self, user: &[u8]) -> bool {
+    pub(crate) fn announce(&mut self, version: u64) {
+        (self.announced, self.is_from_login) = (version, false);
+    }
+
+    pub(crate) fn list(&self) -> &AccessList {
+        &self.list
+    }
+
+    pub(crate) fn is_blocked(&self, user: &[u8]) -> bool {
         self.list.is_blocked(user)
     }
-}
 
-impl MessengerState {
-    /// Who may write to this user. Only a device of `switchboard-messenger` or of the web client
-    /// keeps the list.
-    #[must_use]
-    pub fn access_list(&self) -> &AccessList {
-        &self.access.list
+    /// Whether this device may now send an automatic answer to a user.
+    pub(crate) fn may_answer(&self, user: &[u8], io: &MessengerIo) -> bool {
+        user == io.user() || !(self.is_behind || self.is_blocked(user))
     }
 
-    /// Whether this device may now send something by itself to a user.
-    pub(crate) fn may_answer(&self, user: &[u8]) -> bool {
-        user == self.user || !(self.access.is_behind || self.access.is_blocked(user))
+    /// Whether this device is connected, and knows who was blocked while it was offline.
+    pub(crate) fn is_current(&self, io: &MessengerIo) -> bool {
+        io.is_online() && !self.is_behind
     }
 
-    /// Whether this device is connected, and knows who was blocked while it was away.
-    pub(crate) fn knows_blocks(&self) -> bool {
-        self.is_online && !self.access.is_behind
-    }
-
-    /// The change is in force on this device at once, and is stored until the server has answered.
-    pub(crate) fn change_access(
+    /// Adds a change of this device. [`Self::apply`] puts it into force.
+    pub(crate) fn add_change(
         &mut self,
         change: AccessChange,
-        now_ms: u64,
-    ) -> Result<MessengerOutput, ValidationError> {
-        let change = Item { user: self.user.clone().into(), ..change.into() };
+        user: &[u8],
+    ) -> Result<(), ValidationError> {
+        let change = Item { user: user.to_vec().into(), ..change.into() };
         validate::access_change(&change)?;
-        let (count, max) = (self.access.stored.unsent.len() + 1, UNSENT_ACCESS_CHANGES_MAX);
+        let (count, max) = (self.stored.unsent.len() + 1, UNSENT_ACCESS_CHANGES_MAX);
         if count > max {
             return Err(ValidationError::TooMany { field: "unsent changes", count, max });
         }
-        self.access.stored.unsent.push(change);
-        Ok(self.call(now_ms, Self::apply_access))
-    }
-
-    pub(crate) fn access_changed(&mut self, version: u64, now_ms: u64) -> MessengerOutput {
-        (self.access.announced, self.access.is_from_login) = (version, false);
-        self.call(now_ms, Self::continue_access)
+        self.stored.unsent.push(change);
+        Ok(())
     }
 
     /// Whether a received message has to wait for the list. `last_request` is the last request from
-    /// before its arrival. If the store lets a blocked user through, the block may just have ended.
-    pub(super) fn awaits_access(&mut self, sender: &[u8], last_request: u64) -> bool {
-        let AccessState { stored, answered_request, .. } = &self.access;
-        let mut unsent = stored.unsent.iter().flat_map(|change| &change.entries);
-        let may_have_ended = self.access.is_blocked(sender)
-            && *answered_request <= last_request
+    /// before its arrival. A message of a blocked user may mean that the block has just ended, so the
+    /// list is read again.
+    pub(crate) fn delays_message(
+        &self,
+        sender: &[u8],
+        last_request: u64,
+        io: &mut MessengerIo,
+    ) -> bool {
+        let mut unsent = self.stored.unsent.iter().flat_map(|change| &change.entries);
+        let may_have_ended = self.is_blocked(sender)
+            && self.answered_request <= last_request
             && !unsent.any(|it| it.user == sender && it.blocked());
         if may_have_ended {
-            self.begin_reading_access();
+            self.begin_reading(io);
         }
-        may_have_ended || self.access.is_behind
+        may_have_ended || self.is_behind
     }
 
-    /// Sends the requests that are due.
-    pub(super) fn continue_access(&mut self) {
-        if !self.is_online {
-            return;
+    pub(crate) fn send_due_requests(&self, io: &mut MessengerIo) {
+        if self.is_behind || self.announced != self.stored.confirmed.version {
+            self.begin_reading(io);
         }
-        if self.access.is_behind || self.access.announced != self.access.stored.confirmed.version {
-            self.begin_reading_access();
-        }
-        let is_changing = self.has_request(|it| matches!(it, KeyRequestPurpose::ChangeAccess(_)));
+        let is_changing = io.has_request(|it| matches!(it, KeyRequestPurpose::ChangeAccess(_)));
         if !is_changing
-            && !self.access.is_behind
-            && let Some(change) = self.access.stored.unsent.first().cloned()
+            && !self.is_behind
+            && let Some(change) = self.stored.unsent.first().cloned()
         {
             let request = Request::ChangeAccess(change.clone());
-            self.send_key_request(KeyRequestPurpose::ChangeAccess(change), request);
-        }
-        self.continue_sharing_unblocks();
-    }
-
-    fn begin_reading_access(&mut self) {
-        if !self.has_request(|it| matches!(it, KeyRequestPurpose::ReadAccess(_))) {
-            let (first_request, announced) = (self.last_request + 1, self.access.announced);
-            self.request_access_page(AccessReading {
-                first_request,
-                announced,
-                earlier_pages: None,
-            });
+            io.send_request(KeyRequestPurpose::ChangeAccess(change), request);
         }
     }
 
-    fn request_access_page(&mut self, reading: AccessReading) {
-        let last = reading.earlier_pages.as_ref().and_then(|list| list.entries.last());
-        let after_user = last.map(|entry| entry.user.clone()).unwrap_or_default();
-        let request = GetAccessRequest { user: self.user.clone().into(), after_user };
-        self.send_key_request(KeyRequestPurpose::ReadAccess(reading), Request::GetAccess(request));
+    fn begin_reading(&self, io: &mut MessengerIo) {
+        if !io.has_request(|it| matches!(it, KeyRequestPurpose::ReadAccess(_))) {
+            let (first_request, announced) = (io.last_request() + 1, self.announced);
+            request_page(AccessReading { first_request, announced, earlier_pages: None }, io);
+        }
     }
 
-    /// After a refusal, the device keeps its copy until the gateway names a version again.
-    pub(super) fn receive_access_page(
+    /// Returns whether the reading has ended. After a refusal, the device keeps its copy until the
+    /// gateway announces a version again.
+    pub(crate) fn receive_page(
         &mut self,
         mut reading: AccessReading,
         response: Result<Response, String>,
-    ) {
+        io: &mut MessengerIo,
+    ) -> bool {
         if let Ok(Response::GetAccess(mut page)) = response {
             let (entries, has_more) = (std::mem::take(&mut page.entries), page.more);
             // The version of the first page counts, because later ones may be newer.
             let mut list = reading.earlier_pages.take().unwrap_or(page);
             list.entries.extend(entries);
             if has_more {
-                return self
-                    .request_access_page(AccessReading { earlier_pages: Some(list), ..reading });
+                request_page(AccessReading { earlier_pages: Some(list), ..reading }, io);
+                return false;
             }
-            self.confirm_access(list, self.access.is_from_login);
+            self.confirm(list, self.is_from_login, io);
         }
-        if self.access.announced == reading.announced {
-            self.access.announced = self.access.stored.confirmed.version;
+        if self.announced == reading.announced {
+            self.announced = self.stored.confirmed.version;
         }
-        (self.access.is_behind, self.access.answered_request) = (false, reading.first_request);
-        self.apply_access();
+        (self.is_behind, self.answered_request) = (false, reading.first_request);
+        true
     }
 
-    pub(super) fn receive_access_result(
+    pub(crate) fn receive_change_result(
         &mut self,
         change: &Item,
         response: Result<Response, String>,
+        io: &mut MessengerIo,
     ) {
-        if self.access.stored.unsent.first() == Some(change) {
-            self.access.stored.unsent.remove(0);
+        if self.stored.unsent.first() == Some(change) {
+            self.stored.unsent.remove(0);
         }
         if let Ok(Response::ChangeAccess(result)) = response {
-            let mut list = self.access.stored.confirmed.clone();
+            let mut list = self.stored.confirmed.clone();
             apply_change(&mut list, change);
-            (list.version, self.access.announced) = (UNKNOWN_VERSION, result.version);
-            self.confirm_access(list, false);
-            // Its answer may be older than the change.
-            self.requests.retain(|_, it| !matches!(it, KeyRequestPurpose::ReadAccess(_)));
+            (list.version, self.announced) = (UNKNOWN_VERSION, result.version);
+            self.confirm(list, false, io);
+            // A reading in flight may return the list from before the change.
+            io.abandon_requests(|it| matches!(it, KeyRequestPurpose::ReadAccess(_)));
         } else {
-            let reason = response.err().unwrap_or_default();
-            self.output.events.push(MessengerEvent::AccessRefused { reason });
+            io.emit(MessengerEvent::AccessRefused { reason: response.err().unwrap_or_default() });
         }
-        self.apply_access();
     }
 
-    fn confirm_access(&mut self, list: GetAccessResponse, is_late: bool) {
-        let at_ms = self.server_time_ms();
+    fn confirm(&mut self, list: GetAccessResponse, is_late: bool, io: &mut MessengerIo) {
+        let at_ms = io.server_time_ms();
         let new = AccessList::new(&list, &[]);
-        let AccessRecord { read_version, read_at_ms, .. } = self.access.stored;
+        let AccessRecord { read_version, read_at_ms, .. } = self.stored;
         if list.version != UNKNOWN_VERSION {
-            (self.access.stored.read_version, self.access.stored.read_at_ms) =
-                (list.version, at_ms);
+            (self.stored.read_version, self.stored.read_at_ms) = (list.version, at_ms);
         }
-        let old = std::mem::replace(&mut self.access.stored.confirmed, list);
+        let old = std::mem::replace(&mut self.stored.confirmed, list);
         let mut has_unblocked = false;
         for entry in old.entries.iter().filter(|it| it.blocked() && !new.is_blocked(&it.user)) {
             let user = entry.user.to_vec();
@@ -252,32 +232,100 @@ impl MessengerState {
             has_unblocked = true;
         }
         if has_unblocked {
-            self.share_unblocks();
+            self.share_unblocks(io);
         }
     }
 
-    /// Stores and reports a change, and continues the work that depends on the list.
-    fn apply_access(&mut self) {
-        let list = AccessList::new(&self.access.stored.confirmed, &self.access.stored.unsent);
-        if let Some(work) = &mut self.row_work {
-            work.blocked
-                .extend(list.blocked.iter().filter(|it| !self.access.is_blocked(it)).cloned());
+    /// Puts the confirmed list and the unsent changes into force, stores them, and reports a change.
+    pub(crate) fn apply(&mut self, io: &mut MessengerIo) {
+        let list = AccessList::new(&self.stored.confirmed, &self.stored.unsent);
+        list.blocked.iter().filter(|it| !self.is_blocked(it)).for_each(|it| io.note_blocked(it));
+        if list != self.list {
+            self.list = list;
+            io.emit(MessengerEvent::AccessChanged);
         }
-        if list != self.access.list {
-            self.access.list = list;
-            self.output.events.push(MessengerEvent::AccessChanged);
+        self.store(io);
+    }
+
+    fn store(&self, io: &mut MessengerIo) {
+        io.put_record(StoredRecord {
+            name: RECORD_NAME.to_owned(),
+            value: self.stored.encode_to_vec(),
+        });
+    }
+
+    /// Whether a message of `user` is older than the end of a block. A time of 0 is unknown.
+    pub(crate) fn is_before_unblock(&self, user: &[u8], written_at_ms: u64) -> bool {
+        let mut unblocks = self.stored.unblocks.iter();
+        unblocks.any(|it| it.user == user && (1..it.at_ms).contains(&written_at_ms))
+    }
+
+    fn remember_unblock(&mut self, unblock: Unblock) {
+        let unblocks = &mut self.stored.unblocks;
+        unblocks.retain(|it| it.user != unblock.user);
+        if unblocks.len() >= UNBLOCKS_MAX {
+            unblocks.remove(0);
         }
-        self.store_access();
-        self.continue_access();
-        if self.is_online {
-            self.open_held();
-            self.send_all_waiting();
-            self.continue_setups();
+        unblocks.push(unblock);
+    }
+
+    /// Merges the unblocks that another device of this user has sent.
+    pub(crate) fn accept_unblocks(
+        &mut self,
+        Unblocks { unblocks }: Unblocks,
+        io: &mut MessengerIo,
+    ) {
+        for new in unblocks {
+            let known = self.stored.unblocks.iter().find(|it| it.user == new.user);
+            if known.is_none_or(|it| new.replaces(it)) {
+                self.remember_unblock(new);
+            }
+        }
+        self.store(io);
+    }
+
+    /// Marks the unblocks as due to be sent. Call it after a new unblock, and when a device of this
+    /// user may lack some.
+    pub(crate) fn share_unblocks(&mut self, io: &mut MessengerIo) {
+        if !self.stored.unblocks.is_empty() {
+            (self.stored.has_unshared_unblocks, self.is_sharing) = (true, false);
+            self.store(io);
         }
     }
 
-    fn store_access(&mut self) {
-        let (name, value) = (RECORD_NAME.to_owned(), self.access.stored.encode_to_vec());
-        self.output.changes.push(Change::PutRecord(StoredRecord { name, value }));
+    pub(crate) fn has_unshared_unblocks(&self) -> bool {
+        self.stored.has_unshared_unblocks
+    }
+
+    /// Returns the notice for the user's other devices, unless this process is already sending it.
+    pub(crate) fn begin_sharing(&mut self) -> Option<Notice> {
+        let was_sharing = std::mem::replace(&mut self.is_sharing, true);
+        (!was_sharing)
+            .then(|| Notice::Unblocks(Unblocks { unblocks: self.stored.unblocks.clone() }))
+    }
+
+    pub(crate) fn end_sharing(&mut self, io: &mut MessengerIo) {
+        (self.stored.has_unshared_unblocks, self.is_sharing) = (false, false);
+        self.store(io);
+    }
+}
+
+fn request_page(reading: AccessReading, io: &mut MessengerIo) {
+    let last = reading.earlier_pages.as_ref().and_then(|list| list.entries.last());
+    let after_user = last.map(|entry| entry.user.clone()).unwrap_or_default();
+    let request = GetAccessRequest { user: io.user().to_vec().into(), after_user };
+    io.send_request(KeyRequestPurpose::ReadAccess(reading), Request::GetAccess(request));
+}
+
+impl Unblock {
+    /// True if `other` ends a later block: one that was still in force after this unblock. The
+    /// versions are compared too, because the clocks of two devices differ a little.
+    fn precedes(&self, other: &Self) -> bool {
+        self.at_ms < other.read_at_ms && self.read_version < other.read_version
+    }
+
+    fn replaces(&self, known: &Self) -> bool {
+        let is_better = !self.is_late && (known.is_late || self.at_ms > known.at_ms);
+        known.precedes(self) || (is_better && !self.precedes(known))
     }
 }

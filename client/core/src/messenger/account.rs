@@ -1,218 +1,348 @@
-//! The part of a user's account that one device stores.
+//! The keys of this device, and its place in the account of its user.
+//!
+//! The first device of a user creates the user's key and the list of devices. A later device shows
+//! a link code, with which a linked device adds it to the list.
 
-use serde::{Deserialize, Serialize};
-use vodozemac::{Curve25519PublicKey, Ed25519PublicKey};
+mod link_code;
+mod own_list;
+mod stored;
 
-use super::device_set::DeviceSet;
-use crate::encryption::{DeviceIdentity, StoredRecord, UserKey};
+use switchboard_api::{device::v1::key_request::Request, v1};
+use thiserror::Error;
 
-const RECORD_NAME: &str = "messenger";
+use self::link_code::LinkCode;
+pub use self::link_code::{LinkCodeError, device_in_link_code};
+pub(crate) use self::stored::StoredAccount;
+use super::{
+    contacts::{Contacts, HourCounter},
+    io::{KeyRequestPurpose, MessengerIo},
+    output::MessengerEvent,
+};
+use crate::{
+    encryption::{DeviceIdentity, DeviceList, Keyring, SignedDeviceList, UserKey, UserKeyTransfer},
+    limits::{
+        DEVICES_PER_USER_MAX, FALLBACK_KEY_LIFE_MS, HOUR_MS, ONE_TIME_KEYS_KEPT_MAX,
+        ONE_TIME_KEYS_MAX, ONE_TIME_KEYS_MIN, REFILLS_PER_HOUR_MAX,
+    },
+    protocol::KeyStatus,
+};
+
+/// Why a device is not removed.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+pub enum RemoveDeviceError {
+    /// A device cannot remove itself.
+    #[error("a device cannot remove itself: remove it on another device of the user")]
+    ThisDevice,
+}
 
 /// See the module documentation.
 #[derive(Debug)]
-pub(super) struct AccountState {
-    user: Vec<u8>,
-    /// `None` until the device is linked.
-    user_key: Option<UserKey>,
-    /// The secret in the link code. The linking device sends the secret back, to prove that it has
-    /// seen the code.
-    link_secret: [u8; 16],
-    /// The current fallback key of this device, for its link code.
-    fallback_key: Curve25519PublicKey,
-    /// The time at which keys were last published, Unix milliseconds; 0 if the store has no keys of
-    /// this device.
-    published_at_ms: u64,
-    /// Devices of the user that have to be removed.
-    removals: DeviceSet,
-    reset: Option<PendingReset>,
-    /// The device that has linked this one, until it has sent the whole history.
-    history_source: Option<DeviceIdentity>,
-    is_changed: bool,
+pub(crate) struct Account {
+    keyring: Keyring,
+    stored: StoredAccount,
+    /// While this device is not linked: the list of the user's devices at the store. This device
+    /// does not know the user's key yet, so the server could have forged the list.
+    unconfirmed_list: Option<DeviceList>,
+    /// Devices that have logged in as this user, but are not in the list.
+    unlinked_devices: Vec<u16>,
+    /// The state of this device's keys at the store.
+    key_status: KeyStatus,
+    refills: HourCounter,
+    is_publishing: bool,
+    is_changing_list: bool,
+    /// Divides the numbers of one-time keys. It is 1, except in a simulation.
+    key_divisor: usize,
 }
 
-/// An account reset that the store has not accepted yet.
-#[derive(Debug)]
-struct PendingReset {
-    /// The key that will replace the current user key.
-    user_key: UserKey,
-    /// Devices to remove when the store has accepted the new key.
-    lost_devices: DeviceSet,
-}
+impl Account {
+    /// Creates the keys of a new device.
+    pub(crate) fn create(user: Vec<u8>, device: u16) -> Self {
+        let mut keyring = Keyring::new(device);
+        let fallback_key = keyring.create_fallback_key().key;
+        Self::new(keyring, StoredAccount::new(user, fallback_key))
+    }
 
-/// The stored form.
-#[derive(Serialize, Deserialize)]
-struct AccountRecord {
-    user: Vec<u8>,
-    user_key: Option<[u8; 32]>,
-    link_secret: [u8; 16],
-    fallback_key: [u8; 32],
-    published_at_ms: u64,
-    removals: DeviceSet,
-    /// The new user key, and the lost devices.
-    reset: Option<([u8; 32], DeviceSet)>,
-    history_source: Option<Vec<u8>>,
-}
-
-impl AccountState {
-    pub(super) fn new(user: Vec<u8>, fallback_key: Curve25519PublicKey) -> Self {
-        let link_secret = *uuid::Uuid::new_v4().as_bytes();
+    pub(crate) fn new(keyring: Keyring, mut stored: StoredAccount) -> Self {
+        // A device never removes itself.
+        stored.end_removal(keyring.identity().device);
         Self {
-            user,
-            user_key: None,
-            link_secret,
-            fallback_key,
-            published_at_ms: 0,
-            removals: DeviceSet::default(),
-            reset: None,
-            history_source: None,
-            is_changed: true,
+            keyring,
+            stored,
+            unconfirmed_list: None,
+            unlinked_devices: Vec::new(),
+            key_status: KeyStatus::default(),
+            refills: HourCounter::default(),
+            is_publishing: false,
+            is_changing_list: false,
+            key_divisor: 1,
         }
     }
 
-    pub(super) fn user(&self) -> &[u8] {
-        &self.user
+    /// Adopts the changes of another process, and keeps the state of requests.
+    pub(crate) fn refresh(&mut self, loaded: Self) {
+        (self.keyring, self.stored) = (loaded.keyring, loaded.stored);
     }
 
-    pub(super) fn user_key(&self) -> Option<&UserKey> {
-        self.user_key.as_ref()
-    }
-
-    pub(super) fn set_user_key(&mut self, key: UserKey) {
-        self.user_key = Some(key);
-        self.is_changed = true;
-    }
-
-    pub(super) fn link_secret(&self) -> [u8; 16] {
-        self.link_secret
-    }
-
-    pub(super) fn fallback_key(&self) -> Curve25519PublicKey {
-        self.fallback_key
-    }
-
-    pub(super) fn set_fallback_key(&mut self, key: Curve25519PublicKey) {
-        self.fallback_key = key;
-        self.is_changed = true;
-    }
-
-    pub(super) fn published_at_ms(&self) -> u64 {
-        self.published_at_ms
-    }
-
-    pub(super) fn set_published_at_ms(&mut self, now_ms: u64) {
-        self.is_changed |= self.published_at_ms != now_ms;
-        self.published_at_ms = now_ms;
-    }
-
-    /// The device that has linked this one, until it has sent the whole history.
-    pub(super) fn history_source(&self) -> Option<DeviceIdentity> {
-        self.history_source
-    }
-
-    pub(super) fn set_history_source(&mut self, device: Option<DeviceIdentity>) {
-        self.is_changed |= self.history_source != device;
-        self.history_source = device;
-    }
-
-    /// The next device to remove.
-    pub(super) fn next_removal(&self) -> Option<u16> {
-        self.removals.first().copied()
-    }
-
-    pub(super) fn is_removing(&self, device: u16) -> bool {
-        self.removals.contains(&device)
-    }
-
-    pub(super) fn add_removal(&mut self, device: u16) {
-        self.is_changed |= self.removals.insert(device);
-    }
-
-    /// Forgets a removal, because the device was removed or is linked again.
-    pub(super) fn end_removal(&mut self, device: u16) {
-        self.is_changed |= self.removals.remove(&device);
-    }
-
-    /// Creates a new key for the user. It replaces the current one in [`Self::finish_reset`].
-    pub(super) fn begin_reset(&mut self) {
-        // The store may have accepted an earlier reset whose answer was lost.
-        let lost_devices = self.reset.take().map_or_else(DeviceSet::default, |it| it.lost_devices);
-        self.reset = Some(PendingReset { user_key: UserKey::create(), lost_devices });
-        self.is_changed = true;
-    }
-
-    /// Forgets a reset that the store has refused.
-    pub(super) fn cancel_reset(&mut self) {
-        self.is_changed |= self.reset.take().is_some();
-    }
-
-    /// The new key of the user, while the store has not accepted it.
-    pub(super) fn new_user_key(&self) -> Option<&UserKey> {
-        self.reset.as_ref().map(|reset| &reset.user_key)
-    }
-
-    /// Remembers devices to remove when the store has accepted the new key.
-    pub(super) fn add_lost_devices(&mut self, devices: impl IntoIterator<Item = u16>) {
-        if let Some(reset) = &mut self.reset {
-            reset.lost_devices.extend(devices);
-            self.is_changed = true;
+    pub(crate) fn store_changes(&mut self, io: &mut MessengerIo) {
+        for record in self.keyring.take_changes().into_iter().chain(self.stored.take_change()) {
+            io.put_record(record);
         }
     }
 
-    /// Adopts the new key of the user, if the store has accepted a list that is signed with it.
-    /// Returns whether it was adopted.
-    pub(super) fn finish_reset(&mut self, signed_with: Ed25519PublicKey) -> bool {
-        let reset = self.reset.take_if(|reset| reset.user_key.public_key() == signed_with);
-        let Some(PendingReset { user_key, lost_devices }) = reset else { return false };
-        self.removals.extend(lost_devices.iter().copied());
-        self.set_user_key(user_key);
-        true
+    pub(crate) fn user(&self) -> &[u8] {
+        self.stored.user()
     }
 
-    /// The record to store, if something has changed.
-    pub(super) fn take_change(&mut self) -> Option<StoredRecord> {
-        if !std::mem::take(&mut self.is_changed) {
-            return None;
-        }
-        let reset = self.reset.as_ref();
-        let record = AccountRecord {
-            user: self.user.clone(),
-            user_key: self.user_key.as_ref().map(|key| *key.to_bytes()),
-            link_secret: self.link_secret,
-            fallback_key: self.fallback_key.to_bytes(),
-            published_at_ms: self.published_at_ms,
-            removals: self.removals.clone(),
-            reset: reset.map(|reset| (*reset.user_key.to_bytes(), reset.lost_devices.clone())),
-            history_source: self.history_source.map(DeviceIdentity::to_bytes),
+    pub(crate) fn device(&self) -> u16 {
+        self.keyring.identity().device
+    }
+
+    pub(crate) fn keyring(&self) -> &Keyring {
+        &self.keyring
+    }
+
+    pub(crate) fn keyring_mut(&mut self) -> &mut Keyring {
+        &mut self.keyring
+    }
+
+    /// `None` until the device is linked.
+    pub(crate) fn user_key(&self) -> Option<&UserKey> {
+        self.stored.user_key()
+    }
+
+    pub(crate) fn is_linked(&self, contacts: &Contacts) -> bool {
+        let key = self.user_key().map(UserKey::public_key);
+        let own = contacts.own().filter(|own| key.is_some() && own.key() == key);
+        let identity = self.keyring.identity();
+        self.unconfirmed_list.is_none() && own.is_some_and(|own| own.devices().contains(&identity))
+    }
+
+    pub(crate) fn is_only_device(&self, contacts: &Contacts) -> bool {
+        self.is_linked(contacts) && contacts.own_devices().len() == 1
+    }
+
+    pub(crate) fn is_this_device(&self, user: &[u8], device: &DeviceIdentity) -> bool {
+        user == self.user() && *device == self.keyring.identity()
+    }
+
+    /// The known devices of a user, apart from this one.
+    pub(crate) fn other_devices(&self, user: &[u8], contacts: &Contacts) -> Vec<u16> {
+        let devices = contacts.devices(user).iter().map(|it| it.device);
+        devices.filter(|device| user != self.user() || *device != self.device()).collect()
+    }
+
+    /// The other devices of a user with which this device has a session. Devices that are being
+    /// removed are left out.
+    pub(crate) fn devices_with_session(
+        &self,
+        user: &[u8],
+        contacts: &Contacts,
+    ) -> Vec<DeviceIdentity> {
+        let is_reader = |device: &&DeviceIdentity| {
+            let is_removed = user == self.user() && self.stored.is_removing(device.device);
+            !is_removed
+                && !self.is_this_device(user, device)
+                && self.keyring.has_session(user, device)
         };
-        let value = serde_json::to_vec(&record).expect("bytes can always be written as JSON");
-        Some(StoredRecord { name: RECORD_NAME.to_owned(), value })
+        contacts.devices(user).iter().filter(is_reader).copied().collect()
     }
 
-    pub(super) fn matches_record(record: &StoredRecord) -> bool {
-        record.name == RECORD_NAME
+    /// Whether the mailbox and the published keys belong to this device. They do not if the user
+    /// has another device with this number. Then this device must not acknowledge messages or
+    /// publish keys, because the other device would lose messages.
+    pub(crate) fn owns_mailbox(&self, contacts: &Contacts) -> bool {
+        match &self.unconfirmed_list {
+            Some(list) => !self.has_other_with_same_number(list),
+            None => {
+                self.is_linked(contacts)
+                    && contacts.version(self.user()) >= self.key_status.device_list_version
+            }
+        }
     }
 
-    /// `None` if the record is damaged.
-    pub(super) fn from_record(record: &StoredRecord) -> Option<Self> {
-        let record: AccountRecord = serde_json::from_slice(&record.value).ok()?;
-        let reset = record.reset.map(|(user_key, lost_devices)| {
-            let user_key = UserKey::from_bytes(&user_key);
-            PendingReset { user_key, lost_devices }
-        });
-        let history_source = match record.history_source {
-            Some(identity) => Some(DeviceIdentity::from_bytes(&identity)?),
-            None => None,
+    /// Whether the list contains a different device that has this device's number.
+    fn has_other_with_same_number(&self, list: &DeviceList) -> bool {
+        let identity = self.keyring.identity();
+        list.devices.iter().any(|known| known.device == identity.device && *known != identity)
+    }
+
+    pub(crate) fn key_status(&self) -> KeyStatus {
+        self.key_status
+    }
+
+    pub(crate) fn set_key_status(&mut self, status: KeyStatus) {
+        self.key_status = status;
+    }
+
+    pub(crate) fn set_key_divisor(&mut self, divisor: usize) {
+        self.key_divisor = divisor;
+    }
+
+    /// Publishes keys if too few are left or if they are old. Requests the list of the user's devices
+    /// instead if it has changed.
+    pub(crate) fn check_keys(&mut self, contacts: &mut Contacts, io: &mut MessengerIo) {
+        let version = contacts.version(self.user());
+        let is_current = self.is_linked(contacts) && self.key_status.device_list_version == version;
+        if is_current && !self.is_resetting() {
+            self.refill_keys(io);
+        } else {
+            contacts.request_own_devices(io);
+        }
+    }
+
+    /// Makes the next refill replace the one-time keys at the store.
+    pub(crate) fn discard_one_time_keys(&mut self) {
+        self.key_status.one_time_keys = 0;
+    }
+
+    pub(crate) fn refill_keys(&mut self, io: &mut MessengerIo) {
+        // The time of publishing lies in the future if the clock was set back since.
+        let age_ms = io.now_ms().abs_diff(self.stored.published_at_ms());
+        let is_low = (self.key_status.one_time_keys as usize)
+            < ONE_TIME_KEYS_MIN as usize / self.key_divisor;
+        let refills_max = REFILLS_PER_HOUR_MAX * self.key_divisor as u32;
+        if (is_low && !self.is_publishing && self.refills.add(1, io.now_ms()) <= refills_max)
+            || age_ms > FALLBACK_KEY_LIFE_MS
+        {
+            self.publish_keys(None, io);
+        }
+    }
+
+    /// Publishes new keys, at most once an hour. Call it when a message cannot be decrypted: the store
+    /// may hand out keys that an old copy of the database lacks, or that were used before a restore.
+    pub(crate) fn replace_doubtful_keys(&mut self, contacts: &Contacts, io: &mut MessengerIo) {
+        let is_old = io.now_ms().abs_diff(self.stored.published_at_ms()) >= HOUR_MS;
+        if is_old && io.is_online() && self.is_linked(contacts) && self.owns_mailbox(contacts) {
+            self.publish_keys(None, io);
+        }
+    }
+
+    fn publish_keys(&mut self, list: Option<SignedDeviceList>, io: &mut MessengerIo) {
+        if std::mem::replace(&mut self.is_publishing, true) {
+            return;
+        }
+        let [count, kept_max] =
+            [ONE_TIME_KEYS_MAX, ONE_TIME_KEYS_KEPT_MAX].map(|it| it / self.key_divisor);
+        let one_time_keys = self.keyring.replace_one_time_keys(count, kept_max);
+        let one_time_keys = one_time_keys.iter().map(|key| key.to_bytes().into()).collect();
+        let fallback_key = self.keyring.create_fallback_key();
+        self.stored.set_fallback_key(fallback_key.key);
+        let fallback_key = fallback_key.to_bytes().into();
+        let request = v1::PublishKeysRequest {
+            device: None,
+            keys: Some(v1::DeviceKeys { one_time_keys, fallback_key }),
+            device_list: list.as_ref().map(|list| self.to_list_message(list)),
+            ..<_>::default()
         };
-        Some(Self {
-            user: record.user,
-            user_key: record.user_key.map(|key| UserKey::from_bytes(&key)),
-            link_secret: record.link_secret,
-            fallback_key: Curve25519PublicKey::from_bytes(record.fallback_key),
-            published_at_ms: record.published_at_ms,
-            removals: record.removals,
-            reset,
-            history_source,
-            is_changed: false,
-        })
+        io.send_request(KeyRequestPurpose::Publish { list }, Request::Publish(request));
+    }
+
+    fn to_list_message(&self, signed: &SignedDeviceList) -> v1::DeviceList {
+        let version = signed.verify(self.user(), None).map_or(0, |(list, _)| list.version);
+        let previous_version = self.key_status.device_list_version;
+        v1::DeviceList { version, signed: signed.as_bytes().to_vec().into(), previous_version }
+    }
+
+    pub(crate) fn end_publishing(&mut self, is_accepted: bool, io: &MessengerIo) {
+        self.is_publishing = false;
+        if is_accepted {
+            self.key_status.one_time_keys = (ONE_TIME_KEYS_MAX / self.key_divisor) as u32;
+            self.stored.set_published_at_ms(io.now_ms());
+        }
+    }
+
+    pub(crate) fn link_code(&self) -> String {
+        let code = LinkCode {
+            identity: self.keyring.identity(),
+            secret: self.stored.link_secret(),
+            session_key: self.stored.fallback_key(),
+            user: self.user().to_vec(),
+        };
+        code.encode()
+    }
+
+    /// Checks the link code of a new device, and starts an encryption session with it. Returns the
+    /// device and the secret of the code.
+    pub(crate) fn accept_link_code(
+        &mut self,
+        code: &str,
+        contacts: &mut Contacts,
+    ) -> Result<(DeviceIdentity, [u8; 16]), LinkCodeError> {
+        let LinkCode { identity, secret, session_key, user } = LinkCode::decode(code)?;
+        if user != self.user() {
+            return Err(LinkCodeError::OtherUser { user: user.escape_ascii().to_string() });
+        }
+        if identity == self.keyring.identity() {
+            return Err(LinkCodeError::OwnCode);
+        }
+        if identity.device == self.device() {
+            return Err(LinkCodeError::SameNumber { device: identity.device });
+        }
+        if !self.is_linked(contacts) {
+            return Err(LinkCodeError::NotLinked);
+        }
+        if let Some(source) = self.stored.history_source().filter(|_| self.awaits_history(contacts))
+        {
+            return Err(LinkCodeError::HistoryIncomplete { device: source.device });
+        }
+        let others =
+            contacts.own_devices().iter().filter(|it| it.device != identity.device).count();
+        if others >= DEVICES_PER_USER_MAX {
+            return Err(LinkCodeError::TooManyDevices);
+        }
+        let started = self.keyring.start_session_with_trusted_key(&user, &identity, session_key);
+        started.map_err(|_| LinkCodeError::Malformed)?;
+        self.stored.end_removal(identity.device);
+        contacts.keep_session(&user, identity.device);
+        Ok((identity, secret))
+    }
+
+    /// Whether the account exists, and another device has yet to link this one.
+    pub(crate) fn awaits_link(&self) -> bool {
+        self.unconfirmed_list.is_some()
+    }
+
+    /// The keys of a device of this user, from the unconfirmed list. An unlinked device needs them to
+    /// decrypt the `UserKeyTransfer`.
+    pub(crate) fn unconfirmed_device(&self, user: &[u8], device: u16) -> Option<DeviceIdentity> {
+        let list = self.unconfirmed_list.as_ref().filter(|_| user == self.user())?;
+        list.devices.iter().find(|it| it.device == device).copied()
+    }
+
+    /// Adopts the user's key from the device that links this one. The secret proves that `sender`
+    /// has seen the link code.
+    pub(crate) fn accept_user_key(
+        &mut self,
+        transfer: &UserKeyTransfer,
+        sender: DeviceIdentity,
+        contacts: &mut Contacts,
+        io: &mut MessengerIo,
+    ) {
+        if !self.awaits_link() {
+            return;
+        }
+        if transfer.secret != self.stored.link_secret() {
+            let (user, reason) = (self.user().to_vec(), "wrong link secret".to_owned());
+            return io.emit(MessengerEvent::InvalidKeys { user, reason });
+        }
+        self.adopt_user_key(UserKey::from_bytes(&transfer.user_key));
+        self.stored.set_history_source(Some(sender));
+        // The unconfirmed list may have been signed with an older user key.
+        contacts.request_changed_devices(self.user(), io);
+    }
+
+    /// Adopts a user key that is known to be authentic.
+    pub(crate) fn adopt_user_key(&mut self, key: UserKey) {
+        self.stored.set_user_key(key);
+        self.unconfirmed_list = None;
+    }
+
+    /// Whether the device that has linked this one still has to send a part of the history.
+    pub(crate) fn awaits_history(&self, contacts: &Contacts) -> bool {
+        self.stored.history_source().is_some_and(|source| contacts.own_devices().contains(&source))
+    }
+
+    pub(crate) fn stop_awaiting_history(&mut self) {
+        self.stored.set_history_source(None);
     }
 }

@@ -8,7 +8,7 @@
 //! ```
 
 mod format;
-mod state;
+mod recovery;
 mod status;
 
 use std::ops::Range;
@@ -22,29 +22,106 @@ use switchboard_api::{
     files::BACKUP_PARTS_MAX,
 };
 
-pub(crate) use self::format::PartRows;
 pub use self::status::{RecoveryError, RecoveryStatus};
-pub(super) use self::{
-    format::{BackupIndex, key_version_of},
-    state::{BackupState, RECORD_NAME},
-    status::check_response,
+pub(crate) use self::{
+    format::PartRows,
+    recovery::{Join, Recovery},
 };
 use self::{
-    format::{DeviceSection, encode_part},
-    state::{BackupUpdate, RowRange},
+    format::{BackupIndex, BackupRecord, DeviceSection, RowRange, encode_part, key_version_of},
+    status::check_response,
 };
-use super::{KeyRequestPurpose, MessengerEvent, MessengerState};
+use super::{
+    account::Account,
+    contacts::Contacts,
+    io::{KeyRequestPurpose, MessengerIo},
+    output::MessengerEvent,
+};
 use crate::{
     content::{Amendment, AmendmentKind},
-    encryption::{Cipher, RecoveryKey, key_prefix, random_bytes},
+    encryption::{Cipher, RecoveryKey, StoredRecord, key_prefix, random_bytes},
     limits::{BACKUP_ATTEMPTS_MAX, BACKUP_INTERVAL_MS, BACKUP_PART_BYTES_MAX, BACKUP_RETRY_MS},
 };
 
-impl MessengerState {
-    /// Whether recovery is on, and how the last backup or restore has ended.
-    #[must_use]
-    pub fn recovery_status(&self) -> RecoveryStatus {
-        let (stored, key) = (&self.backup.stored, self.recovery_key());
+const RECORD_NAME: &str = "backup";
+
+/// An update of the backup. It goes from the newest rows to the oldest, so new messages cannot keep it
+/// from ending.
+#[derive(Debug, Default)]
+struct BackupUpdate {
+    /// The number of ranges that have yet to be checked.
+    ranges_left: usize,
+    /// The id and the operation of the request in flight.
+    request: Option<(u64, Operation)>,
+    /// The ids and contents of the parts with contacts, if the server may lack them.
+    contact_parts: Vec<(Vec<u8>, Vec<u8>)>,
+    attempts: u32,
+    has_later_changes: bool,
+}
+
+/// See the module documentation.
+#[derive(Debug, Default)]
+pub(crate) struct Backup {
+    stored: BackupRecord,
+    update: Option<BackupUpdate>,
+    /// When the last update ended, by the clock of this device.
+    ended_at_ms: u64,
+    is_changed: bool,
+}
+
+impl Backup {
+    pub(crate) fn matches_record(record: &StoredRecord) -> bool {
+        record.name == RECORD_NAME
+    }
+
+    /// `None` if the record is damaged.
+    pub(crate) fn add_record(&mut self, record: &StoredRecord) -> Option<()> {
+        self.stored.merge(&record.value[..]).ok()
+    }
+
+    /// Adopts the changes of another process.
+    pub(crate) fn refresh(&mut self, other: Self) {
+        if self.stored != other.stored {
+            (self.stored, self.update) = (other.stored, None);
+        }
+        if let Some(update) = &mut self.update {
+            update.has_later_changes = true;
+        }
+    }
+
+    fn change(&mut self) -> &mut BackupRecord {
+        self.is_changed = true;
+        &mut self.stored
+    }
+
+    pub(crate) fn store_changes(&mut self, io: &mut MessengerIo) {
+        if std::mem::take(&mut self.is_changed) {
+            io.put_record(StoredRecord {
+                name: RECORD_NAME.to_owned(),
+                value: self.stored.encode_to_vec(),
+            });
+        }
+    }
+
+    /// Marks the backup as behind.
+    pub(crate) fn note_change(&mut self) {
+        if !self.stored.key.is_empty() && !self.stored.is_behind {
+            self.change().is_behind = true;
+        }
+        if let Some(update) = &mut self.update {
+            update.has_later_changes = true;
+        }
+    }
+
+    pub(crate) fn note_row(&mut self, row_id: u64) {
+        if let Some(range) = self.stored.parts.iter_mut().rfind(|it| it.first_row <= row_id) {
+            self.is_changed |= std::mem::take(&mut range.is_current);
+            self.note_change();
+        }
+    }
+
+    pub(crate) fn status(&self, account: &Account) -> RecoveryStatus {
+        let (stored, key) = (&self.stored, self.recovery_key(account));
         RecoveryStatus {
             key: key.map(RecoveryKey::format),
             is_busy: stored.is_requested || !stored.restore_key.is_empty(),
@@ -53,78 +130,89 @@ impl MessengerState {
         }
     }
 
-    /// A reset turns recovery off, because a stolen device knows the recovery key.
-    pub(super) fn recovery_key(&self) -> Option<RecoveryKey> {
-        let (key, made_for) = self.backup.stored.key.split_first_chunk()?;
-        (made_for == key_prefix(self.account.user_key()?.public_key())).then_some(RecoveryKey(*key))
+    /// `None` while recovery is off. A reset turns it off, because a stolen device knows the key.
+    fn recovery_key(&self, account: &Account) -> Option<RecoveryKey> {
+        let (key, made_for) = self.stored.key.split_first_chunk()?;
+        (made_for == key_prefix(account.user_key()?.public_key())).then_some(RecoveryKey(*key))
     }
 
-    fn backup_cipher(&self) -> Option<Cipher> {
-        Some(self.recovery_key()?.cipher(&self.user))
+    fn cipher(&self, account: &Account) -> Option<Cipher> {
+        Some(self.recovery_key(account)?.cipher(account.user()))
     }
 
-    fn may_back_up(&self) -> bool {
-        self.is_linked() && !self.awaits_history() && self.backup.stored.restore_key.is_empty()
+    fn may_back_up(&self, account: &Account, contacts: &Contacts) -> bool {
+        account.is_linked(contacts)
+            && !account.awaits_history(contacts)
+            && self.stored.restore_key.is_empty()
     }
 
     /// Asks for an update, or with `is_on` false for the deletion of the backup. Returns the amendment
     /// for the user's other devices if the key changes.
-    pub(crate) fn request_backup(&mut self, is_on: bool, wants_new_key: bool) -> Option<Amendment> {
-        let Some(user_key) = self.account.user_key().filter(|_| self.may_back_up()) else {
-            self.end_backup(Some(RecoveryError::NotLinked));
+    pub(crate) fn request(
+        &mut self,
+        is_on: bool,
+        wants_new_key: bool,
+        account: &Account,
+        contacts: &Contacts,
+        io: &mut MessengerIo,
+    ) -> Option<Amendment> {
+        let Some(user_key) = account.user_key().filter(|_| self.may_back_up(account, contacts))
+        else {
+            self.end(Some(RecoveryError::NotLinked), io);
             return None;
         };
         let new_key = [&random_bytes()[..20], &key_prefix(user_key.public_key())].concat();
         let mut amendment =
             Amendment::new(AmendmentKind::RecoveryKey, if is_on { &new_key } else { &[] });
-        amendment.version =
-            self.server_time_ms().max(self.backup.stored.key_version.saturating_add(1));
-        let is_new = wants_new_key || self.recovery_key().is_none();
+        amendment.version = io.server_time_ms().max(self.stored.key_version.saturating_add(1));
+        let is_new = wants_new_key || self.recovery_key(account).is_none();
         if is_new {
-            self.adopt_recovery_key(amendment.version, amendment.value.clone());
+            self.adopt_key(amendment.version, amendment.value.clone(), io);
         }
-        self.backup.update = None;
-        let stored = self.backup.change();
+        self.update = None;
+        let stored = self.change();
         stored.is_key_new |= is_new;
         (stored.is_requested, stored.failure) = (true, None);
         is_new.then_some(amendment)
     }
 
-    pub(crate) fn adopt_recovery_key(&mut self, version: u64, key: Vec<u8>) {
-        if (version, &key) > (self.backup.stored.key_version, &self.backup.stored.key) {
-            (self.backup.update, self.backup.ended_at_ms) = (None, 0);
-            let stored = self.backup.change();
+    /// Adopts a recovery key if it is newer than the known one.
+    pub(crate) fn adopt_key(&mut self, version: u64, key: Vec<u8>, io: &mut MessengerIo) {
+        if (version, &key) > (self.stored.key_version, &self.stored.key) {
+            (self.update, self.ended_at_ms) = (None, 0);
+            let stored = self.change();
             (stored.is_behind, stored.is_key_new) = (true, false);
             (stored.key_version, stored.key, stored.parts) =
                 (version, key, vec![RowRange::default()]);
-            self.output.events.push(MessengerEvent::RecoveryChanged);
+            io.emit(MessengerEvent::RecoveryChanged);
         }
     }
 
-    pub(crate) fn note_written_row(&mut self, row_id: u64) {
-        self.backup.note_row(row_id);
-    }
-
-    fn is_backup_due(&self) -> bool {
-        let stored = &self.backup.stored;
+    fn is_due(&self, account: &Account, contacts: &Contacts, io: &MessengerIo) -> bool {
+        let stored = &self.stored;
         let pause_ms = if stored.failure.is_some() { BACKUP_RETRY_MS } else { BACKUP_INTERVAL_MS };
-        let has_rested = self.now_ms.abs_diff(self.backup.ended_at_ms) >= pause_ms;
-        self.is_online
+        let has_rested = io.now_ms().abs_diff(self.ended_at_ms) >= pause_ms;
+        io.is_online()
             && (stored.is_requested
                 || (stored.is_behind
                     && has_rested
-                    && self.may_back_up()
-                    && self.recovery_key().is_some()))
+                    && self.may_back_up(account, contacts)
+                    && self.recovery_key(account).is_some()))
     }
 
     /// Takes the next step, if one is due. Returns the rows that [`Self::upload_rows`] needs for it.
-    pub(crate) fn continue_backup(&mut self) -> Option<Range<u64>> {
-        if self.backup.update.is_none() && self.is_backup_due() {
-            let ranges_left = self.recovery_key().map_or(0, |_| self.backup.stored.parts.len());
-            self.backup.update = Some(BackupUpdate { ranges_left, ..<_>::default() });
+    pub(crate) fn continue_update(
+        &mut self,
+        account: &Account,
+        contacts: &Contacts,
+        io: &mut MessengerIo,
+    ) -> Option<Range<u64>> {
+        if self.update.is_none() && self.is_due(account, contacts, io) {
+            let ranges_left = self.recovery_key(account).map_or(0, |_| self.stored.parts.len());
+            self.update = Some(BackupUpdate { ranges_left, ..<_>::default() });
         }
-        let update = self.backup.update.as_mut().filter(|it| it.request.is_none())?;
-        let ranges = &self.backup.stored.parts;
+        let update = self.update.as_mut().filter(|it| it.request.is_none())?;
+        let ranges = &self.stored.parts;
         if let Some(at) = ranges.iter().take(update.ranges_left).rposition(|it| !it.is_current) {
             update.ranges_left = at;
             return Some(
@@ -132,77 +220,96 @@ impl MessengerState {
             );
         }
         match update.contact_parts.pop() {
-            Some((id, part)) => self.upload_part(id, &part),
-            None => self.send_backup_request(Operation::ReadIndex, FileRequest::default()),
+            Some((id, part)) => self.upload_part(id, &part, account, io),
+            None => self.send_request(Operation::ReadIndex, FileRequest::default(), io),
         }
         None
     }
 
     /// The range counts as current at once. If the upload is lost, the server refuses the index.
-    pub(crate) fn upload_rows(&mut self, rows: PartRows) {
-        let Some(update) = &mut self.backup.update else { return };
+    pub(crate) fn upload_rows(&mut self, rows: PartRows, account: &Account, io: &mut MessengerIo) {
+        let Some(update) = &mut self.update else { return };
         let ((part, split_at), id) = (rows.finish(), random_bytes()[..16].to_vec());
         update.ranges_left += usize::from(split_at.is_some());
-        let (at, ranges) = (update.ranges_left, &mut self.backup.change().parts);
+        let (at, ranges) = (update.ranges_left, &mut self.change().parts);
         if let Some(first_row) = split_at {
             ranges.insert(at, RowRange { first_row, ..<_>::default() });
         }
         (ranges[at].part, ranges[at].is_current) = (id.clone(), true);
-        self.upload_part(id, &part);
+        self.upload_part(id, &part, account, io);
     }
 
-    fn upload_part(&mut self, id: Vec<u8>, part: &[u8]) {
-        let Some(cipher) = self.backup_cipher() else {
-            return self.end_backup(Some(RecoveryError::NotLinked));
+    fn upload_part(&mut self, id: Vec<u8>, part: &[u8], account: &Account, io: &mut MessengerIo) {
+        let Some(cipher) = self.cipher(account) else {
+            return self.end(Some(RecoveryError::NotLinked), io);
         };
         let data = cipher.encrypt(&id, part).into();
-        self.send_backup_request(
+        self.send_request(
             Operation::Write,
             FileRequest { id: id.into(), data, ..<_>::default() },
+            io,
         );
     }
 
-    fn send_backup_request(&mut self, operation: Operation, mut request: FileRequest) {
+    fn send_request(
+        &mut self,
+        operation: Operation,
+        mut request: FileRequest,
+        io: &mut MessengerIo,
+    ) {
         (request.operation, request.is_backup) = (operation.into(), true);
-        self.send_key_request(KeyRequestPurpose::Backup, Request::File(request));
-        if let Some(update) = &mut self.backup.update {
-            update.request = Some((self.last_request, operation));
+        let id = io.send_request(KeyRequestPurpose::Backup, Request::File(request));
+        if let Some(update) = &mut self.update {
+            update.request = Some((id, operation));
         }
     }
 
-    pub(super) fn receive_backup_response(&mut self, id: u64, response: Result<Response, String>) {
-        let Some(update) = &mut self.backup.update else { return };
+    pub(crate) fn receive_response(
+        &mut self,
+        id: u64,
+        response: Result<Response, String>,
+        account: &Account,
+        contacts: &Contacts,
+        io: &mut MessengerIo,
+    ) {
+        let Some(update) = &mut self.update else { return };
         let Some((_, operation)) = update.request.take_if(|it| it.0 == id) else { return };
         let result = check_response(response).and_then(|response| match operation {
-            Operation::ReadIndex => self.write_index(&response),
-            Operation::WriteIndex => self.receive_index_result(&response),
+            Operation::ReadIndex => self.write_index(&response, account, contacts, io),
+            Operation::WriteIndex => self.receive_index_result(&response, io),
             _ => Ok(()),
         });
         if result.is_err() {
-            self.end_backup(result.err());
+            self.end(result.err(), io);
         }
     }
 
-    fn write_index(&mut self, old: &FileResponse) -> Result<(), RecoveryError> {
-        let (stored, cipher) = (&self.backup.stored, self.backup_cipher());
-        if !self.may_back_up() || (cipher.is_none() && !stored.key.is_empty()) {
+    fn write_index(
+        &mut self,
+        old: &FileResponse,
+        account: &Account,
+        contacts: &Contacts,
+        io: &mut MessengerIo,
+    ) -> Result<(), RecoveryError> {
+        let (stored, cipher) = (&self.stored, self.cipher(account));
+        if !self.may_back_up(account, contacts) || (cipher.is_none() && !stored.key.is_empty()) {
             return Err(RecoveryError::NotLinked);
         }
         if key_version_of(&old.data) > stored.key_version && !stored.is_key_new {
             return Err(RecoveryError::WrongKey);
         }
         let (mut data, mut parts) = (stored.key_version.to_le_bytes().to_vec(), Vec::new());
-        if let Some((cipher, user_key)) = cipher.zip(self.account.user_key()) {
+        if let Some((cipher, user_key)) = cipher.zip(account.user_key()) {
             let mut index = BackupIndex::open(&cipher, &old.data).unwrap_or_default();
             index.user_key = user_key.to_bytes().to_vec();
-            let (others, old_parts) = (self.other_devices(&self.user), index.parts());
+            let (others, old_parts) = (account.other_devices(io.user(), contacts), index.parts());
             index.sections.retain(|it| {
                 others.contains(&(it.device as u16))
                     && it.replaced_version >= stored.restored_version
             });
-            let contact_parts = self.encode_contacts(&cipher);
+            let contact_parts = encode_contacts(contacts, account.device(), &cipher);
             let mut own = DeviceSection {
-                device: self.device().into(),
+                device: account.device().into(),
                 replaced_version: old.version,
                 parts: Vec::new(),
             };
@@ -216,7 +323,7 @@ impl MessengerState {
             index.sections.insert(0, own);
             parts = index.parts();
             data.extend(cipher.encrypt(&data, &index.encode_to_vec()));
-            self.backup.update.get_or_insert_default().contact_parts = contact_parts;
+            self.update.get_or_insert_default().contact_parts = contact_parts;
         }
         if parts.len() > 16 * BACKUP_PARTS_MAX {
             return Err(RecoveryError::NoRoom);
@@ -227,34 +334,21 @@ impl MessengerState {
             version: old.version,
             ..<_>::default()
         };
-        self.send_backup_request(Operation::WriteIndex, request);
+        self.send_request(Operation::WriteIndex, request, io);
         Ok(())
     }
 
-    /// The id of each part is a hash of its content, so the server says which ones have changed.
-    fn encode_contacts(&self, cipher: &Cipher) -> Vec<(Vec<u8>, Vec<u8>)> {
-        let (mut parts, mut contacts, mut bytes) = (Vec::new(), Vec::new(), 0);
-        for (position, (user, contact)) in self.contacts.iter().enumerate() {
-            if let Some(known) = contact.to_known(user) {
-                bytes += user.len() + known.device_list.len();
-                contacts.push(known);
-            }
-            if bytes > BACKUP_PART_BYTES_MAX / 2 || position + 1 == self.contacts.len() {
-                let part = encode_part(std::mem::take(&mut contacts), Vec::new());
-                parts.push((cipher.hash(&[&self.device().to_le_bytes(), &part]), part));
-                bytes = 0;
-            }
-        }
-        parts
-    }
-
-    fn receive_index_result(&mut self, response: &FileResponse) -> Result<(), RecoveryError> {
-        let mut update = self.backup.update.take().unwrap_or_default();
-        let stored = self.backup.change();
+    fn receive_index_result(
+        &mut self,
+        response: &FileResponse,
+        io: &mut MessengerIo,
+    ) -> Result<(), RecoveryError> {
+        let mut update = self.update.take().unwrap_or_default();
+        let stored = self.change();
         if response.outcome() == Outcome::Done {
             (stored.is_behind, stored.is_key_new, stored.restored_version) =
                 (update.has_later_changes, false, 0);
-            self.end_backup(None);
+            self.end(None, io);
             return Ok(());
         }
         let is_missing = |id: &[u8]| response.data.chunks(16).any(|it| it == id);
@@ -268,14 +362,33 @@ impl MessengerState {
         if update.attempts >= BACKUP_ATTEMPTS_MAX {
             return Err(RecoveryError::Refused);
         }
-        self.backup.update = Some(update);
+        self.update = Some(update);
         Ok(())
     }
 
-    pub(super) fn end_backup(&mut self, failure: Option<RecoveryError>) {
-        (self.backup.update, self.backup.ended_at_ms) = (None, self.now_ms);
-        let stored = self.backup.change();
+    fn end(&mut self, failure: Option<RecoveryError>, io: &mut MessengerIo) {
+        (self.update, self.ended_at_ms) = (None, io.now_ms());
+        let stored = self.change();
         (stored.is_requested, stored.failure) = (false, failure.map(|it| it as u32));
-        self.output.events.push(MessengerEvent::RecoveryChanged);
+        io.emit(MessengerEvent::RecoveryChanged);
     }
+}
+
+/// Returns the id and the content of each part with contacts. The id is a hash of the content, so the
+/// server can tell which parts have changed.
+fn encode_contacts(all: &Contacts, device: u16, cipher: &Cipher) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let (mut parts, mut contacts, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let count = all.iter().len();
+    for (position, (user, contact)) in all.iter().enumerate() {
+        if let Some(known) = contact.to_known(user) {
+            bytes += user.len() + known.device_list.len();
+            contacts.push(known);
+        }
+        if bytes > BACKUP_PART_BYTES_MAX / 2 || position + 1 == count {
+            let part = encode_part(std::mem::take(&mut contacts), Vec::new());
+            parts.push((cipher.hash(&[&device.to_le_bytes(), &part]), part));
+            bytes = 0;
+        }
+    }
+    parts
 }

@@ -3,8 +3,11 @@
 use prost::Message as _;
 
 use crate::{
-    content::Amendment,
-    encryption::{Content, ContentKind, Stamp},
+    content::{
+        Amendment, Attachment, CustomContent, Extras, InvalidDetails, MessageDetails, parse_reply,
+    },
+    encryption::{Content, ContentKind, DetailedText, Stamp},
+    text_ids::{format_message_id, format_user},
 };
 
 /// A message with its stamp. Messages of release 0.2 and those that are not encrypted have none.
@@ -78,6 +81,45 @@ pub enum MessageBody {
 }
 
 impl MessageBody {
+    /// A text with details. It is a [`MessageBody::Data`], which [`Self::text`] and
+    /// [`Self::details`] read.
+    ///
+    /// # Errors
+    /// See [`InvalidDetails`].
+    pub fn with_details(text: &str, details: &MessageDetails) -> Result<Self, InvalidDetails> {
+        details.check()?;
+        Ok(Self::Data(DetailedText { text, details: &details.to_json() }.pack()))
+    }
+
+    /// The text of a message of any kind. `None` for data of the application.
+    #[must_use]
+    pub fn text(&self) -> Option<&str> {
+        match self {
+            Self::Text(text) => Some(text),
+            Self::Data(data) => DetailedText::unpack(data).map(|it| it.text),
+            Self::Unreadable(_) => None,
+        }
+    }
+
+    /// `None` for a plain text or data, and for details that are invalid or of an unknown kind.
+    #[must_use]
+    pub fn details(&self) -> Option<MessageDetails> {
+        let details = self.extras().details;
+        (!details.is_empty()).then(|| MessageDetails::from_json(&details).ok())?
+    }
+
+    /// The attachment. Its name is safe to use as the name of a file.
+    #[must_use]
+    pub fn file(&self) -> Option<Attachment> {
+        self.extras().file?.sanitize()
+    }
+
+    /// The content of a kind of the application.
+    #[must_use]
+    pub fn custom(&self) -> Option<CustomContent> {
+        self.extras().custom
+    }
+
     /// Checks a body that an application wants to send. Its bytes may come from another user, and must not
     /// edit, delete or replace anything in this user's name.
     pub fn check_for_sending(&self) -> Result<(), crate::ContentError> {
@@ -89,6 +131,38 @@ impl MessageBody {
             Self::Text(text) => text.as_bytes(),
             Self::Data(data) | Self::Unreadable(data) => data,
         }
+    }
+
+    pub(crate) fn extras(&self) -> Extras {
+        match self {
+            Self::Data(data) => Extras::unpack(data),
+            _ => Extras::default(),
+        }
+    }
+
+    pub(crate) fn with_text(&self, text: &str) -> Self {
+        match DetailedText::unpack(self.as_bytes()) {
+            Some(old) => Self::Data(DetailedText { text, ..old }.pack()),
+            None => Self::Text(text.to_owned()),
+        }
+    }
+}
+
+impl MessageDetails {
+    /// The details of an answer to a message.
+    #[must_use]
+    pub fn reply(to: &MessageKey) -> Self {
+        Self::Reply { user: format_user(&to.from_user), id: format_message_id(to.message_id) }
+    }
+
+    /// The message that a reply answers. `None` for any other kind.
+    #[must_use]
+    pub fn replies_to(&self) -> Option<MessageKey> {
+        #[allow(irrefutable_let_patterns, reason = "further kinds must not change this file")]
+        let Self::Reply { user, id } = self else { return None };
+        parse_reply(user, id)
+            .ok()
+            .map(|(from_user, message_id)| MessageKey { from_user, message_id })
     }
 }
 
@@ -147,7 +221,7 @@ enum BodyRecord {
 }
 
 impl LocalMessage {
-    /// The place of a message that has not arrived. Its sending device is unknown, and is 0.
+    /// A placeholder for a message that has not arrived. Its sending device is 0: unknown.
     pub(crate) fn missing(key: MessageKey, conversation: Vec<u8>, now_ms: u64) -> Self {
         Self {
             key,
@@ -204,18 +278,56 @@ impl LocalMessage {
         })
     }
 
-    /// The server can forge a message that is not encrypted, so that amends nothing.
+    /// `None` for an unencrypted message, because the server could have forged it.
     pub(crate) fn amendment(&self) -> Option<Amendment> {
         self.body.extras().amendment.filter(|_| self.is_encrypted)
     }
 
     /// The content to encrypt. `None` for a body that this device could not read.
-    pub(super) fn content(&self) -> Option<Content> {
+    pub(crate) fn content(&self) -> Option<Content> {
         let kind = match &self.body {
             MessageBody::Text(text) => ContentKind::Text(text.clone()),
             MessageBody::Data(data) => ContentKind::Data(data.clone()),
             MessageBody::Unreadable(_) => return None,
         };
         Some(Content::new(&self.conversation[..], self.written_at_ms, kind))
+    }
+}
+
+/// One attempt to send a message. The default is a first attempt that has not failed.
+///
+/// A device learns of failures and retries from copies, repeats, withdrawals, heads and the history.
+/// These arrive in any order, so each names its attempt, and the latest attempt wins:
+///
+/// ```text
+///  sent, 0 retries  <  failed, 0 retries  <  sent, 1 retry  <  failed, 1 retry  <  …  <  delivered
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct SendAttempt {
+    pub(crate) retries: u32,
+    /// Why the attempt has failed, if it has.
+    pub(crate) refusal: Option<String>,
+}
+
+impl SendAttempt {
+    pub(crate) fn new(stamp: Option<&Stamp>, refusal: Option<String>) -> Self {
+        Self { retries: stamp.map_or(0, |stamp| stamp.retries), refusal }
+    }
+
+    /// A retry that still waits does not count, because it may never leave its device.
+    pub(crate) fn last_of(message: &LocalMessage, stamp: Option<&Stamp>) -> Self {
+        let attempt = Self::new(stamp, message.refusal.clone());
+        match attempt.retries.checked_sub(1).filter(|_| message.state == MessageState::Waiting) {
+            Some(retries) => Self { retries, refusal: Some("it waits to be sent again".into()) },
+            None => attempt,
+        }
+    }
+
+    pub(crate) fn is_failure_or_retry(&self) -> bool {
+        *self != Self::default()
+    }
+
+    pub(crate) fn is_later_than(&self, other: &Self) -> bool {
+        (self.retries, self.refusal.is_some()) > (other.retries, other.refusal.is_some())
     }
 }

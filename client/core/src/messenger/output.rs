@@ -2,8 +2,11 @@
 
 use switchboard_api::device::v1::key_request;
 
-use super::local_message::{LocalMessage, MessageKey, MessageState};
-use crate::{content::Annotations, encryption::StoredRecord};
+use super::local_message::{LocalMessage, MessageKey, MessageState, SendAttempt};
+use crate::{
+    content::Annotations,
+    encryption::{Stamp, StoredRecord},
+};
 
 /// The result of a call. First store all changes in one transaction, then carry out the actions in
 /// order, then show the events. If the transaction fails, do not carry out the actions or show the
@@ -321,4 +324,39 @@ pub enum MessengerEvent {
         /// The reason as text.
         reason: String,
     },
+}
+
+/// The work on rows that accompanies one [`MessengerOutput`]. Only
+/// [`Runtime`](crate::runtime::Runtime) does it. A device with another database does not notice gaps,
+/// but still repeats its own messages until they are delivered.
+#[derive(Debug, Default)]
+pub(crate) struct RowWork {
+    /// For the messages that the output adds, or for stored ones.
+    pub(crate) stamps: Vec<(MessageKey, Stamp)>,
+    /// To do after the changes of the output.
+    pub(crate) tasks: Vec<RowTask>,
+    /// The users who have just been blocked.
+    pub(crate) blocked: Vec<Vec<u8>>,
+}
+
+/// A user and the number of a device.
+pub(crate) type DeviceAddress = (Vec<u8>, u16);
+
+#[derive(Debug)]
+pub(crate) enum RowTask {
+    /// The message that is acknowledged with `seq` was not read. It counts as delivered only if its
+    /// text was stored before.
+    Unreadable { seq: u64, key: MessageKey, from_device: u16 },
+    /// The sender has given up on a message.
+    Withdraw { key: MessageKey, stamp: Option<Stamp> },
+    /// Another device has reported a failure or a retry.
+    MergeAttempt { key: MessageKey, attempt: SendAttempt },
+    /// Finds the ids that precede a message in its chain, for `send_earlier_ids`.
+    FindEarlier { asker: DeviceAddress, message_id: [u8; 16] },
+    /// Leaves a gap for each message of a chain that is not stored. `message_ids` is newest first.
+    AddEarlier { from_user: Vec<u8>, message_ids: Vec<[u8; 16]> },
+    /// Finds the last message of each chain, for `send_heads`.
+    FindHeads { asker: DeviceAddress },
+    /// Leaves a gap for each of these messages that is not stored.
+    AddHeads { sender: DeviceAddress, missing: Vec<LocalMessage> },
 }

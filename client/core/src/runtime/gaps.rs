@@ -177,7 +177,7 @@ impl Runtime {
             RowTask::FindHeads { asker } => {
                 let [heads, attempts] =
                     store.heads(Some(&asker.0[..]).filter(|user| **user != own_user)).await?;
-                return Ok(Some(self.messenger.send_heads(asker, &heads, &attempts, now_ms)));
+                return Ok(Some(self.messenger.send_heads(&asker, &heads, &attempts, now_ms)));
             }
             RowTask::AddHeads { sender, missing } => {
                 let known = gaps.opened.len();

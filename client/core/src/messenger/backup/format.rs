@@ -1,26 +1,70 @@
-//! The index and the parts of a backup. `docs/recovery.md` has a table of the bytes.
+//! The index and the parts of a backup, and the record in which a device remembers them.
+//! `docs/recovery.md` has a table of the bytes.
 
 use prost::Message as _;
 
 use crate::{
     encryption::{Cipher, Content, ContentKind, HistoryPart, KnownContact},
     limits::BACKUP_PART_BYTES_MAX,
-    messenger::{StampedMessage, new_device::encode_for_history},
+    messenger::{linking::encode_for_history, local_message::StampedMessage},
 };
 
 #[derive(Clone, PartialEq, prost::Message)]
-pub(in crate::messenger) struct BackupIndex {
-    /// The private key.
+pub(super) struct BackupRecord {
+    /// The recovery key, then the prefix of the user key that it was made for. Empty: recovery is off.
     #[prost(bytes = "vec", tag = "1")]
-    pub(in crate::messenger) user_key: Vec<u8>,
-    /// The newest one first.
-    #[prost(message, repeated, tag = "2")]
-    pub(in crate::messenger) sections: Vec<DeviceSection>,
+    pub(super) key: Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    pub(super) key_version: u64,
+    /// Sorted by first row. Each range ends where the next begins.
+    #[prost(message, repeated, tag = "3")]
+    pub(super) parts: Vec<RowRange>,
+    #[prost(bool, tag = "4")]
+    pub(super) is_behind: bool,
+    /// True while the application waits for an update.
+    #[prost(bool, tag = "5")]
+    pub(super) is_requested: bool,
+    /// True if this device has made the key. Its backup then replaces one with any other key.
+    #[prost(bool, tag = "6")]
+    pub(super) is_key_new: bool,
+    /// A `RecoveryError`.
+    #[prost(uint32, optional, tag = "7")]
+    pub(super) failure: Option<u32>,
+    /// The version of an index whose whole content this device has restored.
+    #[prost(uint64, tag = "8")]
+    pub(super) restored_version: u64,
+    /// The recovery key of an unfinished restore.
+    #[prost(bytes = "vec", tag = "9")]
+    pub(super) restore_key: Vec<u8>,
+    /// The parts that the last restore could not read. They stay in the backup, for another attempt.
+    #[prost(bytes = "vec", tag = "10")]
+    pub(super) unread_parts: Vec<u8>,
 }
 
-/// All that one device has.
 #[derive(Clone, PartialEq, prost::Message)]
-pub(in crate::messenger) struct DeviceSection {
+pub(super) struct RowRange {
+    #[prost(uint64, tag = "1")]
+    pub(super) first_row: u64,
+    /// The part that was last uploaded for these rows.
+    #[prost(bytes = "vec", tag = "2")]
+    pub(super) part: Vec<u8>,
+    #[prost(bool, tag = "3")]
+    pub(super) is_current: bool,
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct BackupIndex {
+    /// The private key.
+    #[prost(bytes = "vec", tag = "1")]
+    pub(super) user_key: Vec<u8>,
+    /// The newest one first.
+    #[prost(message, repeated, tag = "2")]
+    pub(super) sections: Vec<DeviceSection>,
+}
+
+/// The parts that one device has uploaded.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(super) struct DeviceSection {
     #[prost(uint32, tag = "1")]
     pub(super) device: u32,
     /// The version of the index that the device has replaced.
@@ -28,21 +72,21 @@ pub(in crate::messenger) struct DeviceSection {
     pub(super) replaced_version: u64,
     /// 16 bytes each: first the contacts, then the messages from the oldest on.
     #[prost(bytes = "vec", tag = "3")]
-    pub(in crate::messenger) parts: Vec<u8>,
+    pub(super) parts: Vec<u8>,
 }
 
-/// The version of the recovery key precedes the index. A deleted backup consists of it alone.
-pub(in crate::messenger) fn key_version_of(stored: &[u8]) -> u64 {
+/// Reads the version of the recovery key, which precedes the index. A deleted backup has no index.
+pub(super) fn key_version_of(stored: &[u8]) -> u64 {
     stored.first_chunk().map_or(0, |it| u64::from_le_bytes(*it))
 }
 
 impl BackupIndex {
-    pub(in crate::messenger) fn open(cipher: &Cipher, stored: &[u8]) -> Option<Self> {
+    pub(super) fn open(cipher: &Cipher, stored: &[u8]) -> Option<Self> {
         let (key_version, encrypted) = stored.split_at_checked(8)?;
         Self::decode(&cipher.decrypt(key_version, encrypted)?[..]).ok()
     }
 
-    pub(in crate::messenger) fn parts(&self) -> Vec<u8> {
+    pub(super) fn parts(&self) -> Vec<u8> {
         let mut parts = Vec::new();
         self.sections.iter().for_each(|it| parts.extend_from_slice(&it.parts));
         parts

@@ -48,7 +48,7 @@ impl std::fmt::Debug for RecoveryStatus {
     }
 }
 
-pub(in crate::messenger) fn check_response(
+pub(super) fn check_response(
     response: Result<Response, String>,
 ) -> Result<FileResponse, RecoveryError> {
     let Ok(Response::File(response)) = response else { return Err(RecoveryError::Refused) };

@@ -1,0 +1,274 @@
+//! Decrypts received messages, and stores them.
+
+mod expiries;
+mod held;
+
+use switchboard_api::back_end_copy;
+
+pub use self::held::{HeldMessages, ReceivedReceipt};
+pub(crate) use self::{expiries::Expiries, held::HeldMessage};
+use super::{
+    access::AccessState,
+    account::Account,
+    contacts::Contacts,
+    io::MessengerIo,
+    local_message::{LocalMessage, MessageBody, MessageKey, MessageState, SendAttempt},
+    output::{Action, Change, MessengerEvent, RowTask},
+    repair::MissingMessages,
+};
+use crate::encryption::{
+    Content, DeviceIdentity, Extension, FrankingTag, MessageHeader, OpenError, Stamp, encode_proof,
+    is_envelope,
+};
+
+/// A message from the mailbox of this device.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReceivedMessage {
+    /// The id.
+    pub message_id: [u8; 16],
+    /// The sending user.
+    pub from_user: Vec<u8>,
+    /// The sending device.
+    pub from_device: u16,
+    /// The position in the mailbox.
+    pub seq: u64,
+    /// The time at which the store got the message, Unix milliseconds.
+    pub stored_at_ms: u64,
+    /// The envelope, or the body of a message that is not encrypted.
+    pub body: Vec<u8>,
+}
+
+/// The content of a message, and the device that has encrypted it.
+pub(crate) struct DecryptedMessage {
+    pub(crate) content: Content,
+    pub(crate) extension: Extension,
+    pub(crate) sender: DeviceIdentity,
+    /// Whether the sending device is in a verified device list. Otherwise, only the server claims
+    /// that the device belongs to the user.
+    pub(crate) is_sender_verified: bool,
+}
+
+impl ReceivedMessage {
+    /// Turns a stored `Unsupported` message back into a received one, because this release may be able
+    /// to read it.
+    pub(crate) fn from_unsupported(message: LocalMessage) -> Option<Self> {
+        let MessageBody::Unreadable(body) = message.body else { return None };
+        Some(Self {
+            message_id: message.key.message_id,
+            from_user: message.key.from_user,
+            from_device: message.from_device,
+            // The message was acknowledged when it arrived.
+            seq: 0,
+            stored_at_ms: message.written_at_ms,
+            body,
+        })
+    }
+
+    fn key(&self) -> MessageKey {
+        MessageKey { from_user: self.from_user.clone(), message_id: self.message_id }
+    }
+
+    pub(crate) fn acknowledge(&self, io: &mut MessengerIo) {
+        if self.seq != 0 {
+            io.act(Action::Acknowledge { seq: self.seq });
+        }
+    }
+
+    /// Acknowledges the message without a *delivered* receipt.
+    pub(crate) fn acknowledge_unreadable(&self, io: &mut MessengerIo) {
+        let (seq, key, from_device) = (self.seq, self.key(), self.from_device);
+        self.acknowledge(io);
+        io.add_row_task(RowTask::Unreadable { seq, key, from_device });
+    }
+
+    pub(crate) fn report_unreadable(&self, reason: String, io: &mut MessengerIo) {
+        io.emit(MessengerEvent::Unreadable { from_user: self.from_user.clone(), reason });
+    }
+
+    /// Tries the keys of each current or removed device with the sender's device number. `tag` is the
+    /// store's proof for a report.
+    pub(crate) fn decrypt(
+        &self,
+        tag: Option<FrankingTag>,
+        account: &mut Account,
+        contacts: &Contacts,
+        access: &AccessState,
+    ) -> Result<DecryptedMessage, OpenError> {
+        let &Self { message_id, ref from_user, from_device, stored_at_ms, .. } = self;
+        let (header, own_user) =
+            (MessageHeader { message_id, from_user, from_device }, account.user().to_vec());
+        let verified = contacts
+            .get(from_user)
+            .map_or_else(Vec::new, |it| it.senders(from_device, stored_at_ms));
+        let unconfirmed =
+            account.unconfirmed_device(from_user, from_device).filter(|it| !verified.contains(it));
+        let senders = verified.into_iter().map(|sender| (sender, true));
+        let mut error = OpenError::NoSession;
+        for (sender, is_sender_verified) in senders.chain(unconfirmed.map(|it| (it, false))) {
+            match account.keyring_mut().open_extended(&header, &self.body, &sender, &own_user) {
+                Ok((content, mut extension, franking_key)) => {
+                    if *from_user != own_user {
+                        let proof = franking_key
+                            .zip(tag)
+                            .map(|(key, tag)| encode_proof(&key, stored_at_ms, &tag));
+                        extension.stamp = self.sanitize_stamp(extension.stamp, proof, access);
+                    }
+                    return Ok(DecryptedMessage { content, extension, sender, is_sender_verified });
+                }
+                Err(OpenError::NoSession) => {}
+                Err(OpenError::OtherDevice) => error = OpenError::OtherDevice,
+                Err(error) => return Err(error),
+            }
+        }
+        Err(error)
+    }
+
+    /// Keeps only the fields of a stamp that another user may set. Drops the link to a previous message
+    /// that was written during a block.
+    fn sanitize_stamp(
+        &self,
+        stamp: Option<Stamp>,
+        proof: Option<Vec<u8>>,
+        access: &AccessState,
+    ) -> Option<Stamp> {
+        let stamp = stamp.or_else(|| proof.is_some().then(Stamp::default))?;
+        let previous = stamp
+            .previous_for(false)
+            .filter(|_| !access.is_before_unblock(&self.from_user, stamp.previous_at_ms));
+        Some(Stamp {
+            previous: previous.map(Vec::from).unwrap_or_default(),
+            proof: proof.unwrap_or_default(),
+            expires_at_ms: stamp.expires_at_ms,
+            ..Stamp::default()
+        })
+    }
+
+    /// The message as a row of the sender's conversation.
+    fn to_local(&self, is_encrypted: bool, state: MessageState, body: MessageBody) -> LocalMessage {
+        LocalMessage {
+            key: self.key(),
+            from_device: self.from_device,
+            conversation: self.from_user.clone(),
+            written_at_ms: self.stored_at_ms,
+            is_encrypted,
+            state,
+            refusal: None,
+            body,
+        }
+    }
+
+    /// Reads a message that is not encrypted, or the copy of one that the back end has sent for this
+    /// user. `None` for an encrypted message.
+    pub(crate) fn read_unencrypted(&self, own_user: &[u8]) -> Option<LocalMessage> {
+        if !is_envelope(&self.body) {
+            return Some(self.to_local(false, MessageState::Unread, to_body(self.body.clone())));
+        }
+        let copy = back_end_copy::decode(&self.body).filter(|_| self.from_user == own_user)?;
+        let mut message = self.to_local(false, MessageState::Sent, to_body(copy.body));
+        (message.key.message_id, message.conversation) =
+            (copy.message_id.try_into().ok()?, copy.to_user);
+        Some(message)
+    }
+
+    /// Acknowledges and stores a message that this device cannot read, so that it is not lost.
+    pub(crate) fn store_unreadable(
+        mut self,
+        state: MessageState,
+        io: &mut MessengerIo,
+    ) -> LocalMessage {
+        self.acknowledge_unreadable(io);
+        let body = MessageBody::Unreadable(std::mem::take(&mut self.body));
+        let message = self.to_local(true, state, body);
+        io.change(Change::AddMessage(message.clone()));
+        message
+    }
+
+    /// Keeps a message of a newer release for a later update, if there is room.
+    pub(crate) fn store_unsupported(self, missing: &mut MissingMessages, io: &mut MessengerIo) {
+        let from_user = self.from_user.clone();
+        if missing.has_room_for_unsupported(&from_user) || self.seq == 0 {
+            missing.add_unsupported(self.store_unreadable(MessageState::Unsupported, io).key, io);
+        } else {
+            self.acknowledge_unreadable(io);
+        }
+        io.emit(MessengerEvent::UpdateNeeded { from_user });
+    }
+}
+
+fn to_body(bytes: Vec<u8>) -> MessageBody {
+    String::from_utf8(bytes)
+        .map_or_else(|error| MessageBody::Data(error.into_bytes()), MessageBody::Text)
+}
+
+/// Stores the stamp of a decrypted message, and learns from it which key the message was written for.
+pub(crate) fn accept_stamp(
+    message: &LocalMessage,
+    stamp: Option<Stamp>,
+    contacts: &mut Contacts,
+    io: &mut MessengerIo,
+) {
+    let LocalMessage { key, conversation, .. } = message;
+    io.learn_attempt(key, SendAttempt::new(stamp.as_ref(), None));
+    // The first text with this key stays, and must not get the proof of another one.
+    let Some(stamp) = stamp.filter(|_| !io.has_emitted_message(key)) else { return };
+    if key.from_user == io.user()
+        && contacts.learn_written_for(conversation, &stamp.user_key, false, io)
+    {
+        // Another device of this user may have seen a newer key.
+        contacts.request_changed_devices(conversation, io);
+    }
+    io.store_stamp(key.clone(), stamp);
+}
+
+/// Stores and reports a readable message. A transient message is only reported.
+pub(crate) fn store_message(
+    message: LocalMessage,
+    missing: &mut MissingMessages,
+    contacts: &mut Contacts,
+    io: &mut MessengerIo,
+) {
+    if let until_ms @ 1.. = message.body.extras().transient_until_ms {
+        if message.is_encrypted && io.server_time_ms() <= until_ms {
+            io.emit(MessengerEvent::Transient(message));
+        }
+        return;
+    }
+    missing.fill(&message.key, io);
+    if message.is_encrypted {
+        contacts.remember_recipient(&message, io);
+    }
+    io.emit(MessengerEvent::Message(message.clone()));
+    io.change(Change::AddMessage(message));
+}
+
+/// Marks messages as read because another device of this user has shown them. That device sends the
+/// read receipts.
+pub(crate) fn accept_read_notice(
+    conversation: Vec<u8>,
+    mut message_ids: Vec<[u8; 16]>,
+    missing: &MissingMessages,
+    io: &mut MessengerIo,
+) {
+    // Do not mark an unreadable message as read: its readable version could then no longer replace it.
+    message_ids.retain(|id| {
+        !missing.contains(&MessageKey { from_user: conversation.clone(), message_id: *id })
+    });
+    if !message_ids.is_empty() {
+        io.raise_received_state(&conversation, &message_ids, MessageState::ReadReported);
+        io.emit(MessengerEvent::ReadOnOtherDevice { conversation, message_ids });
+    }
+}
+
+/// Marks messages as shown, and sends their read receipts unless the sender is blocked.
+pub(crate) fn report_read(
+    from_user: &[u8],
+    message_ids: Vec<[u8; 16]>,
+    access: &AccessState,
+    io: &mut MessengerIo,
+) {
+    if access.is_blocked(from_user) {
+        return io.raise_received_state(from_user, &message_ids, MessageState::ReadReported);
+    }
+    io.raise_received_state(from_user, &message_ids, MessageState::Shown);
+    io.act(Action::ReportRead { from_user: from_user.to_vec(), message_ids });
+}

@@ -1,0 +1,17 @@
+//! Finds and replaces lost messages.
+//!
+//! | part | contents |
+//! |---|---|
+//! | `CatchUp` | notices at a login that messages were lost, and exchanges the heads of chains |
+//! | `MissingMessages` | requests the messages that this device lacks |
+//! | `ResendRequests` | sends messages again to devices that lack them |
+
+mod catch_up;
+mod missing;
+mod resends;
+
+pub(crate) use self::{
+    catch_up::{CatchUp, accept_heads, select_heads},
+    missing::MissingMessages,
+    resends::ResendRequests,
+};

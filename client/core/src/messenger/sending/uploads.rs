@@ -1,0 +1,115 @@
+//! Remembers the keys of unfinished uploads, so that they can be resumed. An upload is in no queue
+//! until its chunks are durable, so it delays no message.
+
+use switchboard_api::device::v1::file_request::Operation;
+
+use crate::{
+    content::{Attachment, ContentError, Extras},
+    encryption::{StoredRecord, hex, random_bytes},
+    limits::{MESSAGE_BYTES_MAX, UPLOADS_MAX},
+    messenger::{
+        io::{KeyRequestPurpose, MessengerIo},
+        local_message::{LocalMessage, MessageBody, MessageState},
+    },
+};
+
+const RECORD_PREFIX: &str = "upload-";
+
+/// A file whose message is not written yet.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Upload {
+    /// The message that will be sent.
+    pub message: LocalMessage,
+    /// Its attachment.
+    pub file: Attachment,
+    /// A hash of the content. It keeps a resumed upload from encrypting other bytes with the same key.
+    digest: [u8; 32],
+}
+
+impl Upload {
+    fn decode(value: &[u8]) -> Option<Self> {
+        let (&digest, message) = value.split_first_chunk()?;
+        let message = LocalMessage::decode(message, MessageState::Waiting)?;
+        Some(Self { file: message.body.file()?, message, digest })
+    }
+}
+
+fn record_name(id: [u8; 16]) -> String {
+    format!("{RECORD_PREFIX}{}", hex(&id))
+}
+
+/// See the module documentation.
+#[derive(Debug, Default)]
+pub(crate) struct Uploads(Vec<Upload>);
+
+impl Uploads {
+    pub(crate) fn matches_record(record: &StoredRecord) -> bool {
+        record.name.starts_with(RECORD_PREFIX)
+    }
+
+    /// `None` if the record is damaged.
+    pub(crate) fn add_record(&mut self, record: &StoredRecord) -> Option<()> {
+        self.0.push(Upload::decode(&record.value)?);
+        Some(())
+    }
+
+    pub(crate) fn as_slice(&self) -> &[Upload] {
+        &self.0
+    }
+
+    /// Continues the upload with the same recipient, name and content, if there is one.
+    pub(crate) fn begin(
+        &mut self,
+        mut id: [u8; 16],
+        to_user: Vec<u8>,
+        caption: &str,
+        mut extras: Extras,
+        digest: [u8; 32],
+        io: &mut MessengerIo,
+    ) -> Result<Upload, ContentError> {
+        let file = extras.file.take().unwrap_or_default();
+        file.check()?;
+        let mut file = file.sanitize().ok_or(ContentError::InvalidFileName)?;
+        file.reference = [&random_bytes()[..], &random_bytes()[..16], io.user()].concat();
+        let is_same = |it: &&Upload| {
+            it.digest == digest && it.message.conversation == to_user && it.file.name == file.name
+        };
+        if let Some(earlier) = self.0.iter().find(is_same) {
+            (id, file.reference) = (earlier.message.key.message_id, earlier.file.reference.clone());
+        }
+        let text = if caption.is_empty() { file.fallback_text() } else { caption.to_owned() };
+        extras.file = Some(file);
+        let mut message = LocalMessage::missing(io.own_key(id), to_user, io.now_ms());
+        message.body = MessageBody::Data(extras.pack(&text));
+        let value = [&digest[..], &message.encode()].concat();
+        let upload = Upload::decode(&value)
+            .filter(|_| message.body.as_bytes().len() <= MESSAGE_BYTES_MAX)
+            .ok_or(ContentError::TooLong)?;
+        self.take(id, io);
+        if self.0.len() >= UPLOADS_MAX {
+            let oldest = self.0.iter().map(|it| it.message.key.message_id).fold(id, Ord::min);
+            self.cancel(oldest, io);
+        }
+        io.put_record(StoredRecord { name: record_name(id), value });
+        self.0.push(upload.clone());
+        Ok(upload)
+    }
+
+    pub(crate) fn take(&mut self, id: [u8; 16], io: &mut MessengerIo) -> Option<Upload> {
+        let position = self.0.iter().position(|it| it.message.key.message_id == id)?;
+        io.delete_record(record_name(id));
+        Some(self.0.swap_remove(position))
+    }
+
+    pub(crate) fn cancel(&mut self, id: [u8; 16], io: &mut MessengerIo) {
+        if let Some(upload) = self.take(id, io) {
+            delete_file(&upload.file, io);
+        }
+    }
+}
+
+/// If this process ends before the request leaves, the file expires later.
+pub(crate) fn delete_file(file: &Attachment, io: &mut MessengerIo) {
+    io.send_request(KeyRequestPurpose::DeleteFile, file.request(Operation::Delete, 0, &[]));
+}

@@ -1,0 +1,279 @@
+//! The calls of a messenger. They decide in which order the parts act; the parts do the work.
+//!
+//! | file | calls |
+//! |---|---|
+//! | this one | the connection, ticks, and the responses of the store |
+//! | `account` | devices and keys, linking, access, the backup |
+//! | `sending` | writing, the gateway's answers, signals, uploads and reports |
+//! | `receiving` | received messages and receipts, showing |
+//! | `repair` | notices, requests and repeats |
+//! | `loading` | the state from the database |
+
+mod account;
+mod loading;
+mod receiving;
+mod repair;
+mod sending;
+
+use switchboard_api::{
+    device::v1::{error::Code, key_response::Response},
+    v1::ItemStatus,
+};
+
+use super::{
+    access::AccessState,
+    account::Account,
+    backup::{Backup, Recovery},
+    contacts::Contacts,
+    io::{KeyRequestPurpose, MessengerIo},
+    linking::DeviceSetups,
+    local_message::MessageKey,
+    output::{MessengerOutput, RowWork},
+    receiving::{Expiries, HeldMessages},
+    repair::{CatchUp, MissingMessages, ResendRequests},
+    sending::{
+        Outbox, ReadNotices, SignalChannel, SignalState, UndeliveredMessages, UnsentReports,
+        Uploads,
+    },
+};
+use crate::protocol::{KeyStatus, Login};
+
+/// See the [module](super).
+#[derive(Debug)]
+pub struct MessengerState {
+    io: MessengerIo,
+    access: AccessState,
+    contacts: Contacts,
+    account: Account,
+    outbox: Outbox,
+    undelivered: UndeliveredMessages,
+    read_notices: ReadNotices,
+    signals: SignalState,
+    uploads: Uploads,
+    reports: UnsentReports,
+    catch_up: CatchUp,
+    missing: MissingMessages,
+    resends: ResendRequests,
+    held: HeldMessages,
+    expiries: Expiries,
+    setups: DeviceSetups,
+    backup: Backup,
+    recovery: Recovery,
+}
+
+impl MessengerState {
+    /// The user of this device.
+    #[must_use]
+    pub fn user(&self) -> &[u8] {
+        self.io.user()
+    }
+
+    /// The number of this device.
+    #[must_use]
+    pub fn device(&self) -> u16 {
+        self.account.device()
+    }
+
+    /// Learns the time of the gateway, and reports [`WrongClock`](super::MessengerEvent::WrongClock)
+    /// if the clock of this device differs. Call it on `Event::Online`, before [`Self::connected`].
+    pub fn compare_clocks(&mut self, server_time_ms: u64, now_ms: u64) -> MessengerOutput {
+        self.call(now_ms, |this| this.io.compare_clocks(server_time_ms))
+    }
+
+    /// Marks the device as online, and resumes pending requests and sends. Call it when the device
+    /// has connected to a gateway.
+    pub fn connected(&mut self, status: KeyStatus, now_ms: u64) -> MessengerOutput {
+        self.io.note_connected();
+        self.account.set_key_status(status);
+        self.tick(now_ms)
+    }
+
+    /// Like [`Self::connected`], with all that the gateway has said.
+    pub(crate) fn logged_in(&mut self, login: Login, epoch: u64, now_ms: u64) -> MessengerOutput {
+        self.call(now_ms, |this| {
+            let Self { io, access, contacts, account, catch_up, .. } = this;
+            io.note_connected();
+            account.set_key_status(login.key_status);
+            access.log_in(login.access_version);
+            if account.device() == 0 {
+                account.keyring_mut().set_device(login.device);
+            }
+            let is_restored = login
+                .mailbox_history
+                .is_some_and(|it| catch_up.compare_history(it, epoch, account, contacts, io));
+            if is_restored {
+                this.undelivered.doubt_deliveries(None, contacts, io);
+                this.backup.note_change();
+            }
+            this.retry_pending_work();
+        })
+    }
+
+    /// Records that the mailbox backlog has arrived, so that history transfers to new devices can
+    /// finish. Call it on `Event::Drained`.
+    pub fn drained(&mut self, now_ms: u64) -> MessengerOutput {
+        self.io.note_drained();
+        self.call(now_ms, |this| {
+            this.look_up_undelivered();
+            this.continue_setups();
+        })
+    }
+
+    /// Marks the device as offline. Call it when the connection has ended.
+    pub fn disconnected(&mut self) {
+        self.io.note_disconnected();
+        self.signals.end_connection();
+    }
+
+    /// Retries the work that is waiting for the keys of other users. Call it once or twice a
+    /// minute.
+    pub fn tick(&mut self, now_ms: u64) -> MessengerOutput {
+        self.call(now_ms, Self::retry_pending_work)
+    }
+
+    fn retry_pending_work(&mut self) {
+        if !self.io.is_online() {
+            return;
+        }
+        self.continue_access();
+        self.reports.send_next(&mut self.io);
+        self.continue_recovery();
+        self.account.check_keys(&mut self.contacts, &mut self.io);
+        self.change_device_list();
+        self.contacts.retry_missing_keys();
+        self.held.request_senders_devices(&mut self.contacts, &mut self.io);
+        self.continue_catch_up();
+        self.catch_up.continue_answers(&mut self.outbox, &mut self.io);
+        self.look_up_undelivered();
+        self.resends.load_messages(&self.contacts, &mut self.io);
+        self.read_notices.queue_next(&mut self.outbox, &self.io);
+        self.send_all_waiting();
+        self.continue_setups();
+    }
+
+    /// Handles the store's response to the `Action::RequestKeys` with this `id`. `response` is an
+    /// error if the request was refused.
+    pub fn receive_keys(
+        &mut self,
+        id: u64,
+        response: Result<Response, String>,
+        now_ms: u64,
+    ) -> MessengerOutput {
+        self.call(now_ms, |this| {
+            if let Some(purpose) = this.io.take_request(id) {
+                this.dispatch_response(id, purpose, response);
+            }
+        })
+    }
+
+    fn dispatch_response(
+        &mut self,
+        id: u64,
+        purpose: KeyRequestPurpose,
+        response: Result<Response, String>,
+    ) {
+        let is_not_allowed =
+            matches!(&response, Ok(Response::Error(it)) if it.code() == Code::NotAllowed);
+        let response = match response {
+            Ok(Response::Error(error)) => Err(error.message),
+            other => other,
+        };
+        let Self { io, access, contacts, account, backup, missing, .. } = self;
+        match purpose {
+            KeyRequestPurpose::Devices { user } => match response {
+                Ok(Response::Devices(response)) => self.receive_devices(id, &user, response),
+                _ => contacts.fail_list_request(&user),
+            },
+            KeyRequestPurpose::Sessions { user } => match response {
+                Ok(Response::Claim(claim))
+                    if claim.results.iter().all(|it| it.status() != ItemStatus::NotAllowed) =>
+                {
+                    self.receive_session_keys(&user, claim);
+                }
+                Ok(Response::Claim(_)) => self.refuse_waiting(&user),
+                _ if is_not_allowed => self.refuse_waiting(&user),
+                _ => contacts.fail_claim(&user),
+            },
+            KeyRequestPurpose::Publish { list } => {
+                let (status, failure) = account::read_status(response);
+                account.end_publishing(status == ItemStatus::Ok, io);
+                self.receive_own_status(status, failure, list);
+            }
+            KeyRequestPurpose::ChangeList { list, removed } => {
+                let (status, failure) = account::read_status(response);
+                account.end_list_change(removed.filter(|_| status == ItemStatus::Ok), contacts, io);
+                self.receive_own_status(status, failure, Some(list));
+            }
+            KeyRequestPurpose::ReadAccess(reading) => {
+                if access.receive_page(reading, response, io) {
+                    self.apply_access();
+                }
+            }
+            KeyRequestPurpose::ChangeAccess(change) => {
+                access.receive_change_result(&change, response, io);
+                self.apply_access();
+            }
+            KeyRequestPurpose::Report(id) => self.reports.receive_result(id, response, io),
+            KeyRequestPurpose::Backup => {
+                backup.receive_response(id, response, account, contacts, io)
+            }
+            KeyRequestPurpose::Recovery => {
+                if self.recovery.receive_response(
+                    (id, response),
+                    backup,
+                    missing,
+                    account,
+                    contacts,
+                    io,
+                ) {
+                    self.continue_recovery();
+                }
+            }
+            KeyRequestPurpose::DeleteFile => {}
+        }
+    }
+
+    pub(crate) fn own_key(&self, message_id: [u8; 16]) -> MessageKey {
+        self.io.own_key(message_id)
+    }
+
+    /// The time of the servers as of the last call, Unix milliseconds.
+    pub(crate) fn server_time_ms(&self) -> u64 {
+        self.io.server_time_ms()
+    }
+
+    pub(crate) fn set_time(&mut self, now_ms: u64) {
+        self.io.set_time(now_ms);
+    }
+
+    /// Runs one call, and returns what its caller has to do.
+    fn call(&mut self, now_ms: u64, run: impl FnOnce(&mut Self)) -> MessengerOutput {
+        self.set_time(now_ms);
+        run(self);
+        self.take_output()
+    }
+
+    /// Ends a call.
+    pub(crate) fn take_output(&mut self) -> MessengerOutput {
+        self.handle_setbacks();
+        if self.contacts.take_is_changed() {
+            self.backup.note_change();
+        }
+        self.backup.store_changes(&mut self.io);
+        let (signals, mut channel) = self.signal_parts();
+        signals.update(&mut channel);
+        self.account.store_changes(&mut self.io);
+        self.io.take_output()
+    }
+
+    /// Returns the row work of the last call. The messenger collects row work only after the first call
+    /// of this method.
+    pub(crate) fn take_row_work(&mut self) -> RowWork {
+        self.io.take_row_work()
+    }
+
+    fn signal_parts(&mut self) -> (&mut SignalState, SignalChannel<'_>) {
+        let Self { signals, account, contacts, access, io, .. } = self;
+        (signals, SignalChannel { account, contacts, access, io })
+    }
+}
