@@ -31,7 +31,7 @@ macro_rules! define_types {
         pub enum $name $body
     };
     (@item [$($doc:tt)*] struct $name:ident {
-        $($(#[doc = $about:tt])* $field:ident: $type:ty $(= $default:tt)?,)*
+        $($(#[doc = $about:tt])* $field:ident: $type:ty $(= $default:tt)? $(=> $_read:expr)?,)*
     }) => {
         $($doc)*
         #[derive(Debug, uniffi::Record)]
@@ -63,7 +63,7 @@ macro_rules! define_types {
             _ => unreachable!("both types have the same variants"),
         }
     };
-    (@body $value:ident $to:ident struct { $($(#[$_doc:meta])* $field:ident: $_type:ty $(= $_default:tt)?,)* }) => {
+    (@body $value:ident $to:ident struct { $($(#[$_doc:meta])* $field:ident: $_type:ty $(= $_default:tt)? $(=> $_read:expr)?,)* }) => {
         $to { $($field: $value.$field.convert()),* }
     };
 }

@@ -1,7 +1,6 @@
 //! Calls, messages and events as applications see them in languages other than Rust: ids are texts.
 
 pub mod calls;
-mod content;
 mod definition;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -9,14 +8,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use switchboard_api::device::v1::error::Code;
 
 pub use self::definition::script_name;
+pub use crate::{MessageDetails, messenger::AccessPolicy};
 use crate::{
-    Annotations,
+    content::{self, Annotations},
     limits::WRITTEN_AT_MS_MAX,
     messenger::{self, LocalMessage, MessageState as StoredState, MessengerEvent},
     store::{MarkKind, Page},
-    text_ids::{format_message_id, format_user},
+    text_ids::{format_hex, format_message_id, format_user},
 };
-pub use crate::{MessageDetails, messenger::AccessPolicy};
 
 macro_rules! define_types {
     ($($(#[$doc:meta])* $kind:ident $name:ident $body:tt)*) => {
@@ -31,10 +30,21 @@ macro_rules! define_types {
         #[allow(missing_docs, reason = "the comment of a variant describes its fields")]
         pub enum $name $body
     };
-    (@item [$($doc:tt)*] struct $name:ident { $($(#[$about:meta])* $field:ident: $type:ty $(= $_:tt)?,)* }) => {
+    (@item [$($doc:tt)*] struct $name:ident { $($(#[$about:meta])* $field:ident: $type:ty $(= $_:tt)? $(=> $read:expr)?,)* }) => {
         $($doc)*
         #[derive(Debug)]
         pub struct $name { $($(#[$about])* pub $field: $type,)* }
+        define_types! { @convert $name $($($field: $type => $read,)?)* }
+    };
+    (@convert $name:ident) => {};
+    (@convert Message $($field:ident: $type:ty => $read:expr,)*) => {
+        impl From<(LocalMessage, Annotations)> for Message {
+            fn from((message, annotations): (LocalMessage, Annotations)) -> Self {
+                Self {$(
+                    $field: ($read as fn(&LocalMessage, &Annotations) -> $type)(&message, &annotations),
+                )*}
+            }
+        }
     };
 }
 
@@ -164,31 +174,14 @@ fn to_time(unix_ms: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_millis(unix_ms.min(WRITTEN_AT_MS_MAX))
 }
 
-impl From<(LocalMessage, Annotations)> for Message {
-    fn from((message, annotations): (LocalMessage, Annotations)) -> Self {
-        let (text, details) = (message.body.text().map(str::to_owned), message.body.details());
-        let data = text.is_none().then(|| message.body.as_bytes().to_vec());
-        let reactions: Vec<_> = annotations.reactions.iter().map(Reaction::from).collect();
-        Self {
-            edited: annotations.is_edited.then_some(true),
-            deleted: annotations.is_deleted.then_some(true),
-            reactions: (!reactions.is_empty()).then_some(reactions),
-            expires_at: annotations.expires_at_ms.map(to_time),
-            timer_seconds: message.amendment().and_then(|it| it.timer_seconds()),
-            file: message.body.file().map(|file| Attachment::new(file, &message)),
-            custom: message.body.custom().map(|it| CustomContent { kind: it.kind, data: it.data }),
-            id: format_message_id(message.key.message_id),
-            from_user: format_user(&message.key.from_user),
-            from_device: message.from_device,
-            conversation: format_user(&message.conversation),
-            written_at: to_time(message.written_at_ms),
-            encrypted: message.is_encrypted,
-            state: message.state.into(),
-            refusal: message.refusal,
-            text,
-            data,
-            details,
-        }
+/// Converts a list. `None` if it is empty.
+fn to_nonempty<'a, T, U: From<&'a T>>(items: &'a [T]) -> Option<Vec<U>> {
+    (!items.is_empty()).then(|| items.iter().map(U::from).collect())
+}
+
+impl From<content::CustomContent> for CustomContent {
+    fn from(custom: content::CustomContent) -> Self {
+        Self { kind: custom.kind, data: custom.data }
     }
 }
 
@@ -233,5 +226,65 @@ impl Default for HistoryPage {
 impl Default for AccessList {
     fn default() -> Self {
         (&messenger::AccessList::default()).into()
+    }
+}
+
+impl From<&content::Reaction> for Reaction {
+    fn from(reaction: &content::Reaction) -> Self {
+        Self { user: format_user(&reaction.user), emoji: reaction.emoji.clone() }
+    }
+}
+
+impl Attachment {
+    fn new(file: content::Attachment, message: &LocalMessage) -> Self {
+        let caption = message
+            .body
+            .text()
+            .filter(|text| *text != file.fallback_text())
+            .unwrap_or_default()
+            .to_owned();
+        let content::Attachment { name, media_type, bytes, thumbnail, width, height, reference } =
+            file;
+        let (thumbnail, reference) =
+            ((!thumbnail.is_empty()).then_some(thumbnail), format_hex(&reference));
+        Self { name, media_type, bytes, caption, thumbnail, width, height, reference }
+    }
+}
+
+impl From<&messenger::Upload> for Upload {
+    fn from(messenger::Upload { message, file, .. }: &messenger::Upload) -> Self {
+        Self {
+            id: format_message_id(message.key.message_id),
+            to: format_user(&message.conversation),
+            file: Attachment::new(file.clone(), message),
+        }
+    }
+}
+
+impl From<content::ConversationSettings> for ConversationSettings {
+    fn from(settings: content::ConversationSettings) -> Self {
+        Self { muted: settings.is_muted, timer_seconds: settings.timer_seconds }
+    }
+}
+
+impl Default for ConversationSettings {
+    fn default() -> Self {
+        content::ConversationSettings::default().into()
+    }
+}
+
+impl From<messenger::RecoveryStatus> for RecoveryStatus {
+    fn from(status: messenger::RecoveryStatus) -> Self {
+        Self {
+            key: status.key,
+            busy: status.is_busy,
+            failure: status.failure.map(|it| it.to_string()),
+        }
+    }
+}
+
+impl Default for RecoveryStatus {
+    fn default() -> Self {
+        messenger::RecoveryStatus::default().into()
     }
 }

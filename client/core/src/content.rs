@@ -2,43 +2,135 @@
 //!
 //! | kind | form |
 //! |---|---|
-//! | `reply` | a variant of `MessageDetails` in `api/definition.rs`, sent as JSON |
-//! | `attachment`, `custom` | a field of [`Extras`] |
-//! | `reaction`, `edit`, `deletion`, `settings` | an [`Amendment`]: it changes something else |
+//! | reply | a variant of `MessageDetails` in `api/definition.rs`, sent as JSON |
+//! | attachment, content of the application | a field of [`Extras`] |
+//! | reaction, edit, deletion, settings | an [`Amendment`]: it changes something else |
 //!
-//! All are sent, stored and repeated like any other message.
+//! All are sent, stored and repeated like any other message. `kinds.rs` has the rules of each.
 
 mod amendment;
-mod annotations;
 mod attachment;
 mod chunks;
-mod custom;
-mod deletion;
-mod edit;
-mod error;
-mod extras;
-mod reaction;
-mod reply;
-mod settings;
+mod kinds;
 
+use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 pub(crate) use self::{
-    amendment::{Amendment, AmendmentKind, Amendments},
-    deletion::DELETED_TEXT,
-    edit::EDIT_PREFIX,
-    extras::Extras,
-    reply::parse as parse_reply,
+    amendment::{Amendment, Amendments},
+    kinds::{
+        AmendmentDraft, AmendmentKind, DELETED_TEXT, DELETION_TEXT, EDIT_PREFIX, Scope, Target,
+    },
 };
 pub use self::{
-    annotations::Annotations,
     attachment::Attachment,
-    custom::CustomContent,
-    error::{ContentError, FileError},
-    reaction::Reaction,
-    settings::ConversationSettings,
+    chunks::FileError,
+    kinds::{Annotations, ContentCall, ConversationSettings, NewUpload, Reaction},
 };
+use crate::encryption::DetailedText;
+
+/// Identifies a message.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct MessageKey {
+    /// The user who sent it.
+    pub from_user: Vec<u8>,
+    /// The id, chosen by the sending device.
+    pub message_id: [u8; 16],
+}
+
+/// What a text can have beside it. On the wire it is JSON of details, or a zero byte and this message.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct Extras {
+    /// JSON of `MessageDetails`.
+    #[prost(bytes = "vec", tag = "1")]
+    pub(crate) details: Vec<u8>,
+    #[prost(message, optional, tag = "2")]
+    pub(crate) amendment: Option<Amendment>,
+    #[prost(message, optional, tag = "3")]
+    pub(crate) file: Option<Attachment>,
+    #[prost(message, optional, tag = "4")]
+    pub(crate) custom: Option<CustomContent>,
+    /// Not 0: the message is never stored, and is dropped after this time of the servers.
+    #[prost(uint64, tag = "5")]
+    pub(crate) transient_until_ms: u64,
+}
+
+impl Extras {
+    pub(crate) fn pack(&self, text: &str) -> Vec<u8> {
+        DetailedText { text, details: &[&[0][..], &self.encode_to_vec()].concat() }.pack()
+    }
+
+    /// Leaves out what is invalid or unknown.
+    pub(crate) fn unpack(data: &[u8]) -> Self {
+        let mut extras = match DetailedText::unpack(data).map_or(&[][..], |it| it.details) {
+            [0, encoded @ ..] => Self::decode(encoded).unwrap_or_default(),
+            json => Self { details: json.to_vec(), ..Self::default() },
+        };
+        extras.amendment.take_if(|it| it.kind() == AmendmentKind::Unknown);
+        extras
+    }
+}
+
+/// Content of a kind that the application defines. By default it behaves like a text.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+#[non_exhaustive]
+pub struct CustomContent {
+    /// A name such as `org.example.poll`; 1 to 255 bytes.
+    #[prost(string, tag = "1")]
+    pub kind: String,
+    /// Opaque to Switchboard.
+    #[prost(bytes = "vec", tag = "2")]
+    pub data: Vec<u8>,
+    /// It does not count as unread, and causes no read receipt.
+    #[prost(bool, tag = "3")]
+    pub is_never_unread: bool,
+    /// It wakes no device.
+    #[prost(bool, tag = "4")]
+    pub is_silent: bool,
+    /// No device stores it. It is an event on the devices that get it within a minute.
+    #[prost(bool, tag = "5")]
+    pub is_transient: bool,
+}
+
+impl CustomContent {
+    /// Content that is stored, counts as unread and wakes devices.
+    #[must_use]
+    pub fn new(kind: impl Into<String>, data: impl Into<Vec<u8>>) -> Self {
+        Self { kind: kind.into(), data: data.into(), ..Self::default() }
+    }
+}
+
+/// Why content was refused. Nothing was changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the texts describe them")]
+pub enum ContentError {
+    #[error("no such message on this device: it may be deleted")]
+    NoSuchMessage,
+    #[error(
+        "no such message of this user: only the author can edit a message or delete it for everyone"
+    )]
+    NotAuthor,
+    #[error("the message cannot be edited: it is neither a text nor a file")]
+    NotEditable,
+    #[error("the reaction is too long: use up to 64 bytes")]
+    ReactionTooLong,
+    #[error("the message is too long: use up to 55 KiB, with its thumbnail or data")]
+    TooLong,
+    #[error("invalid kind or media type: use 1 to 255 bytes")]
+    InvalidKind,
+    #[error("invalid file name: use 1 to 255 bytes, without a path")]
+    InvalidFileName,
+    #[error(
+        "the data has the form of an edit or a deletion: send it as content of the application"
+    )]
+    ReservedData,
+    #[error("the file is too large: use up to 2 GiB, and a thumbnail of up to 32 KiB")]
+    FileTooLarge,
+    #[error("the upload was cancelled")]
+    Cancelled,
+}
 
 macro_rules! define_details {
     ($($(#[$doc:meta])* $kind:ident $name:ident $body:tt)*) => {
@@ -63,13 +155,6 @@ crate::with_api_definition!(define_details);
 pub struct InvalidDetails(String);
 
 impl MessageDetails {
-    pub(crate) fn check(&self) -> Result<(), InvalidDetails> {
-        let checked = match self {
-            Self::Reply { user, id } => reply::parse(user, id).map(drop),
-        };
-        checked.map_err(InvalidDetails)
-    }
-
     /// Reads the form in which details are sent, such as `{"reply":{"user":…,"id":…}}`.
     ///
     /// # Errors
@@ -89,11 +174,8 @@ impl MessageDetails {
 
 #[cfg(test)]
 mod tests {
-    use prost::Message as _;
-
     use super::*;
-    use crate::{Content, ContentKind};
-    use crate::{encryption::DetailedText, messenger::MessageBody};
+    use crate::{Content, ContentKind, messenger::MessageBody};
 
     /// The fields of a content that release 0.2 reads of a text.
     #[derive(prost::Message)]

@@ -25,11 +25,11 @@ use std::{
 
 pub use self::{
     call::{Call, CallError, CallOutput},
-    content_call::{ContentCall, NewUpload},
     effects::{Effects, RuntimeEvent, UnreadableMessage},
     input::Input,
 };
 use self::{gaps::GapChanges, ticks::Ticks};
+pub use crate::content::{ContentCall, NewUpload};
 use crate::{
     encryption::{Stamp, StoredRecord},
     limits::{HISTORY_MESSAGES_MAX, STORAGE_RETRY_PAUSE},

@@ -127,7 +127,7 @@ macro_rules! define_conversions {
             }
         }
     };
-    (@struct $name:ident { $($(#[$_doc:meta])* $field:ident: $_type:ty $(= $_default:tt)?,)* }) => {
+    (@struct $name:ident { $($(#[$_doc:meta])* $field:ident: $_type:ty $(= $_default:tt)? $(=> $_read:expr)?,)* }) => {
         convert_with! { api::$name: |it| fields_to_js(&[$((stringify!($field), &it.$field)),*]), }
     };
 }

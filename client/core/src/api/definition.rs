@@ -3,6 +3,9 @@
 //! The generator of the TypeScript types includes this file, so it uses nothing else of this crate.
 
 /// Passes the definition to a macro, which generates the types or conversions of one platform.
+///
+/// A field may have a default after `=`. Each field of `Message` has a function after `=>`, which reads
+/// the field from a stored message and its annotations.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! with_api_definition {
@@ -100,42 +103,50 @@ macro_rules! with_api_definition {
             /// A message in the database of this device.
             struct Message {
                 /// Unique among the messages of its sender.
-                id: String,
+                id: String => |message, _| format_message_id(message.key.message_id),
                 /// The user who has written the message.
-                from_user: String,
+                from_user: String => |message, _| format_user(&message.key.from_user),
                 /// The device on which it was written.
-                from_device: u16,
+                from_device: u16 => |message, _| message.from_device,
                 /// The other user of the conversation.
-                conversation: String,
+                conversation: String => |message, _| format_user(&message.conversation),
                 /// When it was written, by the clock of the sending device. In JavaScript, Unix
                 /// milliseconds.
-                written_at: SystemTime,
+                written_at: SystemTime => |message, _| to_time(message.written_at_ms),
                 /// Whether it was encrypted between the devices.
-                encrypted: bool,
+                encrypted: bool => |message, _| message.is_encrypted,
                 /// The progress of the message.
-                state: MessageState,
+                state: MessageState => |message, _| message.state.into(),
                 /// Why the message has failed.
-                refusal: Option<String>,
+                refusal: Option<String> => |message, _| message.refusal.clone(),
                 /// The text. Unset if the message has data.
-                text: Option<String>,
+                text: Option<String> => |message, _| message.body.text().map(str::to_owned),
                 /// Data of the application.
-                data: Option<Vec<u8>>,
+                data: Option<Vec<u8>>
+                    => |message, _| message.body.text().is_none().then(|| message.body.as_bytes().to_vec()),
                 /// Unset for a plain text, and for a kind that this release does not know.
-                details: Option<MessageDetails> = None,
+                details: Option<MessageDetails> = None => |message, _| message.body.details(),
                 /// True if the text is that of an edit.
-                edited: Option<bool> = None,
+                edited: Option<bool> = None
+                    => |_, annotations| annotations.is_edited.then_some(true),
                 /// True if the author has deleted it for everyone. The text is a placeholder.
-                deleted: Option<bool> = None,
+                deleted: Option<bool> = None
+                    => |_, annotations| annotations.is_deleted.then_some(true),
                 /// At most one of each user. Unset if there are none.
-                reactions: Option<Vec<Reaction>> = None,
+                reactions: Option<Vec<Reaction>> = None
+                    => |_, annotations| to_nonempty(&annotations.reactions),
                 /// When the message disappears.
-                expires_at: Option<SystemTime> = None,
+                expires_at: Option<SystemTime> = None
+                    => |_, annotations| annotations.expires_at_ms.map(to_time),
                 /// The message says that its sender has set the timer to this; 0: off.
-                timer_seconds: Option<u32> = None,
+                timer_seconds: Option<u32> = None
+                    => |message, _| message.amendment()?.timer_seconds(),
                 /// The attachment. The text is its caption, or else names the file.
-                file: Option<Attachment> = None,
+                file: Option<Attachment> = None
+                    => |message, _| Some(Attachment::new(message.body.file()?, message)),
                 /// Content of the application. The text is its fallback.
-                custom: Option<CustomContent> = None,
+                custom: Option<CustomContent> = None
+                    => |message, _| message.body.custom().map(CustomContent::from),
             }
 
             /// A part of a conversation.

@@ -1,28 +1,9 @@
 //! A message that changes another message, or a setting.
 //!
-//! A target keeps one amendment of each kind, and one reaction of each user. The one with the highest
-//! version wins, and then that with the highest id. So the order of arrival does not matter.
+//! A target keeps one amendment of each kind, or for some kinds one of each user. The highest version
+//! wins, and then the highest id. So the order of arrival does not matter. A deletion is final.
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
-pub(crate) enum AmendmentKind {
-    Unknown = 0,
-    Reaction = 1,
-    Edit = 2,
-    DeleteForEveryone = 3,
-    DeleteForMe = 4,
-    Timer = 5,
-    Mute = 6,
-    RecoveryKey = 7,
-    /// Changes nothing. It replaces a deleted text, so that the chain of messages has no gap.
-    Tombstone = 8,
-}
-
-impl AmendmentKind {
-    /// Whether only the devices of its sender get it.
-    pub(crate) fn is_private(self) -> bool {
-        matches!(self, Self::DeleteForMe | Self::Mute | Self::RecoveryKey)
-    }
-}
+use super::kinds::{AmendmentKind, Annotations, ConversationSettings};
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Amendment {
@@ -53,8 +34,15 @@ impl Amendment {
         str::from_utf8(&self.value).unwrap_or_default()
     }
 
+    /// The time that a timer sets. `None` for any other kind.
+    pub(crate) fn timer_seconds(&self) -> Option<u32> {
+        let mut settings = ConversationSettings::default();
+        settings.add(self.kind(), &self.value);
+        (self.kind() == AmendmentKind::Timer).then_some(settings.timer_seconds)
+    }
+
     fn slot(&self) -> (i32, &[u8]) {
-        (self.kind, if self.kind() == AmendmentKind::Reaction { &self.user } else { &[] })
+        (self.kind, if self.kind().rules().is_per_user { &self.user } else { &[] })
     }
 }
 
@@ -90,10 +78,31 @@ impl Amendments {
             None => self.0.insert(position, new),
         }
         while self.is_deleted()
-            && matches!(self.0[0].kind(), AmendmentKind::Reaction | AmendmentKind::Edit)
+            && let Some(position) =
+                self.0.iter().position(|it| it.kind().rules().ends_with_deletion)
         {
-            losers.push(self.0.remove(0));
+            losers.push(self.0.remove(position));
         }
         losers
+    }
+
+    pub(crate) fn is_removed(&self) -> bool {
+        self.get(AmendmentKind::DeleteForMe).is_some()
+    }
+
+    pub(crate) fn is_deleted(&self) -> bool {
+        self.is_removed() || self.get(AmendmentKind::DeleteForEveryone).is_some()
+    }
+
+    pub(crate) fn annotations(&self, expires_at_ms: Option<u64>) -> Annotations {
+        let mut annotations = Annotations { expires_at_ms, ..Annotations::default() };
+        self.0.iter().for_each(|it| annotations.add(it.kind(), &it.user, &it.value));
+        annotations
+    }
+
+    pub(crate) fn settings(&self) -> ConversationSettings {
+        let mut settings = ConversationSettings::default();
+        self.0.iter().for_each(|it| settings.add(it.kind(), &it.value));
+        settings
     }
 }

@@ -12,8 +12,28 @@ use switchboard_api::{
     },
     files::{CHUNK_BYTES, sealed_bytes},
 };
+use thiserror::Error;
 
-use super::{Attachment, FileError};
+use super::Attachment;
+
+/// Why a file was not transferred.
+#[derive(Clone, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the texts describe them")]
+pub enum FileError {
+    #[error("the file or a part of it is not at the server: it has expired or was deleted")]
+    NotFound,
+    #[error("the file is damaged: chunk {chunk} is not authentic")]
+    Damaged { chunk: u32 },
+    #[error(
+        "the quota for attachments is used up: delete some for everyone, or wait until they expire"
+    )]
+    QuotaExceeded,
+    #[error("the disk of the server is full: try again later")]
+    StorageFull,
+    #[error("the server has refused the file: {reason}")]
+    Refused { reason: String },
+}
 
 // The methods are inlined, so that a crate which is optimized in debug builds has a fast cipher.
 #[doc(hidden)]

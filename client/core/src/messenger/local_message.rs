@@ -2,25 +2,14 @@
 
 use prost::Message as _;
 
+pub use crate::content::MessageKey;
 use crate::{
-    content::{
-        Amendment, Attachment, CustomContent, Extras, InvalidDetails, MessageDetails, parse_reply,
-    },
+    content::{Amendment, Attachment, CustomContent, Extras, InvalidDetails, MessageDetails},
     encryption::{Content, ContentKind, DetailedText, Stamp},
-    text_ids::{format_message_id, format_user},
 };
 
 /// A message with its stamp. Messages of release 0.2 and those that are not encrypted have none.
 pub(crate) type StampedMessage = (LocalMessage, Option<Stamp>);
-
-/// Identifies a message.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct MessageKey {
-    /// The user who sent it.
-    pub from_user: Vec<u8>,
-    /// The id, chosen by the sending device.
-    pub message_id: [u8; 16],
-}
 
 /// The progress of a message. A state is replaced only by a higher one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -145,24 +134,6 @@ impl MessageBody {
             Some(old) => Self::Data(DetailedText { text, ..old }.pack()),
             None => Self::Text(text.to_owned()),
         }
-    }
-}
-
-impl MessageDetails {
-    /// The details of an answer to a message.
-    #[must_use]
-    pub fn reply(to: &MessageKey) -> Self {
-        Self::Reply { user: format_user(&to.from_user), id: format_message_id(to.message_id) }
-    }
-
-    /// The message that a reply answers. `None` for any other kind.
-    #[must_use]
-    pub fn replies_to(&self) -> Option<MessageKey> {
-        #[allow(irrefutable_let_patterns, reason = "further kinds must not change this file")]
-        let Self::Reply { user, id } = self else { return None };
-        parse_reply(user, id)
-            .ok()
-            .map(|(from_user, message_id)| MessageKey { from_user, message_id })
     }
 }
 

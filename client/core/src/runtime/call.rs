@@ -4,7 +4,7 @@ use switchboard_api::validate::ValidationError;
 use thiserror::Error;
 
 use crate::{
-    content::{AmendmentKind, ContentError},
+    content::{AmendmentKind, ContentCall, ContentError},
     encryption::random_bytes,
     limits::{LATEST_REPORTED_MAX, SCANNED_MESSAGES_MAX},
     messenger::{
@@ -12,7 +12,7 @@ use crate::{
         RemoveDeviceError, ReportSummary, StampedMessage, Upload, WatchPresenceError, WriteError,
         device_in_link_code,
     },
-    runtime::{ContentCall, Runtime, RuntimeEvent},
+    runtime::{Runtime, RuntimeEvent},
     store::{Rows, Store},
 };
 

@@ -5,60 +5,20 @@ use switchboard_api::silent_message;
 use super::Runtime;
 use crate::{
     content::{
-        Amendment, AmendmentKind, Attachment, ContentError, CustomContent, Extras, MessageDetails,
+        Amendment, AmendmentDraft, AmendmentKind, ContentCall, ContentError, DELETION_TEXT, Extras,
+        MessageDetails, Scope, Target,
     },
     limits::{DELETED_IDS_MAX, NAME_BYTES_MAX, TRANSIENT_LIFE_MS},
-    messenger::{MessageBody, MessageKey, Upload, WriteError},
+    messenger::{MessageBody, Upload, WriteError},
     store::{Rows, Store, settings_key},
 };
-
-/// A user is the other user of a conversation. A bare id is that of a message of this user.
-#[derive(Clone, Debug)]
-#[allow(missing_docs, reason = "the definition of the API describes them")]
-pub enum ContentCall {
-    React(MessageKey, String),
-    Edit([u8; 16], String),
-    DeleteForEveryone([u8; 16]),
-    DeleteForMe(MessageKey),
-    DeleteConversation(Vec<u8>),
-    SetTimer(Vec<u8>, u32),
-    SetMuted(Vec<u8>, bool),
-    SendCustom {
-        to_user: Vec<u8>,
-        content: CustomContent,
-        fallback: String,
-    },
-    BeginUpload(Box<NewUpload>),
-    /// Call it with the id of the upload, when all chunks are durable.
-    FinishUpload,
-    /// Call it with the id of the upload.
-    CancelUpload,
-    BackUp {
-        new_key: bool,
-    },
-    DeleteBackup,
-    Restore(String),
-}
-
-/// A file to send.
-#[derive(Clone, Debug)]
-#[allow(missing_docs, reason = "the fields are those of a message")]
-pub struct NewUpload {
-    pub to_user: Vec<u8>,
-    pub file: Attachment,
-    pub caption: String,
-    pub details: Option<MessageDetails>,
-    /// Any cryptographic hash of the content.
-    pub digest: [u8; 32],
-}
 
 /// What a call has to write.
 enum Draft {
     Nothing,
     Upload(Box<Upload>),
     Message(Vec<u8>, MessageBody),
-    /// With its text. The target is [`settings_key`] for an amendment of the conversation.
-    Amendment((Amendment, String), MessageKey),
+    Amendment(AmendmentDraft),
     Deletions(Vec<u8>),
 }
 
@@ -112,9 +72,10 @@ impl Runtime {
             }
             Ok(Draft::Message(to_user, body)) => vec![(to_user, body)],
             Ok(Draft::Deletions(user)) => self.delete_all(store, &user).await?,
-            Ok(Draft::Amendment(mut draft, target)) => {
-                match self.aim(store, &mut draft.0, target).await? {
-                    Ok(()) => vec![self.address(draft)],
+            Ok(Draft::Amendment(AmendmentDraft { kind, target, value, text })) => {
+                let mut amendment = Amendment::new(kind, &value);
+                match self.aim(store, &mut amendment, target).await? {
+                    Ok(()) => vec![self.address(amendment, &text)],
                     Err(error) => return Ok(Err(error)),
                 }
             }
@@ -134,25 +95,8 @@ impl Runtime {
 
     fn draft(&mut self, id: [u8; 16], call: ContentCall) -> Result<Draft, ContentError> {
         let messenger = &mut self.messenger;
-        let setting = |conversation, mut draft: (Amendment, String)| {
-            draft.0.conversation = conversation;
-            Draft::Amendment(draft, settings_key())
-        };
         Ok(match call {
-            ContentCall::React(key, emoji) => Draft::Amendment(Amendment::reaction(&emoji)?, key),
-            ContentCall::Edit(id, text) => {
-                Draft::Amendment(Amendment::edit(&text), messenger.own_key(id))
-            }
-            ContentCall::DeleteForEveryone(id) => Draft::Amendment(
-                Amendment::deletion(AmendmentKind::DeleteForEveryone),
-                messenger.own_key(id),
-            ),
-            ContentCall::DeleteForMe(key) => {
-                Draft::Amendment(Amendment::deletion(AmendmentKind::DeleteForMe), key)
-            }
             ContentCall::DeleteConversation(user) => Draft::Deletions(user),
-            ContentCall::SetTimer(user, seconds) => setting(user, Amendment::timer(seconds)),
-            ContentCall::SetMuted(user, is_muted) => setting(user, Amendment::mute(is_muted)),
             ContentCall::SendCustom { to_user, content, fallback } => {
                 if !(1..=NAME_BYTES_MAX).contains(&content.kind.len()) {
                     return Err(ContentError::InvalidKind);
@@ -187,6 +131,7 @@ impl Runtime {
                 messenger.begin_recovery(&key);
                 Draft::Nothing
             }
+            call => call.into_amendment()?.map_or(Draft::Nothing, Draft::Amendment),
         })
     }
 
@@ -194,7 +139,7 @@ impl Runtime {
         let Some(amendment) = self.messenger.request_backup(is_on, new_key) else {
             return Draft::Nothing;
         };
-        let (to_user, body) = self.address((amendment, "(changed the recovery key)".to_owned()));
+        let (to_user, body) = self.address(amendment, "(changed the recovery key)");
         Draft::Message(to_user, body)
     }
 
@@ -203,17 +148,23 @@ impl Runtime {
         &self,
         store: &Store<'_, R>,
         amendment: &mut Amendment,
-        target: MessageKey,
+        target: Target,
     ) -> Result<Result<(), ContentError>, R::Error> {
         let kind = amendment.kind();
-        if !matches!(kind, AmendmentKind::Timer | AmendmentKind::Mute) {
+        let target = match target {
+            Target::Message(key) => key,
+            Target::OwnMessage(id) => self.messenger.own_key(id),
+            Target::Conversation(user) => {
+                amendment.conversation = user;
+                settings_key()
+            }
+        };
+        let scope = kind.rules().scope;
+        if scope != Scope::Conversation {
             let Some((message, annotations)) = store.find_annotated(&target).await? else {
-                let needs_author =
-                    matches!(kind, AmendmentKind::Edit | AmendmentKind::DeleteForEveryone);
-                return Ok(Err(if needs_author {
-                    ContentError::NotAuthor
-                } else {
-                    ContentError::NoSuchMessage
+                return Ok(Err(match scope {
+                    Scope::OwnMessage => ContentError::NotAuthor,
+                    _ => ContentError::NoSuchMessage,
                 }));
             };
             if annotations.is_deleted && kind != AmendmentKind::DeleteForMe {
@@ -235,18 +186,17 @@ impl Runtime {
     }
 
     /// Returns the recipient and the body.
-    fn address(&self, (mut amendment, text): (Amendment, String)) -> (Vec<u8>, MessageBody) {
-        let to_user = match amendment.kind().is_private() {
+    fn address(&self, mut amendment: Amendment, text: &str) -> (Vec<u8>, MessageBody) {
+        let to_user = match amendment.kind().rules().is_private {
             true => self.messenger.user().to_vec(),
             false => std::mem::take(&mut amendment.conversation),
         };
-        (
-            to_user,
-            MessageBody::Data(Extras { amendment: Some(amendment), ..<_>::default() }.pack(&text)),
-        )
+        let extras = Extras { amendment: Some(amendment), ..<_>::default() };
+        (to_user, MessageBody::Data(extras.pack(text)))
     }
 
-    /// Names each message, so that no clock decides, and a message that this device has not seen stays.
+    /// Returns the deletions for a whole conversation. They name each message, so no clock is involved,
+    /// and messages that this device has not seen stay.
     async fn delete_all<R: Rows>(
         &self,
         store: &Store<'_, R>,
@@ -256,14 +206,14 @@ impl Runtime {
         loop {
             let mut page = store.page(user, before, DELETED_IDS_MAX).await?;
             while let Some(first) = page.messages.first() {
-                let (mut amendment, text) = Amendment::deletion(AmendmentKind::DeleteForMe);
+                let mut amendment = Amendment::new(AmendmentKind::DeleteForMe, &[]);
                 (amendment.conversation, amendment.user) =
                     (user.to_vec(), first.key.from_user.clone());
                 for message in page.messages.extract_if(.., |it| it.key.from_user == amendment.user)
                 {
                     amendment.ids.extend_from_slice(&message.key.message_id);
                 }
-                deletions.push(self.address((amendment, text)));
+                deletions.push(self.address(amendment, DELETION_TEXT));
             }
             before = page.before;
             if before.is_none() {

@@ -13,7 +13,7 @@ use super::{
 use crate::{
     content::{
         Amendment, AmendmentKind, Amendments, Attachment, ConversationSettings, DELETED_TEXT,
-        EDIT_PREFIX, Extras,
+        EDIT_PREFIX, Extras, Scope,
     },
     messenger::{LocalMessage, MessageBody, MessageKey, MessageState},
 };
@@ -135,37 +135,38 @@ impl<R: Rows> Store<'_, R> {
         let author = std::mem::replace(&mut amendment.user, sender.clone());
         let mut ids = std::mem::replace(&mut amendment.ids, message.key.message_id.to_vec());
         let mut conversation = std::mem::take(&mut amendment.conversation);
-        let is_allowed = match kind {
-            AmendmentKind::Edit | AmendmentKind::DeleteForEveryone => author == *sender,
-            AmendmentKind::Reaction => !author.is_empty(),
-            _ => !kind.is_private() || is_own(message),
+        let rules = kind.rules();
+        let is_allowed = match rules.scope {
+            Scope::OwnMessage if author != *sender => false,
+            _ if rules.is_private => is_own(message),
+            Scope::AnyMessage => !author.is_empty(),
+            Scope::OwnMessage | Scope::Conversation | Scope::Nothing => true,
         };
-        if !kind.is_private() {
+        if !is_allowed {
+            self.record(RowChange::Forbidden(sender.clone()));
+            return Ok(());
+        }
+        if !rules.is_private {
             conversation.clone_from(&message.conversation);
             ids.truncate(16);
         }
         let mut target = MessageKey { from_user: author, message_id: [0; 16] };
-        match kind {
-            _ if !is_allowed => {
-                self.record(RowChange::Forbidden(sender.clone()));
+        match rules.scope {
+            Scope::Nothing => {
+                if kind == AmendmentKind::RecoveryKey {
+                    self.record(RowChange::RecoveryKey(amendment));
+                }
                 return Ok(());
             }
-            AmendmentKind::RecoveryKey => {
-                self.record(RowChange::RecoveryKey(amendment));
-                return Ok(());
-            }
-            AmendmentKind::Tombstone | AmendmentKind::Unknown => return Ok(()),
-            AmendmentKind::Timer | AmendmentKind::Mute => {
+            Scope::Conversation => {
                 (target, ids) = (settings_key(), vec![0; 16]);
                 self.record(RowChange::Settings(conversation.clone()));
             }
-            AmendmentKind::Edit => {
+            Scope::AnyMessage | Scope::OwnMessage if kind == AmendmentKind::Edit => {
                 let text = message.body.text().unwrap_or_default();
                 amendment.value = text.strip_prefix(EDIT_PREFIX).unwrap_or(text).into();
             }
-            AmendmentKind::Reaction
-            | AmendmentKind::DeleteForEveryone
-            | AmendmentKind::DeleteForMe => {}
+            Scope::AnyMessage | Scope::OwnMessage => {}
         }
         for message_id in ids.as_chunks().0 {
             target.message_id = *message_id;

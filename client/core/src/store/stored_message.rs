@@ -108,7 +108,7 @@ impl StoredMessage {
         } else if let Some(edit) = self.amendments.get(AmendmentKind::Edit) {
             self.message.body = self.message.body.with_text(edit.text());
         }
-        let annotations = Annotations::new(&self.amendments, self.expires_at_ms());
+        let annotations = self.amendments.annotations(self.expires_at_ms());
         Some((self.message, annotations))
     }
 

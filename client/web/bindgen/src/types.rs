@@ -73,7 +73,7 @@ macro_rules! declare_types {
             (concat!($($doc),*), stringify!($variant), &[$($(field(stringify!($field), stringify!($type), "")),*)?])
         ),*])
     };
-    (@struct $comment:expr, $name:expr, { $($(#[doc = $doc:tt])* $field:ident: $type:ty $(= $default:tt)?,)* }) => {
+    (@struct $comment:expr, $name:expr, { $($(#[doc = $doc:tt])* $field:ident: $type:ty $(= $default:tt)? $(=> $_read:expr)?,)* }) => {
         interface($comment, $name, &[$({
             let field = field(stringify!($field), stringify!($type), stringify!($($default)?));
             member(concat!($($doc),*), &(field + ";"))
