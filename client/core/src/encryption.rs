@@ -11,50 +11,44 @@
 //! |---|---|
 //! | `keyring` | the keys of a device: it encrypts and decrypts |
 //! | `ratchets` | the encryption sessions with one other device |
-//! | `envelope`, `content` | the format of an encrypted message, and of what it contains |
+//! | `envelope`, `content` | the format of an encrypted message, and of what it contains and a report discloses |
 //! | `extension` | further fields of the content, with which devices find lost messages |
-//! | `franking` | what a sender commits to, and what a report discloses |
 //! | `signal` | the format and the keys of an encrypted signal |
 //! | `compression` | makes texts shorter |
 //! | `padding` | hides the length of a message |
 //! | `device_list` | the devices of a user, signed with the user's key |
-//! | `cipher`, `recovery_key` | encrypt the database and the backup |
+//! | `cipher` | encrypts the database and the backup; the recovery key |
 //! | `safety_number` | the number that two users compare |
 
 mod cipher;
 mod compression;
 mod content;
-mod detailed_text;
 mod device_list;
 mod envelope;
 mod error;
 mod extension;
-mod franking;
-mod header;
 mod identity;
 mod keyring;
 mod padding;
 mod ratchets;
-mod recovery_key;
 mod safety_number;
 mod signal;
 
 pub(crate) use crate::text_ids::format_hex as hex;
 pub use cipher::Cipher;
+pub(crate) use cipher::{RecoveryKey, random_bytes};
+pub(crate) use content::DetailedText;
 pub use content::{Content, ContentKind, HistoryPart, KnownContact, UserKeyTransfer};
-pub(crate) use detailed_text::DetailedText;
+pub(crate) use content::{FrankingKey, FrankingTag, encode_proof};
 pub use device_list::{DeviceList, SignedDeviceList, UserKey};
-pub use envelope::is_envelope;
 pub(crate) use envelope::is_for_one_device;
+pub use envelope::{MessageHeader, is_envelope};
 pub use error::{DeviceListError, OpenError, SealError, SessionError, StoredStateError};
 pub(crate) use extension::{
     EarlierMessages, Extension, Head, Heads, KeyPrefix, Notice, Stamp, Unblock, Unblocks,
     Withdrawal, key_prefix,
 };
-pub(crate) use franking::{FrankingKey, FrankingTag, encode_proof};
-pub use header::MessageHeader;
 pub use identity::{DeviceIdentity, OneTimeKey};
 pub use keyring::{Keyring, StoredRecord};
-pub(crate) use recovery_key::{RecoveryKey, random_bytes};
 pub use safety_number::SafetyNumber;
 pub(crate) use signal::{SignalContent, SignalKind};

@@ -11,15 +11,12 @@
 //!   after the application has acknowledged it. The same applies to receipts and `hold_receipts`.
 
 mod ack_tracker;
-mod callback;
-mod direct_receipts;
-mod disconnect;
 mod duplicate_filter;
 mod event;
 mod key_requests;
 mod outbox;
-mod probe;
 mod read_receipts;
+mod retry;
 #[cfg(test)]
 mod tests;
 
@@ -40,15 +37,15 @@ use switchboard_api::{
 };
 
 use self::{
-    ack_tracker::AckTracker, direct_receipts::UnsettledDirectReceipts, disconnect::retry_after,
+    ack_tracker::AckTracker, ack_tracker::UnsettledDirectReceipts,
     duplicate_filter::DuplicateFilter, key_requests::KeyRequests, outbox::Outbox,
-    read_receipts::ReadReceipts,
+    read_receipts::ReadReceipts, retry::retry_after,
 };
 pub use self::{
-    callback::Callback,
-    disconnect::Disconnect,
+    event::Callback,
     event::{Accepted, DeviceStats, Event, Incoming, KeyStatus, Login, SendError},
     outbox::{Outgoing, SendOptions},
+    retry::Disconnect,
 };
 use crate::{
     encryption::FrankingTag,

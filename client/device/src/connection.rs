@@ -8,7 +8,6 @@ mod address;
 mod byte_stream;
 mod error;
 mod frame_transport;
-mod monitored_stream;
 mod trust;
 
 use std::{future::poll_fn, io, net::IpAddr, task::Poll, time::Duration};

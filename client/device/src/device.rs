@@ -6,7 +6,6 @@
 //! ```
 
 mod control;
-mod login_token;
 mod task;
 #[cfg(test)]
 mod tests;
@@ -29,7 +28,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 pub use self::control::Offline;
 use self::{
     control::{ConnectionMode, ModeChange, SharedDeviceState},
-    login_token::{TokenCallback, box_callback},
+    control::{TokenCallback, box_callback},
     task::DeviceTask,
 };
 use crate::options::DeviceOptions;

@@ -3,10 +3,10 @@
 //! It is an SQLite database in WAL mode, with the encrypted rows of `switchboard_core::store`.
 
 mod error;
-mod key;
 mod queries;
 mod rows;
 
+use sha2::{Digest as _, Sha256};
 use std::{
     cell::Cell,
     fs,
@@ -22,7 +22,6 @@ use switchboard_core::{
 };
 
 pub use error::DatabaseError;
-pub use key::DatabaseKey;
 pub use queries::{ConversationSummary, HistoryPage, Timeline};
 use rows::create_tables;
 pub(crate) use rows::{SqliteRows, complete};
@@ -178,3 +177,36 @@ impl Database {
 
 #[cfg(test)]
 mod tests;
+
+/// The key of a database. Keep it where the platform keeps secrets, and not beside the database.
+#[derive(Clone)]
+pub struct DatabaseKey([u8; 32]);
+
+impl std::fmt::Debug for DatabaseKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("DatabaseKey")
+    }
+}
+
+impl DatabaseKey {
+    /// Creates a random key.
+    #[must_use]
+    pub fn create() -> Self {
+        let [one, other] = [uuid::Uuid::new_v4(), uuid::Uuid::new_v4()];
+        // Two random ids have 244 random bits. The hash spreads them over the whole key.
+        let random = [one.into_bytes(), other.into_bytes()].concat();
+        Self(Sha256::digest(random).into())
+    }
+
+    /// Creates a key from 32 secret random bytes.
+    #[must_use]
+    pub fn from_bytes(bytes: [u8; 32]) -> Self {
+        Self(bytes)
+    }
+
+    /// The secret bytes, to be stored by the application.
+    #[must_use]
+    pub fn to_bytes(&self) -> [u8; 32] {
+        self.0
+    }
+}

@@ -1,10 +1,8 @@
 //! The handle for the application.
 
-mod access;
 mod account;
 mod content;
 mod files;
-mod recovery;
 
 use std::{fmt, path::Path, sync::Arc};
 

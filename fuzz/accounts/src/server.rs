@@ -1,10 +1,8 @@
 //! One shard of the real engine on a simulated disk. `server/frames.rs` plays the gateway, the chat
 //! process and the store's services.
 
-mod backups;
-mod blocks;
 mod frames;
-mod unreachable;
+mod requests;
 
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
@@ -32,7 +30,7 @@ pub enum PlantedBug {
 #[derive(Clone, Default)]
 pub(crate) struct ServerBackup {
     entries: Vec<EntryPayload>,
-    indexes: backups::Indexes,
+    indexes: requests::Indexes,
     /// The devices whose login tokens are refused.
     pub(crate) revoked: BTreeSet<(Vec<u8>, u16)>,
 }
@@ -44,7 +42,7 @@ pub(crate) struct Server {
     pub(crate) cut_off: Vec<&'static str>,
     generation: u8,
     /// They lie outside the store, so its restore leaves them alone.
-    pub(crate) parts: backups::Parts,
+    pub(crate) parts: requests::Parts,
     planted: Option<PlantedBug>,
     log: Log,
     shard: Shard,

@@ -3,6 +3,7 @@
 //! Names and ids are stored as keyed hashes, so that they can be looked up. Everything else is
 //! encrypted with XChaCha20-Poly1305 and a random nonce.
 
+use crate::text_ids::{format_hex, parse_hex};
 use chacha20poly1305::{
     KeyInit as _, XChaCha20Poly1305, XNonce,
     aead::{Aead as _, Payload},
@@ -56,5 +57,47 @@ impl Cipher {
         let (nonce, encrypted) = value.split_first_chunk::<NONCE_BYTES>()?;
         let payload = Payload { msg: encrypted, aad: row };
         self.aead.decrypt(&XNonce::from(*nonce), payload).ok()
+    }
+}
+
+pub(crate) fn random_bytes() -> [u8; 32] {
+    *vodozemac::Ed25519SecretKey::new().to_bytes()
+}
+
+/// The key of a backup, and the form in which people write it down.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct RecoveryKey(pub(crate) [u8; 20]);
+
+impl RecoveryKey {
+    /// Takes the first 20 bytes.
+    pub(crate) fn from_prefix(bytes: &[u8]) -> Option<Self> {
+        bytes.first_chunk().copied().map(Self)
+    }
+
+    fn with_checksum(self) -> Vec<u8> {
+        [&self.0, &Sha256::digest(&self.0[..])[..4]].concat()
+    }
+
+    /// Twelve groups of four hexadecimal digits.
+    pub(crate) fn format(self) -> String {
+        let mut text = format_hex(&self.with_checksum());
+        (1..12).rev().for_each(|group| text.insert(4 * group, '-'));
+        text
+    }
+
+    /// Ignores letter case and separators, and reads letters that look like digits as those.
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let to_digit = |byte: u8| match byte.to_ascii_lowercase() {
+            b'o' => '0',
+            b'i' | b'l' => '1',
+            other => other.into(),
+        };
+        let digits: String = text.bytes().filter(u8::is_ascii_alphanumeric).map(to_digit).collect();
+        let bytes = parse_hex(&digits)?;
+        Self::from_prefix(&bytes).filter(|key| key.with_checksum() == bytes)
+    }
+
+    pub(crate) fn cipher(self, user: &[u8]) -> Cipher {
+        Cipher::new(&Sha256::digest([&b"switchboard backup 1"[..], &self.0, user].concat()).into())
     }
 }

@@ -1,11 +1,13 @@
 //! The content of a message, before it is encrypted.
 
+use bytes::Bytes;
 use prost::Message as _;
-
-use super::{
-    compression::{compress, decompress},
-    detailed_text::DetailedText,
+use switchboard_api::{
+    franking::{KEY_BYTES, TAG_BYTES},
+    v1::{ReportableContent, ReportedMessage},
 };
+
+use super::compression::{compress, decompress};
 
 /// The content of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -298,5 +300,74 @@ impl From<HistoryMessage> for HistoryPart {
             contacts: contacts.collect(),
             is_last: message.is_last,
         }
+    }
+}
+
+/// Random bytes, with which no data of an application begins by chance.
+const MARK: [u8; 16] = 0xff53_4244_9c41_e7b2_5d08_a36f_71c4_2e9b_u128.to_be_bytes();
+
+/// A text with details, in the form that it has on a device.
+///
+/// `MessageBody` and `ContentKind` hold it as data, because programs match the former exhaustively.
+/// An envelope has the text in the usual field, so that every release can show it.
+///
+/// ```text
+///   MARK 16 │ length of the details u32 │ details │ text
+/// ```
+pub(crate) struct DetailedText<'a> {
+    pub(crate) text: &'a str,
+    /// Never empty.
+    pub(crate) details: &'a [u8],
+}
+
+impl<'a> DetailedText<'a> {
+    pub(crate) fn pack(&self) -> Vec<u8> {
+        let length = (self.details.len() as u32).to_le_bytes();
+        [&MARK[..], &length, self.details, self.text.as_bytes()].concat()
+    }
+
+    pub(crate) fn unpack(data: &'a [u8]) -> Option<Self> {
+        let (length, rest) = data.strip_prefix(&MARK)?.split_first_chunk()?;
+        let (details, text) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+        (!details.is_empty()).then_some(Self { text: str::from_utf8(text).ok()?, details })
+    }
+}
+
+/// Opens the [franking](switchboard_api::franking) commitment of one envelope, and nothing else.
+pub(crate) type FrankingKey = [u8; KEY_BYTES];
+pub(crate) type FrankingTag = [u8; TAG_BYTES];
+
+/// The stored form of what a report needs beside the content.
+pub(crate) fn encode_proof(key: &FrankingKey, enqueued_at_ms: u64, tag: &FrankingTag) -> Vec<u8> {
+    [key, &enqueued_at_ms.to_le_bytes()[..], tag].concat()
+}
+
+impl Content {
+    /// `None` for a content that no user sees. A text is reported without its details.
+    pub(super) fn to_reportable(&self, message_id: [u8; 16]) -> Option<ReportableContent> {
+        let (body, is_text) = match &self.kind {
+            ContentKind::Text(text) => (text.as_bytes(), true),
+            ContentKind::Data(data) => DetailedText::unpack(data)
+                .map_or((&data[..], false), |it| (it.text.as_bytes(), true)),
+            _ => return None,
+        };
+        let message_id = Bytes::copy_from_slice(&self.repeats.unwrap_or(message_id));
+        Some(ReportableContent { message_id, body: Bytes::copy_from_slice(body), is_text })
+    }
+
+    /// `proof` is from [`encode_proof`]. Returns `None` if it is empty.
+    pub(crate) fn to_reported(
+        &self,
+        message_id: [u8; 16],
+        proof: &[u8],
+    ) -> Option<ReportedMessage> {
+        let (key, rest) = proof.split_at_checked(KEY_BYTES)?;
+        let (time, tag) = rest.split_first_chunk()?;
+        Some(ReportedMessage {
+            content: Some(self.to_reportable(message_id)?),
+            franking_key: Bytes::copy_from_slice(key),
+            enqueued_at_ms: u64::from_le_bytes(*time),
+            franking_tag: Bytes::copy_from_slice(tag),
+        })
     }
 }

@@ -11,10 +11,9 @@ use switchboard_api::franking::{commit, commitment_of};
 use vodozemac::olm::OlmMessage;
 
 use super::content::Content;
+use super::content::FrankingKey;
 use super::error::OpenError;
 use super::extension::Extension;
-use super::franking::FrankingKey;
-use super::header::MessageHeader;
 use super::padding::{pad, unpad};
 use crate::limits::MESSAGE_BYTES_MAX;
 
@@ -212,6 +211,18 @@ fn encode_associated_data(header: &MessageHeader<'_>) -> Vec<u8> {
     bytes.extend_from_slice(&from_device.to_le_bytes());
     bytes.extend_from_slice(from_user);
     bytes
+}
+
+/// The parts of a message that the server knows. An envelope can be decrypted only with the header
+/// that it was encrypted with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MessageHeader<'a> {
+    /// The id of the message.
+    pub message_id: [u8; 16],
+    /// The sending user.
+    pub from_user: &'a [u8],
+    /// The sending device.
+    pub from_device: u16,
 }
 
 #[cfg(test)]

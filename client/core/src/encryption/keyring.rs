@@ -10,10 +10,9 @@ use vodozemac::olm::{
 use vodozemac::{Curve25519PublicKey, Curve25519SecretKey, KeyId};
 
 use super::content::Content;
-use super::envelope::{ContentKey, Envelope, OpenedContent, WrappedKey};
+use super::envelope::{ContentKey, Envelope, MessageHeader, OpenedContent, WrappedKey};
 use super::error::{OpenError, SealError, SessionError, StoredStateError};
 use super::extension::Extension;
-use super::header::MessageHeader;
 use super::hex;
 use super::identity::{DeviceIdentity, OneTimeKey, signed_bytes};
 use super::ratchets::{DecryptedPayload, Ratchets, StoredRatchets};

@@ -1,6 +1,7 @@
 //! Events and results for the application.
 
 use bytes::Bytes;
+use std::fmt;
 use switchboard_api::{
     device::v1::{error::Code, receipt},
     v1::MailboxHistory,
@@ -202,4 +203,25 @@ pub struct DeviceStats {
     pub outbox: usize,
     /// Read receipts that no gateway has accepted yet.
     pub reads_pending: usize,
+}
+
+/// Gets the result of a request, once. It is called while the protocol state is in use, so it must
+/// not block.
+pub struct Callback<T>(Box<dyn FnOnce(T) + Send>);
+
+impl<T> Callback<T> {
+    /// Wraps a function.
+    pub fn new(function: impl FnOnce(T) + Send + 'static) -> Self {
+        Self(Box::new(function))
+    }
+
+    pub(super) fn call(self, result: T) {
+        (self.0)(result);
+    }
+}
+
+impl<T> fmt::Debug for Callback<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Callback")
+    }
 }

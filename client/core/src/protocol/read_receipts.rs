@@ -8,7 +8,7 @@ use std::{
 use bytes::Bytes;
 use switchboard_api::device::v1::Read;
 
-use super::probe::ProbeBackoff;
+use super::retry::ProbeBackoff;
 use crate::limits::{ANSWER_TIMEOUT, READ_FRAMES_IN_FLIGHT_MAX, READ_IDS_MAX};
 
 /// Ids of messages from one user, which are sent in one frame.

@@ -25,8 +25,8 @@ use tokio_tungstenite::{
 
 use super::{
     byte_stream::AnyStream,
+    byte_stream::MonitoredStream,
     error::{ConnectError, ConnectionError},
-    monitored_stream::MonitoredStream,
     trust::SUBPROTOCOL,
 };
 use crate::limits::READ_CHUNK_BYTES;

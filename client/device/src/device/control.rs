@@ -1,6 +1,7 @@
 //! State shared by the handles of a device and its task.
 
 use parking_lot::Mutex;
+use std::{fmt, pin::Pin};
 use switchboard_core::protocol::DeviceProtocol;
 use tokio::sync::{Notify, watch};
 
@@ -41,4 +42,20 @@ pub(super) struct SharedDeviceState {
     pub(super) protocol_changed: Notify,
     /// Notified when the application reports a change of the network.
     pub(super) network_changed: Notify,
+}
+
+pub(super) type TokenFuture = Pin<Box<dyn Future<Output = Result<String, String>> + Send>>;
+/// The function with which an application provides login tokens.
+pub(super) type TokenCallback = Box<dyn Fn() -> TokenFuture + Send + Sync>;
+
+pub(super) fn box_callback<F, T, E>(token: F) -> TokenCallback
+where
+    F: Fn() -> T + Send + Sync + 'static,
+    T: Future<Output = Result<String, E>> + Send + 'static,
+    E: fmt::Display,
+{
+    Box::new(move || {
+        let token = token();
+        Box::pin(async move { token.await.map_err(|error| error.to_string()) })
+    })
 }

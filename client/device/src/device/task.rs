@@ -21,7 +21,7 @@ use tokio::{
 
 use super::{
     control::{ConnectionMode, ModeChange, Offline, SharedDeviceState},
-    login_token::{TokenCallback, TokenFuture},
+    control::{TokenCallback, TokenFuture},
 };
 use crate::{
     connection::{Connection, ConnectionError, GatewayAddress, Trust},

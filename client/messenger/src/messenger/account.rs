@@ -1,6 +1,23 @@
-//! The calls about keys and devices.
+//! The calls about the account: keys, devices, blocks, reports and the backup. The calls about the
+//! backup wait for a connection, and continue if their future is dropped.
 
+use crate::error::MessengerError;
+use crate::{
+    error::{ConversationError, MessengerError},
+    limits::RECOVERY_CHECK_INTERVAL,
+};
 use switchboard_core::{MessengerState, SafetyNumber, runtime::Call};
+use switchboard_core::{
+    MessengerState,
+    messenger::{AccessChange, AccessList, ReportSummary},
+    runtime::Call,
+};
+use switchboard_core::{
+    MessengerState,
+    messenger::{RecoveryError, RecoveryStatus},
+    runtime::ContentCall,
+};
+use switchboard_device::new_message_id;
 use tokio::time::{Instant, sleep};
 
 use super::Messenger;
@@ -106,5 +123,83 @@ impl Messenger {
     /// Whether the store has yet to accept or refuse [`Self::reset_account`].
     pub async fn is_resetting(&self) -> Result<bool, MessengerError> {
         self.read_state(MessengerState::is_resetting).await
+    }
+
+    /// Blocks or allows a user, or sets the policy, for all devices of this user. Returns when the
+    /// change is stored on this device. [`AccessList::has_unsent_changes`] says whether the server
+    /// has it.
+    pub async fn change_access(&self, change: AccessChange) -> Result<(), MessengerError> {
+        self.call(Call::ChangeAccess(change)).await
+    }
+
+    /// Who may write to this user. It works without a connection.
+    pub async fn access_list(&self) -> Result<AccessList, MessengerError> {
+        self.read_state(|state| state.access_list().clone()).await
+    }
+
+    /// Discloses messages of `user` to the back end; without `message_ids`, the latest 20. `reason`
+    /// has up to 2,048 bytes. The report stays on this device until
+    /// [`MessengerEvent::Reported`](crate::MessengerEvent).
+    pub async fn report(
+        &self,
+        user: impl Into<Vec<u8>>,
+        message_ids: Option<Vec<[u8; 16]>>,
+        reason: impl Into<String>,
+    ) -> Result<ReportSummary, MessengerError> {
+        let (id, user, reason) = (new_message_id(), user.into(), reason.into());
+        Ok(self.call_with_output(Call::Report { id, user, message_ids, reason }).await?.report)
+    }
+
+    /// The number of reports that the server does not have yet.
+    pub async fn unsent_reports(&self) -> Result<usize, MessengerError> {
+        self.read_state(MessengerState::unsent_reports).await
+    }
+
+    /// Turns recovery on, or brings the backup up to date. Returns the recovery key when the server has
+    /// the backup. From then on, all devices of the user keep it up to date.
+    pub async fn back_up(&self) -> Result<String, ConversationError> {
+        Ok(self
+            .run_recovery_call(ContentCall::BackUp { new_key: false })
+            .await?
+            .ok_or(RecoveryError::NoBackup)?)
+    }
+
+    /// Like [`Self::back_up`]. The previous recovery key no longer opens the backup.
+    pub async fn back_up_with_new_key(&self) -> Result<String, ConversationError> {
+        Ok(self
+            .run_recovery_call(ContentCall::BackUp { new_key: true })
+            .await?
+            .ok_or(RecoveryError::NoBackup)?)
+    }
+
+    /// Turns recovery off on all devices of the user, and deletes the backup.
+    pub async fn delete_backup(&self) -> Result<(), ConversationError> {
+        self.run_recovery_call(ContentCall::DeleteBackup).await.map(drop)
+    }
+
+    /// Joins the account without another device. Returns when this device is linked and has the
+    /// history. Receive the updates meanwhile.
+    pub async fn restore(&self, recovery_key: impl Into<String>) -> Result<(), ConversationError> {
+        self.run_recovery_call(ContentCall::Restore(recovery_key.into())).await.map(drop)
+    }
+
+    /// Whether recovery is on, and how the last backup or restore has ended.
+    pub async fn recovery_status(&self) -> Result<RecoveryStatus, MessengerError> {
+        self.read_state(MessengerState::recovery_status).await
+    }
+
+    /// Returns the recovery key.
+    async fn run_recovery_call(
+        &self,
+        call: ContentCall,
+    ) -> Result<Option<String>, ConversationError> {
+        self.call_content(call).await?;
+        loop {
+            let status = self.recovery_status().await?;
+            if !status.is_busy {
+                return status.failure.map_or(Ok(status.key), |failure| Err(failure.into()));
+            }
+            tokio::time::sleep(RECOVERY_CHECK_INTERVAL).await;
+        }
     }
 }

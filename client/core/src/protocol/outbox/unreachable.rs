@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::{Outbox, OutboxEntry};
 use crate::{
     limits::{ANSWER_TIMEOUT, PROBES_IN_FLIGHT_MAX, UNREACHABLE_RECIPIENTS_MAX},
-    protocol::probe::ProbeBackoff,
+    protocol::retry::ProbeBackoff,
 };
 
 #[derive(Debug, Default)]

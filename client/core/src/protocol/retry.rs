@@ -1,5 +1,6 @@
-//! Why a connection has ended.
+//! When to try again: after a connection has ended, and while a user is unreachable.
 
+use crate::limits::{PROBE_PAUSE_MAX_MS, PROBE_PAUSE_STEP_MS, PROBE_SPACING_MS};
 use std::time::Duration;
 
 use switchboard_api::device::v1::{Error, Redirect, error::Code, redirect};
@@ -63,4 +64,23 @@ impl Disconnect {
 /// Returns the pause that a gateway requests, at most [`RETRY_AFTER_MAX`].
 pub(super) fn retry_after(ms: u64) -> Duration {
     Duration::from_millis(ms).min(RETRY_AFTER_MAX)
+}
+
+/// Growing pauses between the repeats of a frame that gateways refuse as `UNAVAILABLE`.
+#[derive(Debug, Default)]
+pub(super) struct ProbeBackoff {
+    refusals: u64,
+}
+
+impl ProbeBackoff {
+    pub(super) fn was_refused(&self) -> bool {
+        self.refusals > 0
+    }
+
+    /// `probes` is the number of such frames that share the rate of the device.
+    pub(super) fn next_pause(&mut self, retry_after: Duration, probes: usize) -> Duration {
+        self.refusals += 1;
+        let ms = (self.refusals * PROBE_PAUSE_STEP_MS).max(probes as u64 * PROBE_SPACING_MS);
+        Duration::from_millis(ms.min(PROBE_PAUSE_MAX_MS)).max(retry_after)
+    }
 }
