@@ -2,9 +2,9 @@
 
 #![allow(missing_docs)]
 
-use js_sys::{Array, JsString, Uint8Array};
+use js_sys::{Array, JsString};
 use switchboard_core::{
-    MessageDetails, MessengerState,
+    MessengerState,
     api::{
         calls::{self, PreparedChange, ReadError},
         script_name,
@@ -13,49 +13,17 @@ use switchboard_core::{
     store::Store,
     text_ids::{parse_message_id, parse_user},
 };
-use wasm_bindgen::prelude::{JsCast as _, JsError, JsValue, wasm_bindgen};
+use wasm_bindgen::prelude::{JsError, JsValue, wasm_bindgen};
 
-use crate::{DeviceCore, convert::ToScript, rows::ScriptRows, task::Task};
+use crate::{
+    DeviceCore,
+    convert::{FromScript, ToScript},
+    rows::ScriptRows,
+    task::Task,
+};
 
 fn to_lowercase(text: &str) -> String {
     JsString::from(text).to_lower_case().into()
-}
-
-/// Converts an argument of a call in the definition.
-pub(crate) trait FromScript: Sized {
-    fn from_js(value: JsValue) -> Result<Self, String>;
-}
-
-macro_rules! parse_with {
-    ($value:ident, $($type:ty: $parse:expr,)*) => {$(
-        impl FromScript for $type {
-            fn from_js($value: JsValue) -> Result<Self, String> { Ok($parse) }
-        }
-    )*};
-}
-
-parse_with! {
-    value,
-    bool: value.is_truthy(),
-    u16: value.unchecked_into_f64() as u16,
-    u32: value.unchecked_into_f64() as u32,
-    i64: value.unchecked_into_f64() as i64,
-    String: value.as_string().ok_or("invalid argument: use a string")?,
-    Vec<u8>: value.dyn_ref::<Uint8Array>().ok_or("invalid body: use a string or a Uint8Array")?.to_vec(),
-    Vec<String>: {
-        let array: Array = value.dyn_into().or(Err("invalid argument: use an array"))?;
-        array.iter().map(String::from_js).collect::<Result<_, _>>()?
-    },
-    MessageDetails: {
-        let json = js_sys::JSON::stringify(&value).ok().and_then(|it| it.as_string());
-        Self::from_json(json.unwrap_or_default().as_bytes()).map_err(|error| error.to_string())?
-    },
-}
-
-impl<T: FromScript> FromScript for Option<T> {
-    fn from_js(value: JsValue) -> Result<Self, String> {
-        (!value.is_null_or_undefined()).then(|| T::from_js(value)).transpose()
-    }
 }
 
 // As in release 0.2, queries and reads take a user whose id is invalid for an unknown one.

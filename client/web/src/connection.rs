@@ -7,8 +7,8 @@ use js_sys::Array;
 use prost::Message as _;
 use switchboard_api::device::v1::ServerFrame;
 use switchboard_core::{
-    connection::{Command, Connector, ConnectorOptions, LoginToken, Now},
-    limits::{BACKOFF_MAX, BACKOFF_MIN, CONNECT_TIMEOUT, EVENTS_BEFORE_SIGNAL_MAX},
+    connection::{Command, Now},
+    limits::EVENTS_BEFORE_SIGNAL_MAX,
     protocol::Event,
     runtime::Input,
 };
@@ -19,9 +19,6 @@ use crate::{
     convert::{bytes_to_js, connection_event_to_js, new_object, unix_ms},
 };
 
-/// After this many refused tokens in a row, the connection stops.
-const REFUSED_TOKENS_MAX: u32 = 4;
-
 #[wasm_bindgen(typescript_custom_section)]
 const TYPES: &str = r#"
 /** What the connection has to do. */
@@ -30,29 +27,6 @@ export type Command =
   | { kind: "open"; value: string }
   | { kind: "send"; value: Uint8Array<ArrayBuffer> };
 "#;
-
-pub(crate) fn new_connector(
-    user: Vec<u8>,
-    device: u16,
-    gateways: Vec<String>,
-    has_tokens: bool,
-) -> Connector {
-    Connector::new(ConnectorOptions {
-        gateways,
-        // If the policy of a page forbids the address, the device returns to its gateways.
-        follows_redirect: |url| url.starts_with("wss://") || url.starts_with("ws://"),
-        user: user.into(),
-        device,
-        window: 0,
-        token: match has_tokens {
-            true => LoginToken::Requested { refusals_max: Some(REFUSED_TOKENS_MAX) },
-            false => LoginToken::Fixed(String::new()),
-        },
-        backoff: (BACKOFF_MIN, BACKOFF_MAX),
-        connect_timeout: CONNECT_TIMEOUT,
-        random: js_sys::Math::random,
-    })
-}
 
 fn now(elapsed_ms: f64) -> Now {
     Now { elapsed: Duration::from_millis(elapsed_ms as u64), unix_ms: unix_ms() }

@@ -10,9 +10,7 @@ use switchboard_core::{
     runtime::RuntimeEvent,
     text_ids::{format_message_id, format_user},
 };
-use wasm_bindgen::prelude::JsValue;
-
-use crate::calls::FromScript;
+use wasm_bindgen::prelude::{JsCast as _, JsValue};
 
 pub(crate) fn unix_ms() -> u64 {
     js_sys::Date::now() as u64
@@ -37,6 +35,43 @@ pub(crate) fn bytes_to_js(bytes: &[u8]) -> JsValue {
 
 pub(crate) fn number_to_js(number: u64) -> JsValue {
     (number as f64).into()
+}
+
+/// Converts an argument of a call in the definition.
+pub(crate) trait FromScript: Sized {
+    fn from_js(value: JsValue) -> Result<Self, String>;
+}
+
+macro_rules! parse_with {
+    ($value:ident, $($type:ty: $parse:expr,)*) => {$(
+        impl FromScript for $type {
+            fn from_js($value: JsValue) -> Result<Self, String> { Ok($parse) }
+        }
+    )*};
+}
+
+parse_with! {
+    value,
+    bool: value.is_truthy(),
+    u16: value.unchecked_into_f64() as u16,
+    u32: value.unchecked_into_f64() as u32,
+    i64: value.unchecked_into_f64() as i64,
+    String: value.as_string().ok_or("invalid argument: use a string")?,
+    Vec<u8>: value.dyn_ref::<Uint8Array>().ok_or("invalid body: use a string or a Uint8Array")?.to_vec(),
+    Vec<String>: {
+        let array: Array = value.dyn_into().or(Err("invalid argument: use an array"))?;
+        array.iter().map(String::from_js).collect::<Result<_, _>>()?
+    },
+    MessageDetails: {
+        let json = js_sys::JSON::stringify(&value).ok().and_then(|it| it.as_string());
+        Self::from_json(json.unwrap_or_default().as_bytes()).map_err(|error| error.to_string())?
+    },
+}
+
+impl<T: FromScript> FromScript for Option<T> {
+    fn from_js(value: JsValue) -> Result<Self, String> {
+        (!value.is_null_or_undefined()).then(|| T::from_js(value)).transpose()
+    }
 }
 
 /// `bindgen/src/types.rs` names the TypeScript type of each implementation.

@@ -10,8 +10,8 @@ use std::{
 use js_sys::Array;
 use switchboard_core::{
     FileError,
-    connection::Connector,
-    limits::INPUTS_PER_TRANSACTION_MAX,
+    connection::{Connector, ConnectorOptions, LoginToken},
+    limits::{BACKOFF_MAX, BACKOFF_MIN, CONNECT_TIMEOUT, INPUTS_PER_TRANSACTION_MAX},
     protocol::DeviceProtocol,
     runtime::{Call, CallOutput, Input, Runtime},
     store::{Cipher, Store},
@@ -20,7 +20,6 @@ use switchboard_core::{
 use wasm_bindgen::prelude::{JsError, JsValue, wasm_bindgen};
 
 use crate::{
-    connection::new_connector,
     convert::{runtime_event_to_js, unix_ms},
     rows::{ScriptRows, new_cipher},
     task::Task,
@@ -29,6 +28,9 @@ use crate::{
 /// Ids of received messages that are remembered to drop repeats. The database recognises older
 /// ones.
 const SEEN_IDS_MAX: usize = 4_096;
+
+/// After this many refused tokens in a row, the connection stops.
+const REFUSED_TOKENS_MAX: u32 = 4;
 
 /// Inputs for the next transactions. It has a lock only because callbacks must be `Send`.
 #[derive(Clone, Default)]
@@ -137,4 +139,22 @@ impl DeviceCore {
         let unhandled = self.take_inputs();
         self.runtime.borrow_mut().roll_back(unhandled);
     }
+}
+
+fn new_connector(user: Vec<u8>, device: u16, gateways: Vec<String>, has_tokens: bool) -> Connector {
+    Connector::new(ConnectorOptions {
+        gateways,
+        // If the policy of a page forbids the address, the device returns to its gateways.
+        follows_redirect: |url| url.starts_with("wss://") || url.starts_with("ws://"),
+        user: user.into(),
+        device,
+        window: 0,
+        token: match has_tokens {
+            true => LoginToken::Requested { refusals_max: Some(REFUSED_TOKENS_MAX) },
+            false => LoginToken::Fixed(String::new()),
+        },
+        backoff: (BACKOFF_MIN, BACKOFF_MAX),
+        connect_timeout: CONNECT_TIMEOUT,
+        random: js_sys::Math::random,
+    })
 }

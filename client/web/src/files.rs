@@ -14,8 +14,7 @@ use wasm_bindgen::prelude::{JsError, JsValue, wasm_bindgen};
 
 use crate::{
     DeviceCore,
-    calls::FromScript,
-    convert::{bytes_to_js, new_object},
+    convert::{FromScript, bytes_to_js, new_object},
     rows::{bytes_field, field, text_field, to_number},
 };
 
