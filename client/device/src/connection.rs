@@ -10,7 +10,7 @@ mod error;
 mod frame_transport;
 mod trust;
 
-use std::{future::poll_fn, io, net::IpAddr, task::Poll, time::Duration};
+use std::{future::poll_fn, io, net::IpAddr, pin::Pin, task::Poll, time::Duration};
 
 use switchboard_api::device::v1::{ClientFrame, ServerFrame};
 use tokio_tungstenite::tungstenite::http::Uri;
@@ -81,8 +81,20 @@ impl Connection {
         from: Option<IpAddr>,
         timeout: Duration,
     ) -> Result<Self, ConnectError> {
-        let open = Box::pin(Self::open(gateway, trust, from));
-        tokio::time::timeout(timeout, open).await.map_err(|_| ConnectError::Timeout(timeout))?
+        Self::open_within(gateway, trust, from, timeout).await
+    }
+
+    /// Returns a boxed future, so that the handshakes are compiled in this crate, and not in each caller.
+    fn open_within<'a>(
+        gateway: &'a GatewayAddress,
+        trust: Option<&'a Trust>,
+        from: Option<IpAddr>,
+        timeout: Duration,
+    ) -> Pin<Box<dyn Future<Output = Result<Self, ConnectError>> + Send + 'a>> {
+        Box::pin(async move {
+            let opened = tokio::time::timeout(timeout, Self::open(gateway, trust, from)).await;
+            opened.map_err(|_| ConnectError::Timeout(timeout))?
+        })
     }
 
     async fn open(

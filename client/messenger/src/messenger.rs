@@ -1,11 +1,19 @@
 //! The handle for the application.
+//!
+//! The compiler builds the body of a generic or `async` function again in each crate that calls it. So
+//! the public functions are thin, and pass larger work to a function that returns a boxed future.
 
 mod account;
 mod content;
 mod files;
 
-use std::{fmt, path::Path, sync::Arc};
+use std::{
+    fmt,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use switchboard_api::validate;
 use switchboard_core::{
@@ -15,7 +23,10 @@ use switchboard_core::{
     store::Store,
 };
 use switchboard_device::{Device, DeviceOptions, Event, new_message_id};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    task::{JoinHandle, spawn_blocking},
+};
 
 pub use self::files::FileOptions;
 use crate::{
@@ -125,16 +136,35 @@ impl Messenger {
         key: &DatabaseKey,
         connection: (Device, mpsc::Receiver<Event>),
     ) -> Result<(Self, mpsc::Receiver<Update>), MessengerError> {
-        let (connection, events) = connection;
+        Self::open_boxed(user.into().into(), device, database.to_owned(), key.clone(), connection)
+            .await
+    }
+
+    fn open_boxed(
+        user: Arc<[u8]>,
+        device: u16,
+        path: PathBuf,
+        key: DatabaseKey,
+        connection: (Device, mpsc::Receiver<Event>),
+    ) -> BoxFuture<'static, Result<(Self, mpsc::Receiver<Update>), MessengerError>> {
+        Box::pin(Self::start_worker(user, device, path, key, connection))
+    }
+
+    async fn start_worker(
+        user: Arc<[u8]>,
+        device: u16,
+        path: PathBuf,
+        key: DatabaseKey,
+        (connection, events): (Device, mpsc::Receiver<Event>),
+    ) -> Result<(Self, mpsc::Receiver<Update>), MessengerError> {
         if !connection.has_manual_ack() {
             return Err(MessengerError::NoManualAck);
         }
         connection.hold_receipts();
         connection.receive_signals();
-        let user: Arc<[u8]> = user.into().into();
         validate::user(&user).map_err(MessengerError::InvalidUser)?;
-        let (path, key, owner) = (database.to_owned(), key.clone(), user.clone());
-        let opened = tokio::task::spawn_blocking(move || {
+        let owner = user.clone();
+        let opened = spawn_blocking(move || {
             let state = WorkerState::open(&path, &key, &owner, device)?;
             Ok::<_, MessengerError>((state, Database::open(&path, &key)?))
         });
@@ -189,8 +219,13 @@ impl Messenger {
             call,
             done: Box::new(|it| drop(sender.send(it.map(|(state, output)| read(state, output))))),
         };
-        self.calls.send(queued).await.map_err(|_| MessengerError::Closed)?;
+        self.queue_call(queued).await;
         result.await.map_err(|_| MessengerError::Closed)?
+    }
+
+    /// Drops the call if the worker has ended.
+    fn queue_call(&self, call: QueuedCall) -> BoxFuture<'_, ()> {
+        Box::pin(async move { drop(self.calls.send(call).await) })
     }
 
     #[doc(hidden)]
@@ -205,9 +240,15 @@ impl Messenger {
         &self,
         read: impl FnOnce(&Database) -> Result<T, DatabaseError> + Send + 'static,
     ) -> Result<T, MessengerError> {
+        let (sender, mut result) = oneshot::channel();
+        // A closed database and a panic both drop the sender.
+        let _ = self.spawn_read(Box::new(|database| drop(sender.send(read(database))))).await;
+        Ok(result.try_recv().map_err(|_| MessengerError::Closed)??)
+    }
+
+    fn spawn_read(&self, read: Box<dyn FnOnce(&Database) + Send>) -> JoinHandle<Option<()>> {
         let reader = self.reader.clone();
-        let result = tokio::task::spawn_blocking(move || reader.lock().as_ref().map(read)).await;
-        Ok(result.ok().flatten().ok_or(MessengerError::Closed)??)
+        spawn_blocking(move || reader.lock().as_ref().map(read))
     }
 
     /// Writes a text to a user. Returns its id when it is stored on this device. It is sent as soon
@@ -377,9 +418,11 @@ impl Messenger {
     /// When a file cannot be deleted.
     pub async fn wipe(&self) -> Result<(), MessengerError> {
         self.shutdown().await;
+        Ok(self.spawn_deletion().await.ok().flatten().ok_or(MessengerError::Closed)??)
+    }
+
+    fn spawn_deletion(&self) -> JoinHandle<Option<Result<(), DatabaseError>>> {
         let reader = self.reader.clone();
-        let deleted =
-            tokio::task::spawn_blocking(move || reader.lock().take().map(Database::delete));
-        Ok(deleted.await.ok().flatten().ok_or(MessengerError::Closed)??)
+        spawn_blocking(move || reader.lock().take().map(Database::delete))
     }
 }

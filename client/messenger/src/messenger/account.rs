@@ -6,6 +6,7 @@ use crate::{
     error::{ConversationError, MessengerError},
     limits::RECOVERY_CHECK_INTERVAL,
 };
+use futures::future::BoxFuture;
 use switchboard_core::{MessengerState, SafetyNumber, runtime::Call};
 use switchboard_core::{
     MessengerState,
@@ -39,18 +40,20 @@ impl Messenger {
         self.read_state(move |state| state.safety_number(&user)).await
     }
 
-    async fn look_up(&self, user: &[u8]) -> Result<(), MessengerError> {
-        let deadline = Instant::now() + LOOK_UP_TIMEOUT;
-        let mut call = Some(Call::LookUp(user.to_vec()));
-        loop {
-            let user = user.to_vec();
-            let is_waiting =
-                self.call_and_read(call.take(), move |state, _| state.is_looking_up(&user));
-            if !is_waiting.await? || Instant::now() >= deadline {
-                return Ok(());
+    fn look_up<'a>(&'a self, user: &'a [u8]) -> BoxFuture<'a, Result<(), MessengerError>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + LOOK_UP_TIMEOUT;
+            let mut call = Some(Call::LookUp(user.to_vec()));
+            loop {
+                let user = user.to_vec();
+                let is_waiting =
+                    self.call_and_read(call.take(), move |state, _| state.is_looking_up(&user));
+                if !is_waiting.await? || Instant::now() >= deadline {
+                    return Ok(());
+                }
+                sleep(LOOK_UP_CHECK_INTERVAL).await;
             }
-            sleep(LOOK_UP_CHECK_INTERVAL).await;
-        }
+        })
     }
 
     /// The devices of this user that have logged in, but do not belong to the account. They can be
@@ -189,17 +192,19 @@ impl Messenger {
     }
 
     /// Returns the recovery key.
-    async fn run_recovery_call(
+    fn run_recovery_call(
         &self,
         call: ContentCall,
-    ) -> Result<Option<String>, ConversationError> {
-        self.call_content(call).await?;
-        loop {
-            let status = self.recovery_status().await?;
-            if !status.is_busy {
-                return status.failure.map_or(Ok(status.key), |failure| Err(failure.into()));
+    ) -> BoxFuture<'_, Result<Option<String>, ConversationError>> {
+        Box::pin(async move {
+            self.call_content(call).await?;
+            loop {
+                let status = self.recovery_status().await?;
+                if !status.is_busy {
+                    return status.failure.map_or(Ok(status.key), |failure| Err(failure.into()));
+                }
+                tokio::time::sleep(RECOVERY_CHECK_INTERVAL).await;
             }
-            tokio::time::sleep(RECOVERY_CHECK_INTERVAL).await;
-        }
+        })
     }
 }

@@ -112,7 +112,17 @@ impl Messenger {
         options: FileOptions,
         mut on_progress: impl FnMut(u64, u64) + Send,
     ) -> Result<[u8; 16], ConversationError> {
-        self.upload(check_user(to_user)?, path.as_ref(), options, &mut on_progress).await
+        self.upload_boxed(check_user(to_user)?, path.as_ref(), options, &mut on_progress).await
+    }
+
+    fn upload_boxed<'a>(
+        &'a self,
+        to_user: Vec<u8>,
+        path: &'a Path,
+        options: FileOptions,
+        on_progress: OnProgress<'a>,
+    ) -> BoxFuture<'a, Result<[u8; 16], ConversationError>> {
+        Box::pin(self.upload(to_user, path, options, on_progress))
     }
 
     async fn upload(
@@ -224,7 +234,25 @@ impl Messenger {
         path: impl AsRef<Path>,
         mut on_progress: impl FnMut(u64, u64) + Send,
     ) -> Result<(), ConversationError> {
-        let (path, partial) = (path.as_ref(), partial_path(file, path.as_ref()));
+        self.download_boxed(file, path.as_ref(), &mut on_progress).await
+    }
+
+    fn download_boxed<'a>(
+        &'a self,
+        file: &'a Attachment,
+        path: &'a Path,
+        on_progress: OnProgress<'a>,
+    ) -> BoxFuture<'a, Result<(), ConversationError>> {
+        Box::pin(self.download(file, path, on_progress))
+    }
+
+    async fn download(
+        &self,
+        file: &Attachment,
+        path: &Path,
+        on_progress: OnProgress<'_>,
+    ) -> Result<(), ConversationError> {
+        let partial = partial_path(file, path);
         let target = File::options()
             .create(true)
             .write(true)
@@ -239,7 +267,7 @@ impl Messenger {
             );
         }
         let mut target = File::from_std(target);
-        let result = self.download_chunks(file, &mut target, &mut on_progress).await;
+        let result = self.download_chunks(file, &mut target, on_progress).await;
         if let Err(ConversationError::File(_)) = result {
             fs::remove_file(&partial).await?;
         }
