@@ -37,13 +37,15 @@ use switchboard_api::{
 };
 
 use self::{
-    ack_tracker::AckTracker, ack_tracker::UnsettledDirectReceipts,
-    duplicate_filter::DuplicateFilter, key_requests::KeyRequests, outbox::Outbox,
-    read_receipts::ReadReceipts, retry::retry_after,
+    ack_tracker::{AckTracker, UnsettledDirectReceipts},
+    duplicate_filter::DuplicateFilter,
+    key_requests::KeyRequests,
+    outbox::Outbox,
+    read_receipts::ReadReceipts,
+    retry::retry_after,
 };
 pub use self::{
-    event::Callback,
-    event::{Accepted, DeviceStats, Event, Incoming, KeyStatus, Login, SendError},
+    event::{Accepted, Callback, DeviceStats, Event, Incoming, KeyStatus, Login, SendError},
     outbox::{Outgoing, SendOptions},
     retry::Disconnect,
 };

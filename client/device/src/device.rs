@@ -18,17 +18,18 @@ use switchboard_api::{
     device::v1::{key_request, key_response},
     validate::ValidationError,
 };
-use switchboard_core::protocol::{
-    Accepted, Callback, DeviceProtocol, DeviceStats, Event, KeyStatus, Outgoing, SendError,
-    SendOptions,
+use switchboard_core::{
+    protocol::{
+        Accepted, Callback, DeviceProtocol, DeviceStats, Event, KeyStatus, Outgoing, SendError,
+        SendOptions,
+    },
+    runtime::Input,
 };
-use switchboard_core::runtime::Input;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 pub use self::control::Offline;
 use self::{
-    control::{ConnectionMode, ModeChange, SharedDeviceState},
-    control::{TokenCallback, box_callback},
+    control::{ConnectionMode, ModeChange, SharedDeviceState, TokenCallback, box_callback},
     task::DeviceTask,
 };
 use crate::options::DeviceOptions;

@@ -6,7 +6,6 @@ mod error;
 mod queries;
 mod rows;
 
-use sha2::{Digest as _, Sha256};
 use std::{
     cell::Cell,
     fs,
@@ -16,6 +15,7 @@ use std::{
 };
 
 use rusqlite::{Connection, OptionalExtension as _};
+use sha2::{Digest as _, Sha256};
 use switchboard_core::{
     StoredRecord,
     store::{Cipher, RecordRow, Store},

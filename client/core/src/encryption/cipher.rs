@@ -3,12 +3,13 @@
 //! Names and ids are stored as keyed hashes, so that they can be looked up. Everything else is
 //! encrypted with XChaCha20-Poly1305 and a random nonce.
 
-use crate::text_ids::{format_hex, parse_hex};
 use chacha20poly1305::{
     KeyInit as _, XChaCha20Poly1305, XNonce,
     aead::{Aead as _, Payload},
 };
 use sha2::{Digest as _, Sha256};
+
+use crate::text_ids::{format_hex, parse_hex};
 
 const NONCE_BYTES: usize = 24;
 

@@ -3,18 +3,21 @@
 //! The content is encrypted once, with a random key. The envelope also contains this key, encrypted
 //! once for each device that may read the message. `docs/encryption.md` has a table of the bytes.
 
-use chacha20poly1305::aead::{Aead, KeyInit, Payload};
-use chacha20poly1305::{ChaCha20Poly1305, Nonce};
+use chacha20poly1305::{
+    ChaCha20Poly1305, Nonce,
+    aead::{Aead, KeyInit, Payload},
+};
 use prost::Message as _;
 use sha2::{Digest, Sha256};
 use switchboard_api::franking::{commit, commitment_of};
 use vodozemac::olm::OlmMessage;
 
-use super::content::Content;
-use super::content::FrankingKey;
-use super::error::OpenError;
-use super::extension::Extension;
-use super::padding::{pad, unpad};
+use super::{
+    content::{Content, FrankingKey},
+    error::OpenError,
+    extension::Extension,
+    padding::{pad, unpad},
+};
 use crate::limits::MESSAGE_BYTES_MAX;
 
 /// The first bytes of every envelope. No text in UTF-8 contains the byte 0xFF. No protobuf message

@@ -10,12 +10,13 @@
 //!
 //! Invariant: `up_to_seq` is below the seq of every received message that is not settled.
 
-use bytes::Bytes;
-use std::collections::BTreeSet;
-use std::collections::HashMap;
-use switchboard_api::device::v1::Receipt;
+use std::collections::{BTreeSet, HashMap};
 
-use switchboard_api::{device::v1::Ack, direct_receipt::is_direct};
+use bytes::Bytes;
+use switchboard_api::{
+    device::v1::{Ack, Receipt},
+    direct_receipt::is_direct,
+};
 
 use crate::limits::ACK_SEQS_MAX;
 

@@ -1,7 +1,8 @@
 //! Events and results for the application.
 
-use bytes::Bytes;
 use std::fmt;
+
+use bytes::Bytes;
 use switchboard_api::{
     device::v1::{error::Code, receipt},
     v1::MailboxHistory,

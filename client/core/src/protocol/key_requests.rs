@@ -11,7 +11,11 @@ use switchboard_api::device::v1::{
     key_response::Response,
 };
 
-use super::{Callback, event::SendError, retry::ProbeBackoff, retry::retry_after};
+use super::{
+    Callback,
+    event::SendError,
+    retry::{ProbeBackoff, retry_after},
+};
 use crate::limits::{ANSWER_TIMEOUT, CHUNK_DELAY_MAX, CHUNKS_IN_FLIGHT_MAX};
 
 #[derive(Debug)]

@@ -1,11 +1,10 @@
 //! When to try again: after a connection has ended, and while a user is unreachable.
 
-use crate::limits::{PROBE_PAUSE_MAX_MS, PROBE_PAUSE_STEP_MS, PROBE_SPACING_MS};
 use std::time::Duration;
 
 use switchboard_api::device::v1::{Error, Redirect, error::Code, redirect};
 
-use crate::limits::RETRY_AFTER_MAX;
+use crate::limits::{PROBE_PAUSE_MAX_MS, PROBE_PAUSE_STEP_MS, PROBE_SPACING_MS, RETRY_AFTER_MAX};
 
 /// Why a connection has ended, and how the device should continue.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,12 +6,6 @@ use std::{
     pin::Pin,
     task::{Context, Poll},
 };
-use std::{
-    io,
-    pin::Pin,
-    task::{Context, Poll},
-};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use quinn::{Endpoint, RecvStream, SendStream};
 use rustls::pki_types::ServerName;

@@ -24,8 +24,7 @@ use tokio_tungstenite::{
 };
 
 use super::{
-    byte_stream::AnyStream,
-    byte_stream::MonitoredStream,
+    byte_stream::{AnyStream, MonitoredStream},
     error::{ConnectError, ConnectionError},
     trust::SUBPROTOCOL,
 };

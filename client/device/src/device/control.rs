@@ -1,7 +1,8 @@
 //! State shared by the handles of a device and its task.
 
-use parking_lot::Mutex;
 use std::{fmt, pin::Pin};
+
+use parking_lot::Mutex;
 use switchboard_core::protocol::DeviceProtocol;
 use tokio::sync::{Notify, watch};
 

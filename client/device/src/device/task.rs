@@ -19,9 +19,8 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{
-    control::{ConnectionMode, ModeChange, Offline, SharedDeviceState},
-    control::{TokenCallback, TokenFuture},
+use super::control::{
+    ConnectionMode, ModeChange, Offline, SharedDeviceState, TokenCallback, TokenFuture,
 };
 use crate::{
     connection::{Connection, ConnectionError, GatewayAddress, Trust},

@@ -1,30 +1,19 @@
 //! The calls about the account: keys, devices, blocks, reports and the backup. The calls about the
 //! backup wait for a connection, and continue if their future is dropped.
 
-use crate::error::MessengerError;
-use crate::{
-    error::{ConversationError, MessengerError},
-    limits::RECOVERY_CHECK_INTERVAL,
-};
 use futures::future::BoxFuture;
-use switchboard_core::{MessengerState, SafetyNumber, runtime::Call};
 use switchboard_core::{
-    MessengerState,
-    messenger::{AccessChange, AccessList, ReportSummary},
-    runtime::Call,
-};
-use switchboard_core::{
-    MessengerState,
-    messenger::{RecoveryError, RecoveryStatus},
-    runtime::ContentCall,
+    MessengerState, SafetyNumber,
+    messenger::{AccessChange, AccessList, RecoveryError, RecoveryStatus, ReportSummary},
+    runtime::{Call, ContentCall},
 };
 use switchboard_device::new_message_id;
 use tokio::time::{Instant, sleep};
 
 use super::Messenger;
 use crate::{
-    error::MessengerError,
-    limits::{LOOK_UP_CHECK_INTERVAL, LOOK_UP_TIMEOUT},
+    error::{ConversationError, MessengerError},
+    limits::{LOOK_UP_CHECK_INTERVAL, LOOK_UP_TIMEOUT, RECOVERY_CHECK_INTERVAL},
 };
 
 impl Messenger {

@@ -1,25 +1,22 @@
 //! Answers as a gateway does: about backups, about blocks, and while the cell of another user is cut
 //! off. Other devices learn of a change of the blocks only at their next login.
 
-use super::{Connection, Server};
 use std::collections::BTreeMap;
-use switchboard_api::device::v1::{
-    Error, KeyRequest, KeyResponse, client_frame, error::Code, key_request::Request,
-    key_response::Response, server_frame::Frame,
-};
+
+use bytes::Bytes;
 use switchboard_api::{
+    device::v1::{
+        Error, FileRequest, FileResponse, KeyRequest, KeyResponse, client_frame, error::Code,
+        file_request::Operation, file_response::Outcome, key_request::Request,
+        key_response::Response, server_frame::Frame,
+    },
+    files::SEALED_CHUNK_BYTES,
     limits::{ACCESS_PAGE_ENTRIES_MAX, ACCESS_USERS_MAX},
     v1::{AccessEntry, GetAccessResponse, change_access_request::Item, change_access_response},
 };
 use switchboard_engine::{AccessChange, AccessCommand, AccessMark, Command};
 
-use bytes::Bytes;
-use switchboard_api::{
-    device::v1::{FileRequest, FileResponse, file_request::Operation, file_response::Outcome},
-    files::SEALED_CHUNK_BYTES,
-};
-
-use super::Server;
+use super::{Connection, Server};
 
 /// The last write of each user's index, with the version that it got.
 pub(super) type Indexes = BTreeMap<Bytes, FileRequest>;

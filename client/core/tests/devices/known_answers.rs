@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use switchboard_core::{ContentKind, DeviceIdentity, Keyring, MessageHeader, StoredRecord};
 
-const KNOWN_ANSWERS: &str = include_str!("known_answers.json");
+const KNOWN_ANSWERS: &str = include_str!("../known_answers.json");
 
 fn parse_hex(hex: &Value) -> Vec<u8> {
     let hex = hex.as_str().unwrap();

@@ -1,10 +1,8 @@
 //! A message is encrypted once. Every device that it is for can read it, and no other device can.
 
-mod support;
-
 use std::collections::BTreeMap;
 
-use support::{User, connect, encrypt_and_decrypt, header, restart, text};
+use crate::keyrings::{User, connect, encrypt_and_decrypt, header, restart, text};
 use switchboard_api::limits::BODY_BYTES_MAX;
 use switchboard_core::{
     Content, ContentKind, Keyring, OpenError, SealError, SessionError, is_envelope, limits,
@@ -18,7 +16,7 @@ fn alice_and_bob() -> (Keyring, Keyring) {
 
 #[test]
 fn every_device_of_both_users_reads_a_message() {
-    let (mut alice, mut bob) = (User::new("alice", 3), User::new("bob", 3));
+    let (mut alice, mut bob) = (User::new(3), User::new(3));
     let [sender, others @ ..] = &mut alice.devices[..] else { unreachable!() };
     others.iter_mut().for_each(|device| connect(sender, "alice", device));
     bob.devices.iter_mut().for_each(|device| connect(sender, "bob", device));
@@ -40,7 +38,7 @@ fn every_device_of_both_users_reads_a_message() {
 #[test]
 fn the_longest_message_fits_into_a_body_for_the_maximum_number_of_devices() {
     let devices_max = limits::DEVICES_PER_USER_MAX as u16;
-    let (mut alice, mut bob) = (User::new("alice", devices_max), User::new("bob", devices_max));
+    let (mut alice, mut bob) = (User::new(devices_max), User::new(devices_max));
     let [sender, others @ ..] = &mut alice.devices[..] else { unreachable!() };
     others.iter_mut().for_each(|device| connect(sender, "alice", device));
     bob.devices.iter_mut().for_each(|device| connect(sender, "bob", device));
@@ -54,7 +52,7 @@ fn the_longest_message_fits_into_a_body_for_the_maximum_number_of_devices() {
 
 #[test]
 fn a_message_to_oneself_reaches_the_other_devices() {
-    let mut alice = User::new("alice", 2);
+    let mut alice = User::new(2);
     let devices = alice.identities();
     let [phone, laptop] = &mut alice.devices[..] else { unreachable!() };
     connect(phone, "alice", laptop);

@@ -1,17 +1,14 @@
 //! Users with devices, for the tests.
 
-#![allow(dead_code, reason = "each test uses a part")]
-
 use switchboard_core::{Content, ContentKind, DeviceIdentity, Keyring, MessageHeader, OpenError};
 
 pub(crate) struct User {
-    pub(crate) name: &'static str,
     pub(crate) devices: Vec<Keyring>,
 }
 
 impl User {
-    pub(crate) fn new(name: &'static str, devices: u16) -> Self {
-        Self { name, devices: (1..=devices).map(Keyring::new).collect() }
+    pub(crate) fn new(devices: u16) -> Self {
+        Self { devices: (1..=devices).map(Keyring::new).collect() }
     }
 
     pub(crate) fn identities(&self) -> Vec<DeviceIdentity> {

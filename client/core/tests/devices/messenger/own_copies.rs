@@ -2,7 +2,7 @@
 
 use switchboard_core::messenger::{MessageState, ReceivedReceipt};
 
-use crate::{BOB, BOB_2, alice_and_bob};
+use super::{BOB, BOB_2, alice_and_bob};
 
 #[test]
 fn copies_stay_readable_when_another_conversation_overtakes_them() {

@@ -6,7 +6,7 @@ use switchboard_core::{
     messenger::{Action, HeldMessages, MessengerEvent, WatchPresenceError},
 };
 
-use crate::{
+use super::{
     ALICE, BOB, BOB_2, CAROL, alice_and_bob,
     store::{DeviceName, TestCluster},
 };

@@ -1,5 +1,7 @@
 //! Opens messengers without a server.
 
+mod network_script;
+
 use std::path::Path;
 
 use switchboard_device::{Code, Device, DeviceOptions, Event};
@@ -95,7 +97,7 @@ async fn a_wiped_device_leaves_no_file_and_its_path_is_free_for_another_user() {
 async fn a_database_of_release_0_2_opens_whole() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("db");
-    std::fs::write(&path, include_bytes!("device-0.2.db")).unwrap();
+    std::fs::write(&path, include_bytes!("../device-0.2.db")).unwrap();
     let options = DeviceOptions::new("alice", 1, Vec::new());
     let key = DatabaseKey::from_bytes([7; 32]);
     let (alice, _updates) = Messenger::start(options, path, &key).await.unwrap();

@@ -16,7 +16,7 @@ use tokio::{
     time::timeout,
 };
 
-const SCRIPT: &str = include_str!("../../core/tests/conformance/network.txt");
+const SCRIPT: &str = include_str!("../../../core/tests/conformance/network.txt");
 
 /// `None` for an event that the script leaves out.
 fn describe(update: Update) -> Option<String> {

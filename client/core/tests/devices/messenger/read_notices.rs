@@ -2,7 +2,7 @@
 
 use switchboard_core::messenger::{MessageState, MessengerEvent};
 
-use crate::{ALICE, BOB, BOB_2, BOB_3, alice_and_bob};
+use super::{ALICE, BOB, BOB_2, BOB_3, alice_and_bob};
 
 #[test]
 fn other_devices_learn_what_was_read_offline_before_a_kill() {

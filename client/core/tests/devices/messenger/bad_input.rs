@@ -3,7 +3,7 @@
 
 use switchboard_core::{MessengerState, limits::FALLBACK_KEY_LIFE_MS, messenger::MessengerEvent};
 
-use crate::{
+use super::{
     ALICE, BOB, BOB_2, CAROL, alice_and_bob,
     store::{DeviceName, TestCluster},
 };

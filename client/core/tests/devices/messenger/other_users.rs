@@ -9,7 +9,7 @@ use switchboard_core::{
     messenger::{Action, MessageBody, ReceivedMessage},
 };
 
-use crate::{ALICE, BOB, CAROL, alice_and_bob, store::TestCluster};
+use super::{ALICE, BOB, CAROL, alice_and_bob, store::TestCluster};
 
 const HOUR_MS: u64 = 3_600_000;
 
