@@ -14,6 +14,9 @@ pub mod franking;
 pub mod limits;
 pub mod own_copy;
 mod pre_encoded;
+#[cfg(feature = "grpc")]
+#[doc(hidden)]
+pub mod rpc;
 mod shard;
 pub mod signed_list;
 pub mod silent_message;

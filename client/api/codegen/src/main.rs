@@ -3,6 +3,8 @@
 //!
 //! It compiles the files with protox, so `protoc` need not be installed.
 
+mod rpcs;
+
 use std::{
     env, fs,
     path::{Path, PathBuf},
@@ -10,6 +12,7 @@ use std::{
 };
 
 use prost::Message as _;
+use protox::prost_reflect::DescriptorPool;
 
 const PROTO_FILES: [&str; 18] = [
     "switchboard/v1/session.proto",
@@ -44,6 +47,9 @@ const HASHABLE: [&str; 4] = [
     ".switchboard.v1.Report",
 ];
 
+/// The message whose Rust type is not generated.
+const HANDWRITTEN: &str = "LocateStreamResponse";
+
 fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
     let api = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let committed = api.join("src/generated");
@@ -67,6 +73,7 @@ fn main() -> Result<ExitCode, Box<dyn std::error::Error>> {
 fn generate(proto: &Path, out: &Path) -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(PROTO_FILES, [proto])?;
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
+    let pool = DescriptorPool::from_file_descriptor_set(descriptors.clone())?;
     let mut builder = tonic_prost_build::configure();
     for message in HASHABLE {
         builder = builder.type_attribute(message, "#[derive(Eq, Hash)]");
@@ -75,8 +82,11 @@ fn generate(proto: &Path, out: &Path) -> Result<(), Box<dyn std::error::Error>> 
         .bytes(".")
         .client_mod_attribute(".", GRPC_ONLY)
         .server_mod_attribute(".", GRPC_ONLY)
-        .extern_path(".switchboard.v1.LocateStreamResponse", "crate::LocateStreamResponse")
+        .extern_path(format!(".switchboard.v1.{HANDWRITTEN}"), format!("crate::{HANDWRITTEN}"))
         .out_dir(out)
         .compile_fds(descriptors)?;
+    let file = out.join("switchboard.v1.rs");
+    let code = rpcs::share_client_calls(&fs::read_to_string(&file)?, &pool)?;
+    fs::write(file, code + &rpcs::declare_methods(&pool)?)?;
     Ok(())
 }

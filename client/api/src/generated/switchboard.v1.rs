@@ -564,22 +564,10 @@ pub mod access_service_client {
             tonic::Response<super::ChangeAccessResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.AccessService/Change",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.AccessService", "Change"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.AccessService/Change";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Returns the settings of a user, and a page of the user's access list.
         pub async fn get(
@@ -589,22 +577,10 @@ pub mod access_service_client {
             tonic::Response<super::GetAccessResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.AccessService/Get",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.AccessService", "Get"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.AccessService/Get";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Says whether senders may reach users. A gateway asks this before it passes on a signal.
         pub async fn check(
@@ -614,44 +590,20 @@ pub mod access_service_client {
             tonic::Response<super::CheckAccessResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.AccessService/Check",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.AccessService", "Check"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.AccessService/Check";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Charges the budgets of users for what their devices have done. For gateways.
         pub async fn charge(
             &mut self,
             request: impl tonic::IntoRequest<super::ChargeRequest>,
         ) -> std::result::Result<tonic::Response<super::ChargeResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.AccessService/Charge",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.AccessService", "Charge"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.AccessService/Charge";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
     }
 }
@@ -1365,22 +1317,10 @@ pub mod session_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ClaimRequest>,
         ) -> std::result::Result<tonic::Response<super::ClaimResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.SessionService/Claim",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.SessionService", "Claim"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.SessionService/Claim";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Ends a session if its epoch is the one given. Otherwise the result is FENCED and nothing
         /// changes.
@@ -1391,22 +1331,10 @@ pub mod session_service_client {
             tonic::Response<super::ReleaseResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.SessionService/Release",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.SessionService", "Release"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.SessionService/Release";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Removes a device with its session and mailbox. The primary device stays, but its session ends
         /// and its mailbox is emptied.
@@ -1417,22 +1345,10 @@ pub mod session_service_client {
             tonic::Response<super::UnregisterResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.SessionService/Unregister",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.SessionService", "Unregister"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.SessionService/Unregister";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Forgets push tokens that their push service no longer knows. UNAVAILABLE until the cluster
         /// writes storage format 2.
@@ -1443,46 +1359,20 @@ pub mod session_service_client {
             tonic::Response<super::ForgetPushTokenResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.SessionService/ForgetPushToken",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("switchboard.v1.SessionService", "ForgetPushToken"),
-                );
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.SessionService/ForgetPushToken";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Returns the live sessions and registered devices of users.
         pub async fn locate(
             &mut self,
             request: impl tonic::IntoRequest<super::LocateRequest>,
         ) -> std::result::Result<tonic::Response<super::LocateResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.SessionService/Locate",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.SessionService", "Locate"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.SessionService/Locate";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Like Locate, with many requests in flight. Each response carries the id of its request;
         /// responses may arrive in another order.
@@ -1495,24 +1385,10 @@ pub mod session_service_client {
             tonic::Response<tonic::codec::Streaming<crate::LocateStreamResponse>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.SessionService/LocateStream",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("switchboard.v1.SessionService", "LocateStream"),
-                );
-            self.inner.streaming(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.SessionService/LocateStream";
+            let request = request.into_streaming_request().map(client::OutgoingRequests::streamed);
+            client::open_stream(&mut self.inner, path, request).await
         }
         /// Sends changes of sessions as they are applied.
         pub async fn watch(
@@ -1522,22 +1398,10 @@ pub mod session_service_client {
             tonic::Response<tonic::codec::Streaming<super::WatchResponse>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.SessionService/Watch",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.SessionService", "Watch"));
-            self.inner.server_streaming(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.SessionService/Watch";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::open_stream(&mut self.inner, path, request).await
         }
     }
 }
@@ -2325,22 +2189,10 @@ pub mod gateway_service_client {
             tonic::Response<super::RegisterResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.GatewayService/Register",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.GatewayService", "Register"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.GatewayService/Register";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Renews the lease. Each request gets one response. The lease counts from the time at which the
         /// request was sent.
@@ -2351,22 +2203,10 @@ pub mod gateway_service_client {
             tonic::Response<tonic::codec::Streaming<super::KeepAliveResponse>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.GatewayService/KeepAlive",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.GatewayService", "KeepAlive"));
-            self.inner.streaming(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.GatewayService/KeepAlive";
+            let request = request.into_streaming_request().map(client::OutgoingRequests::streamed);
+            client::open_stream(&mut self.inner, path, request).await
         }
         /// Ends the incarnation at once.
         pub async fn deregister(
@@ -2376,43 +2216,19 @@ pub mod gateway_service_client {
             tonic::Response<super::DeregisterResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.GatewayService/Deregister",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.GatewayService", "Deregister"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.GatewayService/Deregister";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         pub async fn list(
             &mut self,
             request: impl tonic::IntoRequest<super::ListRequest>,
         ) -> std::result::Result<tonic::Response<super::ListResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.GatewayService/List",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.GatewayService", "List"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.GatewayService/List";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Sends the list of live processes, and sends it again after each change.
         pub async fn watch(
@@ -2422,22 +2238,10 @@ pub mod gateway_service_client {
             tonic::Response<tonic::codec::Streaming<super::WatchGatewaysResponse>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.GatewayService/Watch",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.GatewayService", "Watch"));
-            self.inner.server_streaming(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.GatewayService/Watch";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::open_stream(&mut self.inner, path, request).await
         }
     }
 }
@@ -3181,22 +2985,10 @@ pub mod mailbox_service_client {
             tonic::Response<super::EnqueueResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.MailboxService/Enqueue",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.MailboxService", "Enqueue"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.MailboxService/Enqueue";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Like Enqueue, with many requests in flight. Messages for one shard are stored in the order of
         /// the stream.
@@ -3209,111 +3001,49 @@ pub mod mailbox_service_client {
             tonic::Response<tonic::codec::Streaming<super::EnqueueStreamResponse>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.MailboxService/EnqueueStream",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("switchboard.v1.MailboxService", "EnqueueStream"),
-                );
-            self.inner.streaming(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.MailboxService/EnqueueStream";
+            let request = request.into_streaming_request().map(client::OutgoingRequests::streamed);
+            client::open_stream(&mut self.inner, path, request).await
         }
         /// Returns a page of messages in the order of their seqs, without expired or acknowledged ones.
         pub async fn fetch(
             &mut self,
             request: impl tonic::IntoRequest<super::FetchRequest>,
         ) -> std::result::Result<tonic::Response<super::FetchResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.MailboxService/Fetch",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.MailboxService", "Fetch"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.MailboxService/Fetch";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Removes messages. A seq above the tail counts as the tail.
         pub async fn ack(
             &mut self,
             request: impl tonic::IntoRequest<super::AckRequest>,
         ) -> std::result::Result<tonic::Response<super::AckResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.MailboxService/Ack",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.MailboxService", "Ack"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.MailboxService/Ack";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         pub async fn stat(
             &mut self,
             request: impl tonic::IntoRequest<super::StatRequest>,
         ) -> std::result::Result<tonic::Response<super::StatResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.MailboxService/Stat",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.MailboxService", "Stat"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.MailboxService/Stat";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Empties a mailbox. For operators.
         pub async fn purge(
             &mut self,
             request: impl tonic::IntoRequest<super::PurgeRequest>,
         ) -> std::result::Result<tonic::Response<super::PurgeResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.MailboxService/Purge",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.MailboxService", "Purge"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.MailboxService/Purge";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
     }
 }
@@ -4491,22 +4221,10 @@ pub mod cluster_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ClusterService/Status",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ClusterService", "Status"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ClusterService/Status";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Returns the leader of each shard, so that clients can send requests to the right node.
         pub async fn shard_map(
@@ -4516,22 +4234,10 @@ pub mod cluster_service_client {
             tonic::Response<super::ShardMapResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ClusterService/ShardMap",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ClusterService", "ShardMap"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ClusterService/ShardMap";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Sends the shard map, and sends it again after each change.
         pub async fn watch_shard_map(
@@ -4541,24 +4247,10 @@ pub mod cluster_service_client {
             tonic::Response<tonic::codec::Streaming<super::WatchShardMapResponse>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ClusterService/WatchShardMap",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("switchboard.v1.ClusterService", "WatchShardMap"),
-                );
-            self.inner.server_streaming(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ClusterService/WatchShardMap";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::open_stream(&mut self.inner, path, request).await
         }
         /// Bootstraps a cluster from nodes that belong to no cluster. This node is the first leader. If a
         /// call was interrupted, repeat it to complete the bootstrap. For operators.
@@ -4569,22 +4261,10 @@ pub mod cluster_service_client {
             tonic::Response<super::InitClusterResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ClusterService/InitCluster",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ClusterService", "InitCluster"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ClusterService/InitCluster";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Returns the status that each node reports of itself, if this node can reach it.
         pub async fn list_nodes(
@@ -4594,22 +4274,10 @@ pub mod cluster_service_client {
             tonic::Response<super::ListNodesResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ClusterService/ListNodes",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ClusterService", "ListNodes"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ClusterService/ListNodes";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Lists the replicas of each shard with their progress.
         pub async fn list_shards(
@@ -4619,22 +4287,10 @@ pub mod cluster_service_client {
             tonic::Response<super::ListShardsResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ClusterService/ListShards",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ClusterService", "ListShards"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ClusterService/ListShards";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Transfers the leadership of a shard to another replica. For operators.
         pub async fn transfer_leader(
@@ -4644,24 +4300,10 @@ pub mod cluster_service_client {
             tonic::Response<super::TransferLeaderResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ClusterService/TransferLeader",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("switchboard.v1.ClusterService", "TransferLeader"),
-                );
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ClusterService/TransferLeader";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Raises the storage format version of the cluster, if every node can read it. For operators.
         pub async fn upgrade(
@@ -4671,22 +4313,10 @@ pub mod cluster_service_client {
             tonic::Response<super::UpgradeResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ClusterService/Upgrade",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ClusterService", "Upgrade"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ClusterService/Upgrade";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Compares the replicas of shards by a hash of their state at the same log index.
         pub async fn compare_replicas(
@@ -4696,24 +4326,10 @@ pub mod cluster_service_client {
             tonic::Response<super::CompareReplicasResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ClusterService/CompareReplicas",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("switchboard.v1.ClusterService", "CompareReplicas"),
-                );
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ClusterService/CompareReplicas";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Returns the state of Raft groups from the replicas on this node. Each group's state is from one
         /// log index and includes everything acknowledged before the call. For operators.
@@ -4724,22 +4340,10 @@ pub mod cluster_service_client {
             tonic::Response<tonic::codec::Streaming<super::BackupResponse>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ClusterService/Backup",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ClusterService", "Backup"));
-            self.inner.server_streaming(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ClusterService/Backup";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::open_stream(&mut self.inner, path, request).await
         }
         /// Reads and checks every message in the replicas on this node. For operators.
         pub async fn verify(
@@ -4749,22 +4353,10 @@ pub mod cluster_service_client {
             tonic::Response<tonic::codec::Streaming<super::VerifyResponse>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ClusterService/Verify",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ClusterService", "Verify"));
-            self.inner.server_streaming(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ClusterService/Verify";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::open_stream(&mut self.inner, path, request).await
         }
         /// Adds a node that belongs to no cluster. It has no replicas at first. This call and all that
         /// follow are for operators.
@@ -4775,22 +4367,10 @@ pub mod cluster_service_client {
             tonic::Response<super::AddNodeResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ClusterService/AddNode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ClusterService", "AddNode"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ClusterService/AddNode";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Removes a node without replicas permanently.
         pub async fn remove_node(
@@ -4800,22 +4380,10 @@ pub mod cluster_service_client {
             tonic::Response<super::RemoveNodeResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ClusterService/RemoveNode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ClusterService", "RemoveNode"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ClusterService/RemoveNode";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Marks a node to be drained of its replicas, or with `undo` removes the mark. Replicas that have
         /// already moved do not return.
@@ -4826,22 +4394,10 @@ pub mod cluster_service_client {
             tonic::Response<super::DrainNodeResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ClusterService/DrainNode",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ClusterService", "DrainNode"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ClusterService/DrainNode";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Plans the moves that balance the cluster and empty its draining nodes. Starts none of them.
         pub async fn plan_rebalance(
@@ -4851,24 +4407,10 @@ pub mod cluster_service_client {
             tonic::Response<super::PlanRebalanceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ClusterService/PlanRebalance",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("switchboard.v1.ClusterService", "PlanRebalance"),
-                );
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ClusterService/PlanRebalance";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Starts all moves of a plan, or none, and reports their progress until all have ended.
         pub async fn apply_plan(
@@ -4878,22 +4420,10 @@ pub mod cluster_service_client {
             tonic::Response<tonic::codec::Streaming<super::MoveProgress>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ClusterService/ApplyPlan",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ClusterService", "ApplyPlan"));
-            self.inner.server_streaming(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ClusterService/ApplyPlan";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::open_stream(&mut self.inner, path, request).await
         }
         /// Moves one replica, and reports the progress until the move has ended.
         pub async fn move_shard(
@@ -4903,22 +4433,10 @@ pub mod cluster_service_client {
             tonic::Response<tonic::codec::Streaming<super::MoveProgress>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ClusterService/MoveShard",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ClusterService", "MoveShard"));
-            self.inner.server_streaming(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ClusterService/MoveShard";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::open_stream(&mut self.inner, path, request).await
         }
         /// Undoes a move. Possible until the voters of the shard have changed.
         pub async fn abort_move(
@@ -4928,22 +4446,10 @@ pub mod cluster_service_client {
             tonic::Response<super::AbortMoveResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ClusterService/AbortMove",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ClusterService", "AbortMove"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ClusterService/AbortMove";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Lists the moves in progress.
         pub async fn list_moves(
@@ -4953,22 +4459,10 @@ pub mod cluster_service_client {
             tonic::Response<super::ListMovesResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ClusterService/ListMoves",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ClusterService", "ListMoves"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ClusterService/ListMoves";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Measures the sync time of this node's disk and the round trips to the other nodes. The load is
         /// small: one write and one call at a time, at most fifty per second.
@@ -4976,22 +4470,10 @@ pub mod cluster_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ProbeRequest>,
         ) -> std::result::Result<tonic::Response<super::ProbeResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ClusterService/Probe",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ClusterService", "Probe"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ClusterService/Probe";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
     }
 }
@@ -6357,22 +5839,10 @@ pub mod api_key_service_client {
             tonic::Response<super::CreateApiKeyResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ApiKeyService/Create",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ApiKeyService", "Create"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ApiKeyService/Create";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         pub async fn list(
             &mut self,
@@ -6381,22 +5851,10 @@ pub mod api_key_service_client {
             tonic::Response<super::ListApiKeysResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ApiKeyService/List",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ApiKeyService", "List"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ApiKeyService/List";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Removes a key. Every node refuses it within a second.
         pub async fn revoke(
@@ -6406,22 +5864,10 @@ pub mod api_key_service_client {
             tonic::Response<super::RevokeApiKeyResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ApiKeyService/Revoke",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ApiKeyService", "Revoke"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ApiKeyService/Revoke";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
     }
 }
@@ -6934,22 +6380,10 @@ pub mod key_service_client {
             tonic::Response<super::PublishKeysResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.KeyService/Publish",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.KeyService", "Publish"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.KeyService/Publish";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Returns one key for each device of a user. A one-time key is returned to one claimer only.
         pub async fn claim(
@@ -6959,22 +6393,10 @@ pub mod key_service_client {
             tonic::Response<super::ClaimKeysResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.KeyService/Claim",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.KeyService", "Claim"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.KeyService/Claim";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Returns the list of a user's devices.
         pub async fn devices(
@@ -6984,22 +6406,10 @@ pub mod key_service_client {
             tonic::Response<super::DevicesResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.KeyService/Devices",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.KeyService", "Devices"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.KeyService/Devices";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Removes a device with its mailbox and keys, and revokes its logins.
         pub async fn remove(
@@ -7009,22 +6419,10 @@ pub mod key_service_client {
             tonic::Response<super::RemoveDeviceResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.KeyService/Remove",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.KeyService", "Remove"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.KeyService/Remove";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
     }
 }
@@ -7565,22 +6963,10 @@ pub mod report_service_client {
             tonic::Response<super::SubmitReportResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ReportService/Submit",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ReportService", "Submit"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ReportService/Submit";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Returns a page of the reports of one shard.
         pub async fn list(
@@ -7590,22 +6976,10 @@ pub mod report_service_client {
             tonic::Response<super::ListReportsResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ReportService/List",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ReportService", "List"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ReportService/List";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Removes a report. The result is OK even if there is no such report.
         pub async fn remove(
@@ -7615,22 +6989,10 @@ pub mod report_service_client {
             tonic::Response<super::RemoveReportResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ReportService/Remove",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ReportService", "Remove"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ReportService/Remove";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
     }
 }
@@ -8054,65 +7416,29 @@ pub mod split_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::BeginSplitRequest>,
         ) -> std::result::Result<tonic::Response<super::SplitProgress>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.SplitService/Begin",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.SplitService", "Begin"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.SplitService/Begin";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Ends the split with the number of shards that the cluster has now.
         pub async fn abort(
             &mut self,
             request: impl tonic::IntoRequest<super::AbortSplitRequest>,
         ) -> std::result::Result<tonic::Response<super::SplitProgress>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.SplitService/Abort",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.SplitService", "Abort"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.SplitService/Abort";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         pub async fn progress(
             &mut self,
             request: impl tonic::IntoRequest<super::SplitProgressRequest>,
         ) -> std::result::Result<tonic::Response<super::SplitProgress>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.SplitService/Progress",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.SplitService", "Progress"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.SplitService/Progress";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
     }
 }
@@ -8550,22 +7876,10 @@ pub mod user_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::RevokeRequest>,
         ) -> std::result::Result<tonic::Response<super::RevokeResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.UserService/Revoke",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.UserService", "Revoke"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.UserService/Revoke";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Removes all stored data of users: devices, sessions, mailboxes and push tokens. Revokes their
         /// login tokens. The results have the same meaning as for Revoke.
@@ -8573,22 +7887,10 @@ pub mod user_service_client {
             &mut self,
             request: impl tonic::IntoRequest<super::EraseRequest>,
         ) -> std::result::Result<tonic::Response<super::EraseResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.UserService/Erase",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.UserService", "Erase"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.UserService/Erase";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
     }
 }
@@ -9299,22 +8601,10 @@ pub mod value_service_client {
             tonic::Response<super::GetValuesResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ValueService/Get",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ValueService", "Get"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ValueService/Get";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Makes up to 1,024 writes, each atomic by itself. The writes to one key keep their order.
         pub async fn write(
@@ -9324,22 +8614,10 @@ pub mod value_service_client {
             tonic::Response<super::WriteValuesResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ValueService/Write",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ValueService", "Write"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ValueService/Write";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Returns a page of the values whose keys have a prefix, in byte order.
         pub async fn scan(
@@ -9349,22 +8627,10 @@ pub mod value_service_client {
             tonic::Response<super::ScanValuesResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ValueService/Scan",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ValueService", "Scan"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ValueService/Scan";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Sends STARTED, and then each change under a prefix. It never skips a change: it ends with
         /// UNAVAILABLE instead. Then watch again, and scan after STARTED.
@@ -9375,22 +8641,10 @@ pub mod value_service_client {
             tonic::Response<tonic::codec::Streaming<super::WatchValuesResponse>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ValueService/Watch",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ValueService", "Watch"));
-            self.inner.server_streaming(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ValueService/Watch";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::open_stream(&mut self.inner, path, request).await
         }
     }
 }
@@ -10521,44 +9775,20 @@ pub mod peer_service_client {
             tonic::Response<super::IdentifyResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.PeerService/Identify",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.PeerService", "Identify"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.PeerService/Identify";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Tells a node that it is a member of a cluster, and names all members.
         pub async fn join(
             &mut self,
             request: impl tonic::IntoRequest<super::JoinRequest>,
         ) -> std::result::Result<tonic::Response<super::JoinResponse>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.PeerService/Join",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.PeerService", "Join"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.PeerService/Join";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Carries calls from one node to another. Answers may arrive in any order. The first message has
         /// a hello. Each node opens three of these streams to each other node, each on a connection of its
@@ -10570,22 +9800,10 @@ pub mod peer_service_client {
             tonic::Response<tonic::codec::Streaming<super::PeerAnswers>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.PeerService/Exchange",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.PeerService", "Exchange"));
-            self.inner.streaming(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.PeerService/Exchange";
+            let request = request.into_streaming_request().map(client::OutgoingRequests::streamed);
+            client::open_stream(&mut self.inner, path, request).await
         }
         /// Sends the state of a Raft group to a replica that needs log entries which are already purged.
         /// The first message is a header.
@@ -10598,24 +9816,10 @@ pub mod peer_service_client {
             tonic::Response<super::InstallSnapshotResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.PeerService/InstallSnapshot",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("switchboard.v1.PeerService", "InstallSnapshot"),
-                );
-            self.inner.client_streaming(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.PeerService/InstallSnapshot";
+            let request = request.into_streaming_request().map(client::OutgoingRequests::streamed);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Returns how much of an interrupted snapshot this node has kept.
         pub async fn snapshot_offset(
@@ -10625,22 +9829,10 @@ pub mod peer_service_client {
             tonic::Response<super::SnapshotOffsetResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.PeerService/SnapshotOffset",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.PeerService", "SnapshotOffset"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.PeerService/SnapshotOffset";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Sends changes of sessions in a shard that this node has a replica of. COMPACTED: changes are
         /// missing.
@@ -10651,22 +9843,10 @@ pub mod peer_service_client {
             tonic::Response<tonic::codec::Streaming<super::WatchResponse>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.PeerService/WatchShard",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.PeerService", "WatchShard"));
-            self.inner.server_streaming(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.PeerService/WatchShard";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::open_stream(&mut self.inner, path, request).await
         }
     }
 }
@@ -11388,22 +10568,10 @@ pub mod delivery_service_client {
             tonic::Response<tonic::codec::Streaming<super::DeliverResponse>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.DeliveryService/Deliver",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.DeliveryService", "Deliver"));
-            self.inner.streaming(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.DeliveryService/Deliver";
+            let request = request.into_streaming_request().map(client::OutgoingRequests::streamed);
+            client::open_stream(&mut self.inner, path, request).await
         }
     }
 }
@@ -11822,22 +10990,10 @@ pub mod chat_service_client {
             tonic::Response<tonic::codec::Streaming<super::RouteResponse>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.ChatService/Route",
-            );
-            let mut req = request.into_streaming_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.ChatService", "Route"));
-            self.inner.streaming(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.ChatService/Route";
+            let request = request.into_streaming_request().map(client::OutgoingRequests::streamed);
+            client::open_stream(&mut self.inner, path, request).await
         }
     }
 }
@@ -12160,22 +11316,10 @@ pub mod drain_service_client {
             tonic::Response<tonic::codec::Streaming<super::DrainResponse>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.DrainService/Drain",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.DrainService", "Drain"));
-            self.inner.server_streaming(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.DrainService/Drain";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::open_stream(&mut self.inner, path, request).await
         }
     }
 }
@@ -12604,22 +11748,10 @@ pub mod gateway_event_service_client {
             tonic::Response<tonic::codec::Streaming<super::GatewayEvent>>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.GatewayEventService/Watch",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.GatewayEventService", "Watch"));
-            self.inner.server_streaming(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.GatewayEventService/Watch";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::open_stream(&mut self.inner, path, request).await
         }
         /// Sums up what has happened since the previous call, for a gateway that looks for lost pushes.
         /// The node answers from its own replicas, and leaves other shards out. Call at least once a minute.
@@ -12630,24 +11762,10 @@ pub mod gateway_event_service_client {
             tonic::Response<super::SessionChangesResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.GatewayEventService/Changes",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(
-                    GrpcMethod::new("switchboard.v1.GatewayEventService", "Changes"),
-                );
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.GatewayEventService/Changes";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
     }
 }
@@ -13174,22 +12292,10 @@ pub mod cell_service_client {
             tonic::Response<super::ChangeCellsResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.CellService/Change",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.CellService", "Change"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.CellService/Change";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
         /// Also asks the other cells, for up to 3 s.
         pub async fn list(
@@ -13199,22 +12305,10 @@ pub mod cell_service_client {
             tonic::Response<super::ListCellsResponse>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.CellService/List",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.CellService", "List"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.CellService/List";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
     }
 }
@@ -13559,22 +12653,10 @@ pub mod cell_peer_service_client {
             tonic::Response<super::CellPeerMessage>,
             tonic::Status,
         > {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/switchboard.v1.CellPeerService/Call",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("switchboard.v1.CellPeerService", "Call"));
-            self.inner.unary(req, path, codec).await
+            use crate::rpc::client;
+            let path = "/switchboard.v1.CellPeerService/Call";
+            let request = request.into_request().map(client::OutgoingRequests::single);
+            client::decode(client::call(&mut self.inner, path, request).await)
         }
     }
 }
@@ -13758,5 +12840,318 @@ pub mod cell_peer_service_server {
     pub const SERVICE_NAME: &str = "switchboard.v1.CellPeerService";
     impl<T> tonic::server::NamedService for CellPeerServiceServer<T> {
         const NAME: &'static str = SERVICE_NAME;
+    }
+}
+#[cfg(feature = "grpc")]
+#[doc(hidden)]
+pub mod methods {
+    use crate::v1;
+    crate::rpc::services! {
+        AccessService {
+            Change(Single v1::ChangeAccessRequest) -> Single v1::ChangeAccessResponse;
+            Get(Single v1::GetAccessRequest) -> Single v1::GetAccessResponse;
+            Check(Single v1::CheckAccessRequest) -> Single v1::CheckAccessResponse;
+            Charge(Single v1::ChargeRequest) -> Single v1::ChargeResponse;
+        }
+        SessionService {
+            Claim(Single v1::ClaimRequest) -> Single v1::ClaimResponse;
+            Release(Single v1::ReleaseRequest) -> Single v1::ReleaseResponse;
+            Unregister(Single v1::UnregisterRequest) -> Single v1::UnregisterResponse;
+            ForgetPushToken(Single v1::ForgetPushTokenRequest) -> Single v1::ForgetPushTokenResponse;
+            Locate(Single v1::LocateRequest) -> Single v1::LocateResponse;
+            LocateStream(Streamed v1::LocateStreamRequest) -> Streamed crate::LocateStreamResponse;
+            Watch(Single v1::WatchRequest) -> Streamed v1::WatchResponse;
+        }
+        GatewayService {
+            Register(Single v1::RegisterRequest) -> Single v1::RegisterResponse;
+            KeepAlive(Streamed v1::KeepAliveRequest) -> Streamed v1::KeepAliveResponse;
+            Deregister(Single v1::DeregisterRequest) -> Single v1::DeregisterResponse;
+            List(Single v1::ListRequest) -> Single v1::ListResponse;
+            Watch(Single v1::WatchGatewaysRequest) -> Streamed v1::WatchGatewaysResponse;
+        }
+        MailboxService {
+            Enqueue(Single v1::EnqueueRequest) -> Single v1::EnqueueResponse;
+            EnqueueStream(Streamed v1::EnqueueStreamRequest) -> Streamed v1::EnqueueStreamResponse;
+            Fetch(Single v1::FetchRequest) -> Single v1::FetchResponse;
+            Ack(Single v1::AckRequest) -> Single v1::AckResponse;
+            Stat(Single v1::StatRequest) -> Single v1::StatResponse;
+            Purge(Single v1::PurgeRequest) -> Single v1::PurgeResponse;
+        }
+        ClusterService {
+            Status(Single v1::StatusRequest) -> Single v1::StatusResponse;
+            ShardMap(Single v1::ShardMapRequest) -> Single v1::ShardMapResponse;
+            WatchShardMap(Single v1::WatchShardMapRequest) -> Streamed v1::WatchShardMapResponse;
+            InitCluster(Single v1::InitClusterRequest) -> Single v1::InitClusterResponse;
+            ListNodes(Single v1::ListNodesRequest) -> Single v1::ListNodesResponse;
+            ListShards(Single v1::ListShardsRequest) -> Single v1::ListShardsResponse;
+            TransferLeader(Single v1::TransferLeaderRequest) -> Single v1::TransferLeaderResponse;
+            Upgrade(Single v1::UpgradeRequest) -> Single v1::UpgradeResponse;
+            CompareReplicas(Single v1::CompareReplicasRequest) -> Single v1::CompareReplicasResponse;
+            Backup(Single v1::BackupRequest) -> Streamed v1::BackupResponse;
+            Verify(Single v1::VerifyRequest) -> Streamed v1::VerifyResponse;
+            AddNode(Single v1::AddNodeRequest) -> Single v1::AddNodeResponse;
+            RemoveNode(Single v1::RemoveNodeRequest) -> Single v1::RemoveNodeResponse;
+            DrainNode(Single v1::DrainNodeRequest) -> Single v1::DrainNodeResponse;
+            PlanRebalance(Single v1::PlanRebalanceRequest) -> Single v1::PlanRebalanceResponse;
+            ApplyPlan(Single v1::ApplyPlanRequest) -> Streamed v1::MoveProgress;
+            MoveShard(Single v1::MoveShardRequest) -> Streamed v1::MoveProgress;
+            AbortMove(Single v1::AbortMoveRequest) -> Single v1::AbortMoveResponse;
+            ListMoves(Single v1::ListMovesRequest) -> Single v1::ListMovesResponse;
+            Probe(Single v1::ProbeRequest) -> Single v1::ProbeResponse;
+        }
+        ApiKeyService {
+            Create(Single v1::CreateApiKeyRequest) -> Single v1::CreateApiKeyResponse;
+            List(Single v1::ListApiKeysRequest) -> Single v1::ListApiKeysResponse;
+            Revoke(Single v1::RevokeApiKeyRequest) -> Single v1::RevokeApiKeyResponse;
+        }
+        KeyService {
+            Publish(Single v1::PublishKeysRequest) -> Single v1::PublishKeysResponse;
+            Claim(Single v1::ClaimKeysRequest) -> Single v1::ClaimKeysResponse;
+            Devices(Single v1::DevicesRequest) -> Single v1::DevicesResponse;
+            Remove(Single v1::RemoveDeviceRequest) -> Single v1::RemoveDeviceResponse;
+        }
+        ReportService {
+            Submit(Single v1::SubmitReportRequest) -> Single v1::SubmitReportResponse;
+            List(Single v1::ListReportsRequest) -> Single v1::ListReportsResponse;
+            Remove(Single v1::RemoveReportRequest) -> Single v1::RemoveReportResponse;
+        }
+        SplitService {
+            Begin(Single v1::BeginSplitRequest) -> Single v1::SplitProgress;
+            Abort(Single v1::AbortSplitRequest) -> Single v1::SplitProgress;
+            Progress(Single v1::SplitProgressRequest) -> Single v1::SplitProgress;
+        }
+        UserService {
+            Revoke(Single v1::RevokeRequest) -> Single v1::RevokeResponse;
+            Erase(Single v1::EraseRequest) -> Single v1::EraseResponse;
+        }
+        ValueService {
+            Get(Single v1::GetValuesRequest) -> Single v1::GetValuesResponse;
+            Write(Single v1::WriteValuesRequest) -> Single v1::WriteValuesResponse;
+            Scan(Single v1::ScanValuesRequest) -> Single v1::ScanValuesResponse;
+            Watch(Single v1::WatchValuesRequest) -> Streamed v1::WatchValuesResponse;
+        }
+        PeerService {
+            Identify(Single v1::IdentifyRequest) -> Single v1::IdentifyResponse;
+            Join(Single v1::JoinRequest) -> Single v1::JoinResponse;
+            Exchange(Streamed v1::PeerCalls) -> Streamed v1::PeerAnswers;
+            InstallSnapshot(Streamed v1::InstallSnapshotRequest) -> Single v1::InstallSnapshotResponse;
+            SnapshotOffset(Single v1::SnapshotOffsetRequest) -> Single v1::SnapshotOffsetResponse;
+            WatchShard(Single v1::WatchShardRequest) -> Streamed v1::WatchResponse;
+        }
+        DeliveryService {
+            Deliver(Streamed v1::DeliverRequest) -> Streamed v1::DeliverResponse;
+        }
+        ChatService {
+            Route(Streamed v1::RouteRequest) -> Streamed v1::RouteResponse;
+        }
+        DrainService {
+            Drain(Single v1::DrainRequest) -> Streamed v1::DrainResponse;
+        }
+        GatewayEventService {
+            Watch(Single v1::WatchGatewayEventsRequest) -> Streamed v1::GatewayEvent;
+            Changes(Single v1::SessionChangesRequest) -> Single v1::SessionChangesResponse;
+        }
+        CellService {
+            Change(Single v1::ChangeCellsRequest) -> Single v1::ChangeCellsResponse;
+            List(Single v1::ListCellsRequest) -> Single v1::ListCellsResponse;
+        }
+        CellPeerService {
+            Call(Single v1::CellPeerMessage) -> Single v1::CellPeerMessage;
+        }
+    }
+    crate::rpc::wire_messages! {
+        crate::LocateStreamResponse,
+        v1::AbortMoveRequest,
+        v1::AbortMoveResponse,
+        v1::AbortSplitRequest,
+        v1::AckRequest,
+        v1::AckResponse,
+        v1::AddNodeRequest,
+        v1::AddNodeResponse,
+        v1::ApplyPlanRequest,
+        v1::BackupRequest,
+        v1::BackupResponse,
+        v1::BeginSplitRequest,
+        v1::CellPeerMessage,
+        v1::ChangeAccessRequest,
+        v1::ChangeAccessResponse,
+        v1::ChangeCellsRequest,
+        v1::ChangeCellsResponse,
+        v1::ChargeRequest,
+        v1::ChargeResponse,
+        v1::CheckAccessRequest,
+        v1::CheckAccessResponse,
+        v1::ClaimKeysRequest,
+        v1::ClaimKeysResponse,
+        v1::ClaimRequest,
+        v1::ClaimResponse,
+        v1::CompareReplicasRequest,
+        v1::CompareReplicasResponse,
+        v1::CreateApiKeyRequest,
+        v1::CreateApiKeyResponse,
+        v1::DeliverRequest,
+        v1::DeliverResponse,
+        v1::DeregisterRequest,
+        v1::DeregisterResponse,
+        v1::DevicesRequest,
+        v1::DevicesResponse,
+        v1::DrainNodeRequest,
+        v1::DrainNodeResponse,
+        v1::DrainRequest,
+        v1::DrainResponse,
+        v1::EnqueueRequest,
+        v1::EnqueueResponse,
+        v1::EnqueueStreamRequest,
+        v1::EnqueueStreamResponse,
+        v1::EraseRequest,
+        v1::EraseResponse,
+        v1::FetchRequest,
+        v1::FetchResponse,
+        v1::ForgetPushTokenRequest,
+        v1::ForgetPushTokenResponse,
+        v1::GatewayEvent,
+        v1::GetAccessRequest,
+        v1::GetAccessResponse,
+        v1::GetValuesRequest,
+        v1::GetValuesResponse,
+        v1::IdentifyRequest,
+        v1::IdentifyResponse,
+        v1::InitClusterRequest,
+        v1::InitClusterResponse,
+        v1::InstallSnapshotRequest,
+        v1::InstallSnapshotResponse,
+        v1::JoinRequest,
+        v1::JoinResponse,
+        v1::KeepAliveRequest,
+        v1::KeepAliveResponse,
+        v1::ListApiKeysRequest,
+        v1::ListApiKeysResponse,
+        v1::ListCellsRequest,
+        v1::ListCellsResponse,
+        v1::ListMovesRequest,
+        v1::ListMovesResponse,
+        v1::ListNodesRequest,
+        v1::ListNodesResponse,
+        v1::ListReportsRequest,
+        v1::ListReportsResponse,
+        v1::ListRequest,
+        v1::ListResponse,
+        v1::ListShardsRequest,
+        v1::ListShardsResponse,
+        v1::LocateRequest,
+        v1::LocateResponse,
+        v1::LocateStreamRequest,
+        v1::MoveProgress,
+        v1::MoveShardRequest,
+        v1::PeerAnswers,
+        v1::PeerCalls,
+        v1::PlanRebalanceRequest,
+        v1::PlanRebalanceResponse,
+        v1::ProbeRequest,
+        v1::ProbeResponse,
+        v1::PublishKeysRequest,
+        v1::PublishKeysResponse,
+        v1::PurgeRequest,
+        v1::PurgeResponse,
+        v1::RegisterRequest,
+        v1::RegisterResponse,
+        v1::ReleaseRequest,
+        v1::ReleaseResponse,
+        v1::RemoveDeviceRequest,
+        v1::RemoveDeviceResponse,
+        v1::RemoveNodeRequest,
+        v1::RemoveNodeResponse,
+        v1::RemoveReportRequest,
+        v1::RemoveReportResponse,
+        v1::RevokeApiKeyRequest,
+        v1::RevokeApiKeyResponse,
+        v1::RevokeRequest,
+        v1::RevokeResponse,
+        v1::RouteRequest,
+        v1::RouteResponse,
+        v1::ScanValuesRequest,
+        v1::ScanValuesResponse,
+        v1::SessionChangesRequest,
+        v1::SessionChangesResponse,
+        v1::ShardMapRequest,
+        v1::ShardMapResponse,
+        v1::SnapshotOffsetRequest,
+        v1::SnapshotOffsetResponse,
+        v1::SplitProgress,
+        v1::SplitProgressRequest,
+        v1::StatRequest,
+        v1::StatResponse,
+        v1::StatusRequest,
+        v1::StatusResponse,
+        v1::SubmitReportRequest,
+        v1::SubmitReportResponse,
+        v1::TransferLeaderRequest,
+        v1::TransferLeaderResponse,
+        v1::UnregisterRequest,
+        v1::UnregisterResponse,
+        v1::UpgradeRequest,
+        v1::UpgradeResponse,
+        v1::VerifyRequest,
+        v1::VerifyResponse,
+        v1::WatchGatewayEventsRequest,
+        v1::WatchGatewaysRequest,
+        v1::WatchGatewaysResponse,
+        v1::WatchRequest,
+        v1::WatchResponse,
+        v1::WatchShardMapRequest,
+        v1::WatchShardMapResponse,
+        v1::WatchShardRequest,
+        v1::WatchValuesRequest,
+        v1::WatchValuesResponse,
+        v1::WriteValuesRequest,
+        v1::WriteValuesResponse,
+    }
+    crate::rpc::node_requests! {
+        Claim(v1::ClaimRequest) -> v1::ClaimResponse;
+        Release(v1::ReleaseRequest) -> v1::ReleaseResponse;
+        Unregister(v1::UnregisterRequest) -> v1::UnregisterResponse;
+        Locate(v1::LocateRequest) -> v1::LocateResponse;
+        Enqueue(v1::EnqueueRequest) -> v1::EnqueueResponse;
+        Fetch(v1::FetchRequest) -> v1::FetchResponse;
+        Ack(v1::AckRequest) -> v1::AckResponse;
+        Purge(v1::PurgeRequest) -> v1::PurgeResponse;
+        Register(v1::RegisterRequest) -> v1::RegisterResponse;
+        Deregister(v1::DeregisterRequest) -> v1::DeregisterResponse;
+        KeepAlive(v1::KeepAliveRequest) -> v1::KeepAliveResponse;
+        List(v1::ListRequest) -> v1::ListResponse;
+        TransferLeader(v1::TransferLeaderRequest) -> v1::TransferLeaderResponse;
+        Status(v1::StatusRequest) -> v1::StatusResponse;
+        StateHash(v1::StateHashRequest) -> v1::StateHashResponse;
+        Stat(v1::StatRequest) -> v1::StatResponse;
+        Leads(v1::LeadsRequest) -> v1::LeadsResponse;
+        AdvanceMove(v1::AdvanceMoveRequest) -> v1::AdvanceMoveResponse;
+        Moves(v1::MovesRequest) -> v1::MovesResponse;
+        ChangePlacement(v1::ChangePlacementRequest) -> v1::ChangePlacementResponse;
+        ForgetPushToken(v1::ForgetPushTokenRequest) -> v1::ForgetPushTokenResponse;
+        Revoke(v1::RevokeRequest) -> v1::RevokeResponse;
+        Erase(v1::EraseRequest) -> v1::EraseResponse;
+        PublishKeys(v1::PublishKeysRequest) -> v1::PublishKeysResponse;
+        ClaimKeys(v1::ClaimKeysRequest) -> v1::ClaimKeysResponse;
+        Devices(v1::DevicesRequest) -> v1::DevicesResponse;
+        RemoveDevice(v1::RemoveDeviceRequest) -> v1::RemoveDeviceResponse;
+        ReadPoint(v1::ReadPointRequest) -> v1::ReadPointResponse;
+        RaiseFormat(v1::RaiseFormatRequest) -> v1::RaiseFormatResponse;
+        Clock(v1::ClockRequest) -> v1::ClockResponse;
+        CreateApiKey(v1::CreateApiKeyRequest) -> v1::CreateApiKeyResponse;
+        ListApiKeys(v1::ListApiKeysRequest) -> v1::ListApiKeysResponse;
+        RevokeApiKey(v1::RevokeApiKeyRequest) -> v1::RevokeApiKeyResponse;
+        Activity(v1::ActivityRequest) -> v1::ActivityResponse;
+        DeepestMailboxes(v1::DeepestMailboxesRequest) -> v1::DeepestMailboxesResponse;
+        ChangeAccess(v1::ChangeAccessRequest) -> v1::ChangeAccessResponse;
+        GetAccess(v1::GetAccessRequest) -> v1::GetAccessResponse;
+        CheckAccess(v1::CheckAccessRequest) -> v1::CheckAccessResponse;
+        Charge(v1::ChargeRequest) -> v1::ChargeResponse;
+        SubmitReport(v1::SubmitReportRequest) -> v1::SubmitReportResponse;
+        ListReports(v1::ListReportsRequest) -> v1::ListReportsResponse;
+        RemoveReport(v1::RemoveReportRequest) -> v1::RemoveReportResponse;
+        GetValues(v1::GetValuesRequest) -> v1::GetValuesResponse;
+        WriteValues(v1::WriteValuesRequest) -> v1::WriteValuesResponse;
+        ScanShard(v1::ScanShardRequest) -> v1::ScanShardResponse;
+        HandOver(v1::HandOverRequest) -> v1::HandOverResponse;
     }
 }
