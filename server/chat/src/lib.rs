@@ -32,4 +32,5 @@ pub use notifier::{
     NotifierStartError, PushKeyError, REPLAY_WINDOW_S, SecretsError, VapidKeyError, WakeUpTrial,
     try_wake_up,
 };
+pub use routing::PERMISSIONS;
 pub use server::{ChatServer, ChatStartError, start, start_in};

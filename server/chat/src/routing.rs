@@ -17,4 +17,8 @@ mod route_stream;
 mod router;
 mod store_queue;
 
-pub(crate) use self::{chat_api::ChatApi, router::Router};
+pub use self::chat_api::PERMISSIONS;
+pub(crate) use self::{
+    chat_api::{ChatApi, rpcs},
+    router::Router,
+};

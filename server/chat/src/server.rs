@@ -5,7 +5,7 @@ use std::{net::SocketAddr, sync::Arc};
 use switchboard_api::{
     FILE_DESCRIPTOR_SET,
     limits::REQUEST_BYTES_MAX,
-    v1::{chat_service_server::ChatServiceServer, register_request::Kind},
+    v1::{methods::ChatService, register_request::Kind},
 };
 use switchboard_process::{
     BindError, Readiness, Shutdown, bind,
@@ -18,7 +18,6 @@ use switchboard_sdk::{Alarms, Client, ClientOptions, Lease, Load, Registration};
 use switchboard_transport::{InProcessNetwork, InboundStreams};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tonic::{server::NamedService as _, service::Routes};
 use tracing::warn;
 
 use crate::{
@@ -26,7 +25,7 @@ use crate::{
     delivery::PushDispatcher,
     limits::{DRAIN_TIMEOUT, HTTP2_PING_INTERVAL},
     notifier::{EventWebhook, Notifier, NotifierStartError},
-    routing::{ChatApi, Router},
+    routing::{self, ChatApi, Router},
 };
 
 /// Why a chat process did not start.
@@ -154,7 +153,7 @@ fn launch(config: &ChatConfig, local: &InProcessNetwork) -> Result<ChatServer, C
     let api = Arc::new(ChatApi::new(Arc::new(router), shutdown.clone(), inbound));
     api.serve_in(local, &advertise);
     let accepted = AcceptedCallers { credentials, insecure: config.insecure };
-    let grpc = grpc_server(api, &readiness, accepted)?;
+    let grpc = grpc_server(&api, &readiness, accepted)?;
     let failed = grpc.spawn(grpc_listener, &shutdown);
 
     let shard_map = store.watch_shard_map();
@@ -177,19 +176,20 @@ fn launch(config: &ChatConfig, local: &InProcessNetwork) -> Result<ChatServer, C
 }
 
 fn grpc_server(
-    api: Arc<ChatApi>,
+    api: &Arc<ChatApi>,
     readiness: &Readiness,
     accepted: AcceptedCallers,
 ) -> Result<GrpcServer, ReflectionError> {
-    let service = ChatServiceServer::from_arc(api).max_decoding_message_size(REQUEST_BYTES_MAX);
+    let mut rpcs = routing::rpcs(api);
+    rpcs.iter_mut().for_each(|rpc| rpc.request_bytes_max = REQUEST_BYTES_MAX);
     let options = GrpcOptions {
         descriptors: FILE_DESCRIPTOR_SET,
-        health_names: &[ChatServiceServer::<ChatApi>::NAME],
+        health_names: &[ChatService::NAME],
         ping_interval: HTTP2_PING_INTERVAL,
         window_bytes: None,
         streams_max: None,
     };
-    GrpcServer::new(Routes::new(service), options, readiness, accepted)
+    GrpcServer::new(rpcs, options, readiness, accepted)
 }
 
 /// Raises an alarm while gateways do not reach this process at `advertise`.

@@ -54,6 +54,10 @@ mod user_limits;
 
 pub use config::{AttachmentsConfig, BudgetsConfig, GatewayConfig};
 pub use server::{GatewayServer, start, start_in, start_with};
+pub use sessions::{
+    delivery_service::PERMISSIONS as DELIVERY_PERMISSIONS,
+    drain_service::PERMISSIONS as DRAIN_PERMISSIONS,
+};
 pub use start_error::GatewayStartError;
 pub use tokens::{
     LoginKeyError, LoginKeyFault, MintError, SigningKey, TokenCheckerError, TokenError,

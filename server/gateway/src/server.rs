@@ -6,10 +6,7 @@ use switchboard_api::{
     FILE_DESCRIPTOR_SET,
     device::v1::redirect::Reason,
     limits::GRPC_MESSAGE_BYTES_MAX,
-    v1::{
-        delivery_service_server::DeliveryServiceServer, drain_service_server::DrainServiceServer,
-        register_request::Kind,
-    },
+    v1::{methods::DeliveryService, register_request::Kind},
 };
 use switchboard_process::{
     Readiness, Shutdown, bind,
@@ -21,7 +18,6 @@ use switchboard_sdk::{Client, ClientOptions, Lease, Load, Registration};
 use switchboard_transport::InProcessNetwork;
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
-use tonic::{server::NamedService as _, service::Routes};
 use tracing::warn;
 
 use crate::{
@@ -33,8 +29,8 @@ use crate::{
     metrics::GatewayMetrics,
     reachability,
     sessions::{
-        delivery_service::DeliveryServer,
-        drain_service::DrainServer,
+        delivery_service::{self, DeliveryServer},
+        drain_service::{self, DrainServer},
         home_redirects, lease,
         reconciliation::{self, Reconciler},
     },
@@ -146,7 +142,7 @@ fn launch(
         stop: stop.clone(),
     });
     spawn_until(&stop, delivery.clone().serve_local(local_streams));
-    let grpc = grpc_server(&gateway, delivery, &readiness, accepted)?;
+    let grpc = grpc_server(&gateway, &delivery, &readiness, accepted)?;
     let grpc_failed = grpc.spawn(grpc_listener, &shutdown);
     let reachability =
         reachability::run(client.clone(), gateway.clone(), inbound, advertise, readiness.clone());
@@ -206,23 +202,23 @@ fn spawn_until(stop: &CancellationToken, task: impl Future<Output = ()> + Send +
 /// Builds the gRPC server with the services that chat processes and operators call.
 fn grpc_server(
     gateway: &Gateway,
-    delivery: Arc<DeliveryServer>,
+    delivery: &Arc<DeliveryServer>,
     readiness: &Readiness,
     accepted: AcceptedCallers,
 ) -> Result<GrpcServer, ReflectionError> {
     let drain =
         DrainServer { connections: gateway.connections.clone(), state: gateway.drain.clone() };
-    let delivery =
-        DeliveryServiceServer::from_arc(delivery).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
+    let mut rpcs = delivery_service::rpcs(delivery);
+    rpcs.iter_mut().for_each(|rpc| rpc.request_bytes_max = GRPC_MESSAGE_BYTES_MAX);
+    rpcs.extend(drain_service::rpcs(&Arc::new(drain)));
     let options = GrpcOptions {
         descriptors: FILE_DESCRIPTOR_SET,
-        health_names: &[DeliveryServiceServer::<DeliveryServer>::NAME],
+        health_names: &[DeliveryService::NAME],
         ping_interval: CALLER_KEEP_ALIVE,
         window_bytes: Some(DELIVER_WINDOW_BYTES),
         streams_max: None,
     };
-    let routes = Routes::new(delivery).add_service(DrainServiceServer::new(drain));
-    GrpcServer::new(routes, options, readiness, accepted)
+    GrpcServer::new(rpcs, options, readiness, accepted)
 }
 
 impl GatewayServer {

@@ -1,17 +1,17 @@
 //! A gRPC server with certificates, health checks, reflection and a graceful shutdown.
 //!
 //! ```text
-//! TcpListener ─▶ incoming (TLS) ── Caller ──▶ permission_check ──▶ services
-//!                                             permissions: which role may call what
+//! TcpListener ─▶ incoming (TLS) ── Caller ──▶ dispatch ──▶ the handler of an Rpc
+//!                                             finds the rpc and checks the caller's role
 //! ```
 
 mod caller;
 mod cancellable_streams;
 mod certificate_expiry;
+mod dispatch;
 mod incoming;
 mod loop_servers;
-mod permission_check;
-mod permissions;
+mod rpc;
 
 use std::time::Duration;
 
@@ -24,8 +24,13 @@ use tonic::{
 };
 use tonic_health::{ServingStatus, server::HealthReporter};
 
-use self::cancellable_streams::CancellableStreams;
-pub use self::{caller::Caller, incoming::AcceptedCallers, permission_check::check_roles};
+pub use self::{
+    caller::Caller,
+    dispatch::STANDARD_PERMISSIONS,
+    incoming::AcceptedCallers,
+    rpc::{Interceptor, OutgoingResponses, PendingCall, Permission, Rpc},
+};
+use self::{cancellable_streams::CancellableStreams, dispatch::Dispatcher};
 use crate::{
     Readiness, Shutdown,
     limits::{
@@ -39,11 +44,11 @@ pub use tonic_reflection::server::Error as ReflectionError;
 
 /// The settings of a server.
 #[derive(Clone, Copy, Debug)]
-pub struct GrpcOptions {
+pub struct GrpcOptions<'a> {
     /// The encoded descriptors of the services, for reflection.
     pub descriptors: &'static [u8],
     /// The names of the services in health checks.
-    pub health_names: &'static [&'static str],
+    pub health_names: &'a [&'static str],
     /// The interval of pings on an idle connection. The connection is closed if a ping is not
     /// answered within the same time.
     pub ping_interval: Duration,
@@ -58,23 +63,23 @@ pub struct GrpcOptions {
 pub struct GrpcServer {
     server: Server,
     accepted: AcceptedCallers,
-    routes: Routes,
+    dispatcher: Dispatcher,
     health: HealthReporter,
-    health_names: &'static [&'static str],
+    health_names: Vec<&'static str>,
     readiness: Readiness,
     /// Ends the streams of health checks and reflection, which clients may keep open for days.
     end_streams: CancellationToken,
 }
 
 impl GrpcServer {
-    /// Adds health checks and reflection to the services in `routes`. The health checks report
+    /// Makes a server with `rpcs`, health checks and reflection. The health checks report
     /// `readiness`.
     ///
     /// # Errors
     /// When `descriptors` is not valid.
     pub fn new(
-        routes: Routes,
-        options: GrpcOptions,
+        rpcs: Vec<Rpc>,
+        options: GrpcOptions<'_>,
         readiness: &Readiness,
         accepted: AcceptedCallers,
     ) -> Result<Self, ReflectionError> {
@@ -86,10 +91,11 @@ impl GrpcServer {
         describe_metrics();
         let (health, health_service) = tonic_health::server::health_reporter();
         let end_streams = CancellationToken::new();
-        let routes = routes
+        let standard_services = Routes::default()
             .add_service(CancellableStreams::new(health_service, &end_streams))
             .add_service(CancellableStreams::new(reflection().build_v1()?, &end_streams))
             .add_service(CancellableStreams::new(reflection().build_v1alpha()?, &end_streams));
+        let dispatcher = Dispatcher::new(rpcs, standard_services);
         let server = Server::builder()
             .initial_stream_window_size(options.window_bytes)
             .initial_connection_window_size(options.window_bytes)
@@ -100,8 +106,8 @@ impl GrpcServer {
             .http2_max_local_error_reset_streams(Some(HTTP2_INVALID_STREAMS_MAX))
             .http2_keepalive_interval(Some(options.ping_interval))
             .http2_keepalive_timeout(Some(options.ping_interval));
-        let (health_names, readiness) = (options.health_names, readiness.clone());
-        Ok(Self { server, accepted, routes, health, health_names, readiness, end_streams })
+        let (health_names, readiness) = (options.health_names.to_vec(), readiness.clone());
+        Ok(Self { server, accepted, dispatcher, health, health_names, readiness, end_streams })
     }
 
     /// Serves until `shutdown` is cancelled and all calls have ended.
@@ -124,8 +130,8 @@ impl GrpcServer {
     ) -> Result<(), Error> {
         let watch_certificate = certificate_expiry::watch(self.accepted.credentials.clone());
         let incoming = incoming::accept_connections(listener, self.accepted);
-        let serving = loop_servers::serve(self.server, self.routes, incoming, shutdown.clone());
-        let report = |is_ready| report_health(&self.health, self.health_names, is_ready);
+        let serving = loop_servers::serve(self.server, self.dispatcher, incoming, shutdown.clone());
+        let report = |is_ready| report_health(&self.health, &self.health_names, is_ready);
         // Every report is sent to the clients that watch the health status, so report only changes.
         let report_until_stopped = async {
             let mut is_ready = self.readiness.is_ready();

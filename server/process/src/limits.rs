@@ -56,6 +56,9 @@ pub const EXPIRY_WARNING_INTERVAL: Duration = Duration::from_secs(60 * 60);
 /// limit.
 pub const HTTP2_STREAMS_MAX: u32 = 1024;
 
+/// Largest request message of an rpc that has no limit of its own. This is the default of gRPC.
+pub const GRPC_REQUEST_BYTES_DEFAULT: usize = 4 * 1024 * 1024;
+
 /// Maximum total size of the headers of one HTTP/2 request.
 pub const HTTP2_HEADER_BYTES_MAX: u32 = 16 * 1024;
 

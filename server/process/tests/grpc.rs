@@ -35,7 +35,7 @@ use tokio::{
     time::timeout,
 };
 use tokio_rustls::TlsConnector;
-use tonic::{Code, Status, service::Routes, transport::Channel};
+use tonic::{Code, Status, transport::Channel};
 use tonic_health::pb::{
     HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
 };
@@ -45,7 +45,7 @@ use self::bad_requests::{header_flood, oversized_handshake, rapid_resets, tls12_
 /// Longest wait for any condition.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-const OPTIONS: GrpcOptions = GrpcOptions {
+const OPTIONS: GrpcOptions<'_> = GrpcOptions {
     descriptors: switchboard_api::FILE_DESCRIPTOR_SET,
     health_names: &[],
     ping_interval: TIMEOUT,
@@ -83,10 +83,16 @@ fn load(dir: &Path, name: &str) -> Credentials {
     Credentials::load(&file("ca.pem".to_owned()), &certificate, &key).unwrap()
 }
 
-/// Starts a server that has only health checks and reflection. It ends with the test.
+switchboard_process::rpcs! {
+    |nothing: (), caller, request|
+    DrainService::Drain for [Operator] => Err(Status::unimplemented("nothing to drain")),
+}
+
+/// Starts a server that has health checks, reflection and `Drain`. It ends with the test.
 async fn start(credentials: Credentials) -> SocketAddr {
     let accepted = AcceptedCallers { credentials, insecure: false };
-    let server = GrpcServer::new(Routes::default(), OPTIONS, &Readiness::new(), accepted).unwrap();
+    let server =
+        GrpcServer::new(rpcs(&Arc::default()), OPTIONS, &Readiness::new(), accepted).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     server.spawn(listener, &Shutdown::new());
@@ -188,7 +194,7 @@ async fn a_role_may_make_only_its_calls() {
     let expected = "switchboard.v1.DrainService/Drain needs the role operator, but the certificate \
                     of `chat-7` has the role chat";
     assert_eq!(refused.message(), expected);
-    // The call passes the permission check, but this server has no such service.
+    // The call passes the permission check, and reaches the handler.
     let passed = drain(authority.issue_for_loopback("admin", CertificateRole::Operator)).await;
     assert_eq!(passed.code(), Code::Unimplemented);
 }
@@ -279,7 +285,7 @@ async fn others_are_served_while_clients_stall_in_their_handshakes() {
 async fn a_watcher_of_health_gets_each_status_once() {
     let (readiness, shutdown) = (Readiness::new(), Shutdown::new());
     let accepted = AcceptedCallers::default();
-    let server = GrpcServer::new(Routes::default(), OPTIONS, &readiness, accepted).unwrap();
+    let server = GrpcServer::new(Vec::new(), OPTIONS, &readiness, accepted).unwrap();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = endpoint_at(listener.local_addr().unwrap(), &Credentials::default());
     let stop = shutdown.token();

@@ -37,9 +37,9 @@ pub(crate) fn invalid_request(fault: &ValidationError) -> Status {
     status(Code::InvalidArgument, fault.reason(), fault.to_string(), None)
 }
 
-/// The next request of a stream cannot be read.
+/// Replaces tonic's error for a request that is too large by the error that the API promises.
 pub(crate) fn unreadable_request(error: Status) -> Status {
-    // tonic's decoder refuses messages above its size limit with this code.
+    // tonic's decoder refuses messages above its size limit with this code. No handler uses it.
     if error.code() == Code::OutOfRange { request_too_large() } else { error }
 }
 
@@ -49,6 +49,11 @@ pub(crate) fn request_too_large() -> Status {
         switchboard_api::limits::REQUEST_BYTES_MAX
     );
     status(Code::InvalidArgument, "REQUEST_TOO_LARGE", message, None)
+}
+
+/// Another cell has forwarded a request that is not about a user or a shard.
+pub(crate) fn stays_in_cell() -> Status {
+    Status::unimplemented("this request does not cross cells")
 }
 
 pub(crate) fn too_many_watches(max: usize) -> Status {

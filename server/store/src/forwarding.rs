@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  leaders.rs        which node leads a shard
-//!  requests.rs       every request that nodes forward, and its answer
+//!  requests.rs       one request, answered by one node
 //!  batches.rs        one batch, answered by the leaders of several shards
 //!  cells.rs          requests about the users of another cell
 //! ```

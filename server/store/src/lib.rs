@@ -1,7 +1,7 @@
 //! The store process: sessions, mailboxes, leases of other processes, and placement, over gRPC.
 //!
 //! ```text
-//!  services/                    one file per gRPC service: checks a request and passes it on
+//!  api/                         gRPC: a row for each rpc, with its roles, checks and forwarding
 //!  http_api/                    the same for back ends and the console, over HTTP with API keys
 //!  resp/                        the Redis protocol
 //!     ├─ values/                the key-value store
@@ -20,6 +20,7 @@
 #![forbid(unsafe_code)]
 
 mod access;
+mod api;
 mod api_keys;
 mod batch_proposal;
 mod cluster;
@@ -43,7 +44,6 @@ mod reports;
 mod resp;
 mod response_size;
 mod server;
-mod services;
 mod sessions;
 mod shard_rules;
 mod shard_watch;
@@ -51,6 +51,9 @@ mod store_node;
 mod streams;
 mod values;
 
+pub use api::{
+    admin_rpcs::PERMISSIONS as ADMIN_PERMISSIONS, node_rpcs::PERMISSIONS as NODE_PERMISSIONS,
+};
 pub use config::{DefaultPolicy, LimitsConfig, StoreConfig};
 pub use peers::membership::MembershipFileError;
 pub use resp::parser::{ParsedCommand, RespParser, RespSyntaxError};

@@ -1,7 +1,6 @@
 //! Starting, running and stopping a store process.
 
 mod api_key_file;
-mod grpc;
 mod open_node;
 mod readiness;
 
@@ -29,6 +28,10 @@ use tokio::{
 
 pub use self::api_key_file::ApiKeyFileError;
 use crate::{
+    api::{
+        admin_rpcs::{self, Admin},
+        build_server, node_rpcs,
+    },
     config::StoreConfig,
     console,
     http_api::{self, LocalAccess},
@@ -187,6 +190,7 @@ async fn launch(
     let peers = PeerNodes::open(config.node_id, config.formats, config.data.clone(), credentials)?;
     let node = open_node::open_node(&config, &environment, &peers, grpc_address).await?;
     let store = Arc::new(build_store_node(config, environment.clock, node, peers, http_address));
+    let admin = Admin::register(&store);
     spawn_background_tasks(&store);
     store.serve_enqueue_streams_in(&environment.local);
     let readiness = Readiness::new();
@@ -195,8 +199,10 @@ async fn launch(
     let pages = console::router(store.clone()).merge(api).merge(environment.pages);
     http::serve(http_listener, &readiness, pages, &store.shutdown)
         .map_err(|error| serve_error(&error))?;
-    let grpc_server =
-        grpc::build_server(&store, &readiness, accepted).map_err(|error| serve_error(&error))?;
+    let mut rpcs = node_rpcs::rpcs(&store);
+    rpcs.extend(admin_rpcs::rpcs(&admin));
+    let grpc_server = build_server(rpcs, &store.shutdown, &readiness, accepted)
+        .map_err(|error| serve_error(&error))?;
     let grpc = tokio::spawn(grpc_server.serve(grpc_listener, store.shutdown.token()));
     store.shutdown.spawn(readiness::keep_up_to_date(store.clone(), readiness.clone()));
     let mut addresses = vec![("store-grpc", grpc_address), ("store-http", http_address)];
@@ -216,6 +222,7 @@ fn build_store_node(
     StoreNode {
         raft_node: node,
         peers,
+        admin_handler: Default::default(),
         placement_lock: tokio::sync::Mutex::default(),
         shards_default: config.shards,
         leaders: LeaderTable::default(),

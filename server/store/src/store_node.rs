@@ -8,10 +8,16 @@ pub(crate) mod leader_table;
 pub(crate) mod lease_table;
 pub(crate) mod move_progress;
 
-use std::{collections::BTreeSet, net::SocketAddr, path::PathBuf, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    net::SocketAddr,
+    path::PathBuf,
+    sync::{Arc, OnceLock},
+};
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use switchboard_api::v1::{self, DeviceRef};
+use switchboard_api::v1::{self, DeviceRef, forwarded_answer::Answer, forwarded_call::Call};
 use switchboard_engine::{
     AccessPolicy, Clock, Command, MetaState, Reply, Shard, ShardRange, ShardSplit,
 };
@@ -27,11 +33,16 @@ use self::{
 };
 use crate::{errors, peers::PeerNodes};
 
+/// Answers the forwarded requests of operators.
+pub(crate) type AdminHandler =
+    Box<dyn Fn(Call) -> BoxFuture<'static, Result<Answer, Status>> + Send + Sync>;
+
 /// One node of the store. Its methods are defined in the modules of this crate, by subject.
 pub(crate) struct StoreNode {
     /// The replicas on this node.
     pub(crate) raft_node: Node,
     pub(crate) peers: Arc<PeerNodes>,
+    pub(crate) admin_handler: OnceLock<AdminHandler>,
     /// Held while a cluster is bootstrapped, and while its members or its placement are changed.
     pub(crate) placement_lock: tokio::sync::Mutex<()>,
     /// The number of shards of a new cluster, unless the request specifies it.

@@ -18,7 +18,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("switchboard-bindings", &["api", "core", "device", "messenger"]),
     ("switchboard-accounts", &["api", "core", "engine"]),
     ("switchboard-histories", &["api"]),
-    ("switchboard-process", &["transport"]),
+    ("switchboard-process", &["api", "transport"]),
     ("switchboard-store", &["engine", "raft", "api", "transport", "process"]),
     ("switchboard-gateway", &["api", "transport", "sdk", "process"]),
     ("switchboard-chat", &["api", "transport", "sdk", "process"]),

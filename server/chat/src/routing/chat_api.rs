@@ -2,16 +2,15 @@
 
 use std::sync::{Arc, Weak, atomic::Ordering};
 
-use futures::StreamExt as _;
 use parking_lot::Mutex;
-use switchboard_api::v1::{RouteRequest, RouteResponse, chat_service_server::ChatService};
+use switchboard_api::v1::{RouteRequest, RouteResponse};
 use switchboard_process::Shutdown;
 use switchboard_transport::{
     InProcessNetwork, InboundStream, InboundStreams, IncomingMessages, LocalStream,
 };
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::Status;
 
 use super::{route_stream, router::Router};
 use crate::limits::{STREAM_RESPONSES_MAX, STREAMS_MAX};
@@ -46,6 +45,15 @@ impl ChatApi {
             *shared = Arc::downgrade(&inbound);
             api.spawn_stream(requests, responses, inbound)
         });
+    }
+
+    fn route(
+        &self,
+        requests: IncomingMessages<RouteRequest>,
+    ) -> Result<ReceiverStream<Result<RouteResponse, Status>>, Status> {
+        let (sender, responses) = mpsc::channel(STREAM_RESPONSES_MAX);
+        self.spawn_stream(requests, sender, Arc::new(self.inbound.opened()))?;
+        Ok(ReceiverStream::new(responses))
     }
 
     fn spawn_stream(
@@ -91,16 +99,7 @@ impl Drop for OpenStream {
     }
 }
 
-#[tonic::async_trait]
-impl ChatService for ChatApi {
-    type RouteStream = ReceiverStream<Result<RouteResponse, Status>>;
-
-    async fn route(
-        &self,
-        request: Request<Streaming<RouteRequest>>,
-    ) -> Result<Response<Self::RouteStream>, Status> {
-        let (sender, responses) = mpsc::channel(STREAM_RESPONSES_MAX);
-        self.spawn_stream(request.into_inner().boxed(), sender, Arc::new(self.inbound.opened()))?;
-        Ok(Response::new(ReceiverStream::new(responses)))
-    }
+switchboard_process::rpcs! {
+    |api: ChatApi, caller, requests|
+    ChatService::Route for [Node, Gateway] => api.route(requests),
 }

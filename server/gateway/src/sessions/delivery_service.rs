@@ -12,7 +12,6 @@ use switchboard_api::device::v1::{self as device, server_frame::Frame};
 use switchboard_api::v1::{
     DeliverRequest, DeliverResponse, ItemStatus, RelayedItem,
     deliver_request::{AccessChanged, KeysLow, Push, Revoked},
-    delivery_service_server::DeliveryService,
     release_request,
 };
 use switchboard_process::event_loops;
@@ -20,7 +19,6 @@ use switchboard_transport::{InboundStreams, IncomingMessages, LocalStream};
 use tokio::sync::{Notify, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
-use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     held_responses::{DeliverResponseSender, HeldResponses, is_from_chat},
@@ -117,18 +115,13 @@ impl DeliveryServer {
     }
 }
 
-#[tonic::async_trait]
-impl DeliveryService for DeliveryServer {
-    type DeliverStream = ReceiverStream<Result<DeliverResponse, Status>>;
-
-    async fn deliver(
-        &self,
-        request: Request<Streaming<DeliverRequest>>,
-    ) -> Result<Response<Self::DeliverStream>, Status> {
+switchboard_process::rpcs! {
+    |server: DeliveryServer, caller, requests|
+    DeliveryService::Deliver for [Node, Gateway, Chat] => {
         let (responses, outbound) = mpsc::channel(DELIVER_RESPONSES_QUEUED_MAX);
-        self.spawn_stream(request.into_inner().boxed(), responses);
-        Ok(Response::new(ReceiverStream::new(outbound)))
-    }
+        server.spawn_stream(requests, responses);
+        Ok(ReceiverStream::new(outbound))
+    },
 }
 
 /// What the caller of [`handle_request`] has to do afterwards.

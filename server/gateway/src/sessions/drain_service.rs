@@ -17,11 +17,11 @@ use std::{
 
 use switchboard_api::{
     device::v1::redirect::Reason,
-    v1::{DrainRequest, DrainResponse, drain_service_server::DrainService},
+    v1::{DrainRequest, DrainResponse},
 };
 use tokio::{sync::mpsc, time::interval};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status};
+use tonic::Status;
 use tracing::info;
 
 use super::drain_state::DrainState;
@@ -36,15 +36,17 @@ pub(crate) struct DrainServer {
     pub(crate) state: Arc<DrainState>,
 }
 
-#[tonic::async_trait]
-impl DrainService for DrainServer {
-    type DrainStream = ReceiverStream<Result<DrainResponse, Status>>;
+switchboard_process::rpcs! {
+    |server: DrainServer, caller, request|
+    DrainService::Drain for [Operator] => server.begin_drain(request),
+}
 
-    async fn drain(
+impl DrainServer {
+    fn begin_drain(
         &self,
-        request: Request<DrainRequest>,
-    ) -> Result<Response<Self::DrainStream>, Status> {
-        let rate_per_s = match request.into_inner().rate_per_s {
+        request: DrainRequest,
+    ) -> Result<ReceiverStream<Result<DrainResponse, Status>>, Status> {
+        let rate_per_s = match request.rate_per_s {
             0 => DRAIN_RATE_DEFAULT,
             rate => rate.min(DRAIN_RATE_MAX),
         };
@@ -56,7 +58,7 @@ impl DrainService for DrainServer {
         let (progress, responses) = mpsc::channel(1);
         let (connections, state) = (self.connections.clone(), self.state.clone());
         tokio::spawn(async move { drain(&connections, &state, rate_per_s, &progress).await });
-        Ok(Response::new(ReceiverStream::new(responses)))
+        Ok(ReceiverStream::new(responses))
     }
 }
 

@@ -6,18 +6,15 @@ use std::{collections::HashMap, convert::Infallible, pin::pin};
 use futures::{Stream, StreamExt as _, stream};
 use tokio::{runtime, sync::mpsc, task::JoinSet};
 use tokio_util::sync::CancellationToken;
-use tonic::{
-    service::Routes,
-    transport::{Error, Server},
-};
+use tonic::transport::{Error, Server};
 
-use super::{incoming::AcceptedConnection, permission_check::PermissionCheck};
+use super::{dispatch::Dispatcher, incoming::AcceptedConnection};
 use crate::{event_loops, limits::HANDSHAKES_MAX};
 
 /// Serves until `shutdown` is cancelled and all calls have ended.
 pub(super) async fn serve(
     server: Server,
-    routes: Routes,
+    dispatcher: Dispatcher,
     incoming: impl Stream<Item = (runtime::Id, AcceptedConnection)>,
     shutdown: CancellationToken,
 ) -> Result<(), Error> {
@@ -27,7 +24,7 @@ pub(super) async fn serve(
         inboxes.insert(event_loop.id(), inbox);
         let connections = stream::poll_fn(move |context| connections.poll_recv(context));
         let serving = server.clone().serve_with_incoming_shutdown(
-            PermissionCheck::new(routes.clone()),
+            dispatcher.clone(),
             connections.map(Ok::<AcceptedConnection, Infallible>),
             shutdown.clone().cancelled_owned(),
         );

@@ -1,16 +1,17 @@
 //! Batches whose items belong to different shards: each item is answered by the leader of its
 //! user's shard, and the results are returned in the order of the items.
 
-use bytes::Bytes;
-use futures::future::join_all;
-use switchboard_api::v1::{self, ItemStatus};
+use futures::future::{OptionFuture, join_all};
+use switchboard_api::{
+    rpc::NodeRequest,
+    v1::{ItemStatus, forwarded_answer::Answer, forwarded_call::Call},
+};
 use switchboard_raft::{NodeId, shard_of};
 use tonic::Status;
 
-use super::requests::NodeRequest;
-use crate::store_node::{StoreNode, user_of};
+use crate::{errors, store_node::StoreNode};
 
-/// A request with items of many users.
+/// A request with items of many users. The field `split` in the table of rpcs implements this.
 pub(crate) trait BatchRequest: NodeRequest + Clone {
     type Item: Send;
     type ItemResult: Default + Send;
@@ -23,73 +24,6 @@ pub(crate) trait BatchRequest: NodeRequest + Clone {
 
     /// Builds an item result that contains only `status`.
     fn status_only_result(status: ItemStatus) -> Self::ItemResult;
-}
-
-/// Implements `BatchRequest` for each request type, given its item list and how to get an item's
-/// user.
-macro_rules! batch_requests {
-    ($($request:ident { $items:ident: $item:ty }, |$it:ident| $user:expr
-        => $response:ident($response_module:ident),)*) => {
-        $(impl BatchRequest for v1::$request {
-            type Item = $item;
-            type ItemResult = v1::$response_module::Result;
-
-            fn items_mut(&mut self) -> &mut Vec<Self::Item> {
-                &mut self.$items
-            }
-
-            fn user($it: &Self::Item) -> &[u8] {
-                $user
-            }
-
-            fn into_results(response: Self::Response) -> Vec<Self::ItemResult> {
-                response.results
-            }
-
-            fn into_response(results: Vec<Self::ItemResult>) -> Self::Response {
-                v1::$response { results }
-            }
-
-            fn status(result: &Self::ItemResult) -> ItemStatus {
-                result.status()
-            }
-
-            #[allow(clippy::needless_update, reason = "some results have only a status")]
-            fn status_only_result(status: ItemStatus) -> Self::ItemResult {
-                Self::ItemResult { status: status.into(), ..Default::default() }
-            }
-        })*
-    };
-}
-
-batch_requests! {
-    ClaimRequest { items: v1::claim_request::Item }, |item| user_of(&item.device)
-        => ClaimResponse(claim_response),
-    ReleaseRequest { items: v1::release_request::Item }, |item| user_of(&item.device)
-        => ReleaseResponse(release_response),
-    UnregisterRequest { items: v1::unregister_request::Item }, |item| user_of(&item.device)
-        => UnregisterResponse(unregister_response),
-    ForgetPushTokenRequest { items: v1::forget_push_token_request::Item },
-        |item| user_of(&item.device) => ForgetPushTokenResponse(forget_push_token_response),
-    RevokeRequest { devices: v1::DeviceRef }, |device| &device.user
-        => RevokeResponse(revoke_response),
-    EraseRequest { users: Bytes }, |user| user => EraseResponse(erase_response),
-    EnqueueRequest { items: v1::enqueue_request::Item }, |item| user_of(&item.to)
-        => EnqueueResponse(enqueue_response),
-    ChangeAccessRequest { items: v1::change_access_request::Item }, |item| &item.user
-        => ChangeAccessResponse(change_access_response),
-    CheckAccessRequest { items: v1::check_access_request::Item }, |item| &item.user
-        => CheckAccessResponse(check_access_response),
-    ChargeRequest { items: v1::charge_request::Item }, |item| &item.user
-        => ChargeResponse(charge_response),
-    GetValuesRequest { keys: v1::ValueRef }, |key| key.routing_key()
-        => GetValuesResponse(get_values_response),
-    WriteValuesRequest { writes: v1::ValueWrite }, |write| write.routing_key()
-        => WriteValuesResponse(write_values_response),
-    AckRequest { items: v1::ack_request::Item }, |item| user_of(&item.device)
-        => AckResponse(ack_response),
-    StatRequest { items: v1::stat_request::Item }, |item| user_of(&item.device)
-        => StatResponse(stat_response),
 }
 
 /// A batch divided by the nodes that answer its items.
@@ -181,7 +115,7 @@ impl StoreNode {
         request: R,
     ) -> Result<R::Response, Status> {
         if self.is_whole_store() {
-            return request.answer(self).await;
+            return self.answer_here(request).await;
         }
         self.answer_divided(request, &self.remote_leaders()).await
     }
@@ -195,7 +129,7 @@ impl StoreNode {
         let table = self.raft_node.shard_table();
         let is_readable = |group: &Option<_>| group.as_ref().is_some_and(is_caught_up);
         if table.iter().all(is_readable) {
-            return request.answer(self).await;
+            return self.answer_here(request).await;
         }
         let leaders = self.remote_leaders().into_iter().zip(table.iter());
         let absent = leaders.map(|(leader, group)| leader.filter(|_| !is_readable(group)));
@@ -211,36 +145,45 @@ impl StoreNode {
     ) -> Result<R::Response, Status> {
         let mut results = MergedResults::new(request.items_mut().len());
         let DividedBatch { mut local, remote } = divide(request, leaders);
+        let mut parts = Vec::with_capacity(remote.len() + 1);
         let has_local_items = !local.request.items_mut().is_empty();
-        let parts = remote.len() + usize::from(has_local_items);
-        let forwarded: Vec<_> = remote
-            .into_iter()
-            .map(|(node, BatchPart { request, positions })| {
-                let response = self.forward(node, request);
-                async move { (positions, response.await) }
-            })
-            .collect();
-        let answer_local = async {
-            if !has_local_items {
-                return None;
-            }
-            Some((local.positions, local.request.answer(self).await))
-        };
-        let (local, remote) = tokio::join!(answer_local, join_all(forwarded));
+        let local = has_local_items.then(|| {
+            parts.push((self.raft_node.node_id(), local.positions));
+            local.request.into_call()
+        });
+        let remote = remote.into_iter().map(|(node, part)| {
+            parts.push((node, part.positions));
+            (node, part.request.into_call())
+        });
+        let answers = self.ask_all(local, remote.collect()).await;
         let mut failure = None;
-        for (positions, response) in local.into_iter().chain(remote) {
-            match response {
-                Ok(response) => results.insert(&positions, R::into_results(response)),
+        for ((node, positions), answer) in parts.iter().zip(answers) {
+            match answer.map(R::unwrap_answer) {
+                Ok(Some(response)) => results.insert(positions, R::into_results(response)),
+                Ok(None) => failure = Some(errors::peer_unreachable(*node)),
                 Err(status) => failure = Some(status),
             }
         }
         match failure {
-            Some(status) if parts == 1 => Err(status),
+            Some(status) if parts.len() == 1 => Err(status),
             _ => {
                 let missing = || R::status_only_result(ItemStatus::Unavailable);
                 Ok(R::into_response(results.into_vec(missing)))
             }
         }
+    }
+
+    /// Asks this node and other nodes at the same time. The local answer is the first.
+    async fn ask_all(
+        &self,
+        local: Option<Call>,
+        remote: Vec<(NodeId, Call)>,
+    ) -> Vec<Result<Answer, Status>> {
+        let remote =
+            join_all(remote.into_iter().map(|(node, call)| self.peers.forward(node, call)));
+        let local = OptionFuture::from(local.map(|call| self.answer_call(call)));
+        let (local, remote) = tokio::join!(local, remote);
+        local.into_iter().chain(remote).collect()
     }
 }
 
@@ -255,6 +198,7 @@ mod tests {
     use switchboard_api::v1::{DeviceRef, ReleaseRequest, release_request::Item};
 
     use super::*;
+    use crate::store_node::user_of;
 
     fn release(users: &[String]) -> ReleaseRequest {
         let device = |user: &String| Some(DeviceRef { user: user.clone().into(), device: 1 });

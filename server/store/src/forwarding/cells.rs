@@ -8,12 +8,8 @@ use switchboard_engine::{CellId, CellPhase};
 use switchboard_raft::{NodeId, shard_of};
 use tonic::Status;
 
-use super::{batches::BatchRequest, requests::NodeRequest};
-use crate::{
-    errors, limits,
-    peers::handshake::PROTOCOL,
-    store_node::{StoreNode, user_of},
-};
+use super::{batches::BatchRequest, requests::Destination};
+use crate::{errors, limits, peers::handshake::PROTOCOL, store_node::StoreNode};
 
 impl StoreNode {
     pub(crate) fn is_cell(&self) -> bool {
@@ -93,35 +89,11 @@ impl StoreNode {
     }
 
     pub(crate) async fn answer_other_cell(&self, call: Call) -> Result<Answer, Status> {
-        let shard = |user: &[u8]| shard_of(user, self.raft_node.shard_count().unwrap_or(1));
-        macro_rules! route {
-            (batches: $($batch:ident),*; $($single:ident($it:ident) => $shard:expr,)*) => {
-                match call {
-                    $(Call::$batch(it) => self.answer_batch_in_cell(it).await.map(Answer::$batch),)*
-                    $(Call::$single($it) => self.ask_in_cell($shard, $it).await.map(Answer::$single),)*
-                    _ => Err(Status::unimplemented("this request does not cross cells")),
-                }
-            };
-        }
-        if let Call::Locate(request) = call {
-            return Ok(Answer::Locate(
-                self.locate_users_within(request, true).await.into_response(),
-            ));
-        }
-        route! {
-            batches: Claim, Release, Unregister, ForgetPushToken, Revoke, Erase, Enqueue, Ack, Stat,
-                ChangeAccess, CheckAccess, Charge, GetValues, WriteValues;
-            Fetch(it) => shard(user_of(&it.device)),
-            Purge(it) => shard(user_of(&it.device)),
-            PublishKeys(it) => shard(user_of(&it.device)),
-            RemoveDevice(it) => shard(user_of(&it.device)),
-            ClaimKeys(it) => shard(&it.user),
-            Devices(it) => shard(&it.user),
-            GetAccess(it) => shard(&it.user),
-            SubmitReport(it) => shard(it.report.as_ref().map_or(&[], |it| &it.reporter)),
-            RemoveReport(it) => shard(&it.reporter),
-            ListReports(it) => it.shard,
-            ScanShard(it) => it.shard,
+        match call {
+            Call::Locate(request) => {
+                Ok(Answer::Locate(self.locate_users_within(request, true).await.into_response()))
+            }
+            call => self.answer_call_of_other_cell(call).await,
         }
     }
 
@@ -130,7 +102,7 @@ impl StoreNode {
         node.filter(|node| !self.peers.is_other_cell(*node))
     }
 
-    async fn answer_batch_in_cell<R: BatchRequest>(
+    pub(crate) async fn answer_batch_in_cell<R: BatchRequest>(
         &self,
         request: R,
     ) -> Result<R::Response, Status> {
@@ -139,12 +111,16 @@ impl StoreNode {
         self.answer_divided(request, &leaders).await
     }
 
-    async fn ask_in_cell<R: NodeRequest>(
-        &self,
-        shard: u32,
-        request: R,
-    ) -> Result<R::Response, Status> {
+    /// The node of this cell that answers a request from another cell.
+    pub(crate) fn find_node_in_cell(&self, destination: Destination<'_>) -> Result<NodeId, Status> {
+        let shard = match destination {
+            Destination::UserLeader(user) => {
+                shard_of(user, self.raft_node.shard_count().unwrap_or(1))
+            }
+            Destination::ShardLeader(shard) => shard,
+            Destination::MetaLeader => return Err(errors::stays_in_cell()),
+        };
         let leader = self.remote_shard_leader(shard, self.shard_replica(shard).as_deref());
-        self.ask_node(self.within_cell(leader).unwrap_or(self.raft_node.node_id()), request).await
+        Ok(self.within_cell(leader).unwrap_or(self.raft_node.node_id()))
     }
 }

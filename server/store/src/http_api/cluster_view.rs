@@ -7,16 +7,14 @@ use std::collections::BTreeMap;
 
 use futures::future::join_all;
 use serde::Serialize;
+use switchboard_api::rpc::NodeRequest;
 use switchboard_api::v1::{
     self, list_nodes_response, list_shards_response, register_request::Kind,
 };
 use switchboard_raft::NodeId;
 use tokio::time::timeout;
 
-use crate::{
-    cluster::shards::replica_status, forwarding::requests::NodeRequest, limits,
-    store_node::StoreNode,
-};
+use crate::{cluster::shards::replica_status, limits, store_node::StoreNode};
 
 #[derive(Debug, Default, Serialize)]
 pub(super) struct ClusterView {

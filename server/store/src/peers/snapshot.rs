@@ -12,16 +12,18 @@ use std::{
 };
 
 use bytes::Bytes;
+use futures::TryStreamExt as _;
 use parking_lot::Mutex;
 use switchboard_api::{limits::GRPC_MESSAGE_BYTES_MAX, v1};
 use switchboard_engine::GroupId;
 use switchboard_raft::{Node, PartialSnapshot, RaftVote, SnapshotFile, decode_vote, encode_vote};
+use switchboard_transport::IncomingMessages;
 use tokio::{
     sync::mpsc,
     time::{Instant, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Status, Streaming};
+use tonic::Status;
 
 use super::link::PeerTarget;
 use crate::{errors, limits};
@@ -155,7 +157,7 @@ pub(crate) async fn receive(
     node: &Node,
     partial_snapshots: &PartialSnapshots,
     header: v1::InstallSnapshotRequest,
-    mut messages: Streaming<v1::InstallSnapshotRequest>,
+    mut messages: IncomingMessages<v1::InstallSnapshotRequest>,
 ) -> Result<v1::InstallSnapshotResponse, Status> {
     let v1::InstallSnapshotRequest {
         group: group_id, sender_life: sender_run, number, offset, ..
@@ -172,7 +174,7 @@ pub(crate) async fn receive(
     let (chunks, received_chunks) = mpsc::channel::<Bytes>(limits::SNAPSHOT_CHUNKS_AHEAD_MAX);
     let writing = tokio::task::spawn_blocking(move || write_file(partial, received_chunks));
     let receiving = async {
-        while let Some(message) = messages.message().await? {
+        while let Some(message) = messages.try_next().await? {
             let v1::InstallSnapshotRequest { chunk, last, .. } = message;
             // An empty chunk tells the writer that the file is complete, so other empty chunks are
             // skipped.

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use futures::TryStreamExt as _;
 use prost::Message as _;
 use switchboard_api::{
     LocateStreamResponse, PreEncoded,
     v1::{self, ItemStatus},
     validate,
 };
-use tonic::Streaming;
+use switchboard_transport::IncomingMessages;
 
 use super::located_users::LocateResults;
 use crate::{
@@ -21,14 +22,14 @@ impl StoreNode {
     /// Answers the requests of a stream until the client or the node ends it.
     pub(crate) async fn serve_locate_stream(
         self: Arc<Self>,
-        mut requests: Streaming<v1::LocateStreamRequest>,
+        mut requests: IncomingMessages<v1::LocateStreamRequest>,
         responses: StreamSender<LocateStreamResponse>,
     ) {
         let token = self.shutdown.token();
         loop {
             let request = tokio::select! {
                 () = token.cancelled() => return end_with_shutdown_error(&responses).await,
-                request = requests.message() => request,
+                request = requests.try_next() => request,
             };
             let v1::LocateStreamRequest { id, request } = match request {
                 Ok(Some(request)) => request,

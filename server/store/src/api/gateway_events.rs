@@ -1,4 +1,6 @@
-//! `GatewayEventService`: new messages and ended sessions.
+//! `GatewayEventService.Watch`: new messages and ended sessions.
+
+use std::sync::Arc;
 
 use futures::{
     StreamExt as _,
@@ -6,47 +8,31 @@ use futures::{
     stream::{self, BoxStream},
 };
 use switchboard_api::v1::{
-    GatewayEvent, SessionChangesRequest, SessionChangesResponse, WatchGatewayEventsRequest,
+    GatewayEvent, WatchGatewayEventsRequest,
     gateway_event_service_client::GatewayEventServiceClient,
-    gateway_event_service_server::GatewayEventService,
 };
 use switchboard_engine::{CommandStatus, Reply};
 use switchboard_raft::Group;
 use tokio_stream::wrappers::BroadcastStream;
-use tonic::{Request, Response, Status, Streaming, transport::Channel};
+use tonic::{Status, Streaming, transport::Channel};
 
-use super::{GrpcResult, StoreApi, check_batch};
 use crate::{
-    convert, errors, shard_watch::ShardWatch, store_node::change_journal::find_change,
+    convert, errors,
+    shard_watch::ShardWatch,
+    store_node::{StoreNode, change_journal::find_change},
     streams::ResponseStream,
 };
 
-#[tonic::async_trait]
-impl GatewayEventService for StoreApi {
-    type WatchStream = ResponseStream<GatewayEvent>;
-
-    async fn changes(
-        &self,
-        request: Request<SessionChangesRequest>,
-    ) -> GrpcResult<SessionChangesResponse> {
-        let request = request.into_inner();
-        check_batch(&request, request.shards.len())?;
-        Ok(Response::new(self.0.take_session_changes(&request)))
+pub(super) async fn watch(
+    store: &Arc<StoreNode>,
+    request: WatchGatewayEventsRequest,
+) -> Result<ResponseStream<GatewayEvent>, Status> {
+    let all_shards = || Ok(0..store.raft_node.shard_count().ok_or_else(errors::not_initialized)?);
+    all_shards()?;
+    if request.incarnation == 0 || store.has_ended(request.gateway_id, request.incarnation) {
+        errors::check_applied(CommandStatus::UnknownGateway)?;
     }
-
-    async fn watch(
-        &self,
-        request: Request<WatchGatewayEventsRequest>,
-    ) -> GrpcResult<Self::WatchStream> {
-        let request = request.into_inner();
-        let all_shards =
-            || Ok(0..self.0.raft_node.shard_count().ok_or_else(errors::not_initialized)?);
-        all_shards()?;
-        if request.incarnation == 0 || self.0.has_ended(request.gateway_id, request.incarnation) {
-            errors::check_applied(CommandStatus::UnknownGateway)?;
-        }
-        self.0.watch_shards(request, all_shards).await.map(Response::new)
-    }
+    store.watch_shards(request, all_shards).await
 }
 
 impl ShardWatch for WatchGatewayEventsRequest {

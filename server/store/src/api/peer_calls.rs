@@ -1,24 +1,66 @@
-//! Answers the calls that another node sends on a stream: Raft messages and forwarded requests.
+//! Answers other nodes: Raft messages, forwarded requests, snapshots, and the calls of cells.
 
 use std::sync::Arc;
 
-use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream::FuturesUnordered};
 use prost::Message as _;
 use switchboard_api::v1::{
     self, PeerAnswer, PeerAnswers, PeerCall, PeerCalls, peer_answer, peer_call::Call,
 };
 use switchboard_raft::PeerRequest;
-use tokio::task::coop::unconstrained;
-use tonic::Streaming;
+use switchboard_transport::IncomingMessages;
+use tokio::{sync::mpsc, task::coop::unconstrained};
+use tonic::Status;
 
-use crate::{limits, store_node::StoreNode, streams::StreamSender};
+use crate::{
+    errors, limits,
+    peers::snapshot,
+    store_node::StoreNode,
+    streams::{ResponseStream, StreamSender},
+};
+
+pub(super) async fn answer_cell(
+    store: Arc<StoreNode>,
+    request: v1::CellPeerMessage,
+) -> Result<v1::CellPeerMessage, Status> {
+    let token = store.shutdown.token();
+    // A task of its own finishes a change or an export even if the caller gives up.
+    let answer = tokio::spawn(async move {
+        token.run_until_cancelled(store.raft_node.answer_cell(request.content)).await
+    });
+    let content = answer.await.ok().flatten().ok_or_else(errors::shutting_down)?;
+    Ok(v1::CellPeerMessage { content })
+}
+
+pub(super) async fn install_snapshot(
+    store: &StoreNode,
+    mut messages: IncomingMessages<v1::InstallSnapshotRequest>,
+) -> Result<v1::InstallSnapshotResponse, Status> {
+    let header = messages.try_next().await?.unwrap_or_default();
+    store.check_peer(header.hello.as_ref())?;
+    snapshot::receive(&store.raft_node, &store.peers.partial_snapshots, header, messages).await
+}
+
+/// Checks the first message of an `Exchange` stream, and serves the stream in a task.
+pub(super) async fn open_exchange(
+    store: Arc<StoreNode>,
+    mut calls: IncomingMessages<PeerCalls>,
+) -> Result<ResponseStream<PeerAnswers>, Status> {
+    let first = calls.try_next().await?.unwrap_or_default();
+    check_caller(&store, first.hello.as_ref())?;
+    let (answers, receiver) = mpsc::channel(limits::STREAM_RESPONSES_MAX);
+    // A shutdown does not wait for this task, which must keep running until all client calls are
+    // answered: those calls depend on traffic between nodes.
+    tokio::spawn(serve_exchange(store, first, calls, answers));
+    Ok(ResponseStream::new(receiver))
+}
 
 /// Serves a stream until the other node ends it, this node stops, or the other node is removed from
 /// the cluster.
-pub(crate) async fn serve(
+async fn serve_exchange(
     store: Arc<StoreNode>,
     first: PeerCalls,
-    calls: Streaming<PeerCalls>,
+    calls: IncomingMessages<PeerCalls>,
     answers: StreamSender<PeerAnswers>,
 ) {
     let token = store.peers.disconnect_token();
@@ -33,10 +75,7 @@ pub(crate) async fn serve(
     }
 }
 
-pub(super) fn check_caller(
-    store: &StoreNode,
-    hello: Option<&v1::PeerHello>,
-) -> Result<(), tonic::Status> {
+fn check_caller(store: &StoreNode, hello: Option<&v1::PeerHello>) -> Result<(), Status> {
     match hello {
         Some(hello) if hello.is_from_other_cell => store.check_other_cell(hello),
         hello => store.check_peer(hello),
@@ -60,7 +99,7 @@ async fn wait_for_removal(store: &StoreNode, hello: Option<v1::PeerHello>) {
 async fn answer_calls(
     store: &StoreNode,
     first: Vec<PeerCall>,
-    mut messages: Streaming<PeerCalls>,
+    mut messages: IncomingMessages<PeerCalls>,
     answers: StreamSender<PeerAnswers>,
     is_from_other_cell: bool,
 ) {
@@ -92,7 +131,7 @@ async fn answer_calls(
                     return;
                 }
             }
-            message = messages.message(), if in_flight.len() < limits::LINK_CALLS_MAX => {
+            message = messages.try_next(), if in_flight.len() < limits::LINK_CALLS_MAX => {
                 match message {
                     Ok(Some(message)) => next = Some(message.calls),
                     Ok(None) | Err(_) => return,
@@ -102,8 +141,8 @@ async fn answer_calls(
     }
 }
 
-/// Returns false if the stream has ended. Many large answers in one message would exceed the other node's
-/// limit, and break the link.
+/// Returns false if the stream has ended. The answers are spread over several messages, because
+/// one large message would exceed the other node's limit and break the link.
 async fn send_answers(stream: &StreamSender<PeerAnswers>, mut answers: Vec<PeerAnswer>) -> bool {
     while !answers.is_empty() {
         let mut bytes = 0;
