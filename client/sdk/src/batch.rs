@@ -1,13 +1,129 @@
 //! Batch calls, whose items may belong to shards led by different nodes.
+//!
+//! Most batches are sent as one unary call for each node. `enqueue` and `locate` use streams.
 
 mod enqueue;
 mod locate;
 mod split;
-mod unary;
+
+use std::sync::Arc;
+
+use futures::future::{BoxFuture, join_all};
+use switchboard_api::{
+    limits::ITEMS_PER_BATCH_MAX,
+    v1::{self, ItemStatus},
+    validate,
+};
 
 pub(crate) use self::{
     enqueue::enqueue_with_retries,
     locate::locate_at_node,
     split::{NodeBatch, ResultMerge, split_by_node},
-    unary::{call_by_node, call_by_node_with},
 };
+use crate::{
+    Error,
+    core::{AnyResponse, CallTarget, ClientCore, OutgoingCall, RetryPolicy, UnaryMethod},
+};
+
+/// A response with one result for each item of its request.
+pub(crate) trait BatchResponse {
+    type ItemResult;
+
+    fn into_results(self) -> Vec<Self::ItemResult>;
+
+    /// The result of an item that no node has answered.
+    fn unavailable_result() -> Self::ItemResult;
+}
+
+macro_rules! batch_responses {
+    ($($response:ident($module:ident),)*) => {$(
+        impl BatchResponse for v1::$response {
+            type ItemResult = v1::$module::Result;
+
+            fn into_results(self) -> Vec<Self::ItemResult> {
+                self.results
+            }
+
+            #[allow(clippy::needless_update, reason = "some results have only a status")]
+            fn unavailable_result() -> Self::ItemResult {
+                Self::ItemResult { status: ItemStatus::Unavailable.into(), ..Default::default() }
+            }
+        }
+    )*};
+}
+
+batch_responses! {
+    AckResponse(ack_response),
+    ChangeAccessResponse(change_access_response),
+    ChargeResponse(charge_response),
+    CheckAccessResponse(check_access_response),
+    ClaimResponse(claim_response),
+    EraseResponse(erase_response),
+    ForgetPushTokenResponse(forget_push_token_response),
+    GetValuesResponse(get_values_response),
+    ReleaseResponse(release_response),
+    RevokeResponse(revoke_response),
+    StatResponse(stat_response),
+    UnregisterResponse(unregister_response),
+    WriteValuesResponse(write_values_response),
+}
+
+impl ClientCore {
+    /// Sends up to 1,024 items, each to the leader of its user's shard. Items without an answer
+    /// after all retries get UNAVAILABLE.
+    ///
+    /// # Errors
+    /// If a node rejects its batch as a whole.
+    pub(crate) async fn call_by_node<M: UnaryMethod<Response: BatchResponse>, T>(
+        &self,
+        _: M,
+        policy: RetryPolicy,
+        items: Vec<T>,
+        user: impl Fn(&T) -> &[u8],
+        build_request: impl Fn(Vec<T>) -> M::Request,
+    ) -> Result<Vec<<M::Response as BatchResponse>::ItemResult>, Error> {
+        validate::at_most("items", items.len(), ITEMS_PER_BATCH_MAX)?;
+        let count = items.len();
+        let (mut calls, mut positions_by_call) = (Vec::new(), Vec::new());
+        for NodeBatch { node, items, positions } in split_by_node(&self.routes(), items, 0, &user) {
+            let user = items.first().map(&user).unwrap_or_default().to_vec();
+            let call = OutgoingCall::unary::<M>(Arc::new(build_request(items)));
+            calls.push((call, CallTarget::Batch { node, user }));
+            positions_by_call.push(positions);
+        }
+        let responses = self.call_all(policy, calls).await?;
+        let mut merge = ResultMerge::new(count, responses.len());
+        for (positions, response) in positions_by_call.iter().zip(responses) {
+            if let Some(response) = response {
+                merge.add(positions, response.into_typed::<M::Response>().into_results());
+            }
+        }
+        Ok(merge.finish(M::Response::unavailable_result))
+    }
+
+    /// Makes the calls at the same time, and waits for all of them. A call whose outcome is unknown
+    /// has no response.
+    fn call_all(
+        &self,
+        policy: RetryPolicy,
+        calls: Vec<(OutgoingCall, CallTarget<'static>)>,
+    ) -> BoxFuture<'_, Result<Vec<Option<AnyResponse>>, Error>> {
+        let calls =
+            calls.into_iter().map(|(call, target)| self.call_with_retries(policy, call, target));
+        let calls = join_all(calls);
+        Box::pin(async move {
+            let (mut responses, mut rejection) = (Vec::new(), None);
+            for result in calls.await {
+                match result {
+                    Ok(response) => responses.push(Some(response)),
+                    Err(error @ Error::Rejected { .. }) => rejection = Some(error),
+                    // An earlier attempt may have been executed, even if the last one was not.
+                    Err(Error::Retryable { .. } | Error::OutcomeUnknown { .. }) => {
+                        responses.push(None);
+                    }
+                }
+            }
+            rejection.map_or(Ok(responses), Err)
+        })
+    }
+}

@@ -2,7 +2,6 @@
 
 mod access;
 mod cells;
-mod keys;
 mod mailboxes;
 mod operator;
 mod sessions;
@@ -12,7 +11,11 @@ mod values;
 use std::{sync::Arc, time::Duration};
 
 use switchboard_api::{
-    v1::{self, DeviceRef, register_request},
+    v1::{
+        self, DeviceRef,
+        methods::{ClusterService, GatewayService},
+        register_request,
+    },
     validate,
 };
 use switchboard_transport::Credentials;
@@ -108,21 +111,14 @@ impl Client {
 
     /// Asks a node for the shard map. See `ClusterService.ShardMap`.
     pub async fn shard_map(&self) -> Result<v1::ShardMapResponse, Error> {
-        self.core
-            .call_any_node(RetryPolicy::WhenSlow, |node| async move {
-                let request = v1::ShardMapRequest {};
-                Ok(node.cluster().shard_map(request).await?.into_inner())
-            })
-            .await
+        let request = v1::ShardMapRequest {};
+        self.core.call_any_node(ClusterService::ShardMap, RetryPolicy::WhenSlow, request).await
     }
 
     /// Returns what one node knows of the cluster and of itself. See `ClusterService.Status`.
     pub async fn status(&self) -> Result<v1::StatusResponse, Error> {
-        self.core
-            .call_any_node(RetryPolicy::WhenSlow, |node| async move {
-                Ok(node.cluster().status(v1::StatusRequest {}).await?.into_inner())
-            })
-            .await
+        let request = v1::StatusRequest {};
+        self.core.call_any_node(ClusterService::Status, RetryPolicy::WhenSlow, request).await
     }
 
     /// Lists gateway or chat processes. See `GatewayService.List`.
@@ -132,11 +128,8 @@ impl Client {
         include_ended: bool,
     ) -> Result<Vec<v1::GatewayInfo>, Error> {
         let request = v1::ListRequest { kind: kind.into(), include_ended };
-        self.core
-            .call_any_node(RetryPolicy::WhenSlow, |node| async move {
-                Ok(node.gateways().list(request).await?.into_inner().gateways)
-            })
-            .await
+        let call = self.core.call_any_node(GatewayService::List, RetryPolicy::WhenSlow, request);
+        Ok(call.await?.gateways)
     }
 
     /// Subscribes to the list of live gateway or chat processes. The list is kept up to date in the

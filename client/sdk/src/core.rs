@@ -1,8 +1,7 @@
 //! The state that all clones of a client share.
 
-mod call_retry;
-mod known_cells;
-mod retry_budget;
+mod calls;
+mod retries;
 mod shard_map;
 
 use std::{
@@ -17,7 +16,10 @@ use switchboard_transport::{Backoff, RequestIdPool};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-pub(crate) use self::{call_retry::RetryPolicy, retry_budget::RetryBudget};
+pub(crate) use self::{
+    calls::{AnyResponse, CallTarget, OutgoingCall, UnaryMethod},
+    retries::{RetryBudget, RetryPolicy},
+};
 use crate::{
     Alarms, ClientOptions, Error, Lane, PerLane,
     limits::{ATTEMPT_MIN, ATTEMPTS_PER_DEADLINE},

@@ -1,9 +1,176 @@
-//! The store nodes: their connections, and which of them leads which shard.
+//! The store nodes: the connections to each, and which of them leads which shard.
 
-mod node;
-mod other_cell;
 mod routes;
+
+use std::{collections::HashMap, sync::Arc};
+
+use parking_lot::Mutex;
+use switchboard_api::{
+    limits::GRPC_MESSAGE_BYTES_MAX,
+    v1::{
+        cluster_service_client::ClusterServiceClient,
+        gateway_event_service_client::GatewayEventServiceClient,
+        gateway_service_client::GatewayServiceClient, session_service_client::SessionServiceClient,
+    },
+};
+use switchboard_transport::{Backoff, Endpoint, InProcessNetwork, KeepAlive};
+use tokio::{
+    runtime::{self, Handle},
+    sync::Notify,
+};
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tonic::{client::Grpc, transport::Channel};
 
 #[cfg(test)]
 pub(crate) use self::routes::test_routes;
-pub(crate) use self::{node::NodeClient, other_cell::OtherCell, routes::ShardRoutes};
+pub(crate) use self::routes::{OtherCell, ShardRoutes};
+use crate::{
+    ClientOptions, Error, Lane,
+    node_health::NodeHealth,
+    pipeline::{DriverOptions, EnqueueCall, LocateCall, Pipeline},
+};
+
+/// HTTP/2 flow control window of a stream: a full page of messages fits.
+const STREAM_WINDOW_BYTES: u32 = 4 * 1024 * 1024;
+/// HTTP/2 flow control window of a connection.
+const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
+
+/// A store node, as one lane uses it.
+///
+/// It has two connections, one for the pipelines and one for all other calls, so that
+/// a large page of messages does not delay the pipelines. Each connection is opened at its first
+/// use, and again after it breaks.
+pub(crate) struct NodeClient {
+    pub(crate) lane: Lane,
+    pub(crate) health: Arc<NodeHealth>,
+    enqueue: Arc<Pipeline<EnqueueCall>>,
+    /// `Some` with [`ClientOptions::with_stream_per_runtime`].
+    enqueue_by_runtime: Option<RuntimePipelines>,
+    pub(crate) locate: Pipeline<LocateCall>,
+    unary_calls: Channel,
+    /// Ends the pipelines when the node is dropped.
+    _stop: DropGuard,
+}
+
+/// Pipelines with a connection each, started by the first call on their runtime.
+struct RuntimePipelines {
+    endpoint: Endpoint,
+    driver: DriverOptions,
+    /// The lock is held to find or add one.
+    started: Mutex<HashMap<runtime::Id, Arc<Pipeline<EnqueueCall>>>>,
+}
+
+impl NodeClient {
+    /// `address` is `host:port`.
+    pub(crate) fn new(
+        address: &str,
+        lane: Lane,
+        options: &ClientOptions,
+        refresh: Arc<Notify>,
+        stop: &CancellationToken,
+    ) -> Result<Self, Error> {
+        let endpoint = build_endpoint(address, options)?;
+        let stop = stop.child_token();
+        let health = Arc::new(NodeHealth::new(address.to_owned(), refresh));
+        let pipelines = endpoint.connect_lazy();
+        let driver = DriverOptions {
+            stall_timeout: options.stall_timeout,
+            backoff: Backoff::new(options.backoff_base, options.backoff_max),
+            health: health.clone(),
+            local: options.local.clone(),
+            stop: stop.clone(),
+        };
+        Ok(Self {
+            lane,
+            health,
+            enqueue: Arc::new(Pipeline::start(pipelines.clone(), driver.clone())),
+            enqueue_by_runtime: options.has_stream_per_runtime.then(|| RuntimePipelines {
+                endpoint: endpoint.clone(),
+                driver: driver.clone(),
+                started: Mutex::default(),
+            }),
+            locate: Pipeline::start(
+                pipelines,
+                DriverOptions { local: InProcessNetwork::default(), ..driver },
+            ),
+            unary_calls: endpoint.connect_lazy(),
+            _stop: stop.drop_guard(),
+        })
+    }
+
+    pub(crate) fn enqueue_pipeline(&self) -> Arc<Pipeline<EnqueueCall>> {
+        if let Some(RuntimePipelines { endpoint, driver, started }) = &self.enqueue_by_runtime
+            && let Ok(runtime) = Handle::try_current()
+        {
+            let start = || Arc::new(Pipeline::start(endpoint.connect_lazy(), driver.clone()));
+            return started.lock().entry(runtime.id()).or_insert_with(start).clone();
+        }
+        self.enqueue.clone()
+    }
+
+    /// A client for any rpc.
+    pub(crate) fn grpc(&self) -> Grpc<Channel> {
+        Grpc::new(self.unary_calls.clone()).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+    }
+
+    pub(crate) fn sessions(&self) -> SessionServiceClient<Channel> {
+        SessionServiceClient::new(self.unary_calls.clone())
+            .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+    }
+
+    pub(crate) fn gateways(&self) -> GatewayServiceClient<Channel> {
+        GatewayServiceClient::new(self.unary_calls.clone())
+            .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+    }
+
+    pub(crate) fn gateway_events(&self) -> GatewayEventServiceClient<Channel> {
+        GatewayEventServiceClient::new(self.unary_calls.clone())
+    }
+
+    pub(crate) fn cluster(&self) -> ClusterServiceClient<Channel> {
+        ClusterServiceClient::new(self.unary_calls.clone())
+            .max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX)
+    }
+}
+
+fn build_endpoint(address: &str, options: &ClientOptions) -> Result<Endpoint, Error> {
+    let invalid =
+        || Error::rejected("ADDRESS", format!("invalid address `{address}`: expected host:port"));
+    // The port is required: HTTP's default port is never right here.
+    let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
+    if host.is_empty() || host.contains(['/', '@', '?', '#']) || port.parse::<u16>().is_err() {
+        return Err(invalid());
+    }
+    let keep_alive =
+        KeepAlive { interval: options.keep_alive, timeout: options.keep_alive_timeout };
+    let (timeout, credentials) = (options.connect_timeout, &options.credentials);
+    let endpoint = switchboard_transport::endpoint(address, timeout, keep_alive, credentials)
+        .map_err(|_| invalid())?;
+    Ok(endpoint.windows(STREAM_WINDOW_BYTES, CONNECTION_WINDOW_BYTES))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_host_and_port() {
+        let options = ClientOptions::default();
+        for valid in ["127.0.0.1:7400", "store-1.example:7400", "[::1]:7400", "localhost:1"] {
+            assert!(build_endpoint(valid, &options).is_ok(), "{valid}");
+        }
+        for invalid in [
+            "",
+            "localhost",
+            ":7400",
+            "127.0.0.1:",
+            "host:70000",
+            "a b:1",
+            "http://a:1:x",
+            "https://a:1",
+            "u@a:1",
+        ] {
+            assert!(build_endpoint(invalid, &options).is_err(), "{invalid}");
+        }
+    }
+}

@@ -21,23 +21,31 @@
 
 mod lease_clock;
 mod process_name;
-mod seed_check;
 mod task;
 
+use futures::future::join_all;
 use switchboard_api::{
-    v1::{DeregisterRequest, RegisterRequest, register_request::Kind},
+    v1::{
+        DeregisterRequest, RegisterRequest, ShardMapRequest, ShardMapResponse,
+        methods::GatewayService, register_request::Kind,
+    },
     validate,
 };
 use tokio::{
     sync::watch,
     task::JoinHandle,
-    time::{Instant, timeout},
+    time::{Instant, sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 use tracing::info;
 
 use self::task::RegistrationTask;
-use crate::{Client, Error, core::RetryPolicy, limits::DEREGISTER_MAX};
+use crate::{
+    Client, Error,
+    core::{ClientCore, RetryPolicy},
+    limits::{DEREGISTER_MAX, SEED_CHECK_INTERVAL},
+    nodes::NodeClient,
+};
 
 /// The load of the process. It is reported to the store with each renewal.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -141,7 +149,7 @@ impl Registration {
             let client_stop = registration.core.stop.clone();
             tokio::select! {
                 () = registration.run() => {}
-                () = seed_check::run(&registration.core) => {}
+                () = check_seeds(&registration.core) => {}
                 () = stopped.cancelled() => {}
                 () = client_stop.cancelled() => {}
             }
@@ -167,11 +175,9 @@ impl Registration {
         let request =
             DeregisterRequest { gateway_id: last.gateway_id, incarnation: last.incarnation };
         let core = self.client.core();
-        let ending = core.call_any_node(RetryPolicy::WhenSlow, |node| async move {
-            node.gateways().deregister(request).await.map(|_| ())
-        });
+        let ending = core.call_any_node(GatewayService::Deregister, RetryPolicy::WhenSlow, request);
         match timeout(DEREGISTER_MAX, ending).await {
-            Ok(Ok(())) => {}
+            Ok(Ok(_)) => {}
             Ok(Err(error)) => info!(%error, "deregistration failed; the lease will expire"),
             Err(_) => info!("no answer to the deregistration; the lease will expire"),
         }
@@ -182,5 +188,46 @@ impl Drop for Registration {
     fn drop(&mut self) {
         self.stop.cancel();
         self.task.abort();
+    }
+}
+
+/// Raises an alarm while the configuration has useless store addresses, such as the address of a
+/// removed node. Does not return.
+async fn check_seeds(core: &ClientCore) {
+    loop {
+        sleep(SEED_CHECK_INTERVAL).await;
+        let Some(map) = core.shard_map().borrow().clone() else { continue };
+        let faults = core.seeds().iter().map(|seed| find_seed_fault(core, seed, &map));
+        let faults: Vec<String> = join_all(faults).await.into_iter().flatten().collect();
+        let alarm = || format!("`store` names {}: correct the setting", faults.join(", and "));
+        core.alarms.set("store_setting", (!faults.is_empty()).then(alarm));
+    }
+}
+
+/// Describes what is wrong with the address of `seed`. Returns `None` if the address is valid.
+///
+/// An address that is not in the shard map may still be right: it may be a DNS name or a load
+/// balancer. So the node at such an address is asked for its own shard map.
+async fn find_seed_fault(
+    core: &ClientCore,
+    seed: &NodeClient,
+    map: &ShardMapResponse,
+) -> Option<String> {
+    let address = seed.health.address();
+    let is_listed = |map: &ShardMapResponse| map.nodes.iter().any(|node| node.address == address);
+    if is_listed(map) {
+        return None;
+    }
+    let mut cluster = seed.cluster();
+    let asking = cluster.shard_map(ShardMapRequest {});
+    match timeout(core.options.connect_timeout, asking).await {
+        // A removed node still lists itself as a member, but the other nodes do not list it.
+        Ok(Ok(answer)) if is_listed(answer.get_ref()) => {
+            Some(format!("{address}, a node that was removed from the cluster"))
+        }
+        Ok(Ok(_)) => None,
+        Ok(Err(_)) | Err(_) => {
+            Some(format!("{address}, which does not answer and is not a node of the cluster"))
+        }
     }
 }

@@ -1,7 +1,175 @@
-//! Watches that are kept open in the background.
+//! Watches that are kept open in the background: of sessions, and of gateway and chat processes.
 
-mod gateways;
-mod sessions;
+use std::{collections::BTreeMap, sync::Arc};
 
-pub(crate) use self::gateways::GatewayWatches;
-pub use self::sessions::SessionWatch;
+use parking_lot::Mutex;
+use switchboard_api::v1::{
+    GatewayInfo, WatchGatewaysRequest, WatchRequest, WatchResponse, register_request::Kind,
+};
+use switchboard_transport::open_stream;
+use tokio::{
+    sync::{mpsc, watch},
+    time::sleep,
+};
+use tokio_util::sync::{CancellationToken, DropGuard};
+use tonic::Status;
+use tracing::debug;
+
+use crate::{Error, core::ClientCore, error, limits::WATCH_EVENTS_MAX, nodes::NodeClient};
+
+/// A stream of session changes. Dropping it ends the watch.
+///
+/// After a failure it resumes where it stopped. If the store cannot resume, because the watch fell
+/// too far behind or another node answers, the next event is `COMPACTED`: changes are missing, so
+/// locate the users again.
+#[derive(Debug)]
+pub struct SessionWatch {
+    events: mpsc::Receiver<Result<WatchResponse, Error>>,
+    _stop: DropGuard,
+}
+
+impl SessionWatch {
+    pub(crate) fn start(core: Arc<ClientCore>, request: WatchRequest) -> Self {
+        let (sender, events) = mpsc::channel(WATCH_EVENTS_MAX);
+        let stop = core.stop.child_token();
+        tokio::spawn(keep_watching_sessions(core, request, sender, stop.clone()));
+        Self { events, _stop: stop.drop_guard() }
+    }
+
+    /// Waits for the next event. Returns `None` after an error or when the client was dropped.
+    ///
+    /// # Errors
+    /// `Rejected` if the store refuses the watch.
+    pub async fn next(&mut self) -> Option<Result<WatchResponse, Error>> {
+        self.events.recv().await
+    }
+}
+
+async fn keep_watching_sessions(
+    core: Arc<ClientCore>,
+    request: WatchRequest,
+    sender: mpsc::Sender<Result<WatchResponse, Error>>,
+    stop: CancellationToken,
+) {
+    let watching = async {
+        let mut request = request;
+        let mut backoff = core.backoff();
+        loop {
+            // A resume version is valid at one node only, so stay with the same node while it is
+            // reachable.
+            let routes = core.routes();
+            let node = match request.users.first() {
+                Some(user) => routes.for_user(user, 0).clone(),
+                None => routes.any(0).clone(),
+            };
+            let version_before = request.resume_version;
+            match watch_sessions_at(&core, &node, &mut request, &sender).await {
+                Ok(()) => {}
+                Err(status) => {
+                    let error = error::from_status(&status);
+                    if error.is_rejected() {
+                        let _ = sender.send(Err(error)).await;
+                        return;
+                    }
+                    debug!(node = node.health.address(), %status, "session watch ended");
+                }
+            }
+            if request.resume_version > version_before {
+                backoff.reset();
+            }
+            sleep(backoff.next()).await;
+        }
+    };
+    tokio::select! {
+        () = watching => {}
+        () = stop.cancelled() => {}
+    }
+}
+
+async fn watch_sessions_at(
+    core: &ClientCore,
+    node: &NodeClient,
+    request: &mut WatchRequest,
+    sender: &mpsc::Sender<Result<WatchResponse, Error>>,
+) -> Result<(), Status> {
+    let mut client = node.sessions();
+    let opening = client.watch(request.clone());
+    let mut stream = open_stream(core.options.stall_timeout, opening).await?;
+    while let Some(event) = stream.message().await? {
+        request.resume_version = event.version;
+        if sender.send(Ok(event)).await.is_err() {
+            return Ok(());
+        }
+    }
+    Ok(())
+}
+
+type GatewayList = Arc<Vec<GatewayInfo>>;
+
+/// One stream for each kind of process, opened at the first watch and shared by all receivers.
+pub(crate) struct GatewayWatches {
+    core: Arc<ClientCore>,
+    /// Locked while the first watch of a kind starts, so that only one stream is opened.
+    watches: Mutex<Vec<(Kind, watch::Receiver<GatewayList>)>>,
+}
+
+impl GatewayWatches {
+    pub(crate) fn new(core: Arc<ClientCore>) -> Self {
+        Self { core, watches: Mutex::new(Vec::new()) }
+    }
+
+    pub(crate) fn watch(&self, kind: Kind) -> watch::Receiver<GatewayList> {
+        let mut watches = self.watches.lock();
+        if let Some((_, receiver)) = watches.iter().find(|(known, _)| *known == kind) {
+            return receiver.clone();
+        }
+        let (sender, receiver) = watch::channel(GatewayList::default());
+        let core = self.core.clone();
+        tokio::spawn(async move {
+            let stop = core.stop.clone();
+            let _ = stop.run_until_cancelled(keep_watching_processes(&core, kind, &sender)).await;
+        });
+        watches.push((kind, receiver.clone()));
+        receiver
+    }
+}
+
+async fn keep_watching_processes(
+    core: &ClientCore,
+    kind: Kind,
+    sender: &watch::Sender<GatewayList>,
+) {
+    let mut backoff = core.backoff();
+    for attempt in 0.. {
+        let node = core.routes().any(attempt).clone();
+        match watch_processes_at(core, &node, kind, sender).await {
+            Ok(received) if received => backoff.reset(),
+            Ok(_) => {}
+            Err(status) => {
+                debug!(node = node.health.address(), ?kind, %status, "gateway watch ended");
+            }
+        }
+        sleep(backoff.next()).await;
+    }
+}
+
+/// Watches until the stream ends. Returns whether a list was received. Between streams the last
+/// list stays valid.
+async fn watch_processes_at(
+    core: &ClientCore,
+    node: &NodeClient,
+    kind: Kind,
+    sender: &watch::Sender<GatewayList>,
+) -> Result<bool, Status> {
+    let mut client = node.gateways();
+    let opening = client.watch(WatchGatewaysRequest { kind: kind.into(), accepts_changes: true });
+    let mut stream = open_stream(core.options.stall_timeout, opening).await?;
+    let (mut received, mut live) = (false, BTreeMap::new());
+    while let Some(response) = stream.message().await? {
+        received = true;
+        live.retain(|id, _| response.is_change && !response.ended_ids.contains(id));
+        live.extend(response.gateways.into_iter().map(|it| (it.gateway_id, it)));
+        sender.send_replace(Arc::new(live.values().cloned().collect()));
+    }
+    Ok(received)
+}

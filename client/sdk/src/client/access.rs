@@ -3,13 +3,13 @@
 use switchboard_api::v1::{
     self, change_access_request, change_access_response, charge_request, charge_response,
     check_access_request, check_access_response,
+    methods::{AccessService, ReportService},
 };
 
 use super::Client;
 use crate::{
     Error,
-    batch::{call_by_node, call_by_node_with},
-    core::RetryPolicy,
+    core::RetryPolicy::{AfterFailure, IfNotExecuted, WhenSlow},
 };
 
 impl Client {
@@ -18,18 +18,15 @@ impl Client {
         &self,
         items: Vec<change_access_request::Item>,
     ) -> Result<Vec<change_access_response::Result>, Error> {
-        call_by_node_with(
-            &self.core,
-            RetryPolicy::AfterFailure,
-            items,
-            |item| &item.user,
-            |node, items| async move {
-                let request = v1::ChangeAccessRequest { items };
-                Ok(node.access().change(request).await?.into_inner().results)
-            },
-            |status| change_access_response::Result { status: status.into(), version: 0 },
-        )
-        .await
+        self.core
+            .call_by_node(
+                AccessService::Change,
+                AfterFailure,
+                items,
+                |item| &item.user,
+                |items| v1::ChangeAccessRequest { items },
+            )
+            .await
     }
 
     /// Returns a user's settings and a page of the list. See `AccessService.Get`.
@@ -38,10 +35,7 @@ impl Client {
         request: v1::GetAccessRequest,
     ) -> Result<v1::GetAccessResponse, Error> {
         self.core
-            .call_shard_leader(&request.user, RetryPolicy::WhenSlow, |node| {
-                let request = request.clone();
-                async move { Ok(node.access().get(request).await?.into_inner()) }
-            })
+            .call_shard_leader(AccessService::Get, WhenSlow, request, |request| &request.user)
             .await
     }
 
@@ -50,17 +44,15 @@ impl Client {
         &self,
         items: Vec<check_access_request::Item>,
     ) -> Result<Vec<check_access_response::Result>, Error> {
-        call_by_node(
-            &self.core,
-            items,
-            |item| &item.user,
-            |node, items| async move {
-                let request = v1::CheckAccessRequest { items };
-                Ok(node.access().check(request).await?.into_inner().results)
-            },
-            |status| check_access_response::Result { status: status.into() },
-        )
-        .await
+        self.core
+            .call_by_node(
+                AccessService::Check,
+                WhenSlow,
+                items,
+                |item| &item.user,
+                |items| v1::CheckAccessRequest { items },
+            )
+            .await
     }
 
     /// Charges the budgets of users, at most once. See `AccessService.Charge`.
@@ -68,17 +60,15 @@ impl Client {
         &self,
         items: Vec<charge_request::Item>,
     ) -> Result<Vec<charge_response::Result>, Error> {
-        call_by_node_with(
-            &self.core,
-            RetryPolicy::IfNotExecuted,
-            items,
-            |item| &item.user,
-            |node, items| async move {
-                Ok(node.access().charge(v1::ChargeRequest { items }).await?.into_inner().results)
-            },
-            |status| charge_response::Result { status: status.into(), ..Default::default() },
-        )
-        .await
+        self.core
+            .call_by_node(
+                AccessService::Charge,
+                IfNotExecuted,
+                items,
+                |item| &item.user,
+                |items| v1::ChargeRequest { items },
+            )
+            .await
     }
 
     /// Checks and stores a report. See `ReportService.Submit`.
@@ -86,10 +76,10 @@ impl Client {
         &self,
         report: v1::Report,
     ) -> Result<v1::SubmitReportResponse, Error> {
+        let request = v1::SubmitReportRequest { report: Some(report) };
         self.core
-            .call_shard_leader(&report.reporter, RetryPolicy::WhenSlow, |node| {
-                let request = v1::SubmitReportRequest { report: Some(report.clone()) };
-                async move { Ok(node.reports().submit(request).await?.into_inner()) }
+            .call_shard_leader(ReportService::Submit, WhenSlow, request, |request| {
+                request.report.as_ref().map_or(&[], |it| &it.reporter)
             })
             .await
     }
@@ -99,12 +89,7 @@ impl Client {
         &self,
         request: v1::ListReportsRequest,
     ) -> Result<v1::ListReportsResponse, Error> {
-        self.core
-            .call_any_node(RetryPolicy::WhenSlow, |node| {
-                let request = request.clone();
-                async move { Ok(node.reports().list(request).await?.into_inner()) }
-            })
-            .await
+        self.core.call_any_node(ReportService::List, WhenSlow, request).await
     }
 
     /// Removes a report that has been handled. See `ReportService.Remove`.
@@ -113,9 +98,8 @@ impl Client {
         request: v1::RemoveReportRequest,
     ) -> Result<v1::RemoveReportResponse, Error> {
         self.core
-            .call_shard_leader(&request.reporter, RetryPolicy::WhenSlow, |node| {
-                let request = request.clone();
-                async move { Ok(node.reports().remove(request).await?.into_inner()) }
+            .call_shard_leader(ReportService::Remove, WhenSlow, request, |request| {
+                &request.reporter
             })
             .await
     }

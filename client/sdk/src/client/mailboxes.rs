@@ -7,7 +7,7 @@ use parking_lot::Mutex;
 use switchboard_api::{
     v1::{
         self, DeviceRef, ItemStatus, ack_request, ack_response, enqueue_request, enqueue_response,
-        stat_request, stat_response,
+        methods::MailboxService, stat_request, stat_response,
     },
     validate,
 };
@@ -16,8 +16,8 @@ use tokio::sync::oneshot;
 use super::{Client, user_of};
 use crate::{
     Error, Lane,
-    batch::{NodeBatch, ResultMerge, call_by_node, enqueue_with_retries, split_by_node},
-    core::RetryPolicy,
+    batch::{NodeBatch, ResultMerge, enqueue_with_retries, split_by_node},
+    core::RetryPolicy::{IfNotExecuted, WhenSlow},
     pipeline::{BatchResults, EnqueueCall, PipelinedCall as _},
 };
 
@@ -134,11 +134,9 @@ impl Client {
 
     /// Returns a page of waiting messages. See `MailboxService.Fetch`.
     pub async fn fetch(&self, request: v1::FetchRequest) -> Result<v1::FetchResponse, Error> {
-        let user = user_of(request.device.as_ref());
         self.core
-            .call_shard_leader(user, RetryPolicy::WhenSlow, |node| {
-                let request = request.clone();
-                async move { Ok(node.mailboxes().fetch(request).await?.into_inner()) }
+            .call_shard_leader(MailboxService::Fetch, WhenSlow, request, |request| {
+                user_of(request.device.as_ref())
             })
             .await
     }
@@ -159,17 +157,15 @@ impl Client {
         wait_max: Duration,
     ) -> Result<Vec<ack_response::Result>, Error> {
         let wait_ms_max = u32::try_from(wait_max.as_millis()).unwrap_or(u32::MAX);
-        call_by_node(
-            &self.core,
-            items,
-            |item| user_of(item.device.as_ref()),
-            |node, items| async move {
-                let request = v1::AckRequest { items, wait_ms_max };
-                Ok(node.mailboxes().ack(request).await?.into_inner().results)
-            },
-            |status| ack_response::Result { status: status.into(), ack_floor: 0 },
-        )
-        .await
+        self.core
+            .call_by_node(
+                MailboxService::Ack,
+                WhenSlow,
+                items,
+                |item| user_of(item.device.as_ref()),
+                |items| v1::AckRequest { items, wait_ms_max },
+            )
+            .await
     }
 
     /// Returns the state of mailboxes. See `MailboxService.Stat`.
@@ -177,17 +173,15 @@ impl Client {
         &self,
         items: Vec<stat_request::Item>,
     ) -> Result<Vec<stat_response::Result>, Error> {
-        call_by_node(
-            &self.core,
-            items,
-            |item| user_of(item.device.as_ref()),
-            |node, items| async move {
-                let request = v1::StatRequest { items };
-                Ok(node.mailboxes().stat(request).await?.into_inner().results)
-            },
-            |status| stat_response::Result { status: status.into(), ..Default::default() },
-        )
-        .await
+        self.core
+            .call_by_node(
+                MailboxService::Stat,
+                WhenSlow,
+                items,
+                |item| user_of(item.device.as_ref()),
+                |items| v1::StatRequest { items },
+            )
+            .await
     }
 
     /// Empties a mailbox, for operators. See `MailboxService.Purge`.
@@ -196,12 +190,10 @@ impl Client {
         device: DeviceRef,
         reason: impl Into<String>,
     ) -> Result<v1::PurgeResponse, Error> {
-        let user = device.user.clone();
         let request = v1::PurgeRequest { device: Some(device), reason: reason.into() };
         self.core
-            .call_shard_leader(&user, RetryPolicy::IfNotExecuted, |node| {
-                let request = request.clone();
-                async move { Ok(node.mailboxes().purge(request).await?.into_inner()) }
+            .call_shard_leader(MailboxService::Purge, IfNotExecuted, request, |request| {
+                user_of(request.device.as_ref())
             })
             .await
     }

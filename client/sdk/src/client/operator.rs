@@ -1,9 +1,15 @@
 //! Calls for operators; see `ClusterService`.
 
-use switchboard_api::v1;
+use switchboard_api::v1::{
+    self,
+    methods::{ApiKeyService, CellService, ClusterService, SplitService},
+};
 
 use super::Client;
-use crate::{Error, core::RetryPolicy};
+use crate::{
+    Error,
+    core::RetryPolicy::{AfterFailure, IfNotExecuted},
+};
 
 impl Client {
     /// Bootstraps a cluster from nodes that belong to no cluster. The node that this client
@@ -13,32 +19,19 @@ impl Client {
         &self,
         request: v1::InitClusterRequest,
     ) -> Result<v1::InitClusterResponse, Error> {
-        self.core
-            .call_any_node(RetryPolicy::AfterFailure, move |node| {
-                let request = request.clone();
-                async move { Ok(node.cluster().init_cluster(request).await?.into_inner()) }
-            })
-            .await
+        self.core.call_any_node(ClusterService::InitCluster, AfterFailure, request).await
     }
 
     /// Returns the status that each node reports about itself.
     pub async fn list_nodes(&self) -> Result<Vec<v1::list_nodes_response::Node>, Error> {
-        self.core
-            .call_any_node(RetryPolicy::AfterFailure, |node| async move {
-                let request = v1::ListNodesRequest {};
-                Ok(node.cluster().list_nodes(request).await?.into_inner().nodes)
-            })
-            .await
+        let request = v1::ListNodesRequest {};
+        Ok(self.core.call_any_node(ClusterService::ListNodes, AfterFailure, request).await?.nodes)
     }
 
     /// Lists the replicas of each shard.
     pub async fn list_shards(&self) -> Result<Vec<v1::list_shards_response::Shard>, Error> {
-        self.core
-            .call_any_node(RetryPolicy::AfterFailure, |node| async move {
-                let request = v1::ListShardsRequest {};
-                Ok(node.cluster().list_shards(request).await?.into_inner().shards)
-            })
-            .await
+        let request = v1::ListShardsRequest {};
+        Ok(self.core.call_any_node(ClusterService::ListShards, AfterFailure, request).await?.shards)
     }
 
     /// Transfers the leadership of a shard to the replica on `to_node_id`, and waits until it
@@ -46,19 +39,14 @@ impl Client {
     pub async fn transfer_leader(&self, shard: u32, to_node_id: u64) -> Result<(), Error> {
         let request = v1::TransferLeaderRequest { shard, to_node_id };
         self.core
-            .call_any_node(RetryPolicy::AfterFailure, move |node| async move {
-                node.cluster().transfer_leader(request).await.map(drop)
-            })
+            .call_any_node(ClusterService::TransferLeader, AfterFailure, request)
             .await
+            .map(drop)
     }
 
     /// Raises the storage format version of the cluster. See `ClusterService.Upgrade`.
     pub async fn upgrade(&self, request: v1::UpgradeRequest) -> Result<v1::UpgradeResponse, Error> {
-        self.core
-            .call_any_node(RetryPolicy::AfterFailure, move |node| async move {
-                Ok(node.cluster().upgrade(request).await?.into_inner())
-            })
-            .await
+        self.core.call_any_node(ClusterService::Upgrade, AfterFailure, request).await
     }
 
     /// Compares the replicas of the given shards, or of all shards if the list is empty.
@@ -66,11 +54,12 @@ impl Client {
         &self,
         shards: Vec<u32>,
     ) -> Result<Vec<v1::compare_replicas_response::Shard>, Error> {
-        self.core.call_any_node(RetryPolicy::AfterFailure, move |node| {
-            let request = v1::CompareReplicasRequest { shards: shards.clone() };
-            async move { Ok(node.cluster().compare_replicas(request).await?.into_inner().shards) }
-        })
-        .await
+        let request = v1::CompareReplicasRequest { shards };
+        Ok(self
+            .core
+            .call_any_node(ClusterService::CompareReplicas, AfterFailure, request)
+            .await?
+            .shards)
     }
 
     /// Adds a node that belongs to no cluster. Returns the new placement version.
@@ -81,78 +70,62 @@ impl Client {
         lost_disk: bool,
     ) -> Result<u64, Error> {
         let request = v1::AddNodeRequest { node: Some(node), zone: zone.to_owned(), lost_disk };
-        self.core.call_any_node(RetryPolicy::AfterFailure, move |node| {
-            let request = request.clone();
-            async move {
-                Ok(node.cluster().add_node(request).await?.into_inner().placement_version)
-            }
-        })
-        .await
+        Ok(self
+            .core
+            .call_any_node(ClusterService::AddNode, AfterFailure, request)
+            .await?
+            .placement_version)
     }
 
     /// Permanently removes a node that holds no replicas. Returns the new placement version.
     pub async fn remove_node(&self, node_id: u64) -> Result<u64, Error> {
         let request = v1::RemoveNodeRequest { node_id };
         // If the removed node forwards the call, it can lose its connection before the answer comes.
-        self.core
-            .call_any_node(RetryPolicy::AfterFailure, move |node| async move {
-                Ok(node.cluster().remove_node(request).await?.into_inner().placement_version)
-            })
-            .await
+        Ok(self
+            .core
+            .call_any_node(ClusterService::RemoveNode, AfterFailure, request)
+            .await?
+            .placement_version)
     }
 
     /// Marks a node to be drained of its replicas, or removes this mark if `undo` is set. Returns
     /// the new placement version.
     pub async fn drain_node(&self, node_id: u64, undo: bool) -> Result<u64, Error> {
         let request = v1::DrainNodeRequest { node_id, undo };
-        self.core
-            .call_any_node(RetryPolicy::AfterFailure, move |node| async move {
-                Ok(node.cluster().drain_node(request).await?.into_inner().placement_version)
-            })
-            .await
+        Ok(self
+            .core
+            .call_any_node(ClusterService::DrainNode, AfterFailure, request)
+            .await?
+            .placement_version)
     }
 
     /// Plans the moves that would balance the cluster. The plan is valid for one placement version.
     pub async fn plan_rebalance(&self) -> Result<v1::PlanRebalanceResponse, Error> {
-        self.core
-            .call_any_node(RetryPolicy::AfterFailure, |node| async move {
-                let request = v1::PlanRebalanceRequest {};
-                Ok(node.cluster().plan_rebalance(request).await?.into_inner())
-            })
-            .await
+        let request = v1::PlanRebalanceRequest {};
+        self.core.call_any_node(ClusterService::PlanRebalance, AfterFailure, request).await
     }
 
     /// Starts all moves of a plan, or none. Returns once they have started; see `list_moves` for
     /// their progress.
     pub async fn apply_plan(&self, request: v1::ApplyPlanRequest) -> Result<(), Error> {
+        // The moves have started by the time the response stream opens. Dropping the stream does
+        // not cancel them.
         self.core
-            .call_any_node(RetryPolicy::IfNotExecuted, move |node| {
-                let request = request.clone();
-                // The moves have started by the time the response stream opens. Dropping the stream
-                // does not cancel them.
-                async move { node.cluster().apply_plan(request).await.map(drop) }
-            })
+            .open_at_any_node(ClusterService::ApplyPlan, IfNotExecuted, request)
             .await
+            .map(drop)
     }
 
     /// Starts to undo the move of a shard. This is possible until the shard's voters have changed.
     pub async fn abort_move(&self, shard: u32) -> Result<(), Error> {
         let request = v1::AbortMoveRequest { shard };
-        self.core
-            .call_any_node(RetryPolicy::IfNotExecuted, move |node| async move {
-                node.cluster().abort_move(request).await.map(drop)
-            })
-            .await
+        self.core.call_any_node(ClusterService::AbortMove, IfNotExecuted, request).await.map(drop)
     }
 
     /// Lists the moves in progress.
     pub async fn list_moves(&self) -> Result<Vec<v1::MoveInfo>, Error> {
-        self.core
-            .call_any_node(RetryPolicy::AfterFailure, |node| async move {
-                let request = v1::ListMovesRequest {};
-                Ok(node.cluster().list_moves(request).await?.into_inner().moves)
-            })
-            .await
+        let request = v1::ListMovesRequest {};
+        Ok(self.core.call_any_node(ClusterService::ListMoves, AfterFailure, request).await?.moves)
     }
 
     /// See `CellService.Change`.
@@ -160,21 +133,14 @@ impl Client {
         &self,
         change: v1::change_cells_request::Change,
     ) -> Result<v1::ChangeCellsResponse, Error> {
-        let request = &v1::ChangeCellsRequest { change: Some(change) };
-        self.core
-            .call_any_node(RetryPolicy::AfterFailure, |node| async move {
-                Ok(node.cells().change(request.clone()).await?.into_inner())
-            })
-            .await
+        let request = v1::ChangeCellsRequest { change: Some(change) };
+        self.core.call_any_node(CellService::Change, AfterFailure, request).await
     }
 
     /// See `CellService.List`.
     pub async fn list_cells(&self) -> Result<v1::ListCellsResponse, Error> {
-        self.core
-            .call_any_node(RetryPolicy::AfterFailure, |node| async move {
-                Ok(node.cells().list(v1::ListCellsRequest {}).await?.into_inner())
-            })
-            .await
+        let request = v1::ListCellsRequest {};
+        self.core.call_any_node(CellService::List, AfterFailure, request).await
     }
 
     /// Begins to split the shards. See `SplitService.Begin`.
@@ -182,29 +148,19 @@ impl Client {
         &self,
         request: v1::BeginSplitRequest,
     ) -> Result<v1::SplitProgress, Error> {
-        self.core
-            .call_any_node(RetryPolicy::AfterFailure, move |node| async move {
-                Ok(node.splits().begin(request).await?.into_inner())
-            })
-            .await
+        self.core.call_any_node(SplitService::Begin, AfterFailure, request).await
     }
 
     /// Ends a split with the number of shards that the cluster has now.
     pub async fn abort_split(&self) -> Result<v1::SplitProgress, Error> {
-        self.core
-            .call_any_node(RetryPolicy::AfterFailure, |node| async move {
-                Ok(node.splits().abort(v1::AbortSplitRequest {}).await?.into_inner())
-            })
-            .await
+        let request = v1::AbortSplitRequest {};
+        self.core.call_any_node(SplitService::Abort, AfterFailure, request).await
     }
 
     /// Returns how much of a split is left.
     pub async fn split_progress(&self) -> Result<v1::SplitProgress, Error> {
-        self.core
-            .call_any_node(RetryPolicy::AfterFailure, |node| async move {
-                Ok(node.splits().progress(v1::SplitProgressRequest {}).await?.into_inner())
-            })
-            .await
+        let request = v1::SplitProgressRequest {};
+        self.core.call_any_node(SplitService::Progress, AfterFailure, request).await
     }
 
     /// Creates a key for the HTTP API. The key can be read only in the response to this call.
@@ -212,32 +168,18 @@ impl Client {
         &self,
         request: v1::CreateApiKeyRequest,
     ) -> Result<v1::CreateApiKeyResponse, Error> {
-        self.core
-            .call_any_node(RetryPolicy::IfNotExecuted, move |node| {
-                let request = request.clone();
-                async move { Ok(node.api_keys().create(request).await?.into_inner()) }
-            })
-            .await
+        self.core.call_any_node(ApiKeyService::Create, IfNotExecuted, request).await
     }
 
     /// Lists the keys for the HTTP API.
     pub async fn list_api_keys(&self) -> Result<Vec<v1::ApiKey>, Error> {
-        self.core
-            .call_any_node(RetryPolicy::AfterFailure, |node| async move {
-                let request = v1::ListApiKeysRequest {};
-                Ok(node.api_keys().list(request).await?.into_inner().keys)
-            })
-            .await
+        let request = v1::ListApiKeysRequest {};
+        Ok(self.core.call_any_node(ApiKeyService::List, AfterFailure, request).await?.keys)
     }
 
     /// Revokes a key for the HTTP API.
     pub async fn revoke_api_key(&self, id: &str) -> Result<(), Error> {
         let request = v1::RevokeApiKeyRequest { id: id.to_owned() };
-        self.core
-            .call_any_node(RetryPolicy::IfNotExecuted, move |node| {
-                let request = request.clone();
-                async move { node.api_keys().revoke(request).await.map(drop) }
-            })
-            .await
+        self.core.call_any_node(ApiKeyService::Revoke, IfNotExecuted, request).await.map(drop)
     }
 }

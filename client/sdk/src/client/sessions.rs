@@ -8,8 +8,8 @@ use switchboard_api::{
     limits,
     v1::{
         self, ItemStatus, Read, claim_request, claim_response, forget_push_token_request,
-        forget_push_token_response, locate_response, release_request, release_response,
-        unregister_request, unregister_response,
+        forget_push_token_response, locate_response, methods::SessionService, release_request,
+        release_response, unregister_request, unregister_response,
     },
     validate,
 };
@@ -18,7 +18,8 @@ use tokio::time::timeout;
 use super::{Client, user_of};
 use crate::{
     Error, SessionWatch,
-    batch::{ResultMerge, call_by_node, locate_at_node, split_by_node},
+    batch::{ResultMerge, locate_at_node, split_by_node},
+    core::RetryPolicy::WhenSlow,
     pipeline::{LocateCall, PipelinedCall as _},
 };
 
@@ -39,17 +40,15 @@ impl Client {
         incarnation: u64,
         items: Vec<claim_request::Item>,
     ) -> Result<Vec<claim_response::Result>, Error> {
-        call_by_node(
-            &self.core,
-            items,
-            |item| user_of(item.device.as_ref()),
-            |node, items| async move {
-                let request = v1::ClaimRequest { items, gateway_id, incarnation };
-                Ok(node.sessions().claim(request).await?.into_inner().results)
-            },
-            |status| claim_response::Result { status: status.into(), ..Default::default() },
-        )
-        .await
+        self.core
+            .call_by_node(
+                SessionService::Claim,
+                WhenSlow,
+                items,
+                |item| user_of(item.device.as_ref()),
+                |items| v1::ClaimRequest { items, gateway_id, incarnation },
+            )
+            .await
     }
 
     /// Ends sessions. A session that was claimed again has another epoch and does not end. See
@@ -58,17 +57,15 @@ impl Client {
         &self,
         items: Vec<release_request::Item>,
     ) -> Result<Vec<release_response::Result>, Error> {
-        call_by_node(
-            &self.core,
-            items,
-            |item| user_of(item.device.as_ref()),
-            |node, items| async move {
-                let request = v1::ReleaseRequest { items };
-                Ok(node.sessions().release(request).await?.into_inner().results)
-            },
-            |status| release_response::Result { status: status.into() },
-        )
-        .await
+        self.core
+            .call_by_node(
+                SessionService::Release,
+                WhenSlow,
+                items,
+                |item| user_of(item.device.as_ref()),
+                |items| v1::ReleaseRequest { items },
+            )
+            .await
     }
 
     /// Removes devices with their sessions and mailboxes. See `SessionService.Unregister`.
@@ -76,17 +73,15 @@ impl Client {
         &self,
         items: Vec<unregister_request::Item>,
     ) -> Result<Vec<unregister_response::Result>, Error> {
-        call_by_node(
-            &self.core,
-            items,
-            |item| user_of(item.device.as_ref()),
-            |node, items| async move {
-                let request = v1::UnregisterRequest { items };
-                Ok(node.sessions().unregister(request).await?.into_inner().results)
-            },
-            |status| unregister_response::Result { status: status.into() },
-        )
-        .await
+        self.core
+            .call_by_node(
+                SessionService::Unregister,
+                WhenSlow,
+                items,
+                |item| user_of(item.device.as_ref()),
+                |items| v1::UnregisterRequest { items },
+            )
+            .await
     }
 
     /// Forgets push tokens that their push service no longer knows. See
@@ -95,17 +90,15 @@ impl Client {
         &self,
         items: Vec<forget_push_token_request::Item>,
     ) -> Result<Vec<forget_push_token_response::Result>, Error> {
-        call_by_node(
-            &self.core,
-            items,
-            |item| user_of(item.device.as_ref()),
-            |node, items| async move {
-                let request = v1::ForgetPushTokenRequest { items };
-                Ok(node.sessions().forget_push_token(request).await?.into_inner().results)
-            },
-            |status| forget_push_token_response::Result { status: status.into() },
-        )
-        .await
+        self.core
+            .call_by_node(
+                SessionService::ForgetPushToken,
+                WhenSlow,
+                items,
+                |item| user_of(item.device.as_ref()),
+                |items| v1::ForgetPushTokenRequest { items },
+            )
+            .await
     }
 
     /// Returns the live sessions and registered devices of users. See `SessionService.Locate`.

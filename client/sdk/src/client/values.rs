@@ -5,7 +5,7 @@ use std::sync::Arc;
 use switchboard_api::{
     v1::{
         self, ItemStatus, StoredValue, ValueRef, ValueWrite, get_values_response,
-        write_values_response,
+        methods::ValueService, write_values_response,
     },
     validate,
 };
@@ -14,10 +14,8 @@ use tonic::Streaming;
 use super::Client;
 use crate::{
     Error,
-    batch::call_by_node,
-    core::{ClientCore, RetryPolicy},
+    core::{ClientCore, RetryPolicy::WhenSlow},
     error,
-    nodes::NodeClient,
 };
 
 impl Client {
@@ -33,17 +31,11 @@ impl Client {
         &self,
         keys: Vec<ValueRef>,
     ) -> Result<Vec<get_values_response::Result>, Error> {
-        call_by_node(
-            &self.core,
-            keys,
-            ValueRef::routing_key,
-            |node, keys| async move {
-                let request = v1::GetValuesRequest { keys, without_data: false };
-                Ok(node.values().get(request).await?.into_inner().results)
-            },
-            |status| get_values_response::Result { status: status.into(), value: None },
-        )
-        .await
+        self.core
+            .call_by_node(ValueService::Get, WhenSlow, keys, ValueRef::routing_key, |keys| {
+                v1::GetValuesRequest { keys, without_data: false }
+            })
+            .await
     }
 
     /// Makes one write. It takes effect at most once, however often the client has to send it.
@@ -86,17 +78,15 @@ impl Client {
         writes.iter().try_for_each(validate::value_write)?;
         let request = self.core.request_ids.take();
         ValueWrite::assign_ids(&mut writes, 1, request.id, request.sequence);
-        call_by_node(
-            &self.core,
-            writes,
-            ValueWrite::routing_key,
-            |node, writes| async move {
-                let request = v1::WriteValuesRequest { writes };
-                Ok(node.values().write(request).await?.into_inner().results)
-            },
-            |status| write_values_response::Result { status: status.into(), ..Default::default() },
-        )
-        .await
+        self.core
+            .call_by_node(
+                ValueService::Write,
+                WhenSlow,
+                writes,
+                ValueWrite::routing_key,
+                |writes| v1::WriteValuesRequest { writes },
+            )
+            .await
     }
 
     /// Returns a page of values. See `ValueService.Scan`.
@@ -104,16 +94,10 @@ impl Client {
         &self,
         request: v1::ScanValuesRequest,
     ) -> Result<v1::ScanValuesResponse, Error> {
-        let scan = |node: Arc<NodeClient>| {
-            let request = request.clone();
-            async move { Ok(node.values().scan(request).await?.into_inner()) }
-        };
-        match request.prefix.as_ref().filter(|prefix| !prefix.user.is_empty()) {
-            Some(prefix) => {
-                self.core.call_shard_leader(&prefix.user, RetryPolicy::WhenSlow, scan).await
-            }
-            None => self.core.call_any_node(RetryPolicy::WhenSlow, scan).await,
+        if user_of_scan(&request).is_empty() {
+            return self.core.call_any_node(ValueService::Scan, WhenSlow, request).await;
         }
+        self.core.call_shard_leader(ValueService::Scan, WhenSlow, request, user_of_scan).await
     }
 
     /// Follows the changes under a prefix. See `ValueService.Watch`.
@@ -122,6 +106,10 @@ impl Client {
         let request = v1::WatchValuesRequest { prefix: Some(prefix), shards: Vec::new() };
         ValueWatch { core: self.core.clone(), request, stream: None }
     }
+}
+
+fn user_of_scan(request: &v1::ScanValuesRequest) -> &[u8] {
+    request.prefix.as_ref().map_or(&[], |prefix| &prefix.user)
 }
 
 const NO_ANSWER: &str = "no leader of the value's shard has answered";
@@ -152,10 +140,8 @@ impl ValueWatch {
                 return Ok(change);
             }
             self.stream = None;
-            let request = &self.request;
-            let opening = self.core.call_any_node(RetryPolicy::WhenSlow, |node| async move {
-                Ok(node.values().watch(request.clone()).await?.into_inner())
-            });
+            let request = self.request.clone();
+            let opening = self.core.open_at_any_node(ValueService::Watch, WhenSlow, request);
             self.stream = Some(opening.await?);
         }
     }

@@ -1,16 +1,22 @@
 //! Keeps the shard map up to date.
 
-use std::sync::{Arc, atomic::Ordering};
+use std::{
+    hash::{BuildHasher as _, RandomState},
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
 
-use switchboard_api::v1::{ShardMapResponse, WatchShardMapRequest};
+use switchboard_api::v1::{CellRoute, ShardMapResponse, WatchShardMapRequest};
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 use tracing::{debug, warn};
 
-use super::{ClientCore, known_cells::KnownCells};
+use super::ClientCore;
 use crate::{
     Lane,
-    nodes::{NodeClient, ShardRoutes},
+    nodes::{NodeClient, OtherCell, ShardRoutes},
 };
 
 impl ClientCore {
@@ -113,5 +119,42 @@ impl ClientCore {
         self.has_other_cells.store(routes.has_other_cells(), Ordering::Relaxed);
         *self.routes.write() = Arc::new(routes);
         self.shard_map.send_replace(Some(map));
+    }
+}
+
+struct KnownCell {
+    name: String,
+    nodes: Vec<Arc<NodeClient>>,
+    current: Arc<AtomicUsize>,
+}
+
+/// What a client keeps of other cells from one shard map to the next, in the order of their lanes.
+#[derive(Default)]
+struct KnownCells(Vec<KnownCell>);
+
+impl KnownCells {
+    /// Adds a cell to `routes`. The cell keeps its lane and its connections.
+    fn add_to(&mut self, routes: &mut ShardRoutes, route: &CellRoute, core: &ClientCore) {
+        let index = self.0.iter().position(|it| it.name == route.name).unwrap_or_else(|| {
+            // A random node, so that the nodes share the work of forwarding.
+            let first = RandomState::new().hash_one(&route.name) as usize % routes.nodes().len();
+            let (name, current) = (route.name.clone(), Arc::new(first.into()));
+            self.0.push(KnownCell { name, nodes: Vec::new(), current });
+            self.0.len() - 1
+        });
+        let (known, lane) = (&mut self.0[index], Lane::other(index));
+        let in_lane = |home: &Arc<NodeClient>| {
+            let address = home.health.address();
+            known.nodes.iter().find(|it| it.health.address() == address).cloned().or_else(|| {
+                // A failure in this lane says nothing about leaders, so it asks for no shard map.
+                let node =
+                    NodeClient::new(address, lane, &core.options, Arc::default(), &core.stop);
+                node.ok().map(Arc::new)
+            })
+        };
+        // No node is left out, because the home lane has accepted the same addresses.
+        known.nodes = routes.nodes().iter().filter_map(in_lane).collect();
+        let (nodes, current) = (known.nodes.clone(), known.current.clone());
+        routes.add_cell(OtherCell { route: Arc::new(route.clone()), lane, nodes, current });
     }
 }

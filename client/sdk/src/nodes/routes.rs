@@ -1,10 +1,19 @@
 //! Routes a user's requests to a node, using the shard map.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
 
-use switchboard_api::{shard_of, v1::ShardMapResponse};
+use switchboard_api::{
+    shard_of,
+    v1::{CellRoute, ShardMapResponse},
+};
 
-use super::{NodeClient, OtherCell};
+use super::NodeClient;
 use crate::Lane;
 
 /// A snapshot of the shard map, replaced as a whole when the map changes.
@@ -160,6 +169,29 @@ impl ShardRoutes {
             .map(|n| &self.nodes[(first + attempt + n) % count])
             .find(|node| !node.health.is_avoided())
             .unwrap_or(preferred)
+    }
+}
+
+/// The nodes through which a client reaches another cell.
+pub(crate) struct OtherCell {
+    pub(crate) route: Arc<CellRoute>,
+    pub(crate) lane: Lane,
+    /// The nodes of the client's own cluster, with connections for this lane alone. Never empty.
+    pub(crate) nodes: Vec<Arc<NodeClient>>,
+    /// The position of the node in use. Any node forwards, so the lane stays with one until it fails.
+    pub(crate) current: Arc<AtomicUsize>,
+}
+
+impl OtherCell {
+    fn node(&self, attempt: usize) -> &Arc<NodeClient> {
+        let (count, current) = (self.nodes.len(), self.current.load(Ordering::Relaxed));
+        let mut positions = (current..current + count).map(|position| position % count);
+        let found = positions.find(|it| !self.nodes[*it].health.is_avoided()).unwrap_or(current);
+        if found != current {
+            self.current.store(found, Ordering::Relaxed);
+        }
+        // An attempt that has moved on from an avoided node needs no further step.
+        &self.nodes[(found + if found == current { attempt } else { 0 }) % count]
     }
 }
 

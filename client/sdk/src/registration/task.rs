@@ -7,7 +7,10 @@ use std::{
 
 use switchboard_api::{
     limits::LEASE_MS,
-    v1::{KeepAliveRequest, KeepAliveResponse, ListRequest, RegisterRequest, RegisterResponse},
+    v1::{
+        KeepAliveRequest, KeepAliveResponse, ListRequest, RegisterRequest, RegisterResponse,
+        methods::GatewayService,
+    },
 };
 use switchboard_transport::Backoff;
 use tokio::{
@@ -61,11 +64,9 @@ impl RegistrationTask {
     /// The address of a live process that has registered later under the same name.
     async fn find_successor(&self, registered: &RegisterResponse) -> Option<String> {
         let request = ListRequest { kind: self.request.kind, include_ended: false };
-        let listed = self.core.call_any_node(RetryPolicy::WhenSlow, |node| async move {
-            Ok(node.gateways().list(request).await?.into_inner().gateways)
-        });
+        let listed = self.core.call_any_node(GatewayService::List, RetryPolicy::WhenSlow, request);
         let listed = timeout(self.core.attempt_timeout(), listed).await.ok()?.ok()?;
-        let successor = listed.into_iter().find(|process| {
+        let successor = listed.gateways.into_iter().find(|process| {
             process.gateway_id == registered.gateway_id
                 && process.incarnation > registered.incarnation
         });

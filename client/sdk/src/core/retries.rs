@@ -1,13 +1,21 @@
-//! Calls that are repeated until they succeed or the deadline passes.
+//! Calls that are repeated until they succeed, the deadline passes or the retry budget is spent.
 
-use std::{future::Future, pin::pin, sync::Arc, time::Duration};
+use std::{
+    sync::atomic::{AtomicU32, Ordering},
+    time::Duration,
+};
 
+use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 use tracing::debug;
 
-use super::ClientCore;
-use crate::{Error, error, nodes::NodeClient};
+use super::{AnyResponse, CallTarget, ClientCore, OutgoingCall};
+use crate::{
+    Error, error,
+    limits::{RETRY_SUCCESSES_PER_TOKEN, RETRY_TOKENS_MAX},
+    nodes::NodeClient,
+};
 
 /// When to repeat a call whose first attempt may have been executed.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -22,53 +30,27 @@ pub(crate) enum RetryPolicy {
 }
 
 impl ClientCore {
-    /// Makes a call that is not routed by user. Each retry goes to the next node.
-    pub(crate) async fn call_any_node<R, F>(
-        &self,
-        policy: RetryPolicy,
-        call: impl Fn(Arc<NodeClient>) -> F,
-    ) -> Result<R, Error>
-    where
-        F: Future<Output = Result<R, Status>>,
-    {
-        self.call_with_retries(policy, |attempt| {
-            let node = self.routes().any(attempt).clone();
-            (node.clone(), call(node))
-        })
-        .await
-    }
-
-    /// Calls the leader of the user's shard. Each retry goes to the next node.
-    pub(crate) async fn call_shard_leader<R, F>(
-        &self,
-        user: &[u8],
-        policy: RetryPolicy,
-        call: impl Fn(Arc<NodeClient>) -> F,
-    ) -> Result<R, Error>
-    where
-        F: Future<Output = Result<R, Status>>,
-    {
-        self.call_with_retries(policy, |attempt| {
-            let node = self.routes().for_user(user, attempt).clone();
-            (node.clone(), call(node))
-        })
-        .await
-    }
-
     /// Repeats a call until it succeeds or is rejected, or until the deadline or the retry budget
-    /// allows no further attempt. `call` gets the number of the attempt, so that it can choose
-    /// another node.
+    /// allows no further attempt.
     ///
     /// With [`RetryPolicy::WhenSlow`], a slow answer is also a reason to ask another node. The
     /// attempt timeout then doubles, in case the whole store is slow.
-    pub(crate) async fn call_with_retries<R, F>(
+    pub(crate) fn call_with_retries<'a>(
+        &'a self,
+        policy: RetryPolicy,
+        call: OutgoingCall,
+        target: CallTarget<'a>,
+    ) -> BoxFuture<'a, Result<AnyResponse, Error>> {
+        // Without the box, each crate that awaits this would compile the retries again.
+        Box::pin(self.repeat_call(policy, call, target))
+    }
+
+    async fn repeat_call(
         &self,
         policy: RetryPolicy,
-        mut call: impl FnMut(usize) -> (Arc<NodeClient>, F),
-    ) -> Result<R, Error>
-    where
-        F: Future<Output = Result<R, Status>>,
-    {
+        call: OutgoingCall,
+        target: CallTarget<'_>,
+    ) -> Result<AnyResponse, Error> {
         let deadline = Instant::now() + self.options.deadline;
         let mut backoff = self.backoff();
         let mut attempt_timeout = self.attempt_timeout();
@@ -77,9 +59,9 @@ impl ClientCore {
         let mut slowest_attempt = Duration::ZERO;
         for attempt in 0.. {
             let started = Instant::now();
-            let (node, response) = call(attempt);
+            let node = target.choose_node(self, attempt);
             let retry_budget = self.retry_budgets.get(node.lane);
-            let mut response = pin!(response);
+            let mut response = call.send_to(&node);
             let until = deadline.min(Instant::now() + attempt_timeout);
             let mut result = timeout_at(until, response.as_mut()).await;
             if result.is_err() && until < deadline {
@@ -158,5 +140,54 @@ fn without_unknown_outcome(error: Error, status: &Status) -> Error {
     match error {
         Error::OutcomeUnknown { message } => error::retryable(&error::reason(status), message),
         other => other,
+    }
+}
+
+/// A retry costs one token, and ten successful calls earn one. With an empty budget a failure is
+/// returned to the caller at once, so a store in trouble gets each call about once.
+#[derive(Debug)]
+pub(crate) struct RetryBudget {
+    /// The token count scaled by `RETRY_SUCCESSES_PER_TOKEN`, so that each success adds exactly 1.
+    parts: AtomicU32,
+}
+
+const PARTS_MAX: u32 = RETRY_TOKENS_MAX * RETRY_SUCCESSES_PER_TOKEN;
+
+impl RetryBudget {
+    pub(crate) fn new() -> Self {
+        Self { parts: AtomicU32::new(PARTS_MAX) }
+    }
+
+    pub(crate) fn record_success(&self) {
+        let _ = self.parts.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |parts| {
+            (parts < PARTS_MAX).then_some(parts + 1)
+        });
+    }
+
+    /// Takes a token for a retry. Returns false if there is none.
+    pub(crate) fn try_spend_token(&self) -> bool {
+        self.parts
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |parts| {
+                parts.checked_sub(RETRY_SUCCESSES_PER_TOKEN)
+            })
+            .is_ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_budget_is_earned_back_by_successes() {
+        let budget = RetryBudget::new();
+        let retries = std::iter::from_fn(|| budget.try_spend_token().then_some(())).count();
+        assert_eq!(retries, RETRY_TOKENS_MAX as usize);
+        for _ in 0..RETRY_SUCCESSES_PER_TOKEN {
+            assert!(!budget.try_spend_token());
+            budget.record_success();
+        }
+        assert!(budget.try_spend_token());
+        assert!(!budget.try_spend_token());
     }
 }
