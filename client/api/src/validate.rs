@@ -8,24 +8,20 @@
 //! [`ttl_ms`], [`window`], [`page_messages`] and [`page_bytes`] do not fail: they replace a value
 //! that is out of range, as the protocol specifies.
 
-mod access;
 mod device_frames;
 mod store_requests;
 #[cfg(test)]
 mod tests;
-mod values;
 
 pub use self::{
-    access::{access_change, report},
     device_frames::{
         ack, hello, read, relayed_item, route_receipts, route_send, send, signal, window,
     },
     store_requests::{
-        ack_item, api_key_name, claim_item, claim_keys, enqueue_item, enqueue_request, items,
-        page_bytes, page_messages, publish_keys, purge_reason, register, release_item,
-        remove_device, request_bytes, ttl_ms,
+        access_change, ack_item, api_key_name, claim_item, claim_keys, enqueue_item,
+        enqueue_request, items, page_bytes, page_messages, publish_keys, purge_reason, register,
+        release_item, remove_device, report, request_bytes, ttl_ms, value_ref, value_write,
     },
-    values::{value_ref, value_write},
 };
 #[allow(deprecated)]
 pub use crate::deprecated::Fault;

@@ -1,16 +1,29 @@
 //! Processes authenticate each other with mutual TLS 1.3. On a trusted network, they can use plain
 //! text instead.
 
-mod connector;
 mod key_pair;
 mod tls_files;
 
-use std::{fmt, path::Path, sync::Arc};
+use std::{
+    error::Error,
+    fmt,
+    path::Path,
+    sync::Arc,
+    task::{Context, Poll},
+};
 
-use rustls::{ServerConfig, pki_types::CertificateDer};
+use futures::future::BoxFuture;
+use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
+use rustls::{
+    ServerConfig,
+    pki_types::{CertificateDer, ServerName},
+};
+use tokio::{io::BufReader, net::TcpStream};
+use tokio_rustls::client::TlsStream;
+use tonic::codegen::{Service, http::Uri};
 
 pub use self::key_pair::{CertificateFileError, read_key_pair};
-use self::{connector::TlsConnector, tls_files::TlsFiles};
+use self::tls_files::TlsFiles;
 
 /// The size of the read buffer of a TLS connection. Without the buffer, TLS reads 4 KiB at a time,
 /// a quarter of a full record.
@@ -64,5 +77,45 @@ impl fmt::Debug for Credentials {
             Some(files) => write!(f, "Credentials({})", files.certificate_path().display()),
             None => f.write_str("Credentials(plain text)"),
         }
+    }
+}
+
+type BoxError = Box<dyn Error + Send + Sync>;
+
+/// Connects over TCP, and then over TLS with the current certificate.
+#[derive(Clone)]
+pub(crate) struct TlsConnector {
+    tcp: HttpConnector,
+    files: Arc<TlsFiles>,
+}
+
+impl TlsConnector {
+    fn new(files: Arc<TlsFiles>) -> Self {
+        let mut tcp = HttpConnector::new();
+        tcp.set_nodelay(true);
+        Self { tcp, files }
+    }
+}
+
+impl Service<Uri> for TlsConnector {
+    type Response = TokioIo<TlsStream<BufReader<TcpStream>>>;
+    type Error = BoxError;
+    type Future = BoxFuture<'static, Result<Self::Response, BoxError>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        self.tcp.poll_ready(context).map_err(Into::into)
+    }
+
+    fn call(&mut self, uri: Uri) -> Self::Future {
+        let (connecting, files) = (self.tcp.call(uri.clone()), self.files.clone());
+        Box::pin(async move {
+            // A URI has IPv6 addresses in brackets.
+            let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+            let server = ServerName::try_from(host.to_owned())?;
+            let tcp = connecting.await?.into_inner();
+            let stream = BufReader::with_capacity(TLS_READ_BUFFER_BYTES, tcp);
+            let connector = tokio_rustls::TlsConnector::from(files.current().client.clone());
+            Ok(TokioIo::new(connector.connect(server, stream).await?))
+        })
     }
 }

@@ -17,22 +17,18 @@
 
 #![forbid(unsafe_code)]
 
-mod backoff;
 mod credentials;
 mod endpoint;
 mod in_process_network;
 mod inbound_streams;
-mod request_ids;
-mod request_source;
-mod responses;
+mod retries;
+mod streams;
 mod text_file;
 
-pub use backoff::Backoff;
 pub use credentials::{CertificateFileError, Credentials, TLS_READ_BUFFER_BYTES, read_key_pair};
 pub use endpoint::{Endpoint, KeepAlive, endpoint};
 pub use in_process_network::{InProcessNetwork, IncomingMessages, LocalStream};
 pub use inbound_streams::{InboundStream, InboundStreams};
-pub use request_ids::{PooledRequestId, RequestIdPool};
-pub use request_source::{RequestQueue, RequestSource, RequestStream};
-pub use responses::{for_each_response, open_stream};
+pub use retries::{Backoff, PooledRequestId, RequestIdPool};
+pub use streams::{RequestQueue, RequestSource, RequestStream, for_each_response, open_stream};
 pub use text_file::{decode_text, normalize_pem, read_pem_file, read_text_file, text_from_bytes};

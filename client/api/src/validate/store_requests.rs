@@ -5,11 +5,12 @@ use super::{
     message_id, or_default_up_to, user,
 };
 use crate::{
-    limits,
+    SYSTEM_USER, limits,
     v1::{
-        self, ClaimKeysRequest, DeviceList, EnqueueRequest, PublishKeysRequest, RegisterRequest,
-        RemoveDeviceRequest, ack_request, claim_request, message, register_request,
-        release_request,
+        self, AccessPolicy, ClaimKeysRequest, DeviceList, EnqueueRequest, PublishKeysRequest,
+        RegisterRequest, RemoveDeviceRequest, Report, ValueRef, ValueWrite, ack_request,
+        change_access_request, claim_request, message, register_request, release_request,
+        value_write::{Condition, Expiry, Operation},
     },
 };
 
@@ -157,4 +158,82 @@ pub const fn page_messages(requested: u32) -> u32 {
 #[must_use]
 pub const fn page_bytes(requested: u32) -> u32 {
     or_default_up_to(requested, limits::FETCH_BYTES_DEFAULT, limits::FETCH_BYTES_MAX)
+}
+
+/// Checks an item of `AccessService.Change`.
+pub fn access_change(item: &change_access_request::Item) -> Result<(), ValidationError> {
+    user(&item.user)?;
+    at_most("entries", item.entries.len(), limits::ACCESS_CHANGE_ENTRIES_MAX)?;
+    for entry in &item.entries {
+        other_user(&item.user, &entry.user)?;
+        if item.is_from_device && entry.forbidden.is_some() {
+            return Err(ValidationError::BackEndOnly { field: "forbidden" });
+        }
+    }
+    if let Some(value) = item.policy.filter(|it| AccessPolicy::try_from(*it).is_err()) {
+        return Err(ValidationError::UnknownValue { field: "policy", value });
+    }
+    match item.budget_factor {
+        Some(_) if item.is_from_device => {
+            Err(ValidationError::BackEndOnly { field: "budget_factor" })
+        }
+        None | Some(1..=limits::BUDGET_FACTOR_MAX) => Ok(()),
+        Some(factor) => Err(ValidationError::BudgetFactor { factor }),
+    }
+}
+
+/// Checks the form of a report, but not the proofs of its messages.
+pub fn report(report: &Report) -> Result<(), ValidationError> {
+    message_id(&report.id)?;
+    user(&report.reporter)?;
+    other_user(&report.reporter, &report.reported_user)?;
+    check_length("reason", &report.reason, 0, limits::REPORT_REASON_BYTES_MAX)?;
+    at_most("messages", report.messages.len(), limits::REPORT_MESSAGES_MAX)?;
+    let (length, max) = (prost::Message::encoded_len(report), limits::REPORT_BYTES_MAX);
+    if length > max {
+        return Err(ValidationError::TextLength { field: "report", length, min: 1, max });
+    }
+    Ok(())
+}
+
+fn other_user(own: &[u8], other: &[u8]) -> Result<(), ValidationError> {
+    match other {
+        SYSTEM_USER => Err(ValidationError::ReservedUser),
+        _ if other == own => Err(ValidationError::SameUser),
+        _ => user(other),
+    }
+}
+
+/// Checks the name of a value, or a prefix.
+pub fn value_ref(name: &ValueRef) -> Result<(), ValidationError> {
+    check_length("user", &name.user, 0, limits::USER_BYTES_MAX)?;
+    check_length("namespace", &name.namespace, 0, limits::NAMESPACE_BYTES_MAX)?;
+    check_length("key", &name.key, 0, limits::VALUE_KEY_BYTES_MAX)
+}
+
+/// Checks an item of `ValueService.Write`.
+pub fn value_write(write: &ValueWrite) -> Result<(), ValidationError> {
+    let invalid = |problem| Err(ValidationError::ValueWrite { problem });
+    let Some(key) = &write.key else { return invalid("`key` is missing") };
+    value_ref(key)?;
+    if write.data.len() > limits::VALUE_BYTES_MAX {
+        return Err(ValidationError::ValueTooLarge { length: write.data.len() });
+    }
+    if !write.request_id.is_empty() {
+        let length = limits::MESSAGE_ID_BYTES;
+        check_length("request_id", &write.request_id, length, length)?;
+    }
+    let unknown = |field, value| ValidationError::UnknownValue { field, value };
+    let operation =
+        Operation::try_from(write.operation).map_err(|it| unknown("operation", it.0))?;
+    let condition =
+        Condition::try_from(write.condition).map_err(|it| unknown("condition", it.0))?;
+    let has_condition = write.if_version.is_some() || condition != Condition::Always;
+    if operation == Operation::DeleteAll && (has_condition || key.user.is_empty()) {
+        return invalid("deleting all values needs a user, and takes no condition");
+    }
+    if matches!(write.expiry, Some(Expiry::TtlMs(0) | Expiry::ExpiresAtMs(0))) {
+        return invalid("the expiry is 0: leave it out for a value that never expires");
+    }
+    Ok(())
 }

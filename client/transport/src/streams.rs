@@ -1,4 +1,5 @@
-//! The sending half of a stream: a queue from which the transport takes requests.
+//! Long-lived streams: a queue from which the transport takes requests, and the reading of
+//! responses.
 //!
 //! ```text
 //! callers ── with_queue ──▶ RequestSource ── RequestStream ══▶ server
@@ -18,9 +19,10 @@ use std::{
     time::Duration,
 };
 
-use futures::Stream;
+use futures::{Stream, StreamExt as _};
 use parking_lot::Mutex;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+use tonic::{Response, Status, Streaming};
 
 /// How often `response_overdue` checks.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -154,6 +156,34 @@ impl<Q: RequestQueue> Stream for RequestStream<Q> {
                 state.waiting_task = Some(context.waker().clone());
                 Poll::Pending
             }
+        }
+    }
+}
+
+/// Waits until a stream is open.
+///
+/// # Errors
+/// The status of the call, or DEADLINE_EXCEEDED after `wait_max`.
+pub async fn open_stream<R>(
+    wait_max: Duration,
+    call: impl Future<Output = Result<Response<Streaming<R>>, Status>>,
+) -> Result<Streaming<R>, Status> {
+    match timeout(wait_max, call).await {
+        Ok(opened) => opened.map(Response::into_inner),
+        Err(_) => Err(Status::deadline_exceeded(format!("stream not opened within {wait_max:?}"))),
+    }
+}
+
+/// Calls `on_response` for each response until the stream ends, and returns why it ended.
+pub async fn for_each_response<R>(
+    mut responses: impl Stream<Item = Result<R, Status>> + Unpin,
+    mut on_response: impl FnMut(R),
+) -> Status {
+    loop {
+        match responses.next().await.transpose() {
+            Ok(Some(response)) => on_response(response),
+            Ok(None) => return Status::unavailable("stream closed by the server"),
+            Err(status) => return status,
         }
     }
 }

@@ -1,6 +1,8 @@
-//! Exponential backoff with jitter.
+//! Repeating a request: exponential backoff with jitter, and ids that make the repetition safe.
 
 use std::time::Duration;
+
+use parking_lot::Mutex;
 
 /// The waits between attempts. Each wait is twice as long as the previous one, up to a maximum. A
 /// random part of up to half is then subtracted, so that clients that failed at the same time do
@@ -49,6 +51,35 @@ impl Backoff {
     /// Resets the delay to `base`. Call this after a success.
     pub fn reset(&mut self) {
         self.attempt = 0;
+    }
+}
+
+/// Lends an id to each request in flight. A returned id is lent again with a higher sequence number,
+/// so a server has to remember only as many ids as there were concurrent requests.
+#[derive(Debug, Default)]
+pub struct RequestIdPool(Mutex<Vec<(u128, u64)>>);
+
+/// The id of a request in flight. The id goes back to its pool when this is dropped.
+#[derive(Debug)]
+pub struct PooledRequestId<'a> {
+    /// Random, so the items of a request can use the numbers that follow it.
+    pub id: u128,
+    /// Higher than at each earlier use of `id`.
+    pub sequence: u64,
+    pool: &'a RequestIdPool,
+}
+
+impl RequestIdPool {
+    /// Returns an id that no other request has.
+    pub fn take(&self) -> PooledRequestId<'_> {
+        let (id, sequence) = self.0.lock().pop().unwrap_or_else(|| (rand::random(), 0));
+        PooledRequestId { id, sequence, pool: self }
+    }
+}
+
+impl Drop for PooledRequestId<'_> {
+    fn drop(&mut self) {
+        self.pool.0.lock().push((self.id, self.sequence + 1));
     }
 }
 

@@ -2,7 +2,7 @@
 //! version, with the same number and type.
 //!
 //! `tests/released/protocol.txt` lists the released items, one per line. New items are allowed.
-//! After a release, run `UPDATE_RELEASED=1 cargo test -p switchboard-api --test released_protocol`
+//! After a release, run `UPDATE_RELEASED=1 cargo test -p switchboard-api --test released`
 //! to add the new items to the list.
 
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use prost_types::{
     ServiceDescriptorProto, field_descriptor_proto::Type, field_options::JsType,
 };
 
-const RELEASED: &str = include_str!("released/protocol.txt");
+const RELEASED: &str = include_str!("protocol.txt");
 
 fn format_field_line(message: &str, field: &FieldDescriptorProto) -> String {
     let kind = match field.type_name() {

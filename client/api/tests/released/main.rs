@@ -1,0 +1,4 @@
+//! Checks that what was released still exists.
+
+mod items;
+mod protocol;
