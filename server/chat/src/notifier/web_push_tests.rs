@@ -1,6 +1,6 @@
 //! Sends Web Push requests to local push services over HTTPS, and decrypts them as a browser does.
 
-#[path = "../../tests/receiver/push_service.rs"]
+#[path = "../../tests/chat/receiver/push_service.rs"]
 mod push_service;
 
 use std::{io::Write as _, sync::Arc};

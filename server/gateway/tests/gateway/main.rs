@@ -7,7 +7,7 @@ mod cells;
 mod direct_receipts;
 mod drain;
 mod end_to_end;
-#[path = "../../../../client/sdk/tests/fake_store/mod.rs"]
+#[path = "../../../../client/sdk/tests/sdk/fake_store/mod.rs"]
 mod fake_store;
 mod local_chat;
 mod misbehaving_devices;

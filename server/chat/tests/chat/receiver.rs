@@ -1,7 +1,6 @@
 //! A webhook for tests: an HTTP server with configurable answers.
 
-#![allow(dead_code, reason = "each test uses only some items")]
-
+#[allow(dead_code, reason = "the unit tests of Web Push read more of its fields")]
 pub(crate) mod push_service;
 
 use std::{collections::VecDeque, net::SocketAddr, sync::Arc, time::Duration};

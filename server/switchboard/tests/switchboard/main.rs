@@ -1,6 +1,5 @@
 //! Runs the binary as users and operators do, as processes that talk over loopback.
-//!
-//! These tests wait most of the time. They are in one test program, so that they run concurrently.
+//! [`repository`] checks the sources instead.
 
 mod abuse;
 mod blocking;
@@ -9,18 +8,21 @@ mod dev;
 mod encrypted_devices;
 mod encrypted_kills;
 mod encrypted_traffic;
+mod failover;
 mod home_redirects;
 mod key_service;
+mod linearizability;
 mod operators;
 mod outside_services;
 mod placement;
+mod released;
 mod replay_cluster;
 mod replay_kills;
+mod repository;
 mod saved_files;
 mod scripts;
 mod shutdown;
 mod store_files;
-#[path = "../support/mod.rs"]
 mod support;
 mod tls_proxy;
 mod top;

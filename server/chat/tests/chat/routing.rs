@@ -1,18 +1,7 @@
 //! Tests the chat process with a simulated gateway and a simulated store, and with failures of
 //! both.
 
-mod gateway;
-
-#[path = "../../../client/sdk/tests/fake_store/mod.rs"]
-mod fake_store;
-
 use bytes::Bytes;
-use fake_store::{
-    FakeStore,
-    cells::{FAR_SHARD, HOME_SHARD, THIRD_SHARD, user_in},
-    silent_node,
-};
-use gateway::{RouteClient, SimulatedGateway, device, send, send_in_order};
 use prost::Message as _;
 use switchboard_api::{
     device::v1::{Receipt, receipt::State},
@@ -22,6 +11,13 @@ use switchboard_api::{
     },
 };
 use switchboard_chat::{ChatConfig, ChatServer};
+
+use crate::fake_store::{
+    FakeStore,
+    cells::{FAR_SHARD, HOME_SHARD, THIRD_SHARD, user_in},
+    silent_node,
+};
+use crate::gateway::{RouteClient, SimulatedGateway, device, send, send_in_order};
 
 async fn start_chat(store: &FakeStore) -> (ChatServer, std::net::SocketAddr) {
     let config = ChatConfig {

@@ -9,17 +9,16 @@
 //! | `SWITCHBOARD_TEST_SHARDS` | 4 | number of shards |
 //! | `SWITCHBOARD_TEST_JSON` | none | file for the times |
 
-mod support;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use support::cluster::{start_cluster, store_addresses};
-use support::env_or;
 use switchboard_api::shard_of;
 use switchboard_api::v1::{DeviceRef, FetchRequest, ItemStatus, enqueue_request::Item};
 use switchboard_sdk::{Client, ClientOptions};
+
+use crate::support::cluster::{start_cluster, store_addresses};
+use crate::support::{self, env_or};
 
 /// Pause between attempts to write, which limits the precision of the measurement.
 const RETRY_INTERVAL: Duration = Duration::from_millis(5);

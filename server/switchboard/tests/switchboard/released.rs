@@ -1,11 +1,9 @@
 //! Programs, scripts and data of the released version keep working with this binary.
 //!
-//! `tests/released/` lists what the released binary offers, one item a line, and has a data
+//! The folder `released` lists what the released binary offers, one item a line, and has a data
 //! directory that it wrote. New items may be added. After a release, this command adds what is new:
-//! `UPDATE_RELEASED=1 cargo test -p switchboard --test released`. If `SWITCHBOARD_TEST_BINARY`
+//! `UPDATE_RELEASED=1 cargo test -p switchboard released::`. If `SWITCHBOARD_TEST_BINARY`
 //! names another binary, the tests check that one.
-
-mod support;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Read, Write};
@@ -14,7 +12,8 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
-use support::{TestProcess, dev_args, run_successfully, wait_until};
+
+use crate::support::{TestProcess, dev_args, run_successfully, wait_until};
 
 type Items = BTreeSet<String>;
 
@@ -22,7 +21,7 @@ type Items = BTreeSet<String>;
 const MESSAGES: usize = 20;
 
 fn released_folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/released")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/switchboard/released")
 }
 
 fn is_update() -> bool {

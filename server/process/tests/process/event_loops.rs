@@ -1,6 +1,6 @@
-//! Event loops are global, so their test has a process of its own.
+//! Tests how connections are spread over the event loops.
 
-use std::{sync::mpsc, time::Duration};
+use std::{env, process::Command, sync::mpsc, thread, time::Duration};
 
 use switchboard_api::v1::{DrainRequest, drain_service_client::DrainServiceClient};
 use switchboard_process::{
@@ -21,8 +21,24 @@ const OPTIONS: GrpcOptions = GrpcOptions {
     streams_max: None,
 };
 
+/// Set in the process that runs a single test.
+const ALONE: &str = "SWITCHBOARD_TEST_ALONE";
+
+/// Runs the calling test again, in a process without other tests.
+fn run_test_alone() {
+    let test = thread::current().name().expect("a test's thread has its name").to_owned();
+    let mut command = Command::new(env::current_exe().unwrap());
+    let output = command.args(["--exact", &test]).env(ALONE, "1").output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && text.contains(" 1 passed"), "{text}");
+}
+
 #[test]
 fn connections_take_turns_on_the_loops_and_their_calls_stay_there() {
+    // Event loops are global, so the servers of other tests would use them too.
+    if env::var_os(ALONE).is_none() {
+        return run_test_alone();
+    }
     let loops = EventLoops::start(2).unwrap();
     assert!(EventLoops::start(1).is_err());
     let (sender, threads) = mpsc::channel();

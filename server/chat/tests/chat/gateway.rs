@@ -1,7 +1,5 @@
 //! A gateway for tests: it receives pushes, and sends messages over Route streams.
 
-#![allow(dead_code, reason = "each test uses only some items")]
-
 use std::{
     collections::{BTreeMap, VecDeque},
     net::SocketAddr,

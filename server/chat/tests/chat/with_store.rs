@@ -1,17 +1,16 @@
 //! Tests the chat process with a store, also while the store restarts.
 
-mod gateway;
-
 use std::{net::SocketAddr, path::Path};
 
 use bytes::Bytes;
-use gateway::{RouteClient, SimulatedGateway, device, send, send_in_order};
 use switchboard_api::v1::{
     FetchRequest, ItemStatus, Message, RouteRequest, claim_request, register_request::Kind,
 };
 use switchboard_chat::ChatConfig;
 use switchboard_sdk::{Client, ClientOptions, Lease, Load, Registration};
 use switchboard_store::StoreConfig;
+
+use crate::gateway::{RouteClient, SimulatedGateway, device, send, send_in_order};
 
 const ANY: &str = "127.0.0.1:0";
 

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use switchboard_histories::History;
 use switchboard_histories::grpc_client::{HistoryClient, HistoryRound};
 
-use crate::faults::FaultInjector;
+use super::faults::FaultInjector;
 use crate::support::{self, cluster::TestServer};
 
 pub(crate) struct TestRound {

@@ -2,8 +2,6 @@
 //!
 //! Tests wait for conditions. A wait that takes longer than [`TIMEOUT`] panics: something hangs.
 
-#![allow(dead_code, reason = "each test file uses a part of this module")]
-
 pub(crate) mod cluster;
 pub(crate) mod network;
 

@@ -15,16 +15,11 @@
 //! | `SWITCHBOARD_TEST_NETNS` | unset | run stores in network namespaces, so that they can be isolated; needs root |
 //! | `PLANTED_BUG` | unset | passed to the stores; the test then expects a violation |
 
-#[path = "../support/mod.rs"]
-mod support;
-
 mod faults;
 mod round;
 
 use std::time::{Duration, Instant};
 
-use support::cluster::{TestServer, start_cluster_with_settings, store_addresses};
-use support::env_or;
 use switchboard_api::v1::register_request::Kind;
 use switchboard_histories::grpc_client::{ClaimingGateway, HistoryRound, ReadMode, USERS};
 use switchboard_histories::{History, Linearizability, check_linearizability};
@@ -32,6 +27,9 @@ use switchboard_sdk::{Client, ClientOptions, Lease, Load, Registration};
 
 use faults::FaultInjector;
 use round::TestRound;
+
+use crate::support::cluster::{TestServer, start_cluster_with_settings, store_addresses};
+use crate::support::{self, env_or};
 
 const SHARDS: u32 = 4;
 /// The longest pause of a client before an operation.

@@ -1,9 +1,6 @@
 //! Tests servers over real connections, with and without certificates, and with clients that
 //! misbehave.
 
-#[path = "../../../benches/src/rows/misbehaving_clients/bad_requests.rs"]
-mod bad_requests;
-
 use std::{
     fs::{self, File},
     net::SocketAddr,
@@ -40,7 +37,7 @@ use tonic_health::pb::{
     HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
 };
 
-use self::bad_requests::{header_flood, oversized_handshake, rapid_resets, tls12_handshake};
+use crate::bad_requests::{header_flood, oversized_handshake, rapid_resets, tls12_handshake};
 
 /// Longest wait for any condition.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,21 +1,20 @@
 //! Tests of the client with an in-memory store that can fail between storing and answering.
 
-mod fake_store;
-
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use fake_store::{
-    FakeStore, SilencingProxy,
-    cells::{FAR_SHARD, HOME_SHARD, THIRD_SHARD, user_in},
-    silent_node,
-};
 use switchboard_api::v1::{
     DeviceRef, FetchRequest, ItemStatus, Read, ack_request, claim_request, enqueue_request::Item,
     register_request::Kind, release_request,
 };
 use switchboard_sdk::{Client, ClientOptions, Error, Load, Registration};
+
+use crate::fake_store::{
+    FakeStore, SilencingProxy,
+    cells::{FAR_SHARD, HOME_SHARD, THIRD_SHARD, user_in},
+    silent_node,
+};
 
 fn device(user: impl Into<Bytes>) -> Option<DeviceRef> {
     Some(DeviceRef { user: user.into(), device: 1 })

@@ -1,16 +1,11 @@
 //! Tests wake-ups with a store and a webhook.
 
-mod gateway;
-mod receiver;
-
 use std::{io::Write as _, net::SocketAddr, path::Path, time::Duration};
 
 use aws_lc_rs::agreement::{ECDH_P256, PrivateKey};
 use axum::http::StatusCode;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
-use gateway::{RouteClient, device, send};
-use receiver::{WebhookAnswer, WebhookReceiver, WebhookRequest, push_service::PushService};
 use switchboard_api::v1::{
     ItemStatus, Read, RouteRequest, claim_request, register_request::Kind, release_request,
     stat_request,
@@ -24,6 +19,9 @@ use switchboard_sdk::{Client, ClientOptions, Lease, Load, Registration};
 use switchboard_store::StoreConfig;
 use tempfile::TempDir;
 use tokio::sync::mpsc;
+
+use crate::gateway::{RouteClient, device, send};
+use crate::receiver::{WebhookAnswer, WebhookReceiver, WebhookRequest, push_service::PushService};
 
 const ANY: &str = "127.0.0.1:0";
 const SECRET: &str = "a secret of more than thirty-two bytes";

@@ -1,0 +1,5 @@
+//! Tests the SDK through its public API.
+
+mod client;
+mod fake_store;
+mod released;

@@ -1,0 +1,93 @@
+//! Servers on loopback, and clusters of stores.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::Path;
+
+use anyhow::Result;
+use parking_lot::Mutex;
+use switchboard_loadgen::process::StartupError;
+
+use crate::{TestBinary, TestProcess};
+
+/// Maximum number of attempts to start a server. An attempt fails if another process takes one of
+/// its ports first.
+const START_ATTEMPTS_MAX: usize = 20;
+/// Maximum number of ports that [`free_addresses`] remembers: about half of those that it can find.
+const USED_PORTS_MAX: usize = 10_000;
+
+/// The ports that [`free_addresses`] has returned.
+static USED_PORTS: Mutex<BTreeSet<u16>> = Mutex::new(BTreeSet::new());
+
+/// Finds `count` loopback addresses with free ports. No port is returned twice, so a test cannot
+/// take the port of a server that a concurrent test is about to restart.
+pub fn free_addresses(count: usize) -> Result<Vec<SocketAddr>> {
+    let (mut used, mut addresses) = (USED_PORTS.lock(), Vec::new());
+    if used.len() > USED_PORTS_MAX {
+        used.clear();
+    }
+    while addresses.len() < count {
+        let found = switchboard_loadgen::process::free_addresses(count - addresses.len())?;
+        addresses.extend(found.into_iter().filter(|address| used.insert(address.port())));
+    }
+    Ok(addresses)
+}
+
+impl TestBinary {
+    /// Starts a server with a free address for each flag in `address_flags`, and waits until it
+    /// listens. The server keeps these addresses when it is restarted.
+    pub fn start_server(&self, args: &[&str], address_flags: &[&str]) -> Result<TestProcess> {
+        let mut attempts = 0;
+        loop {
+            let mut all_args: Vec<_> = args.iter().map(|arg| (*arg).to_owned()).collect();
+            for (flag, address) in address_flags.iter().zip(free_addresses(address_flags.len())?) {
+                all_args.extend([(*flag).to_owned(), address.to_string()]);
+            }
+            let mut server = self.start(all_args)?;
+            let Err(error) = server.wait_listening(address_flags.len()) else { return Ok(server) };
+            attempts += 1;
+            let has_exited = matches!(error.downcast_ref(), Some(StartupError::Exited));
+            if !has_exited || attempts == START_ATTEMPTS_MAX {
+                return Err(error);
+            }
+        }
+    }
+
+    /// Starts a store with `flags` as further arguments, and waits until it listens.
+    pub fn start_store(&self, node_id: u64, data: &Path, flags: &[&str]) -> Result<TestProcess> {
+        let (node_id, data) = (node_id.to_string(), data.display().to_string());
+        let store = ["store", "--node-id", &node_id, "--data", &data];
+        self.start_server(&[&store, flags].concat(), &["--listen", "--http"])
+    }
+
+    /// Runs `cluster init` with `flags` as further arguments, and waits until the stores are ready.
+    pub fn init_cluster(
+        &self,
+        stores: &mut [TestProcess],
+        shards: u32,
+        flags: &[&str],
+    ) -> Result<()> {
+        let init = cluster_init_args(&stores.iter().collect::<Vec<_>>(), shards);
+        self.run(init.iter().map(String::as_str).chain(flags.iter().copied()))?;
+        stores.iter_mut().try_for_each(|store| store.wait_ready().map(drop))
+    }
+}
+
+/// The arguments of the command that makes a cluster of these stores.
+pub fn cluster_init_args(stores: &[&TestProcess], shards: u32) -> Vec<String> {
+    let peer = |store: &&TestProcess| format!("{}={}", store.arg("--node-id"), store.arg("--listen"));
+    let peers = stores.iter().map(peer).collect::<Vec<_>>().join(",");
+    let (first, shards) = (stores[0].arg("--listen"), shards.to_string());
+    let init = ["cluster", "init", "--store", &first, "--peers", &peers, "--shards", &shards];
+    init.map(str::to_owned).into()
+}
+
+/// The value of `--store` for these stores.
+pub fn store_addresses(stores: &[TestProcess]) -> String {
+    stores.iter().map(|store| store.arg("--listen")).collect::<Vec<_>>().join(",")
+}
+
+/// The arguments that run `switchboard dev` on free ports.
+pub fn dev_args(data: &Path) -> Vec<String> {
+    vec!["dev".into(), "--free-ports".into(), "--data".into(), data.display().to_string()]
+}

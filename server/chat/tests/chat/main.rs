@@ -1,0 +1,9 @@
+//! Tests the chat process with simulated and real neighbours.
+
+#[path = "../../../../client/sdk/tests/sdk/fake_store/mod.rs"]
+mod fake_store;
+mod gateway;
+mod pushing;
+mod receiver;
+mod routing;
+mod with_store;

@@ -1,0 +1,7 @@
+//! Checks of the repository itself: its structure, its documentation and its generated files.
+
+mod dependencies;
+mod documentation;
+mod metrics;
+mod modules;
+mod web_client;
