@@ -1,4 +1,4 @@
-# The checks are all in .ci/run. This file only prepares a machine for it.
+# The checks are all in .ci/run and .ci/full. This file only prepares a machine for each.
 name: CI
 
 on:
@@ -15,9 +15,13 @@ concurrency:
 
 jobs:
   checks:
+    strategy:
+      fail-fast: false
+      matrix:
+        script: [run, full]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
-    # .ci/run installs packages of Debian 12, as root.
+    # Both scripts install packages of Debian 12, as root.
     container:
       image: rust:1.95-bookworm
       # Without --privileged, the steps that need namespaces or mounts are skipped. --init collects
@@ -38,4 +42,4 @@ jobs:
         with:
           init-shell: none
       - run: rustup component add clippy rustfmt
-      - run: .ci/run
+      - run: .ci/${{ matrix.script }}
