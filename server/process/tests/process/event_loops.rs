@@ -9,17 +9,25 @@ use switchboard_process::{
     grpc::{AcceptedCallers, GrpcOptions, GrpcServer},
 };
 use tokio::{net::TcpListener, runtime::Runtime};
-use tonic::transport::Channel;
+use tonic::{Status, transport::Channel};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-const OPTIONS: GrpcOptions = GrpcOptions {
+const OPTIONS: GrpcOptions<'_> = GrpcOptions {
     descriptors: switchboard_api::FILE_DESCRIPTOR_SET,
     health_names: &[],
     ping_interval: TIMEOUT,
     window_bytes: None,
     streams_max: None,
 };
+
+switchboard_process::rpcs! {
+    |threads: mpsc::Sender<String>, caller, request|
+    DrainService::Drain for [Operator] => {
+        threads.send(thread::current().name().unwrap().to_owned()).unwrap();
+        Err(Status::unimplemented("nothing to drain"))
+    },
+}
 
 /// Set in the process that runs a single test.
 const ALONE: &str = "SWITCHBOARD_TEST_ALONE";
@@ -42,12 +50,13 @@ fn connections_take_turns_on_the_loops_and_their_calls_stay_there() {
     let loops = EventLoops::start(2).unwrap();
     assert!(EventLoops::start(1).is_err());
     let (sender, threads) = mpsc::channel();
-    let routes = axum::Router::new().fallback(move || async move {
-        sender.send(std::thread::current().name().unwrap().to_owned()).unwrap();
-    });
     Runtime::new().unwrap().block_on(async {
-        let server =
-            GrpcServer::new(routes.into(), OPTIONS, &Readiness::new(), AcceptedCallers::default());
+        let server = GrpcServer::new(
+            rpcs(&sender.into()),
+            OPTIONS,
+            &Readiness::new(),
+            AcceptedCallers::default(),
+        );
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint =
             Channel::from_shared(format!("http://{}", listener.local_addr().unwrap())).unwrap();

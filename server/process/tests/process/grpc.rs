@@ -9,18 +9,22 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
+use bytes::Bytes;
 use rustls::{
     ClientConfig, RootCertStore,
     crypto::aws_lc_rs,
     pki_types::{CertificateDer, pem::PemObject as _},
     version::TLS13,
 };
-use switchboard_api::v1::{DrainRequest, drain_service_client::DrainServiceClient};
+use switchboard_api::{
+    rpc::{AnyMessage, WireCodec},
+    v1::{DrainRequest, drain_service_client::DrainServiceClient},
+};
 use switchboard_process::{
     Readiness, Shutdown,
     grpc::{AcceptedCallers, GrpcOptions, GrpcServer},
     http,
-    limits::HANDSHAKE_MAX,
+    limits::{GRPC_REQUEST_BYTES_DEFAULT, HANDSHAKE_MAX},
     metrics,
     tls::{CertificateAuthority, CertificateRequest, CertificateRole},
 };
@@ -32,7 +36,7 @@ use tokio::{
     time::timeout,
 };
 use tokio_rustls::TlsConnector;
-use tonic::{Code, Status, transport::Channel};
+use tonic::{Code, Request, Status, client::Grpc, transport::Channel};
 use tonic_health::pb::{
     HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
 };
@@ -194,6 +198,32 @@ async fn a_role_may_make_only_its_calls() {
     // The call passes the permission check, and reaches the handler.
     let passed = drain(authority.issue_for_loopback("admin", CertificateRole::Operator)).await;
     assert_eq!(passed.code(), Code::Unimplemented);
+}
+
+#[tokio::test]
+async fn a_malformed_call_does_not_reach_its_handler() {
+    let address = start(Credentials::default()).await;
+    let channel = endpoint_at(address, &Credentials::default()).connect_lazy();
+    let send = async |method: &str, message: Option<Vec<u8>>| {
+        let path = format!("/switchboard.v1.DrainService/{method}").parse().unwrap();
+        let messages = futures::stream::iter(message.map(Bytes::from).map(AnyMessage::new));
+        let mut grpc = Grpc::new(channel.clone());
+        grpc.ready().await.unwrap();
+        let call = grpc.streaming(Request::new(messages), path, WireCodec::<Bytes>::default());
+        let status = call.await.unwrap_err();
+        format!("{:?}: {}", status.code(), status.message())
+    };
+    let too_large = vec![0; GRPC_REQUEST_BYTES_DEFAULT + 1];
+    for (method, message, expected) in [
+        ("Drain", Some(Vec::new()), "Unimplemented: nothing to drain"),
+        ("Other", Some(Vec::new()), "Unimplemented: this server has no such method"),
+        ("Drain", None, "Internal: Missing request message."),
+        ("Drain", Some(vec![0xff]), "Internal: failed to decode Protobuf message"),
+        ("Drain", Some(too_large), "OutOfRange: Error, decoded message length too large"),
+    ] {
+        let answer = send(method, message).await;
+        assert!(answer.starts_with(expected), "{answer}");
+    }
 }
 
 #[tokio::test]
