@@ -64,7 +64,7 @@ book:
 
 # Write docs/reference after a change of a command or a setting.
 reference:
-    UPDATE_REFERENCE=1 cargo test -p switchboard --bin switchboard reference
+    UPDATE_REFERENCE=1 cargo test -p switchboard-cli --lib reference
 
 # Build client/web/dist after a change of client/core or client/web.
 web:

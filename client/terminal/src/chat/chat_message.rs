@@ -1,0 +1,180 @@
+//! A message as a chat shows it.
+
+use switchboard_messenger::{Annotations, LocalMessage, MessageBody, MessageKey, MessageState};
+use switchboard_output::format::{format_minute, format_user};
+use switchboard_process::telemetry;
+
+/// Maximum length of the message excerpt beside a delivery mark, in characters.
+const QUOTED_CHARS_MAX: usize = 40;
+/// Starts each continuation line of a multi-line message.
+const LINE_BREAK: &str = "\n  | ";
+
+#[derive(Debug)]
+pub(crate) struct ChatMessage {
+    pub(crate) key: MessageKey,
+    /// What stands before the text: the sender, and sometimes the time or a warning.
+    heading: String,
+    text: String,
+    pub(crate) state: MessageState,
+    pub(crate) refusal: Option<String>,
+}
+
+impl ChatMessage {
+    /// A message that the user has just written.
+    pub(crate) fn typed(key: MessageKey, text: &str) -> Self {
+        let (heading, text) = (format_user(&key.from_user), text.to_owned());
+        Self { key, heading, text, state: MessageState::Waiting, refusal: None }
+    }
+
+    pub(crate) fn received(key: MessageKey, body: &[u8]) -> Self {
+        Self { state: MessageState::Unread, ..Self::typed(key, &String::from_utf8_lossy(body)) }
+    }
+
+    pub(crate) fn stored(message: &LocalMessage) -> Self {
+        Self::stored_with_sender(&format_user(&message.key.from_user), message)
+    }
+
+    /// Like [`Self::stored`], with the time.
+    pub(crate) fn earlier(message: &LocalMessage) -> Self {
+        let time = format_minute(message.written_at_ms);
+        let sender = format_user(&message.key.from_user);
+        Self::stored_with_sender(&format!("{time}  {sender}"), message)
+    }
+
+    /// Like [`Self::earlier`], with the recipient of a message that this user has sent.
+    pub(crate) fn found(message: &LocalMessage) -> Self {
+        if message.key.from_user == message.conversation {
+            return Self::earlier(message);
+        }
+        let time = format_minute(message.written_at_ms);
+        let (from, to) = (format_user(&message.key.from_user), format_user(&message.conversation));
+        Self::stored_with_sender(&format!("{time}  {from} to {to}"), message)
+    }
+
+    /// A message that was edited or deleted, or has other reactions.
+    pub(crate) fn changed(message: &LocalMessage, annotations: &Annotations) -> Self {
+        let mut changed = Self::stored(message);
+        changed.heading += if annotations.is_edited { " (edited)" } else { " (earlier)" };
+        for reaction in &annotations.reactions {
+            changed.text +=
+                &format!("\n{} reacted with {}", format_user(&reaction.user), reaction.emoji);
+        }
+        changed
+    }
+
+    fn stored_with_sender(sender: &str, message: &LocalMessage) -> Self {
+        let warning = if message.is_encrypted { "" } else { " (not encrypted)" };
+        let mut text = match &message.body {
+            MessageBody::Text(text) => text.clone(),
+            MessageBody::Data(data) | MessageBody::Unreadable(data) => {
+                let size = || format!("({} bytes of data)", data.len());
+                message.body.text().map_or_else(size, str::to_owned)
+            }
+        };
+        if let Some(file) = message.body.file().filter(|it| it.fallback_text() != text) {
+            text += &format!(" {}", file.fallback_text());
+        }
+        Self {
+            key: message.key.clone(),
+            heading: format!("{sender}{warning}"),
+            text,
+            state: message.state,
+            refusal: message.refusal.clone(),
+        }
+    }
+
+    /// Formats the whole message, with its state.
+    pub(crate) fn format(&self) -> String {
+        self.format_text() + &self.format_state()
+    }
+
+    /// Formats heading and text. The sender can neither control the terminal nor forge other lines
+    /// of the chat.
+    pub(super) fn format_text(&self) -> String {
+        let text = telemetry::printable(&self.text.replace("\r\n", "\n")).replace('\n', LINE_BREAK);
+        format!("{}: {text}", self.heading)
+    }
+
+    /// Formats what follows the text. It is empty for a received message.
+    pub(super) fn format_state(&self) -> String {
+        match self.state {
+            MessageState::Waiting => "  (not sent yet)".to_owned(),
+            MessageState::Refused => format!("  (not sent: {})", self.refusal_reason()),
+            _ => self.mark().map_or_else(String::new, |mark| format!("  {mark}")),
+        }
+    }
+
+    /// Formats the state as a line of its own, with an excerpt of the text. Returns `None` for a
+    /// received message.
+    pub(super) fn format_progress(&self) -> Option<String> {
+        let short: String = self.text.chars().take(QUOTED_CHARS_MAX).collect();
+        let end = if short.len() < self.text.len() { "…" } else { "" };
+        let excerpt = short.replace('\n', " ") + end;
+        match self.state {
+            MessageState::Refused => {
+                Some(format!("  not sent: {excerpt} ({})", self.refusal_reason()))
+            }
+            _ => self.mark().map(|mark| format!("  {mark} {excerpt}")),
+        }
+    }
+
+    fn mark(&self) -> Option<&'static str> {
+        match self.state {
+            MessageState::Sent => Some("✓"),
+            MessageState::Delivered => Some("✓✓"),
+            MessageState::Read => Some("✓✓ read"),
+            _ => None,
+        }
+    }
+
+    fn refusal_reason(&self) -> &str {
+        self.refusal.as_deref().unwrap_or("the server has refused it")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn message(from: &str, state: MessageState) -> LocalMessage {
+        LocalMessage {
+            key: MessageKey { from_user: from.into(), message_id: [1; 16] },
+            from_device: 1,
+            conversation: "bob".into(),
+            written_at_ms: 1_525_289_895_123,
+            is_encrypted: true,
+            state,
+            refusal: None,
+            body: MessageBody::Text("hello\nbob".to_owned()),
+        }
+    }
+
+    #[test]
+    fn received_text_cannot_control_the_terminal() {
+        let key = message("bob", MessageState::Unread).key;
+        assert_eq!(
+            ChatMessage::received(key, b"a\x1b[2Jb\nc\td\xff\r\ne").format(),
+            "bob: a\u{fffd}[2Jb\n  | c\td\u{fffd}\n  | e"
+        );
+    }
+
+    #[test]
+    fn only_a_sent_message_has_a_line_for_its_progress() {
+        let progress = |from, state| ChatMessage::stored(&message(from, state)).format_progress();
+        assert_eq!(progress("alice", MessageState::Read).unwrap(), "  ✓✓ read hello bob");
+        assert_eq!(progress("bob", MessageState::Shown), None);
+    }
+
+    #[test]
+    fn an_earlier_message_has_its_time_and_progress() {
+        let mut refused = message("alice", MessageState::Refused);
+        refused.refusal = Some("the mailbox is full".to_owned());
+        let expected =
+            "2018-05-02 19:38 UTC  alice to bob: hello\n  | bob  (not sent: the mailbox is full)";
+        assert_eq!(ChatMessage::found(&refused).format(), expected);
+        let waiting = message("alice", MessageState::Waiting);
+        assert!(ChatMessage::earlier(&waiting).format().ends_with("bob  (not sent yet)"));
+        let received = message("bob", MessageState::Shown);
+        assert!(!ChatMessage::found(&received).format().contains(" to "));
+    }
+}

@@ -1,0 +1,94 @@
+//! The commands of a chat that are about its last message, or about a file.
+
+use std::path::{Path, PathBuf};
+
+use switchboard_messenger::{FileOptions, LocalMessage, MessageBody, MessageDetails};
+use switchboard_output::CommandError;
+use switchboard_process::telemetry;
+
+use super::{
+    super::{super::chat::ContentCommand, files::unused_path},
+    EncryptedConversation, RECENT_MESSAGES,
+};
+
+impl EncryptedConversation {
+    async fn find_last<T>(
+        &self,
+        pick: impl Fn(LocalMessage) -> Option<T>,
+    ) -> Result<T, CommandError> {
+        let page = self.messenger().page(&self.with[..], None, RECENT_MESSAGES).await?;
+        page.messages
+            .into_iter()
+            .rev()
+            .find_map(pick)
+            .ok_or_else(|| CommandError::usage("this chat has no such message"))
+    }
+
+    pub(super) async fn run_content_command(
+        &mut self,
+        command: ContentCommand,
+        argument: &str,
+    ) -> Result<(), CommandError> {
+        let (messenger, with) = (self.messenger().clone(), self.with.clone());
+        let theirs = |it: LocalMessage| (it.key.from_user == with).then_some(it.key);
+        let own =
+            |it: LocalMessage| (it.key.from_user == messenger.user()).then_some(it.key.message_id);
+        self.has_changed = true;
+        match command {
+            ContentCommand::Reply => {
+                let body = MessageBody::with_details(
+                    argument,
+                    &MessageDetails::reply(&self.find_last(theirs).await?),
+                );
+                messenger.send_body(with, body.map_err(CommandError::usage)?).await?;
+            }
+            ContentCommand::React => {
+                _ = messenger.react(&self.find_last(theirs).await?, argument).await?
+            }
+            ContentCommand::Edit => {
+                _ = messenger.edit(self.find_last(own).await?, argument).await?
+            }
+            ContentCommand::Delete => {
+                _ = messenger.delete_for_everyone(self.find_last(own).await?).await?
+            }
+            ContentCommand::File => {
+                let path = PathBuf::from(argument);
+                self.transfers.spawn(async move {
+                    match messenger.send_file(with, &path, FileOptions::default(), |_, _| {}).await
+                    {
+                        Ok(_) => format!("uploaded {}", path.display()),
+                        Err(error) => format!("{} was not sent: {error}", path.display()),
+                    }
+                });
+            }
+            ContentCommand::Save => {
+                let file = self.find_last(|it| it.body.file()).await?;
+                let path = unused_path(Path::new(argument), &file.name)?;
+                self.transfers.spawn(async move {
+                    match messenger.save_file(&file, &path, |_, _| {}).await {
+                        Ok(()) => format!("saved {}", path.display()),
+                        Err(error) => format!("{} was not saved: {error}", file.name),
+                    }
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for the transfers, and for the messages that commands have written.
+    pub(super) async fn finish_content_commands(&mut self) -> Result<(), CommandError> {
+        self.device.reconnects = false;
+        while !self.transfers.is_empty() {
+            let ended = tokio::select! {
+                ended = self.device.drive(self.transfers.join_next()) => ended?,
+                _ = tokio::signal::ctrl_c() => return Err(CommandError::new("interrupted")),
+            };
+            ended.iter().flatten().for_each(|notice| telemetry::print(&format!("  {notice}")));
+        }
+        match self.has_changed {
+            true => self.device.finish().await,
+            false => self.device.update_backup().await,
+        }
+        Ok(())
+    }
+}

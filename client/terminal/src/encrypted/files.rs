@@ -1,0 +1,122 @@
+//! `send --file` and `--save-to`.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use indicatif::ProgressBar;
+use switchboard_messenger::{ConversationError, FileOptions, LocalMessage};
+use switchboard_output::{CommandError, ErrorContext as _, progress_style};
+use switchboard_process::telemetry;
+use tokio::{sync::watch, time::timeout};
+
+use super::{super::recv::PrintedMessage, EncryptedDevice};
+
+/// A download fails after this long without a chunk.
+const DOWNLOAD_STALL_MAX: Duration = Duration::from_secs(120);
+const RESUME_ADVICE: &str = "the same command resumes the transfer";
+
+/// Creates the directory, and returns a path in it that nothing has, not even a broken link.
+pub(super) fn unused_path(directory: &Path, name: &str) -> Result<PathBuf, CommandError> {
+    std::fs::create_dir_all(directory).context(format!("cannot create {}", directory.display()))?;
+    let (stem, extension) = name.split_at(name.rfind('.').unwrap_or(name.len()));
+    let (mut path, mut number) = (directory.join(name), 1);
+    while path.symlink_metadata().is_ok() {
+        number += 1;
+        path = directory.join(format!("{stem} ({number}){extension}"));
+    }
+    Ok(path)
+}
+
+/// Shows the progress on a terminal. Returns when a transfer that has begun stalls.
+async fn show_until_stalled(mut progress: watch::Receiver<(u64, u64)>, stall_max: Duration) {
+    let bar =
+        ProgressBar::no_length().with_style(progress_style("{wide_bar} {bytes} of {total_bytes}"));
+    let mut is_moving = progress.changed().await.is_ok();
+    while is_moving {
+        let (done, total) = *progress.borrow();
+        bar.set_length(total);
+        bar.set_position(done);
+        is_moving = matches!(timeout(stall_max, progress.changed()).await, Ok(Ok(())));
+    }
+}
+
+impl EncryptedDevice {
+    pub(super) async fn upload(
+        &mut self,
+        to: Vec<u8>,
+        path: &Path,
+        options: FileOptions,
+        stall_max: Duration,
+    ) -> Result<[u8; 16], CommandError> {
+        let (messenger, (progress, shown)) = (self.messenger.clone(), watch::channel((0, 0)));
+        let upload =
+            messenger.send_file(to, path, options, |done, total| _ = progress.send((done, total)));
+        match self.transfer(Box::pin(upload), shown, stall_max).await? {
+            Err(ConversationError::Io(error)) => {
+                Err(error).context(format!("cannot read {}", path.display()))
+            }
+            result => Ok(result?),
+        }
+    }
+
+    /// A bad file does not hold up later messages. Any other failure leaves its message unread.
+    pub(super) async fn save_attachment(
+        &mut self,
+        message: &LocalMessage,
+        directory: Option<&Path>,
+    ) -> Result<PrintedMessage, CommandError> {
+        let mut printed = PrintedMessage::from_stored(message);
+        let (Some(directory), Some(file), Some(line)) =
+            (directory, message.body.file(), &mut printed.file)
+        else {
+            return Ok(printed);
+        };
+        let path = unused_path(directory, &file.name)?;
+        let (messenger, (progress, shown)) = (self.messenger.clone(), watch::channel((0, 0)));
+        let download =
+            messenger.save_file(&file, &path, |done, total| _ = progress.send((done, total)));
+        match self.transfer(Box::pin(download), shown, DOWNLOAD_STALL_MAX).await? {
+            Ok(()) => line.path = Some(path.display().to_string()),
+            Err(ConversationError::File(error)) => {
+                self.unsaved_files += 1;
+                line.error = Some(error.to_string());
+                telemetry::print(&format!("  {} was not saved: {error}", file.name));
+            }
+            Err(error) => return Err(CommandError::from(error).with_help(RESUME_ADVICE)),
+        }
+        Ok(printed)
+    }
+
+    pub(super) fn check_saved_files(&self) -> Result<(), CommandError> {
+        match self.unsaved_files {
+            0 => Ok(()),
+            count => Err(CommandError::new(format!("attachments that were not saved: {count}"))
+                .with_help("`history USER --save-to DIR` tries again")),
+        }
+    }
+
+    async fn transfer<T>(
+        &mut self,
+        work: impl Future<Output = T>,
+        progress: watch::Receiver<(u64, u64)>,
+        stall_max: Duration,
+    ) -> Result<T, CommandError> {
+        if !self.wait_for_turn().await {
+            return Err(CommandError::new("another command with this directory is connected")
+                .with_help("end it first; an open chat has the commands /file and /save"));
+        }
+        self.reconnects |= self.messenger.connection().number() != 0;
+        tokio::select! {
+            result = self.drive(work) => result,
+            () = show_until_stalled(progress, stall_max) => {
+                let error = format!("the transfer has stalled for {} s", stall_max.as_secs());
+                Err(CommandError::new(error).with_help(RESUME_ADVICE))
+            }
+            _ = tokio::signal::ctrl_c() => {
+                Err(CommandError::new("interrupted").with_help(RESUME_ADVICE))
+            }
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! `device --data DIR send|recv|search`.
+
+use std::{path::Path, time::Duration};
+
+use serde::Serialize;
+use switchboard_messenger::{
+    FileOptions, LocalMessage, MessageBody, MessageDetails, MessageState, MessengerEvent, Update,
+};
+use switchboard_output::format::{format_id, format_time, format_user};
+use switchboard_output::{CommandError, OutputFormat, object, print_json_line, row};
+use switchboard_process::telemetry;
+use tokio::time::timeout;
+
+use super::{
+    super::{
+        account::DeviceSearchArgs,
+        recv::{DeviceRecvArgs, PrintedMessage},
+        send::DeviceSendArgs,
+    },
+    EncryptedDevice,
+};
+
+/// Advice shown when a message was stored locally but not sent.
+pub(super) const WAITING_ADVICE: &str = "do not write it again: the text is stored, and is sent \
+    when this device is linked and connected, and the recipient has a device that encrypts, \
+    with a key that you have confirmed if it is new";
+
+/// A message that a search has found. Field names are JSON keys.
+#[derive(Serialize)]
+struct FoundMessage {
+    #[serde(flatten)]
+    message: PrintedMessage,
+    to: String,
+    state: &'static str,
+}
+
+impl EncryptedDevice {
+    pub(crate) async fn send(
+        mut self,
+        send: DeviceSendArgs,
+        output: OutputFormat,
+    ) -> Result<(), CommandError> {
+        if send.to.device.is_some() || send.ttl != 0 {
+            let error = "with --data, a message goes to all devices and waits for 30 days";
+            return Err(CommandError::usage(error));
+        }
+        if send.trace {
+            return Err(CommandError::usage("--trace works only without --data"));
+        }
+        let (to, text, wait) = (
+            send.to.user.to_vec(),
+            send.text.unwrap_or_default(),
+            Duration::from_secs(send.timeout.into()),
+        );
+        let details = match send.reply_to {
+            Some(id) => Some(MessageDetails::reply(&self.find_key(&to, id).await?)),
+            None => None,
+        };
+        let id = match (send.file, details) {
+            (Some(path), details) => {
+                let mut options = FileOptions::default();
+                (options.caption, options.details) = (text, details);
+                self.upload(to, &path, options, wait).await?
+            }
+            (None, Some(details)) => {
+                self.messenger
+                    .send_body(
+                        to,
+                        MessageBody::with_details(&text, &details).map_err(CommandError::usage)?,
+                    )
+                    .await?
+            }
+            (None, None) => self.messenger.send(to, text).await?,
+        };
+        self.report_sent(id, wait, output).await
+    }
+
+    /// Waits until the store has a message, prints its id, and disconnects.
+    pub(super) async fn report_sent(
+        mut self,
+        id: [u8; 16],
+        wait: Duration,
+        output: OutputFormat,
+    ) -> Result<(), CommandError> {
+        let answered = timeout(wait, self.wait_until_answered(id)).await.unwrap_or_else(|_| {
+            Err(CommandError::new(format!("the message was not sent within {} s", wait.as_secs())))
+        });
+        let message = answered.map_err(|error| error.with_help(WAITING_ADVICE))?;
+        self.update_backup().await;
+        self.messenger.shutdown().await;
+        if let Some(reason) = message.refusal {
+            return Err(CommandError::new(format!("the message was refused: {reason}")));
+        }
+        let at_ms = u64::try_from(chrono::Utc::now().timestamp_millis()).unwrap_or(0);
+        let message_id = format_id(&id);
+        let row = row![message_id, format_time(at_ms)];
+        output.print_row(&object! { message_id, at_ms, duplicate: false }, ["sent", "at"], row)
+    }
+
+    /// Waits until the store has accepted or refused a message of this device. The message is sent
+    /// by whichever command holds the connection.
+    async fn wait_until_answered(&mut self, id: [u8; 16]) -> Result<LocalMessage, CommandError> {
+        loop {
+            let waiting = self.messenger.sent_message(id).await?;
+            if let Some(message) = waiting.clone().filter(|it| it.state != MessageState::Waiting) {
+                return Ok(message);
+            }
+            if let Update::Messenger(MessengerEvent::KeyChanged { user }) =
+                self.next_update().await?
+                && waiting.is_some_and(|message| message.conversation == user)
+            {
+                let user = format_user(&user);
+                return Err(CommandError::new(format!(
+                    "the message waits, because {user} has a new key: accept it with `confirm {user}`"
+                )));
+            }
+        }
+    }
+
+    pub(crate) async fn receive(mut self, receive: DeviceRecvArgs) -> Result<(), CommandError> {
+        let save_to = receive.save_to.as_deref();
+        self.print_unread(save_to).await?;
+        let result = if receive.follow || self.wait_for_turn().await {
+            self.receive_until_done(receive.follow, save_to).await
+        } else {
+            telemetry::print("  another command with this directory receives the messages");
+            self.print_unread(save_to).await
+        };
+        if result.is_ok() && !receive.follow {
+            self.update_backup().await;
+        }
+        self.messenger.shutdown().await;
+        result.and_then(|()| self.check_saved_files())
+    }
+
+    /// Prints messages until the command is interrupted. Without `follow`, returns once the mailbox
+    /// is empty and the device is linked. A newly linked device also waits for its message history.
+    async fn receive_until_done(
+        &mut self,
+        follow: bool,
+        save_to: Option<&Path>,
+    ) -> Result<(), CommandError> {
+        let (mut is_mailbox_read, mut awaits_history) = (false, false);
+        while follow || !is_mailbox_read || awaits_history || !self.messenger.is_linked().await? {
+            let update = tokio::select! {
+                update = self.next_update() => update?,
+                _ = tokio::signal::ctrl_c() => return Ok(()),
+            };
+            match update {
+                Update::Online => self.reconnects = follow,
+                Update::Drained => is_mailbox_read = true,
+                Update::StorageFailed { .. } if !follow => {
+                    return Err(CommandError::new("the database cannot be written").with_help(
+                        "your messages wait at the server: remove the cause, and try again",
+                    ));
+                }
+                Update::Messenger(MessengerEvent::NotLinked { .. }) => awaits_history = true,
+                Update::Messenger(MessengerEvent::History { is_complete, .. }) => {
+                    awaits_history = !is_complete;
+                }
+                Update::Messenger(MessengerEvent::Transient(message)) => {
+                    print_json_line(&PrintedMessage::from_stored(&message))?
+                }
+                // Another command may have received messages.
+                Update::Messenger(MessengerEvent::Message(_)) | Update::Changed => {
+                    self.print_unread(save_to).await?;
+                }
+                _ => {}
+            }
+        }
+        self.print_unread(save_to).await
+    }
+
+    async fn print_unread(&mut self, save_to: Option<&Path>) -> Result<(), CommandError> {
+        for message in self.messenger.unread().await? {
+            print_json_line(&self.save_attachment(&message, save_to).await?)?;
+            // `recv` on another device of the user prints the message too.
+            let key = message.key;
+            self.messenger.show_on_this_device(key.from_user, vec![key.message_id]).await?;
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn search(self, search: DeviceSearchArgs) -> Result<(), CommandError> {
+        let own_user = self.messenger.user().to_vec();
+        for message in self.messenger.search(search.text, search.limit).await? {
+            let is_own = message.key.from_user == own_user;
+            print_json_line(&FoundMessage {
+                message: PrintedMessage::from_stored(&message),
+                to: format_user(if is_own { &message.conversation } else { &own_user }),
+                state: state_name(message.state),
+            })?;
+        }
+        self.messenger.shutdown().await;
+        Ok(())
+    }
+}
+
+/// Returns the name of `state` in JSON output. A message that this user has sent is `read` when its
+/// recipient has read it.
+pub(super) fn state_name(state: MessageState) -> &'static str {
+    match state {
+        MessageState::Waiting => "waiting",
+        MessageState::Sent => "sent",
+        MessageState::Delivered => "delivered",
+        MessageState::Refused => "refused",
+        MessageState::Unread => "unread",
+        MessageState::Read | MessageState::Shown | MessageState::ReadReported => "read",
+        MessageState::Missing | MessageState::Unsupported => "unreadable",
+    }
+}

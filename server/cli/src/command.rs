@@ -1,0 +1,72 @@
+//! One module for each command: its options, and what it does.
+
+mod auth_flags;
+pub(crate) mod backup;
+pub(crate) mod bench;
+pub(crate) mod cell;
+pub(crate) mod cert;
+pub(crate) mod chat;
+pub(crate) mod cluster;
+pub(crate) mod completions;
+mod credentials;
+pub(crate) mod dev;
+pub(crate) mod gateway;
+pub(crate) mod gateway_ctl;
+pub(crate) mod key;
+pub(crate) mod log;
+pub(crate) mod mailbox;
+mod moves;
+pub(crate) mod node;
+pub(crate) mod push;
+mod server;
+pub(crate) mod session;
+pub(crate) mod shard;
+pub(crate) mod store;
+mod store_client;
+pub(crate) mod token;
+pub(crate) mod top;
+pub(crate) mod user;
+pub(crate) mod value;
+
+use switchboard_output::{CommandError, ErrorContext};
+use switchboard_process::event_loops::EventLoops;
+
+use crate::limits::RUNTIME_SHUTDOWN_TIMEOUT;
+
+/// Runs a command to its end.
+pub(crate) fn block_on(
+    command: impl Future<Output = Result<(), CommandError>>,
+) -> Result<(), CommandError> {
+    runtime()?.block_on(command)
+}
+
+/// Runs a command to its end. Threads that are still blocked afterwards, such as in a DNS look-up,
+/// are abandoned after [`RUNTIME_SHUTDOWN_TIMEOUT`].
+pub(crate) fn block_on_with_shutdown_timeout(
+    command: impl Future<Output = Result<(), CommandError>>,
+) -> Result<(), CommandError> {
+    let runtime = runtime()?;
+    let result = runtime.block_on(command);
+    runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
+    result
+}
+
+/// Runs servers to their end, with one event loop for each core.
+pub(crate) fn block_on_servers(
+    servers: impl Future<Output = Result<(), CommandError>>,
+) -> Result<(), CommandError> {
+    let runtime = runtime()?;
+    let loops = EventLoops::start(runtime.metrics().num_workers());
+    let loops = loops.context("cannot start the event loops")?;
+    let result = runtime.block_on(servers);
+    runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);
+    loops.shutdown(RUNTIME_SHUTDOWN_TIMEOUT);
+    result
+}
+
+fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
+    tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .context("cannot start the async runtime")
+}

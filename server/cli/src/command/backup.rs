@@ -1,0 +1,86 @@
+//! `backup create|verify|restore`
+
+mod collect;
+mod create;
+mod restore;
+mod sources;
+mod verify;
+
+use std::io::{self, Read};
+use std::path::Path;
+use std::time::Duration;
+
+use clap::Subcommand;
+use comfy_table::Table;
+use indicatif::ProgressBar;
+use serde::Serialize;
+use switchboard_output::{CommandError, OutputFormat, object, progress_style, row, table};
+use switchboard_store::VerifiedGroup;
+
+use super::block_on;
+
+/// Size of the buffer between a backup file and the code that reads or writes it.
+const BUFFER_BYTES: usize = 1 << 20;
+
+/// Back up a cluster to a file, verify a backup, or restore it into a new cluster
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  switchboard backup create /backup/monday.sbb
+  switchboard backup verify /backup/monday.sbb
+  switchboard backup restore /backup/monday.sbb --data ./store-data")]
+pub(crate) enum BackupCommand {
+    Create(create::BackupCreateArgs),
+    Verify(verify::BackupVerifyArgs),
+    Restore(restore::BackupRestoreArgs),
+}
+
+impl BackupCommand {
+    pub(crate) fn run(self, output: OutputFormat) -> Result<(), CommandError> {
+        match self {
+            BackupCommand::Create(create) => block_on(create.run(output)),
+            BackupCommand::Verify(verify) => verify.run(output),
+            BackupCommand::Restore(restore) => restore.run(output),
+        }
+    }
+}
+
+/// A backup does not say which shard a group has, because splits renumber the shards.
+fn format_group(group: u32) -> String {
+    if group == 0 { "meta".to_owned() } else { format!("group {group}") }
+}
+
+/// Formats the groups of a backup both as JSON objects and as a table.
+fn describe_groups(groups: &[VerifiedGroup]) -> (Vec<impl Serialize + use<>>, Table) {
+    let mut table = table(["group", "index", "generation", "users", "messages"]);
+    let describe = |VerifiedGroup { part, stats }: &VerifiedGroup| {
+        let (group, index, generation) = (part.group, part.at.index, part.generation);
+        let (users, messages) = (stats.users, stats.messages);
+        table.add_row(row![format_group(group), index, generation, users, messages]);
+        object! { group, index, generation, users, messages }
+    };
+    (groups.iter().map(describe).collect(), table)
+}
+
+fn count_messages(groups: &[VerifiedGroup]) -> u64 {
+    groups.iter().map(|group| group.stats.messages).sum()
+}
+
+/// A progress bar on standard error; a spinner if the total is unknown.
+fn new_progress_bar(total_bytes: Option<u64>) -> ProgressBar {
+    let bar = total_bytes.map_or_else(ProgressBar::new_spinner, ProgressBar::new);
+    let template = match total_bytes {
+        Some(_) => "{msg} {bar:30} {bytes}/{total_bytes} {bytes_per_sec}",
+        None => "{msg} {spinner} {bytes} {bytes_per_sec}",
+    };
+    bar.set_style(progress_style(template));
+    bar.enable_steady_tick(Duration::from_millis(200));
+    bar
+}
+
+/// Opens a backup file. The bar shows how many bytes have been read from the file.
+fn open_backup(path: &Path, bar: &ProgressBar) -> io::Result<Box<dyn Read>> {
+    let file = std::fs::File::open(path)?;
+    bar.set_length(file.metadata()?.len());
+    bar.set_position(0);
+    Ok(Box::new(io::BufReader::with_capacity(BUFFER_BYTES, bar.wrap_read(file))))
+}

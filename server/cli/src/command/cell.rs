@@ -1,0 +1,155 @@
+//! `cell init|add|set|list|move|resume`
+
+mod progress;
+
+use clap::{Args, Subcommand};
+use switchboard_api::v1::change_cells_request::{Add, Change, Move, Resume, Settings};
+use switchboard_api::v1::{CellMove, CellStatus, ListCellsResponse};
+use switchboard_output::{CommandError, OutputFormat, object, row, table};
+
+use self::progress::{CALL_TIMEOUT, CellOperation, describe_move};
+use crate::command::store_client::{StoreArgs, wait_for_ctrl_c};
+
+/// Spread the shards over several clusters, the cells
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  switchboard cell init --name eu
+  switchboard cell add --name us --cell-store 10.1.0.1:7400
+  switchboard cell move --shard 3 --to us")]
+pub(crate) enum CellCommand {
+    /// Make this cluster the first cell, which owns all shards
+    #[command(
+        after_help = "Examples:\n  switchboard cell init --name eu --device-url wss://eu.example.com"
+    )]
+    Init(CellSettingsArgs),
+    /// Add an empty cluster as a cell
+    #[command(
+        after_help = "Examples:\n  switchboard cell add --name us --cell-store 10.1.0.1:7400"
+    )]
+    Add {
+        /// A node of the new cluster
+        #[arg(long, value_name = "ADDRESS")]
+        cell_store: String,
+        #[command(flatten)]
+        settings: CellSettingsArgs,
+    },
+    /// Replace the URLs to which a cell's devices are redirected
+    #[command(
+        after_help = "Examples:\n  switchboard cell set --name us --device-url wss://us.example.com"
+    )]
+    Set(CellSettingsArgs),
+    /// List the cells with their shards and their state
+    #[command(after_help = "Examples:\n  switchboard cell list")]
+    List(StoreArgs),
+    /// Hand a shard over to another cell, and wait for the end
+    #[command(
+        after_help = "Examples:\n  switchboard cell move --shard 3 --to us\n  switchboard cell move --shard 3 --abort"
+    )]
+    Move {
+        /// The shard's number
+        #[arg(long, value_name = "N")]
+        shard: u32,
+        /// The new owner
+        #[arg(long, value_name = "CELL", required_unless_present = "abort")]
+        to: Option<String>,
+        /// Undo the shard's move while it is still being copied
+        #[arg(long, conflicts_with = "to")]
+        abort: bool,
+        #[command(flatten)]
+        store: StoreArgs,
+    },
+    /// Let a cluster that is restored from a backup take the place of the lost cell
+    #[command(after_help = "Examples:\n  switchboard cell resume --name us --store 10.1.0.9:7400")]
+    Resume {
+        /// The lost cell
+        #[arg(long)]
+        name: String,
+        /// A node of another cell, if the backup has no working address of one
+        #[arg(long, value_name = "ADDRESS")]
+        cell_store: Option<String>,
+        /// Go on although other cells do not answer. Safe only if no shard has moved since the backup
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        store: StoreArgs,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct CellSettingsArgs {
+    /// The cell's name
+    #[arg(long)]
+    name: String,
+    /// Where devices reach the cell's gateways; once for each transport
+    #[arg(long, value_name = "URL")]
+    device_url: Vec<String>,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+impl CellSettingsArgs {
+    fn into_change(self, wrap: impl FnOnce(Settings) -> Change) -> (StoreArgs, Option<Change>) {
+        (self.store, Some(wrap(Settings { name: self.name, device_urls: self.device_url })))
+    }
+}
+
+impl CellCommand {
+    pub(crate) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
+        let (store, change) = match self {
+            Self::List(store) => (store, None),
+            Self::Init(settings) => settings.into_change(Change::Init),
+            Self::Set(settings) => settings.into_change(Change::Set),
+            Self::Add { cell_store: address, settings } => {
+                settings.into_change(|it| Change::Add(Add { settings: Some(it), address }))
+            }
+            Self::Move { shard, to: Some(to), store, .. } => {
+                (store, Some(Change::BeginMove(Move { shard, to })))
+            }
+            Self::Move { shard, store, .. } => (store, Some(Change::AbortMove(shard))),
+            Self::Resume { name, cell_store, force, store } => (
+                store,
+                Some(Change::Resume(Resume {
+                    name,
+                    force,
+                    address: cell_store.unwrap_or_default(),
+                })),
+            ),
+        };
+        let client = store.connect_with_timeout(CALL_TIMEOUT).await?;
+        let Some(change) = change else { return print_cells(&client.list_cells().await?, output) };
+        tokio::select! {
+            cells = CellOperation::new(client, change).run() => print_cells(&cells?, output),
+            () = wait_for_ctrl_c() => Err(CommandError::new("interrupted").with_help(progress::REPEAT_HELP)),
+        }
+    }
+}
+
+fn print_cells(list: &ListCellsResponse, output: OutputFormat) -> Result<(), CommandError> {
+    let mut rows = table(["cell", "state", "shards", "generation", "device URLs"]);
+    let cells = list.cells.iter().map(|cell| {
+        let CellStatus { name, shards, addresses, device_urls, generation, .. } = cell;
+        let state = cell.state().as_str_name().to_lowercase();
+        rows.add_row(row![name, state, format_shards(shards), generation, device_urls.join(", ")]);
+        object! { name, state, shards, generation, addresses, device_urls }
+    });
+    let cells: Vec<_> = cells.collect();
+    let moves = list.moves.iter().map(|CellMove { shard, from, to, is_decided, failures }| object! { shard, from, to, is_decided, failures });
+    let text = if cells.is_empty() {
+        "This cluster is not a cell. `switchboard cell init` makes it the first one.".to_owned()
+    } else {
+        list.moves
+            .iter()
+            .fold(rows.to_string(), |text, it| format!("{text}\n{}", describe_move(it)))
+    };
+    output
+        .print(&object! { cell: &list.own_name, cells, moves: moves.collect::<Vec<_>>() }, |_| text)
+}
+
+/// For example `0-3, 7`.
+fn format_shards(shards: &[u32]) -> String {
+    let runs = shards.chunk_by(|a, b| a + 1 == *b).map(|run| match run {
+        [first, .., last] => format!("{first}-{last}"),
+        _ => run[0].to_string(),
+    });
+    runs.collect::<Vec<_>>().join(", ")
+}

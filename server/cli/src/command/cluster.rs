@@ -1,0 +1,186 @@
+//! `cluster init|status|check|upgrade`
+
+mod check;
+mod upgrade;
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use serde::Serialize;
+use switchboard_api::v1;
+use switchboard_output::{CommandError, OutputFormat, row, with_alarms};
+
+use super::gateway_ctl::{RegisteredProcess, list_processes};
+use super::node::{NodeStatus, build_node_table, list_nodes};
+use super::store_client::StoreArgs;
+
+/// Timeout for creating a cluster. It is long, because members are added to one shard at a time.
+const INIT_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Create a cluster of store nodes, check it, or upgrade its format
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  switchboard cluster init --store 10.0.0.1:7400 \\
+      --peers 1=10.0.0.1:7400,2=10.0.0.2:7400,3=10.0.0.3:7400
+  switchboard cluster status
+  switchboard cluster check perf")]
+pub(crate) enum ClusterCommand {
+    Init(ClusterInitArgs),
+    Status(ClusterStatusArgs),
+    #[command(subcommand)]
+    Check(check::CheckCommand),
+    Upgrade(upgrade::ClusterUpgradeArgs),
+}
+
+/// Create a cluster of new store nodes; repeat the command if it was interrupted
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  switchboard cluster init --store 10.0.0.1:7400 \\
+      --peers 1=10.0.0.1:7400,2=10.0.0.2:7400,3=10.0.0.3:7400
+  switchboard cluster init \\
+      --peers 1=127.0.0.1:7400,2=127.0.0.1:7500,3=127.0.0.1:7600 --shards 4
+
+Each node must be running as `switchboard store --data DIR --node-id N` with its own N. The node
+given by --store must be one of the peers.")]
+pub(crate) struct ClusterInitArgs {
+    /// All members as ID=HOST:PORT, each with the address that it advertises
+    #[arg(
+        long,
+        value_name = "1=A,2=A,3=A",
+        value_delimiter = ',',
+        required = true,
+        value_parser = parse_peer
+    )]
+    peers: Vec<(u64, String)>,
+    /// Number of shards: a power of two that can only be raised later [default: the setting of the
+    /// node given by --store, or else 16]
+    #[arg(long, value_name = "N")]
+    shards: Option<u32>,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+/// Show all nodes, and the problems that an operator must correct; fails if a node is unreachable
+/// or a shard has no leader
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  switchboard cluster status
+  switchboard cluster status --store 10.0.0.2:7400 --output json")]
+pub(crate) struct ClusterStatusArgs {
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+#[derive(Debug, Serialize)]
+struct CreatedCluster {
+    cluster_id: String,
+    shards: u32,
+    nodes: usize,
+}
+
+#[derive(Debug, Serialize)]
+struct ClusterStatus {
+    shards: usize,
+    shards_without_leader: Vec<u32>,
+    nodes_unreachable: Vec<u64>,
+    nodes: Vec<NodeStatus>,
+    /// Problems that an operator must correct, each with the name of its process.
+    alarms: Vec<String>,
+}
+
+impl ClusterCommand {
+    pub(crate) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
+        match self {
+            ClusterCommand::Init(init) => init.run(output).await,
+            ClusterCommand::Status(status) => status.run(output).await,
+            ClusterCommand::Check(check) => check.run(output).await,
+            ClusterCommand::Upgrade(upgrade) => upgrade.run(output).await,
+        }
+    }
+}
+
+impl ClusterInitArgs {
+    async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
+        let client = self.store.client(INIT_TIMEOUT)?;
+        let node = |(node_id, address): (u64, String)| v1::NodeInfo { node_id, address };
+        let peers: Vec<_> = self.peers.into_iter().map(node).collect();
+        let nodes = peers.len();
+        let request = v1::InitClusterRequest { peers, shards: self.shards.unwrap_or(0) };
+        let mut init = std::pin::pin!(client.init_cluster(request));
+        let created = tokio::select! {
+            created = &mut init => created?,
+            // The client keeps trying for a long time, because the node may still be starting.
+            () = self.store.warn_if_unreachable() => init.await?,
+        };
+        let (cluster_id, shards) = (created.cluster_id, created.shards);
+        let created = CreatedCluster { cluster_id, shards, nodes };
+        let row = row![created.cluster_id, created.nodes, created.shards];
+        output.print_row(&created, ["cluster", "nodes", "shards"], row)
+    }
+}
+
+impl ClusterStatusArgs {
+    async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
+        let client = self.store.connect().await?;
+        let nodes = list_nodes(&client).await?;
+        let shards = client.list_shards().await?;
+        let leaderless = shards.iter().filter(|shard| shard.leader_node_id == 0);
+        let unreachable = nodes.iter().filter(|node| !node.reachable);
+        let of_node = |node: &NodeStatus| {
+            let id = node.node_id;
+            node.alarms.iter().map(move |alarm| format!("node {id}: {alarm}")).collect::<Vec<_>>()
+        };
+        // Gateways and chats cannot be listed while the meta group has no leader.
+        let processes = list_processes(&client, false).await.unwrap_or_default();
+        let of_processes = processes.iter().flat_map(RegisteredProcess::format_alarms);
+        let status = ClusterStatus {
+            shards: shards.len(),
+            shards_without_leader: leaderless.map(|shard| shard.shard).collect(),
+            nodes_unreachable: unreachable.map(|node| node.node_id).collect(),
+            alarms: nodes.iter().flat_map(of_node).chain(of_processes).collect(),
+            nodes,
+        };
+        output.print(&status, |status| {
+            with_alarms(&build_node_table(&status.nodes), status.alarms.iter().cloned())
+        })?;
+        match status.faults().as_slice() {
+            [] => Ok(()),
+            faults => Err(CommandError::new(format!("cluster degraded: {}", faults.join("; ")))),
+        }
+    }
+}
+
+impl ClusterStatus {
+    fn faults(&self) -> Vec<String> {
+        let (nodes, shards) = (&self.nodes_unreachable, &self.shards_without_leader);
+        let unreachable = (!nodes.is_empty()).then(|| format!("unreachable nodes: {nodes:?}"));
+        let leaderless =
+            (!shards.is_empty()).then(|| format!("shards without a leader: {shards:?}"));
+        [unreachable, leaderless].into_iter().flatten().collect()
+    }
+}
+
+fn parse_peer(text: &str) -> Result<(u64, String), String> {
+    let invalid = || "must have the form ID=HOST:PORT, with an ID of at least 1".to_owned();
+    let (id, address) = text.split_once('=').ok_or_else(invalid)?;
+    let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
+    let id: u64 = id.parse().map_err(|_| invalid())?;
+    if id == 0 || host.is_empty() || port.parse::<u16>().is_err() {
+        return Err(invalid());
+    }
+    Ok((id, address.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peers_are_ids_with_addresses() {
+        assert_eq!(parse_peer("2=10.0.0.2:7400"), Ok((2, "10.0.0.2:7400".to_owned())));
+        assert_eq!(parse_peer("3=[::1]:7400"), Ok((3, "[::1]:7400".to_owned())));
+        for wrong in ["", "2", "=a:1", "0=a:1", "x=a:1", "2=a", "2=:1", "2=a:70000"] {
+            assert!(parse_peer(wrong).is_err(), "{wrong}");
+        }
+    }
+}

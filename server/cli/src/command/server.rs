@@ -1,0 +1,216 @@
+//! Configuration, announcements and shutdown, for all commands that run servers.
+
+use std::fmt::Display;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use clap::Args;
+use serde::Serialize;
+use switchboard_output::{CommandError, ErrorContext, print_line};
+use switchboard_process::config::{self, Config, ConfigError, ConfigSources};
+use switchboard_process::traces::{self, TracesConfig};
+use switchboard_process::{Shutdown, announce, open_files, ready, telemetry};
+
+/// Options of every server.
+#[derive(Debug, Args)]
+pub(crate) struct ConfigArgs {
+    /// TOML file to read; SWITCHBOARD_* variables and flags override it
+    #[arg(long, value_name = "FILE", env = "SWITCHBOARD_CONFIG")]
+    config: Option<PathBuf>,
+    /// Print the resulting configuration as TOML and exit
+    #[arg(long)]
+    print_config: bool,
+}
+
+impl ConfigArgs {
+    /// Loads the configuration and sets up logging; `None` if the configuration was only printed.
+    pub(crate) fn load<C: Config>(
+        &self,
+        flags: &impl Serialize,
+        log: impl FnOnce(&C) -> &telemetry::LogConfig,
+    ) -> Result<Option<C>, CommandError> {
+        let sources = ConfigSources::new().file(self.config.as_deref()).process_environment();
+        let sources = sources.flags(flags).map_err(|error| config_error(&error))?;
+        let config: C = sources.load().map_err(|error| config_error(&error))?;
+        telemetry::init(log(&config)).context("cannot set up logging")?;
+        let ignored = sources.ignored_variables::<C>();
+        if !ignored.is_empty() {
+            tracing::warn!("ignored unknown environment variables: {}", ignored.join(", "));
+        }
+        if self.print_config {
+            let text = config::render(&config).context("cannot print the configuration")?;
+            print_line(text.trim_end())?;
+            return Ok(None);
+        }
+        open_files::raise_limit();
+        Ok(Some(config))
+    }
+}
+
+/// Starts tracing. `instance` names this process at the collector.
+pub(super) fn start_traces(config: &TracesConfig, instance: String) -> Result<(), CommandError> {
+    traces::init(config, instance).context("cannot set up traces")
+}
+
+pub(super) fn config_error(error: &ConfigError) -> CommandError {
+    let command_error = CommandError::usage(error.to_string());
+    match error {
+        ConfigError::Invalid(_) => command_error.with_help(
+            "run the command with --print-config and without the invalid values to see all keys \
+             and their defaults",
+        ),
+        _ => command_error,
+    }
+}
+
+/// Builds the error for a server that failed to start. Configuration errors have their own exit
+/// code, so that supervisors do not restart the server.
+pub(super) fn start_error(
+    server: &str,
+    error: impl Display,
+    is_configuration_error: bool,
+) -> CommandError {
+    let message = format!("cannot start the {server}: {error}");
+    match is_configuration_error {
+        true => CommandError::usage(message),
+        false => CommandError::new(message),
+    }
+}
+
+/// A running store, chat or gateway.
+pub(crate) trait RunningServer {
+    /// The server's name in messages to the user.
+    const NAME: &'static str;
+
+    /// The addresses of its listeners, by name.
+    fn addresses(&self) -> Vec<(&'static str, SocketAddr)>;
+
+    /// Resolves once the server is ready.
+    async fn ready(&self);
+
+    /// Resolves when the server has failed, with the reason.
+    async fn wait(&mut self) -> String;
+
+    /// Finishes its work and stops.
+    async fn shutdown(self);
+}
+
+impl RunningServer for switchboard_store::StoreServer {
+    const NAME: &'static str = "store";
+
+    fn addresses(&self) -> Vec<(&'static str, SocketAddr)> {
+        self.addresses().to_vec()
+    }
+
+    async fn ready(&self) {
+        self.ready().await;
+    }
+
+    async fn wait(&mut self) -> String {
+        self.wait().await.reason
+    }
+
+    async fn shutdown(self) {
+        self.shutdown().await;
+    }
+}
+
+impl RunningServer for switchboard_chat::ChatServer {
+    const NAME: &'static str = "chat";
+
+    fn addresses(&self) -> Vec<(&'static str, SocketAddr)> {
+        self.addresses()
+    }
+
+    async fn ready(&self) {
+        self.ready().await;
+    }
+
+    async fn wait(&mut self) -> String {
+        switchboard_chat::ChatServer::wait(self).await;
+        "its gRPC listener stopped; see the log".to_owned()
+    }
+
+    async fn shutdown(self) {
+        self.shutdown().await;
+    }
+}
+
+impl RunningServer for switchboard_gateway::GatewayServer {
+    const NAME: &'static str = "gateway";
+
+    fn addresses(&self) -> Vec<(&'static str, SocketAddr)> {
+        self.addresses()
+    }
+
+    async fn ready(&self) {
+        self.ready().await;
+    }
+
+    async fn wait(&mut self) -> String {
+        switchboard_gateway::GatewayServer::wait(self).await;
+        "one of its listeners stopped; see the log".to_owned()
+    }
+
+    async fn shutdown(self) {
+        self.shutdown().await;
+    }
+}
+
+/// For `skip_serializing_if`: a flag that is not given must not override the environment and the
+/// configuration file.
+pub(crate) fn is_unset(flag: &bool) -> bool {
+    !flag
+}
+
+/// Finds the address of a listener by its name, such as `store-grpc`.
+pub(super) fn address_of(
+    listeners: &[(&'static str, SocketAddr)],
+    listener: &str,
+) -> Option<SocketAddr> {
+    listeners.iter().find(|(name, _)| *name == listener).map(|(_, address)| *address)
+}
+
+/// Prints the addresses of a server.
+pub(crate) fn announce_addresses(server: &impl RunningServer) {
+    for (name, address) in server.addresses() {
+        announce(name, address);
+    }
+}
+
+/// Starts a server and runs it until a signal asks it to stop. Calls `on_start` with the bound
+/// addresses.
+pub(crate) async fn run_server<S: RunningServer>(
+    start: impl Future<Output = Result<S, CommandError>>,
+    on_start: impl FnOnce(&[(&'static str, SocketAddr)]),
+) -> Result<(), CommandError> {
+    // Signal handlers are installed first, because startup can be slow and SIGHUP must not end the
+    // process.
+    let shutdown = shutdown_on_signals()?;
+    let Some(started) = shutdown.token().run_until_cancelled(start).await else { return Ok(()) };
+    let mut server = started?;
+    on_start(&server.addresses());
+    announce_addresses(&server);
+    let serve = async {
+        server.ready().await;
+        ready();
+        server.wait().await
+    };
+    let failure = tokio::select! {
+        reason = serve => Some(reason),
+        () = shutdown.triggered() => None,
+    };
+    server.shutdown().await;
+    match failure {
+        Some(reason) => Err(CommandError::new(format!("the {} failed: {reason}", S::NAME))),
+        None => Ok(()),
+    }
+}
+
+/// Returns a `Shutdown` that is triggered by SIGTERM or SIGINT. After this call, SIGHUP does not
+/// end the process.
+pub(crate) fn shutdown_on_signals() -> Result<Shutdown, CommandError> {
+    let shutdown = Shutdown::new();
+    shutdown.trigger_on_signals().context("cannot handle signals")?;
+    Ok(shutdown)
+}

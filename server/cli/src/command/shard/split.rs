@@ -1,0 +1,100 @@
+//! `shard split [--to N [--dry-run] | --abort]`
+
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use switchboard_api::v1::{BeginSplitRequest, SplitProgress};
+use switchboard_output::{CommandError, OutputFormat, object, row};
+use switchboard_process::telemetry;
+use switchboard_sdk::Client;
+
+use crate::command::store_client::{StoreArgs, wait_for_ctrl_c};
+
+const POLL_PAUSE: Duration = Duration::from_millis(200);
+/// The command outlasts elections and restarts of nodes for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+const RESUME_HELP: &str =
+    "the split continues: `switchboard shard split` waits for it, and `--abort` ends it early";
+
+/// Double the shards of a running cluster, once or several times, and wait for the end
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  switchboard shard split --to 64 --dry-run
+  switchboard shard split --to 64
+  switchboard shard split --abort
+
+Without --to and --abort, the command waits for a split that is running. Shards cannot be merged
+again.")]
+pub(crate) struct ShardSplitArgs {
+    /// Number of shards at the end, a power of two
+    #[arg(long, value_name = "N")]
+    to: Option<u32>,
+    /// Show the plan and change nothing
+    #[arg(long, requires = "to")]
+    dry_run: bool,
+    /// End the running split with the number of shards that the cluster has now
+    #[arg(long, conflicts_with = "to")]
+    abort: bool,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+impl ShardSplitArgs {
+    pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
+        let client = self.store.connect().await?;
+        let first = match self.to {
+            Some(to) => client.begin_split(BeginSplitRequest { to, dry_run: self.dry_run }).await?,
+            None if self.abort => client.abort_split().await?,
+            None => client.split_progress().await?,
+        };
+        if let Some(to) = self.to.filter(|_| self.dry_run) {
+            return print_plan(&client, to, output).await;
+        }
+        let interrupted = CommandError::new("interrupted").with_help(RESUME_HELP);
+        let shards = tokio::select! {
+            shards = wait_for_end(&client, first) => shards?,
+            () = wait_for_ctrl_c() => return Err(interrupted),
+        };
+        if self.to > Some(shards) {
+            return Err(CommandError::new(format!("the split was aborted at {shards} shards")));
+        }
+        output.print_row(&object! { shards }, ["shards"], row![shards])
+    }
+}
+
+async fn print_plan(client: &Client, to: u32, output: OutputFormat) -> Result<(), CommandError> {
+    let shards = client.list_shards().await?;
+    let parts = (to / client.shard_map().await?.shards.max(1)).max(1);
+    let rows = shards.into_iter().map(|it| {
+        let (shard, sessions, messages) = (it.shard, it.sessions, it.messages);
+        let (first, last) = (shard * parts, (shard + 1) * parts - 1);
+        let nodes: Vec<_> = it.replicas.iter().map(|replica| replica.node_id).collect();
+        let names: Vec<_> = nodes.iter().map(u64::to_string).collect();
+        let row = row![shard, format!("{first} to {last}"), names.join(", "), sessions, messages];
+        (object! { shard, first, last, nodes, sessions, messages }, row)
+    });
+    output.print_list(["shard", "becomes", "nodes", "sessions", "messages"], rows)
+}
+
+/// Reports each change on standard error, and returns the final number of shards.
+async fn wait_for_end(client: &Client, mut progress: SplitProgress) -> Result<u32, CommandError> {
+    let (mut shown, mut answered_at) = (String::new(), Instant::now());
+    while progress.hand_overs_left > 0 {
+        let ready = progress.to.saturating_sub(progress.hand_overs_left);
+        let count = format!("{ready} of {} shards are ready", progress.to);
+        let line = [&[count][..], &progress.failures].concat().join("; ");
+        if line != shown {
+            telemetry::print(&line);
+            shown = line;
+        }
+        tokio::time::sleep(POLL_PAUSE).await;
+        match client.split_progress().await {
+            Ok(latest) => (progress, answered_at) = (latest, Instant::now()),
+            Err(error) if error.is_rejected() || answered_at.elapsed() > SILENCE_MAX => {
+                return Err(CommandError::from(error).with_help(RESUME_HELP));
+            }
+            Err(_) => {}
+        }
+    }
+    Ok(progress.shards)
+}

@@ -1,0 +1,219 @@
+//! Connects operator commands to the store, and describes its errors.
+
+use std::time::Duration;
+
+use clap::Args;
+use futures::future::join_all;
+use switchboard_api::v1::cluster_service_client::ClusterServiceClient;
+use switchboard_api::v1::{ItemStatus, ShardMapRequest};
+use switchboard_output::CommandError;
+use switchboard_output::format::format_with_causes;
+use switchboard_process::telemetry;
+use switchboard_sdk::{Client, ClientOptions, Credentials};
+use switchboard_transport::{Endpoint, KeepAlive};
+use tonic::{Code, transport::Channel};
+
+use super::credentials::CredentialArgs;
+
+/// How long a command waits for a connection, and for each answer.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Options of commands that connect to the store.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct StoreArgs {
+    /// Addresses of store nodes, as host:port
+    #[arg(
+        long,
+        value_name = "A[,A]",
+        value_delimiter = ',',
+        env = "SWITCHBOARD_STORE",
+        default_value = "127.0.0.1:7400"
+    )]
+    store: Vec<String>,
+    #[command(flatten)]
+    credentials: CredentialArgs,
+}
+
+impl StoreArgs {
+    /// The value of `--store`.
+    pub(crate) fn addresses(&self) -> String {
+        self.store.join(",")
+    }
+
+    /// The first address.
+    pub(crate) fn first_address(&self) -> &str {
+        self.store.first().map(String::as_str).unwrap_or_default()
+    }
+
+    /// Flags for a server that this command starts, so that the server connects to the same store.
+    pub(crate) fn server_arguments(&self) -> Vec<String> {
+        [vec!["--store".to_owned(), self.addresses()], self.credentials.arguments()].concat()
+    }
+
+    /// Loads the operator's certificate.
+    pub(crate) fn credentials(&self) -> Result<Credentials, CommandError> {
+        self.credentials.load()
+    }
+
+    /// Creates a client that connects in the background.
+    pub(crate) fn client(&self, call_timeout: Duration) -> Result<Client, CommandError> {
+        let options = ClientOptions::default()
+            .with_deadline(call_timeout)
+            .with_credentials(self.credentials()?);
+        Client::connect(&self.store, options).map_err(|error| {
+            CommandError::usage(format!("invalid --store {}: {error}", self.addresses()))
+        })
+    }
+
+    /// Creates a client and waits until it is connected.
+    pub(crate) async fn connect(&self) -> Result<Client, CommandError> {
+        self.connect_with_timeout(CALL_TIMEOUT).await
+    }
+
+    /// Like `connect`, but with a custom timeout for slow calls.
+    pub(crate) async fn connect_with_timeout(
+        &self,
+        call_timeout: Duration,
+    ) -> Result<Client, CommandError> {
+        let client = self.client(call_timeout)?;
+        let refusal = async {
+            match self.find_refusal(client.credentials()).await {
+                Some(error) => error,
+                None => std::future::pending().await,
+            }
+        };
+        tokio::select! {
+            ready = client.ready(CALL_TIMEOUT) => if ready.is_err() {
+                return Err(self.no_answer_error(client.credentials()).await);
+            },
+            error = refusal => return Err(error),
+        }
+        Ok(client)
+    }
+
+    /// Returns the error to show if no node answers. If only one address is given, the error says
+    /// why the connection failed.
+    async fn no_answer_error(&self, credentials: &Credentials) -> CommandError {
+        let error = match channel(self.first_address(), credentials).await {
+            Err(error) if self.store.len() == 1 => error,
+            _ => CommandError::new(no_answer_message(&self.store.join(", "))),
+        };
+        error.with_help(
+            "start a store with `switchboard dev`, or give the address of another store node \
+             with --store or SWITCHBOARD_STORE. A cluster with certificates needs --cluster-ca, \
+             --cluster-cert and --cluster-key",
+        )
+    }
+
+    /// Returns the error to show if the nodes answer, but cannot serve the command: they refuse the
+    /// role of the certificate, or none of them belongs to a cluster.
+    async fn find_refusal(&self, credentials: &Credentials) -> Option<CommandError> {
+        let shard_maps = self.store.iter().map(|address| async move {
+            let mut node = ClusterServiceClient::new(channel(address, credentials).await.ok()?);
+            Some((address, node.shard_map(ShardMapRequest {}).await))
+        });
+        let mut without_cluster = None;
+        for (address, shard_map) in join_all(shard_maps).await.into_iter().flatten() {
+            match shard_map {
+                Ok(map) if map.get_ref().shards > 0 => return None,
+                Ok(_) => without_cluster = without_cluster.or(Some(address)),
+                Err(status) if status.code() == Code::PermissionDenied => {
+                    return Some(wrong_role_error(status.message()));
+                }
+                Err(_) => {}
+            }
+        }
+        without_cluster.map(|address| no_cluster_error(address))
+    }
+
+    /// Says on standard error why the first node cannot be called, if that is the case.
+    pub(crate) async fn warn_if_unreachable(&self) {
+        let reason = match self.first_channel().await {
+            Err(error) => error.message().to_owned(),
+            Ok(channel) => {
+                match ClusterServiceClient::new(channel).shard_map(ShardMapRequest {}).await {
+                    // Only a status that comes from the connection has a source.
+                    Err(status) if std::error::Error::source(&status).is_some() => {
+                        format!("{}: {}", no_answer_message(self.first_address()), status.message())
+                    }
+                    _ => return,
+                }
+            }
+        };
+        telemetry::print(&format!(
+            "{reason}\ntrying again; a node with a certificate needs --cluster-ca, \
+             --cluster-cert and --cluster-key"
+        ));
+    }
+
+    /// Opens a channel to the first node in `--store`, for calls that must reach that particular
+    /// node.
+    pub(crate) async fn first_channel(&self) -> Result<Channel, CommandError> {
+        channel(self.first_address(), &self.credentials()?).await
+    }
+}
+
+/// Opens a gRPC channel to one node.
+pub(crate) async fn channel(
+    address: &str,
+    credentials: &Credentials,
+) -> Result<Channel, CommandError> {
+    let endpoint = endpoint(address, credentials).map_err(|error| {
+        CommandError::usage(format!("invalid address `{address}` of a store node: {error}"))
+    })?;
+    endpoint.connect().await.map_err(|error| {
+        CommandError::new(format!("{}: {}", no_answer_message(address), format_with_causes(&error)))
+    })
+}
+
+/// The endpoint for the gRPC server at an address. Calls have no time limit, but fail soon after
+/// the server has disappeared.
+pub(crate) fn endpoint(
+    address: &str,
+    credentials: &Credentials,
+) -> Result<Endpoint, tonic::transport::Error> {
+    let keep_alive = KeepAlive { interval: CALL_TIMEOUT, timeout: CALL_TIMEOUT };
+    switchboard_transport::endpoint(address, CALL_TIMEOUT, keep_alive, credentials)
+}
+
+/// Resolves when Ctrl-C is pressed.
+pub(crate) async fn wait_for_ctrl_c() {
+    if tokio::signal::ctrl_c().await.is_err() {
+        // No handler is installed, so the signal itself ends the process.
+        std::future::pending::<()>().await;
+    }
+}
+
+fn no_answer_message(address: &str) -> String {
+    format!("no answer from a store at {address}")
+}
+
+fn wrong_role_error(refusal: &str) -> CommandError {
+    CommandError::new(format!("the store refused the request: {refusal}")).with_help(
+        "set --cluster-cert and --cluster-key to the certificate of an operator, which \
+         `switchboard cert issue admin --role operator` issues",
+    )
+}
+
+fn no_cluster_error(address: &str) -> CommandError {
+    CommandError::new(format!("the store node at {address} does not belong to a cluster yet"))
+        .with_help(
+            "create a cluster with `switchboard cluster init`, or add the node to an existing \
+             cluster with `switchboard node add --store NODE`, where NODE is a member",
+        )
+}
+
+/// Fails if an item of a request was not processed.
+pub(crate) fn check_status(status: ItemStatus) -> Result<(), CommandError> {
+    let explanation = match status {
+        ItemStatus::Ok | ItemStatus::Duplicate => return Ok(()),
+        ItemStatus::Invalid => ": no such user or device",
+        ItemStatus::Overloaded => ": the store is overloaded; try again",
+        ItemStatus::Unavailable => {
+            ": the user's shard has no leader that can be reached; `switchboard cluster status` \
+             shows which nodes are unreachable"
+        }
+        _ => "",
+    };
+    Err(CommandError::new(format!("the store answered {}{explanation}", status.as_str_name())))
+}

@@ -1,0 +1,228 @@
+//! Builds each pane as a table of text, for both the live view and a printed sample.
+
+use switchboard_output::format::{format_node, format_option};
+
+use super::rates::ApplyRates;
+use super::sample::{ClusterSample, NodeSample, ProcessSample, ShardSample};
+use crate::command::moves::MoveStatus;
+
+/// A part of the view.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pane {
+    Nodes,
+    Shards,
+    Gateways,
+    Moves,
+}
+
+/// How a row is highlighted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum RowStyle {
+    Normal,
+    /// The node, shard or move in this row has a fault.
+    Alarm,
+    /// There was no answer, so the row shows the last known values.
+    Stale,
+}
+
+/// The table of a pane. A narrow terminal cuts off the last columns, so the most important come
+/// first.
+#[derive(Debug)]
+pub(super) struct PaneContent {
+    pub(super) header: Vec<&'static str>,
+    pub(super) rows: Vec<(RowStyle, Vec<String>)>,
+}
+
+impl Pane {
+    pub(super) const ALL: [Pane; 4] = [Pane::Nodes, Pane::Shards, Pane::Gateways, Pane::Moves];
+
+    pub(super) fn title(self) -> &'static str {
+        match self {
+            Pane::Nodes => "nodes",
+            Pane::Shards => "shards",
+            Pane::Gateways => "gateways and chats",
+            Pane::Moves => "moves",
+        }
+    }
+
+    /// The table of this pane. It has a column of rates only if `rates` is given.
+    pub(super) fn content(self, sample: &ClusterSample, rates: Option<&ApplyRates>) -> PaneContent {
+        match self {
+            Pane::Nodes => build_nodes_pane(sample, rates),
+            Pane::Shards => build_shards_pane(sample, rates),
+            Pane::Gateways => build_gateways_pane(sample),
+            Pane::Moves => build_moves_pane(sample),
+        }
+    }
+}
+
+fn build_nodes_pane(sample: &ClusterSample, rates: Option<&ApplyRates>) -> PaneContent {
+    let mut header = vec!["node", "state", "leads", "replicas", "sessions led", "messages led"];
+    header.extend(rates.map(|_| "entries/s"));
+    header.extend(["log", "up", "zone", "address"]);
+    let row = |node: &NodeSample| {
+        let mut cells = vec![
+            node.node_id.to_string(),
+            node.format_state(),
+            node.leads.to_string(),
+            node.replicas.to_string(),
+            node.sessions_led.to_string(),
+            node.messages_led.to_string(),
+        ];
+        cells.extend(rates.map(|rates| format_rate(rates.nodes.get(&node.node_id))));
+        cells.extend([
+            format_option(node.log_bytes.map(format_bytes)),
+            format_option(node.uptime_ms.map(format_duration)),
+            node.zone.clone(),
+            node.address.clone(),
+        ]);
+        let style = match (node.reachable, node.fault()) {
+            (false, _) => RowStyle::Stale,
+            (true, Some(_)) => RowStyle::Alarm,
+            (true, None) => RowStyle::Normal,
+        };
+        (style, cells)
+    };
+    PaneContent { header, rows: sample.nodes.iter().map(row).collect() }
+}
+
+fn build_shards_pane(sample: &ClusterSample, rates: Option<&ApplyRates>) -> PaneContent {
+    let mut header = vec!["shard", "leader", "term", "applied"];
+    header.extend(rates.map(|_| "entries/s"));
+    header.extend(["lag", "sessions", "messages", "bytes", "replicas"]);
+    let row = |shard: &ShardSample| {
+        let mut cells = vec![
+            shard.shard.to_string(),
+            format_node(shard.leader),
+            shard.term.to_string(),
+            shard.applied_index.to_string(),
+        ];
+        cells.extend(rates.map(|rates| format_rate(rates.shards.get(&shard.shard))));
+        cells.extend([
+            shard.lag.to_string(),
+            shard.sessions.to_string(),
+            shard.messages.to_string(),
+            format_bytes(shard.message_bytes),
+            format!("{}/{}", shard.replicas_reachable, shard.replicas),
+        ]);
+        let style = match (shard.replicas_reachable, shard.leader) {
+            (0, _) => RowStyle::Stale,
+            (_, 0) => RowStyle::Alarm,
+            (_, _) => RowStyle::Normal,
+        };
+        (style, cells)
+    };
+    PaneContent { header, rows: sample.shards.iter().map(row).collect() }
+}
+
+fn build_gateways_pane(sample: &ClusterSample) -> PaneContent {
+    let is_stale = sample.faults.gateways.is_some();
+    let style = if is_stale { RowStyle::Stale } else { RowStyle::Normal };
+    let row = |process: &ProcessSample| {
+        let cells = vec![
+            process.name.clone(),
+            process.kind.to_owned(),
+            process.connections.to_string(),
+            format!("{:.0} %", process.load * 100.0),
+            format!("{:.1} s", process.lease_ms_left as f64 / 1e3),
+            process.address.clone(),
+        ];
+        (style, cells)
+    };
+    let rows = sample.gateways.iter().flatten().map(row).collect();
+    PaneContent { header: vec!["name", "kind", "connections", "load", "lease", "address"], rows }
+}
+
+fn build_moves_pane(sample: &ClusterSample) -> PaneContent {
+    let row = |status: &MoveStatus| {
+        let MoveStatus {
+            replica, step, stalled, matched_index, last_index, snapshot_bytes, ..
+        } = status;
+        let style = match (&sample.faults.moves, stalled.as_str()) {
+            (Some(_), _) => RowStyle::Stale,
+            (None, "") => RowStyle::Normal,
+            (None, _) => RowStyle::Alarm,
+        };
+        let entry = match last_index {
+            0 => String::new(),
+            last => format!("{matched_index} of {last}"),
+        };
+        let cells = vec![
+            replica.shard.to_string(),
+            replica.format_nodes(),
+            (*step).to_owned(),
+            entry,
+            format_bytes(*snapshot_bytes),
+            stalled.clone(),
+        ];
+        (style, cells)
+    };
+    let rows = sample.moves.iter().flatten().map(row).collect();
+    PaneContent {
+        header: vec!["shard", "from -> to", "step", "entry", "snapshot", "stalled"],
+        rows,
+    }
+}
+
+/// A rate, or a dash if it is unknown.
+pub(super) fn format_rate(rate: Option<&f64>) -> String {
+    match rate {
+        None => "-".to_owned(),
+        Some(rate) if *rate < 10.0 => format!("{rate:.1}"),
+        Some(rate) => format!("{rate:.0}"),
+    }
+}
+
+/// Formats a size in the largest unit in which the number is at least 1.
+pub(super) fn format_bytes(bytes: u64) -> String {
+    let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
+    match units.into_iter().find(|(shift, _)| bytes >> shift > 0) {
+        Some((shift, unit)) => format!("{:.1} {unit}", bytes as f64 / (1_u64 << shift) as f64),
+        None => format!("{bytes} B"),
+    }
+}
+
+/// Formats a duration in its two largest units, such as hours and minutes.
+pub(super) fn format_duration(ms: u64) -> String {
+    let seconds = ms / 1_000;
+    let (days, hours, minutes) = (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60);
+    match (days, hours, minutes) {
+        (0, 0, 0) => format!("{seconds} s"),
+        (0, 0, _) => format!("{minutes} min {} s", seconds % 60),
+        (0, _, _) => format!("{hours} h {minutes} min"),
+        (_, _, _) => format!("{days} d {hours} h"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn figures_are_short() {
+        assert_eq!((format_bytes(0), format_bytes(1_023)), ("0 B".to_owned(), "1023 B".to_owned()));
+        assert_eq!(format_bytes(1_536), "1.5 KiB");
+        assert_eq!(format_bytes(64 << 20), "64.0 MiB");
+        assert_eq!(format_bytes(u64::MAX), "16777216.0 TiB");
+        assert_eq!(format_duration(59_999), "59 s");
+        assert_eq!(format_duration(3_599_000), "59 min 59 s");
+        assert_eq!(format_duration(3_600_000), "1 h 0 min");
+        assert_eq!(format_duration(90_000_000), "1 d 1 h");
+        let rates = [format_rate(None), format_rate(Some(&0.26)), format_rate(Some(&12.6))];
+        assert_eq!(rates, ["-", "0.3", "13"]);
+    }
+
+    #[test]
+    fn every_row_has_a_cell_for_each_column() {
+        use super::super::test_cluster::{TestNode, poll_result};
+        let nodes = [TestNode::new(1), TestNode::new(2).silent()];
+        let sample = ClusterSample::new(poll_result(1, &nodes));
+        for pane in Pane::ALL {
+            for rates in [None, Some(&ApplyRates::default())] {
+                let PaneContent { header, rows } = pane.content(&sample, rates);
+                assert!(!rows.is_empty(), "{pane:?}");
+                assert!(rows.iter().all(|(_, cells)| cells.len() == header.len()), "{pane:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! `user revoke USER[/DEV]`, `user erase USER`, and the commands about devices, access and reports.
+
+mod access;
+mod devices;
+mod reports;
+
+use std::io::{IsTerminal as _, Write as _};
+
+use clap::{Args, Subcommand};
+use switchboard_api::v1::{DeviceRef, ItemStatus, Read, stat_request};
+use switchboard_output::format::{DeviceName, format_time, format_user, parse_user};
+use switchboard_output::{CommandError, ErrorContext, OutputFormat, object, row};
+use switchboard_process::telemetry;
+use switchboard_sdk::Client;
+
+use super::store_client::{StoreArgs, check_status};
+use crate::limits::REVOCATION_TIMEOUT;
+
+/// Manage a user's devices, logins, access list and reports, or delete all their data
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  switchboard user devices alice
+  switchboard user remove-device alice/2
+  switchboard user revoke alice
+  switchboard user revoke alice/2
+  switchboard user block alice mallory
+  switchboard user reports
+  switchboard user erase alice")]
+pub(crate) enum UserCommand {
+    Devices(devices::UserDevicesArgs),
+    RemoveDevice(devices::UserRemoveDeviceArgs),
+    Revoke(UserRevokeArgs),
+    Erase(UserEraseArgs),
+    Access(access::UserAccessArgs),
+    #[command(flatten)]
+    AccessList(access::AccessListCommand),
+    Reports(reports::UserReportsArgs),
+    RemoveReport(reports::UserRemoveReportArgs),
+}
+
+/// Refuse all login tokens issued to a user so far, and close the user's connections
+///
+/// A device can log in again with a token that is issued afterwards. To lock out a single device,
+/// its tokens must name it: a token without the claim `device` stays valid for the user's other
+/// devices.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  switchboard user revoke alice              all devices
+  switchboard user revoke alice/2 --output json")]
+pub(crate) struct UserRevokeArgs {
+    /// User, or a single device of the user [default: all devices]
+    #[arg(value_name = "USER[/DEV]")]
+    device: DeviceName,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+/// Permanently delete the devices, messages, values and push tokens of a user
+///
+/// Login tokens issued so far are refused, and connections are closed. Messages that the user has
+/// sent stay with their recipients.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  switchboard user erase alice
+  switchboard user erase alice --yes --output json")]
+pub(crate) struct UserEraseArgs {
+    /// User to delete
+    user: String,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    yes: bool,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+impl UserCommand {
+    pub(crate) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
+        match self {
+            UserCommand::Devices(devices) => devices.run(output).await,
+            UserCommand::RemoveDevice(remove) => remove.run(output).await,
+            UserCommand::Revoke(revoke) => revoke.run(output).await,
+            UserCommand::Erase(erase) => erase.run(output).await,
+            UserCommand::Access(access) => access.run(output).await,
+            UserCommand::AccessList(change) => change.run(output).await,
+            UserCommand::Reports(reports) => reports.run(output).await,
+            UserCommand::RemoveReport(remove) => remove.run(output).await,
+        }
+    }
+}
+
+impl UserRevokeArgs {
+    async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
+        let DeviceName { user, device } = self.device;
+        let client = self.store.connect_with_timeout(REVOCATION_TIMEOUT).await?;
+        let revoked = DeviceRef { user: user.clone(), device: device.unwrap_or(0).into() };
+        let result = client.revoke(vec![revoked]).await?.into_iter().next().unwrap_or_default();
+        check_result(result.status(), result.revoked_at_ms > 0)?;
+        let (connections, revoked_at_ms) = (result.sessions, result.revoked_at_ms);
+        let revoked = object! { user: format_user(&user), device, connections, revoked_at_ms };
+        let row = row![connections, format_time(revoked_at_ms)];
+        output.print_row(&revoked, ["connections closed", "tokens refused up to"], row)
+    }
+}
+
+impl UserEraseArgs {
+    async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
+        let user = parse_user(&self.user).map_err(CommandError::usage)?;
+        let name = format_user(&user);
+        let client = self.store.connect_with_timeout(REVOCATION_TIMEOUT).await?;
+        if !self.yes && !is_confirmed(&client, &user, &name).await? {
+            return Err(CommandError::new(format!("no data of {name} was deleted")));
+        }
+        let result = client.erase(vec![user]).await?.into_iter().next().unwrap_or_default();
+        check_result(result.status(), result.devices > 0)?;
+        let (devices, messages) = (result.devices, result.messages);
+        let erased = object! { user: name, devices, messages };
+        output.print_row(&erased, ["devices deleted", "messages deleted"], row![devices, messages])
+    }
+}
+
+/// Says what will be deleted, and asks for confirmation.
+async fn is_confirmed(
+    client: &Client,
+    user: &bytes::Bytes,
+    name: &str,
+) -> Result<bool, CommandError> {
+    if !std::io::stdin().is_terminal() {
+        let error = CommandError::usage("cannot ask for confirmation: the input is not a terminal");
+        return Err(error.with_help("add --yes to delete without confirmation"));
+    }
+    let located = client.locate(vec![user.clone()], Read::Linearizable).await?;
+    let located = located.results.into_iter().next().unwrap_or_default();
+    check_status(located.status())?;
+    let item = |device: &u32| {
+        let device = Some(DeviceRef { user: user.clone(), device: *device });
+        stat_request::Item { device, ..stat_request::Item::default() }
+    };
+    let stats = client.stat(located.devices.iter().map(item).collect()).await?;
+    let messages = stats.iter().map(|stat| stat.messages).sum::<u64>();
+    telemetry::print(&format!(
+        "This deletes everything that is stored of {name}: {} devices ({} connected) with their \
+         push tokens, all values, and {messages} waiting messages. It cannot be undone.",
+        located.devices.len(),
+        located.sessions.len()
+    ));
+    eprint!("Delete it? [y/N] ");
+    let cannot_ask = "cannot ask for confirmation";
+    std::io::stderr().flush().context(cannot_ask)?;
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer).context(cannot_ask)?;
+    Ok(["y", "yes"].contains(&answer.trim().to_lowercase().as_str()))
+}
+
+/// Converts the status of a revocation or erasure to the command's result. `is_applied` says
+/// whether the store has made the change. It may be true before all gateways have closed their
+/// connections.
+fn check_result(status: ItemStatus, is_applied: bool) -> Result<(), CommandError> {
+    if status == ItemStatus::Unavailable && is_applied {
+        let message = "the login is revoked, but a gateway has not closed its connection yet";
+        return Err(CommandError::new(message).with_help(
+            "the store goes on trying; its log names the gateway, whose `advertise` address the \
+             store nodes must reach",
+        ));
+    }
+    check_status(status)
+}

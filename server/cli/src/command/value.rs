@@ -1,0 +1,219 @@
+//! `value get|put|delete|list|watch`: the key-value store.
+
+use std::io::{IsTerminal as _, Read as _, Write as _};
+use std::time::Duration;
+
+use bytes::Bytes;
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+use switchboard_api::limits::VALUE_BYTES_MAX;
+use switchboard_api::v1::value_write::Operation;
+use switchboard_api::v1::{ScanValuesRequest, StoredValue, ValueRef, ValueWrite, WriteOutcome};
+use switchboard_api::validate;
+use switchboard_output::format::{encode_base64, format_time, format_user, parse_user};
+use switchboard_output::{
+    CommandError, ErrorContext as _, OutputFormat, print_json_line, print_line, row,
+};
+use switchboard_sdk::Client;
+
+use super::store_client::StoreArgs;
+use super::token::parse_lifetime;
+
+/// Read and write the key-value store
+#[derive(Debug, Subcommand)]
+#[command(after_help = "Examples:
+  switchboard value put greeting hello --ttl 1h
+  switchboard value get greeting
+  switchboard value list sess:")]
+pub(crate) enum ValueCommand {
+    /// Print a value; a file or a pipe gets its exact bytes
+    #[command(after_help = "Examples:
+  switchboard value get greeting
+  switchboard value get avatar --user alice > avatar.png")]
+    Get {
+        /// Key of up to 1,024 bytes
+        key: String,
+        #[command(flatten)]
+        scope: ValueScopeArgs,
+    },
+    /// Create or replace a value
+    #[command(after_help = "Examples:
+  switchboard value put greeting hello --ttl 1h
+  switchboard value put avatar --user alice < avatar.png
+  switchboard value put lock me --ttl 30s --if-version 0")]
+    Put {
+        /// Key of up to 1,024 bytes
+        key: String,
+        /// Up to 512 KiB [default: standard input]
+        #[arg(allow_negative_numbers = true)]
+        value: Option<String>,
+        /// Time until the value expires, such as 90s, 15m, 1h or 7d [default: never]
+        #[arg(long, value_name = "TIME", value_parser = parse_lifetime)]
+        ttl: Option<Duration>,
+        /// Fail unless the value has this version; with 0, unless it is missing
+        #[arg(long, value_name = "N")]
+        if_version: Option<u64>,
+        #[command(flatten)]
+        scope: ValueScopeArgs,
+    },
+    /// Delete a value, or all values of a user in one namespace
+    #[command(after_help = "Examples:
+  switchboard value delete greeting
+  switchboard value delete --all --user alice --namespace logins")]
+    Delete {
+        /// Key of up to 1,024 bytes
+        #[arg(required_unless_present = "all")]
+        key: Option<String>,
+        /// Delete all values of --user in the namespace, in one step
+        #[arg(long, requires = "user", conflicts_with = "key")]
+        all: bool,
+        #[command(flatten)]
+        scope: ValueScopeArgs,
+    },
+    /// List keys in byte order, with their sizes and expiries
+    #[command(after_help = "Examples:
+  switchboard value list sess:
+  switchboard value list --user alice --namespace logins --output json")]
+    List {
+        /// Only keys that begin with this
+        prefix: Option<String>,
+        #[command(flatten)]
+        scope: ValueScopeArgs,
+    },
+    /// Print each change; `started` marks the beginning, and each place where changes are missing
+    #[command(after_help = "Examples:
+  switchboard value watch sess:")]
+    Watch {
+        /// Only keys that begin with this
+        prefix: Option<String>,
+        #[command(flatten)]
+        scope: ValueScopeArgs,
+    },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ValueScopeArgs {
+    /// Namespace; the Redis databases 1 to 15 have their numbers as names [default: database 0]
+    #[arg(long, value_name = "NAME")]
+    namespace: Option<String>,
+    /// User to whom the values belong [default: none]
+    #[arg(long, value_parser = parse_user)]
+    user: Option<Bytes>,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+impl ValueScopeArgs {
+    async fn connect(self, key: Option<String>) -> Result<(Client, ValueRef), CommandError> {
+        let [key, namespace] = [key, self.namespace].map(|text| text.unwrap_or_default().into());
+        let name = ValueRef { key, namespace, user: self.user.unwrap_or_default() };
+        validate::value_ref(&name).map_err(CommandError::usage)?;
+        Ok((self.store.connect().await?, name))
+    }
+}
+
+impl ValueCommand {
+    pub(crate) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
+        match self {
+            Self::Get { key, scope } => get(scope.connect(Some(key)).await?, output).await,
+            Self::Put { key, value, ttl, if_version, scope } => {
+                let data = value.map_or_else(read_input, |text| Ok(text.into_bytes()))?;
+                let (client, name) = scope.connect(Some(key)).await?;
+                let mut put = ValueWrite { if_version, ..ValueWrite::put(name, data) };
+                if let Some(ttl) = ttl {
+                    put = put.with_ttl(ttl);
+                }
+                let version = client.write_value(put).await?.version;
+                let result = json!({ "version": version, "version_str": version.to_string() });
+                output.print(&result, |_| format!("stored as version {version}"))
+            }
+            Self::Delete { key, all, scope } => {
+                let (client, name) = scope.connect(key).await?;
+                let operation = if all { Operation::DeleteAll } else { Operation::Delete };
+                let result = client.write_value(ValueWrite::new(operation, name)).await?;
+                let is_applied = result.outcome() == WriteOutcome::Applied;
+                let deleted = if all { result.number } else { is_applied.into() };
+                output.print(&json!({ "deleted": deleted }), |_| format!("deleted: {deleted}"))
+            }
+            Self::List { prefix, scope } => list(scope.connect(prefix).await?, output).await,
+            Self::Watch { prefix, scope } => watch(scope.connect(prefix).await?, output).await,
+        }
+    }
+}
+
+fn read_input() -> Result<Vec<u8>, CommandError> {
+    let (mut input, mut data) = (std::io::stdin().take(VALUE_BYTES_MAX as u64 + 1), Vec::new());
+    if input.read_to_end(&mut data).context("cannot read standard input")? > VALUE_BYTES_MAX {
+        let message = format!("the value is too large: the limit is {VALUE_BYTES_MAX} bytes");
+        return Err(CommandError::usage(message));
+    }
+    Ok(data)
+}
+
+async fn get((client, name): (Client, ValueRef), output: OutputFormat) -> Result<(), CommandError> {
+    let missing = || CommandError::new(format!("`{}` has no value", format_user(&name.key)));
+    let value = client.get_value(name.clone()).await?.ok_or_else(missing)?;
+    let mut out = std::io::stdout();
+    if output == OutputFormat::Table && !out.is_terminal() {
+        let written = out.write_all(&value.data).and_then(|()| out.flush());
+        return written.map_err(|error| CommandError::write_output(&error));
+    }
+    let mut object = describe(&name.key, &value);
+    match str::from_utf8(&value.data) {
+        Ok(text) => object["text"] = text.into(),
+        Err(_) => object["data_base64"] = encode_base64(&value.data).into(),
+    }
+    output.print(&object, |_| String::from_utf8_lossy(&value.data))
+}
+
+async fn list(
+    (client, prefix): (Client, ValueRef),
+    output: OutputFormat,
+) -> Result<(), CommandError> {
+    let mut request = ScanValuesRequest {
+        prefix: Some(prefix),
+        after: None,
+        limit: u32::MAX,
+        without_data: true,
+    };
+    let mut values = Vec::new();
+    loop {
+        let page = client.scan_values(request.clone()).await?;
+        values.extend(page.values);
+        let Some(after) = page.next_after else { break };
+        request.after = Some(after);
+    }
+    let rows = values.iter().map(|it| {
+        let row = row![format_user(&it.key), it.size, it.version, format_time(it.expires_at_ms)];
+        (describe(&it.key, it), row)
+    });
+    output.print_list(["key", "bytes", "version", "expires"], rows)
+}
+
+async fn watch(
+    (client, prefix): (Client, ValueRef),
+    output: OutputFormat,
+) -> Result<(), CommandError> {
+    let mut changes = client.watch_values(prefix);
+    loop {
+        let event = changes.next().await?;
+        let change = event.change().as_str_name().to_lowercase();
+        let mut object = event.value.map_or_else(|| json!({}), |it| describe(&it.key, &it));
+        let line = format!("{change} {}", object["key"].as_str().unwrap_or_default());
+        object["change"] = change.into();
+        match output {
+            OutputFormat::Json => print_json_line(&object)?,
+            OutputFormat::Table => print_line(line.trim_end())?,
+        }
+    }
+}
+
+fn describe(key: &[u8], value: &StoredValue) -> Value {
+    json!({
+        "key": format_user(key),
+        "bytes": value.size,
+        "version": value.version,
+        "version_str": value.version.to_string(),
+        "expires_at_ms": Some(value.expires_at_ms).filter(|at_ms| *at_ms > 0),
+    })
+}

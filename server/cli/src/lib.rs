@@ -1,0 +1,180 @@
+//! The command line: servers, operator commands, a device, load generators.
+//!
+//! Each command has a file under `command/`. Results go to standard output, everything else to
+//! standard error. Exit codes: 0 success, 1 failure, 2 invalid arguments or configuration.
+//!
+//! `--release` does not optimize this crate. Servers and load generators therefore start through
+//! functions that return boxed futures, whose code lies in the optimized crates.
+
+#![forbid(unsafe_code)]
+
+mod command;
+mod limits;
+#[cfg(test)]
+mod reference;
+
+use std::process::ExitCode;
+
+use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use switchboard_output::{CommandError, OutputFormat};
+
+use crate::command::{block_on, block_on_with_shutdown_timeout};
+
+/// How the binary was built.
+#[derive(Clone, Copy, Debug)]
+pub struct BuildInfo {
+    /// The text of `--version`.
+    pub version: &'static str,
+    /// False in a debug build, whose benchmarks print a warning.
+    pub is_optimized: bool,
+}
+
+/// Runs the command that the arguments of the process name.
+pub fn run(build: BuildInfo) -> ExitCode {
+    let mut command = Cli::command().version(build.version);
+    let cli = Cli::from_arg_matches_mut(&mut command.get_matches_mut())
+        .unwrap_or_else(|error| error.format(&mut command).exit());
+    let exit_code = match cli.run(build) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => error.report(),
+    };
+    switchboard_process::traces::flush();
+    switchboard_process::telemetry::flush();
+    exit_code
+}
+
+/// The back end of a messenger: a store with durable mailboxes and a session directory, gateways
+/// for devices, chats that route messages between them, and tools to operate them
+#[derive(Debug, Parser)]
+#[command(
+    name = "switchboard",
+    version,
+    max_term_width = 100,
+    disable_help_subcommand = true,
+    after_help = "Examples:
+  switchboard dev                            the whole messenger in one process
+  switchboard device --as alice chat bob     chat as alice
+  switchboard device --as bob chat alice     … and as bob, in another terminal
+  switchboard session locate alice           where alice is connected
+
+Exit codes: 0 success, 1 failure, 2 invalid arguments or configuration."
+)]
+struct Cli {
+    /// Format of results on standard output
+    #[arg(long, global = true, value_enum, default_value = "table", env = "SWITCHBOARD_OUTPUT")]
+    output: OutputFormat,
+    #[command(subcommand)]
+    command: TopLevelCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum TopLevelCommand {
+    Dev(command::dev::DevCommand),
+    Store(command::store::StoreCommand),
+    Gateway(command::gateway::GatewayCommand),
+    Chat(command::chat::ChatCommand),
+    Device(switchboard_terminal::DeviceCommand),
+    #[command(subcommand)]
+    Cluster(command::cluster::ClusterCommand),
+    #[command(subcommand)]
+    Node(command::node::NodeCommand),
+    #[command(subcommand)]
+    Shard(command::shard::ShardCommand),
+    #[command(subcommand)]
+    Cell(command::cell::CellCommand),
+    #[command(subcommand)]
+    Session(command::session::SessionCommand),
+    #[command(subcommand)]
+    Mailbox(command::mailbox::MailboxCommand),
+    #[command(subcommand)]
+    User(command::user::UserCommand),
+    #[command(subcommand)]
+    Value(command::value::ValueCommand),
+    #[command(subcommand)]
+    GatewayCtl(command::gateway_ctl::GatewayCtlCommand),
+    Top(command::top::TopCommand),
+    #[command(subcommand)]
+    Backup(command::backup::BackupCommand),
+    #[command(subcommand)]
+    Log(command::log::LogCommand),
+    #[command(subcommand)]
+    Bench(command::bench::BenchCommand),
+    #[command(subcommand)]
+    Cert(command::cert::CertCommand),
+    #[command(subcommand)]
+    Key(command::key::KeyCommand),
+    #[command(subcommand)]
+    Token(command::token::TokenCommand),
+    #[command(subcommand)]
+    Push(command::push::PushCommand),
+    Completions(command::completions::CompletionsCommand),
+}
+
+impl Cli {
+    fn run(self, build: BuildInfo) -> Result<(), CommandError> {
+        let output = self.output;
+        match self.command {
+            TopLevelCommand::Dev(dev) => dev.run(),
+            TopLevelCommand::Store(store) => store.run(),
+            TopLevelCommand::Gateway(gateway) => gateway.run(),
+            TopLevelCommand::Chat(chat) => chat.run(),
+            TopLevelCommand::Device(device) => block_on(device.run(output)),
+            TopLevelCommand::Cluster(cluster) => block_on(cluster.run(output)),
+            TopLevelCommand::Node(node) => block_on(node.run(output)),
+            TopLevelCommand::Cell(cell) => block_on(cell.run(output)),
+            TopLevelCommand::Shard(shard) => block_on(shard.run(output)),
+            TopLevelCommand::Session(session) => block_on(session.run(output)),
+            TopLevelCommand::Mailbox(mailbox) => block_on(mailbox.run(output)),
+            TopLevelCommand::User(user) => block_on(user.run(output)),
+            TopLevelCommand::Value(value) => block_on(value.run(output)),
+            TopLevelCommand::GatewayCtl(gateway_ctl) => block_on(gateway_ctl.run(output)),
+            // The terminal may be closed while a thread is blocked in a read from it.
+            TopLevelCommand::Top(top) => block_on_with_shutdown_timeout(top.run(output)),
+            TopLevelCommand::Backup(backup) => backup.run(output),
+            TopLevelCommand::Log(log) => log.run(output),
+            TopLevelCommand::Bench(bench) => block_on(bench.run(output, build.is_optimized)),
+            TopLevelCommand::Cert(cert) => cert.run(output),
+            TopLevelCommand::Key(key) => block_on(key.run(output)),
+            TopLevelCommand::Token(token) => token.run(output),
+            TopLevelCommand::Push(push) => block_on(push.run(output)),
+            TopLevelCommand::Completions(completions) => completions.run(Cli::command()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_command_line_is_consistent() {
+        Cli::command().debug_assert();
+    }
+
+    /// A terminal of 80 columns wraps longer examples, and a wrapped example fails when it is
+    /// pasted.
+    #[test]
+    fn examples_fit_a_terminal() {
+        fn check(command: &clap::Command) {
+            let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            let is_pasted = |line: &&str| line.starts_with("  ") && !line.trim().contains("   ");
+            for line in help.lines().filter(is_pasted) {
+                assert!(line.chars().count() <= 80, "{}: {line}", command.get_name());
+            }
+            command.get_subcommands().for_each(check);
+        }
+        check(&Cli::command());
+    }
+
+    #[test]
+    fn every_command_has_examples() {
+        fn check(command: &clap::Command, path: &str) {
+            let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
+            assert!(help.contains("Examples:"), "{path}: --help shows no examples");
+            for sub in command.get_subcommands() {
+                check(sub, &format!("{path} {}", sub.get_name()));
+            }
+        }
+        check(&Cli::command(), "switchboard");
+    }
+}
