@@ -1,7 +1,8 @@
 //! Spreads the shards over several clusters, the *cells*. No Raft group spans cells.
 //!
-//! The leaders of the meta groups exchange *reports*, each with its cell's copy of the map. Only a shard's
-//! owner decides its next owner, so the copies can be merged in any order. A move needs no other message:
+//! The leaders of the meta groups exchange *reports*, each with its cell's copy of the map. Only a
+//! shard's owner decides its next owner, so the copies can be merged in any order. A move needs no
+//! other message:
 //!
 //! ```text
 //!  old owner   departure ─────────────▶ new owner ─▶ Seal ─────────────▶ drops its group
@@ -11,17 +12,20 @@
 //!
 //! | module | task |
 //! |---|---|
-//! | `calls` | sends requests to a cell |
 //! | `rules` | how a report changes the map; no I/O |
+//! | `map` | reads the map, and commits its changes |
 //! | `reports` | builds reports, and records what follows from them |
 //! | `exchange` | the task of the meta group's leader |
 //! | `changes`, `resume` | what operators ask for |
 //! | `service` | answers requests |
 
-mod calls;
 mod changes;
-pub(crate) mod exchange;
+mod exchange;
+mod map;
 mod reports;
 mod resume;
 mod rules;
 mod service;
+
+pub(crate) use exchange::ReportExchange;
+pub(crate) use service::CellService;

@@ -19,9 +19,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::{FutureExt, future::BoxFuture};
+use openraft::Raft;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{Fatal, InitializeError, RaftError};
-use openraft::{Raft, RaftState};
 use parking_lot::Mutex;
 use switchboard_engine::log::Log;
 use switchboard_engine::{Command, GroupId, HandOverPhase, LogId, Shard};
@@ -33,7 +33,7 @@ use tokio::time::Instant;
 use self::new_replica::NewReplicaMark;
 use self::status::{GroupStatus, ReplicaRole};
 use crate::error::{BarrierError, GroupOpenError, OverloadReason, Overloaded, WaitError};
-use crate::limits::{DEFERRED_WAIT_MAX, OVERLOADED_RETRY_MAX};
+use crate::limits::{DEFERRED_WAIT_MAX, HAND_OVER_STALENESS_MS_MAX, OVERLOADED_RETRY_MAX};
 use crate::openraft::GroupRaft;
 use crate::openraft::apply_notifier::{AppliedEntry, ApplyNotifier};
 use crate::openraft::config::{VOTE_PAUSE_AFTER_RESTART, raft_config};
@@ -46,19 +46,20 @@ use crate::openraft::transport::Transport;
 use crate::openraft::types::TypeConfig;
 use crate::propose::admission::DiskAdmission;
 use crate::propose::proposer::Proposer;
-use crate::propose::queue_usage::QueueBounds;
+use crate::propose::queue::QueueBounds;
 use crate::propose::replies::PendingReplies;
+use crate::read::barrier::LeaderLease;
 use crate::read::barrier::{Consistency, ReadBarrier};
-use crate::read::freshness::FollowerFreshness;
-use crate::read::lease::LeaderLease;
+use crate::read::staleness::FollowerFreshness;
 use crate::read::staleness::Staleness;
 use crate::time::clocks::ClusterClocks;
 use crate::time::log_time::LogTime;
-use crate::{NodeId, planted_bugs};
+use crate::{NodeId, planted_bugs, tasks};
 
+pub(crate) mod checkpoint;
+pub(crate) mod membership;
 pub(crate) mod new_replica;
 pub(crate) mod receive;
-mod role_watch;
 pub(crate) mod status;
 
 /// The parts from which a group is opened.
@@ -92,10 +93,10 @@ pub struct Group {
     admission: Arc<DiskAdmission>,
     freshness: FollowerFreshness,
     new_replica: NewReplicaMark,
-    pub(crate) transport: Arc<dyn Transport>,
+    transport: Arc<dyn Transport>,
     unsent_snapshots: UnsentSnapshots,
     /// Held during a change of members, so that there is only one change at a time.
-    pub(crate) membership_lock: tokio::sync::Mutex<()>,
+    membership_lock: tokio::sync::Mutex<()>,
     pub(crate) lease: LeaderLease,
     lease_barrier: Arc<ReadBarrier>,
     read_index_barrier: Arc<ReadBarrier>,
@@ -115,8 +116,6 @@ impl std::fmt::Debug for Group {
 
 impl Group {
     /// Starts the replica with its tasks on `runtime`. From now on it takes part in elections.
-    ///
-    /// An `async fn` is compiled again in each crate that awaits it. The box keeps openraft here.
     pub(crate) fn open(
         parts: GroupParts,
         runtime: Handle,
@@ -155,9 +154,9 @@ impl Group {
             .map(GroupRaft::new)
             .map_err(|error| GroupOpenError::Raft { group: id, reason: error.to_string() })?;
         raft.runtime_config().elect(!new_replica.is_set());
-        tokio::spawn(role_watch::run(raft.clone(), parts.role_changes));
+        tasks::spawn(announce_role_changes(raft.clone(), parts.role_changes));
         let proposer = Arc::new(Proposer::new(log_time, queue_bounds));
-        let proposer_task = tokio::spawn(proposer.clone().run(RaftEntrySink(raft.clone())));
+        let proposer_task = tasks::spawn(proposer.clone().run(RaftEntrySink(raft.clone())));
         Ok(Arc::new(Self {
             id,
             node_id,
@@ -202,8 +201,8 @@ impl Group {
         self.propose_within(commands, Duration::ZERO)
     }
 
-    /// Like [`Self::propose`], but a few commands wait up to `wait_max`, and at most a second, to share
-    /// the entry and the sync of a later proposal.
+    /// Like [`Self::propose`], but a few commands wait up to `wait_max`, and at most a second, to
+    /// share the entry and the sync of a later proposal.
     pub fn propose_within(
         &self,
         commands: Vec<Command>,
@@ -271,6 +270,12 @@ impl Group {
         Staleness::of_replica(&self.raft.metrics().borrow_watched(), applied, follower_age)
     }
 
+    /// Whether this replica is recent enough to take part in a hand-over.
+    pub(crate) fn is_current(&self) -> bool {
+        let is_recent = self.staleness().ms.is_some_and(|ms| ms <= HAND_OVER_STALENESS_MS_MAX);
+        self.shard().is_initialized() && (is_recent || self.status().voters == [self.node_id()])
+    }
+
     /// Records the leader's commit index, received at `arrived_at`, for computing staleness.
     fn observe_commit(&self, committed: Option<u64>, arrived_at: Instant) {
         let applied = self.shard.applied().map_or(0, |at| at.index);
@@ -286,7 +291,7 @@ impl Group {
         let mut applied = self.notifier.watch_applied();
         let reached = async {
             while !is_reached(&applied.borrow_and_update()) {
-                crate::shared_watch::changed(&mut applied).await.map_err(|_| WaitError::Stopped)?;
+                tasks::changed(&mut applied).await.map_err(|_| WaitError::Stopped)?;
             }
             Ok(())
         };
@@ -336,26 +341,30 @@ impl Group {
     }
 
     /// Lets a new replica vote and become a candidate.
-    pub(crate) async fn admit_to_vote(&self) -> std::io::Result<()> {
-        self.new_replica.remove().await?;
-        self.raft.runtime_config().elect(true);
-        Ok(())
+    pub(crate) fn admit_to_vote(&self) -> BoxFuture<'_, std::io::Result<()>> {
+        Box::pin(async move {
+            self.new_replica.remove().await?;
+            self.raft.runtime_config().elect(true);
+            Ok(())
+        })
     }
 
     /// Creates the group with these voters.
     ///
     /// If several nodes create the group, all of them have to name the same voters.
-    pub(crate) async fn initialize(
+    pub(crate) fn initialize(
         &self,
         voters: BTreeSet<NodeId>,
-    ) -> Result<(), RaftError<TypeConfig, InitializeError<TypeConfig>>> {
-        // The group is created now, so no earlier replica of it can have voted.
-        if let Err(error) = self.admit_to_vote().await {
-            tracing::error!(
-                group = self.id, %error, "mark of a new replica could not be removed"
-            );
-        }
-        self.raft.initialize(voters).boxed().await
+    ) -> BoxFuture<'_, Result<(), RaftError<TypeConfig, InitializeError<TypeConfig>>>> {
+        Box::pin(async move {
+            // The group is created now, so no earlier replica of it can have voted.
+            if let Err(error) = self.admit_to_vote().await {
+                tracing::error!(
+                    group = self.id, %error, "mark of a new replica could not be removed"
+                );
+            }
+            self.raft.initialize(voters).await
+        })
     }
 
     /// Sets whether this replica is about to be dropped. Such a replica refuses requests of peers.
@@ -379,7 +388,8 @@ impl Group {
         self.log_time().now_ms()
     }
 
-    /// Like [`Self::log_time_now_ms`], but `None` after a restart, until a majority's clocks are known.
+    /// Like [`Self::log_time_now_ms`], but `None` after a restart, until a majority's clocks are
+    /// known.
     #[must_use]
     pub fn known_time_ms(&self) -> Option<u64> {
         self.log_time().can_stamp().then(|| self.log_time_now_ms())
@@ -407,21 +417,14 @@ impl Group {
         &self.raft
     }
 
-    /// Returns the voters. Reads openraft's state, because its metrics are empty for a moment after
-    /// a start.
+    /// The voters, in ascending order.
     pub(crate) async fn voters(&self) -> Result<Vec<NodeId>, Fatal<TypeConfig>> {
-        let voters = |state: &RaftState<TypeConfig>| {
-            state.membership_state.effective().voter_ids().collect()
-        };
-        self.raft.with_raft_state(voters).boxed().await
+        Ok(self.raft.read_membership().await?.voters.into_iter().collect())
     }
 
-    /// The voters and learners. Like [`Self::voters`], they come from openraft's state.
+    /// The voters and learners, in ascending order.
     pub(crate) async fn members(&self) -> Result<Vec<NodeId>, Fatal<TypeConfig>> {
-        let members = |state: &RaftState<TypeConfig>| {
-            state.membership_state.effective().nodes().map(|(id, ())| *id).collect()
-        };
-        self.raft.with_raft_state(members).boxed().await
+        Ok(self.raft.read_membership().await?.nodes.into_iter().collect())
     }
 
     pub(crate) fn log(&self) -> &Log {
@@ -448,16 +451,34 @@ impl Group {
     }
 
     /// Stops the proposer, then the replica. Queued proposals fail.
-    pub(crate) async fn shutdown(&self) {
-        self.proposer.close();
-        let proposer_task = self.proposer_task.lock().take();
-        if let Err(error) = self.raft.shutdown().boxed().await {
-            tracing::error!(group = self.id, %error, "group did not shut down cleanly");
-        }
-        if let Some(task) = proposer_task
-            && let Err(error) = task.await
-        {
-            tracing::error!(group = self.id, %error, "proposer did not shut down cleanly");
+    pub(crate) fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.proposer.close();
+            let proposer_task = self.proposer_task.lock().take();
+            if let Err(error) = self.raft.shutdown().await {
+                tracing::error!(group = self.id, %error, "group did not shut down cleanly");
+            }
+            if let Some(task) = proposer_task
+                && let Err(error) = task.await
+            {
+                tracing::error!(group = self.id, %error, "proposer did not shut down cleanly");
+            }
+        })
+    }
+}
+
+/// Announces each change of the role, the leader or the members in `changes`, until the replica
+/// stops.
+async fn announce_role_changes(raft: GroupRaft, changes: watch::Sender<()>) {
+    let mut metrics = raft.server_metrics();
+    loop {
+        // openraft's ticks only begin elections, because `background/heartbeats.rs` sends
+        // heartbeats.
+        let is_leader = metrics.borrow_watched().state == openraft::ServerState::Leader;
+        raft.runtime_config().tick(!is_leader);
+        changes.send_replace(());
+        if metrics.changed().await.is_err() {
+            return;
         }
     }
 }

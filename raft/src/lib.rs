@@ -18,22 +18,27 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `node`, `startup` | the groups of a node, and how it starts |
-//! | `group` | one replica, and the requests that it receives from peers |
+//! | `node` | the public handle, and how a node starts |
+//! | `local_node` | the options, the log and the table of groups |
+//! | `group` | one replica: its members, checkpoints, and the requests of its peers |
 //! | `propose` | the queue of proposals, and how they become entries |
 //! | `read` | barriers, and how stale a follower is |
 //! | `time` | clocks, and the log time that they give |
-//! | `replicas` | bootstrap, members, placement, lost disks, leaders |
+//! | `replicas` | bootstrap, placement, lost disks, leaders |
 //! | `hand_over` | splits shards, or copies them to another cell, while they serve |
-//! | `cells`, `cell_protocol` | which cluster owns which shard |
+//! | `cells`, `cell_client`, `cell_protocol` | which cluster owns which shard |
 //! | `background` | ticks, checkpoints, clock exchange, failures |
 //! | `openraft` | the adapter: log, state machine, network, wire format |
 //! | `restore` | creates a data directory from a backup |
+//! | `tasks` | spawns and joins tasks, and runs blocking work |
+//!
+//! The body of an `async fn` is compiled again in each crate that awaits it. So a public `async fn`
+//! leaves its work to a plain function that returns a `BoxFuture`, which is compiled here only.
 
 #![forbid(unsafe_code)]
 
 mod background;
-mod blocking;
+mod cell_client;
 mod cell_protocol;
 mod cells;
 #[cfg(test)]
@@ -43,8 +48,8 @@ mod error;
 mod group;
 mod hand_over;
 pub mod limits;
+mod local_node;
 mod node;
-mod node_id;
 mod openraft;
 #[cfg(feature = "simulation")]
 pub mod operator;
@@ -54,10 +59,9 @@ mod read;
 mod replicas;
 mod restore;
 mod shard_of;
-mod shared_watch;
 #[cfg(feature = "simulation")]
 pub mod simulation;
-mod startup;
+mod tasks;
 mod time;
 
 pub use cell_protocol::{CellChange, CellError, CellReport};
@@ -71,16 +75,15 @@ pub use error::{
     NodeFailure, NodeOpenError, OverloadReason, Overloaded, ProposeError, TransferError, WaitError,
 };
 pub use group::Group;
+pub use group::membership::ReplicationProgress;
 pub use group::receive::ReceiveError;
 pub use group::status::{GroupStatus, ReplicaRole};
+pub use local_node::options::NodeOptions;
 pub use node::Node;
-pub use node::options::NodeOptions;
-pub use node_id::NodeId;
 pub use propose::proposer::ProposerStats;
 pub use propose::replies::PendingReplies;
 pub use read::barrier::Consistency;
 pub use read::staleness::Staleness;
-pub use replicas::membership::ReplicationProgress;
 pub use restore::{
     RestoreError, RestoreOptions, RestoredCluster, VerifiedGroup, VerifyError, restore, verify,
 };
@@ -93,3 +96,6 @@ pub use crate::openraft::transport::{
     HandOverProgress, NoPeers, PeerRequest, PeerResponse, Transport, TransportError,
 };
 pub use crate::openraft::types::{RaftVote, vote_parts};
+
+/// The id of a node. The operator chooses it and never reuses it.
+pub type NodeId = u64;

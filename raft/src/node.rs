@@ -6,78 +6,32 @@
 //!  (one)     └ …           N ┘
 //! ```
 //! The groups share the log, the disk, the clocks and the transport. Otherwise they are
-//! independent. See [`startup`](crate::startup) for how a node starts.
+//! independent. [`Node`] is only a handle: each method calls one of the node's [`parts`].
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
-use parking_lot::{Mutex, RwLock};
+use bytes::Bytes;
+use futures::future::BoxFuture;
 use switchboard_engine::log::Log;
-use switchboard_engine::{Formats, GroupId, HandOverPhase, META_GROUP, MetaState, NodeInfo};
+use switchboard_engine::{CellMap, Formats, GroupId, NodeInfo};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
-use tokio_util::sync::CancellationToken;
 
-use self::group_opener::GroupOpener;
-use self::options::NodeOptions;
+use self::parts::NodeParts;
 use crate::NodeId;
-use crate::blocking;
-use crate::error::{NodeFailure, NodeOpenError};
+use crate::cell_protocol::{CellChange, CellError, CellReport};
+use crate::error::{BootstrapError, ClusterBootstrapError, NodeFailure, NodeOpenError};
 use crate::group::Group;
-use crate::openraft::snapshot::{PartialSnapshot, SnapshotFile};
+use crate::local_node::options::NodeOptions;
+use crate::openraft::snapshot::PartialSnapshot;
 use crate::openraft::transport::HandOverProgress;
-use crate::shard_of::shard_of;
+use crate::replicas::leadership;
 
-pub(crate) mod group_opener;
-pub(crate) mod options;
+mod parts;
 
 /// A running node. Clones are handles of the same node.
 #[derive(Clone)]
 pub struct Node {
-    inner: Arc<NodeInner>,
-}
-
-/// A handle that does not keep the node alive, for its background tasks.
-#[derive(Clone)]
-pub(crate) struct WeakNode(Weak<NodeInner>);
-
-struct NodeInner {
-    opener: GroupOpener,
-    meta: Arc<Group>,
-    /// The lock is held only to look up, add or remove a group.
-    groups: RwLock<GroupTable>,
-    /// Held while a group is opened or dropped.
-    open_lock: tokio::sync::Mutex<()>,
-    /// What the task that copies shards reports, and for which successor.
-    copy_progress: Mutex<(GroupId, HandOverProgress)>,
-    /// Notified when a copy has become a replica.
-    takeovers: Arc<tokio::sync::Notify>,
-    cell_work: CellWork,
-    tasks: Mutex<Vec<JoinHandle<()>>>,
-    stop: CancellationToken,
-    failure: watch::Sender<Option<NodeFailure>>,
-}
-
-/// What a node remembers of its work with other cells. None of it has to survive a restart.
-#[derive(Default)]
-pub(crate) struct CellWork {
-    /// Held from reading the map of cells until its change is applied.
-    pub(crate) map_lock: tokio::sync::Mutex<()>,
-    /// For each cell by name, which of its addresses to try first.
-    pub(crate) contacts: Mutex<BTreeMap<String, usize>>,
-    /// The successor of a departing shard, whether the shard was unsealed, and its snapshot. Locked while
-    /// the snapshot is made.
-    pub(crate) export: tokio::sync::Mutex<Option<(GroupId, bool, SnapshotFile)>>,
-}
-
-/// The groups of a node, without the meta group.
-#[derive(Default)]
-struct GroupTable {
-    by_id: BTreeMap<GroupId, Arc<Group>>,
-    /// The groups of all shards, in order. Empty unless this node has a replica of every shard.
-    all_shards: Arc<[Arc<Group>]>,
-    /// The groups of all shards, in order, with `None` where this node has no replica.
-    by_shard: Arc<[Option<Arc<Group>>]>,
+    parts: Arc<NodeParts>,
 }
 
 impl std::fmt::Debug for Node {
@@ -86,36 +40,12 @@ impl std::fmt::Debug for Node {
     }
 }
 
-impl WeakNode {
-    /// The node, unless it was dropped.
-    pub(crate) fn upgrade(&self) -> Option<Node> {
-        self.0.upgrade().map(|inner| Node { inner })
-    }
-}
-
 impl Node {
-    pub(crate) fn new(
-        opener: GroupOpener,
-        meta: Arc<Group>,
-        groups: BTreeMap<GroupId, Arc<Group>>,
-    ) -> Self {
-        let groups = GroupTable { by_id: groups, ..GroupTable::default() };
-        let node = Self {
-            inner: Arc::new(NodeInner {
-                opener,
-                meta,
-                groups: RwLock::new(groups),
-                open_lock: tokio::sync::Mutex::default(),
-                tasks: Mutex::default(),
-                copy_progress: Mutex::default(),
-                takeovers: Arc::default(),
-                cell_work: CellWork::default(),
-                stop: CancellationToken::new(),
-                failure: watch::Sender::new(None),
-            }),
-        };
-        node.update_shard_table();
-        node
+    /// Opens the log and every group in it, and starts them.
+    ///
+    /// Log and checkpoints are read on threads that may block.
+    pub async fn open(options: NodeOptions) -> Result<Self, NodeOpenError> {
+        Ok(Self { parts: NodeParts::open(options).await? })
     }
 
     /// The id of this node.
@@ -127,7 +57,7 @@ impl Node {
     /// The options that the node was opened with.
     #[must_use]
     pub fn options(&self) -> &NodeOptions {
-        &self.inner.opener.options
+        self.parts.local.options()
     }
 
     /// The data formats that this node reads.
@@ -145,33 +75,31 @@ impl Node {
     /// The log that all groups share.
     #[must_use]
     pub fn log(&self) -> &Log {
-        &self.inner.opener.log
+        self.parts.local.log()
     }
 
     /// The meta group, which every node replicates.
     #[must_use]
     pub fn meta(&self) -> &Arc<Group> {
-        &self.inner.meta
+        self.parts.groups.meta()
     }
 
     /// Returns the `NodeInfo` that the meta group should store for this node.
     #[must_use]
     pub fn node_info(&self) -> NodeInfo {
-        let address = self.options().address.clone();
-        NodeInfo { node_id: self.node_id(), address, disk_id: self.disk_id() }
+        self.parts.local.info()
     }
 
     /// The nodes that are recorded in the meta group.
     #[must_use]
     pub fn known_nodes(&self) -> Vec<NodeInfo> {
-        self.meta().shard().meta(|meta| meta.nodes().cloned().collect())
+        self.parts.groups.known_nodes()
     }
 
     /// The number of shards in the cluster, or `None` before the cluster is bootstrapped.
     #[must_use]
     pub fn shard_count(&self) -> Option<u32> {
-        let shards = self.meta().shard().meta(|meta| meta.shards());
-        (shards > 0).then_some(shards)
+        self.parts.groups.shard_count()
     }
 
     /// The groups of all shards, in order.
@@ -180,54 +108,47 @@ impl Node {
     /// See [`Self::shard_table`].
     #[must_use]
     pub fn shards(&self) -> Arc<[Arc<Group>]> {
-        self.inner.groups.read().all_shards.clone()
+        self.parts.groups.all_shards()
     }
 
     /// The groups of all shards, in order, with `None` where this node has no replica.
     ///
-    /// Empty before the cluster is bootstrapped. During a split, two neighbours may have the same group.
+    /// Empty before the cluster is bootstrapped. During a split, two neighbours may have the same
+    /// group.
     #[must_use]
     pub fn shard_table(&self) -> Arc<[Option<Arc<Group>>]> {
-        self.inner.groups.read().by_shard.clone()
+        self.parts.groups.by_shard()
     }
 
     /// The group of the shard that `user` belongs to, if this node has a replica that is not empty.
     #[must_use]
     pub fn shard_for(&self, user: &[u8]) -> Option<Arc<Group>> {
-        let groups = self.inner.groups.read();
-        let count = u32::try_from(groups.by_shard.len()).ok().filter(|count| *count > 0)?;
-        let group = groups.by_shard.get(shard_of(user, count) as usize)?.as_ref()?;
-        // The answer to a write from just before a seal may still need the user's data.
-        let has_user = group.owns(user) || group.hand_over_phase() == Some(HandOverPhase::Sealed);
-        (has_user && group.shard().applied().is_some()).then(|| group.clone())
+        self.parts.groups.shard_for(user)
     }
 
     /// A group by its id, if this node has a replica.
     #[must_use]
     pub fn group(&self, id: GroupId) -> Option<Arc<Group>> {
-        if id == META_GROUP {
-            return Some(self.inner.meta.clone());
-        }
-        self.inner.groups.read().by_id.get(&id).cloned()
+        self.parts.groups.get(id)
     }
 
     /// All groups that this node has a replica of, with the meta group first.
     #[must_use]
     pub fn groups(&self) -> Vec<Arc<Group>> {
-        let groups = self.inner.groups.read();
-        std::iter::once(&self.inner.meta).chain(groups.by_id.values()).cloned().collect()
+        self.parts.groups.all()
     }
 
-    /// Returns a receiver that is notified when the role, the leader or the members of a replica change.
+    /// Returns a receiver that is notified when the role, the leader or the members of a replica
+    /// change.
     #[must_use]
     pub fn watch_roles(&self) -> watch::Receiver<()> {
-        self.inner.opener.role_changes.subscribe()
+        self.parts.opener.watch_roles()
     }
 
     /// Waits until an error permanently stops the log or a group. The process should then be
     /// restarted.
     pub async fn wait_for_failure(&self) -> NodeFailure {
-        let mut failure = self.inner.failure.subscribe();
+        let mut failure = self.parts.failure.subscribe();
         let failed = failure.wait_for(Option::is_some).await;
         match failed.ok().and_then(|failed| failed.clone()) {
             Some(failure) => failure,
@@ -240,123 +161,99 @@ impl Node {
     ///
     /// Queued proposals fail. Entries in flight may or may not become durable.
     pub async fn shutdown(&self) {
-        self.inner.stop.cancel();
-        let tasks = std::mem::take(&mut *self.inner.tasks.lock());
-        for task in tasks {
-            if let Err(error) = task.await {
-                tracing::error!(%error, "background task did not stop cleanly");
-            }
-        }
-        let groups = self.groups();
-        futures::future::join_all(groups.iter().map(|group| group.shutdown())).await;
-        let log = self.log().clone();
-        match blocking::run(move || log.flush()).await {
-            Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::error!(%error, "log could not be synced at shutdown"),
-            Err(error) => tracing::error!(%error, "log panicked at shutdown"),
-        }
+        self.parts.shutdown().await;
     }
 
     /// Creates an empty snapshot file, for [`Group::receive_snapshot`]. This call blocks the
     /// calling thread, and so do writes to the file.
     pub fn begin_snapshot(&self) -> std::io::Result<PartialSnapshot> {
-        self.inner.opener.snapshots.create_partial()
+        self.parts.opener.snapshots().create_partial()
     }
 
-    pub(crate) fn downgrade(&self) -> WeakNode {
-        WeakNode(Arc::downgrade(&self.inner))
+    /// Creates a cluster that has `shards` shards and consists of this node alone.
+    ///
+    /// Waits until the node leads every group and has applied all entries in the log. If the
+    /// cluster exists already, the call only waits.
+    pub async fn bootstrap_single_node(&self, shards: u32) -> Result<(), BootstrapError> {
+        self.parts.bootstrap.create_single_node(shards).await
     }
 
-    pub(crate) fn opener(&self) -> &GroupOpener {
-        &self.inner.opener
+    /// Creates the meta group of a new cluster on this node alone, and records all nodes in it.
+    ///
+    /// The caller chooses a random `cluster_id`, and can store it before it is used. If the cluster
+    /// was already created with the same arguments, this call changes nothing.
+    pub async fn bootstrap_cluster(
+        &self,
+        cluster_id: [u8; 16],
+        shards: u32,
+        nodes: &[NodeInfo],
+    ) -> Result<(), ClusterBootstrapError> {
+        self.parts.bootstrap.create_cluster(cluster_id, shards, nodes).await
     }
 
-    pub(crate) fn cell_work(&self) -> &CellWork {
-        &self.inner.cell_work
+    /// Adds all nodes of the cluster to the meta group. Adds the nodes in each shard's placement to
+    /// that shard's group. Creates the groups that do not exist yet.
+    ///
+    /// Shards that are being moved, or that have no replica on this node, are left alone. Every
+    /// node must respond on the transport; this call waits for nodes that do not respond yet.
+    pub async fn add_cluster_members(&self) -> Result<(), ClusterBootstrapError> {
+        self.parts.bootstrap.add_members().await
     }
 
-    pub(crate) fn copy_progress(&self) -> &Mutex<(GroupId, HandOverProgress)> {
-        &self.inner.copy_progress
+    /// Returns random bytes. They come from the node's `Files` implementation, so they are
+    /// deterministic in a simulation.
+    pub fn random_bytes(&self) -> Result<[u8; 16], BootstrapError> {
+        self.parts.bootstrap.random_bytes()
     }
 
-    pub(crate) fn takeovers(&self) -> &Arc<tokio::sync::Notify> {
-        &self.inner.takeovers
+    /// Transfers every group that this node leads to the most up-to-date voter. If a transfer
+    /// fails, an election follows when this node stops.
+    pub async fn hand_over_leadership(&self) {
+        leadership::transfer_all(self.groups()).await;
     }
 
-    /// Whether `nodes` names this node with the disk that it has now.
-    pub(crate) fn is_among(&self, meta: &MetaState, nodes: &[NodeId]) -> bool {
-        nodes.contains(&self.node_id())
-            && meta.nodes().any(|it| it.node_id == self.node_id() && it.disk_id == self.disk_id())
+    /// How far this node has come in the split or move that creates the group `id`.
+    ///
+    /// The argument is a group and not a range, because a node that lags behind may know only an
+    /// earlier hand-over of the same range.
+    #[must_use]
+    pub fn hand_over_progress(&self, id: GroupId) -> HandOverProgress {
+        self.parts.hand_overs.own_progress(id)
     }
 
-    /// The token that is cancelled at shutdown.
-    pub(crate) fn stop_token(&self) -> &CancellationToken {
-        &self.inner.stop
+    /// Asks each node that gets a replica of `successor`. A node that does not answer has a
+    /// `failure`.
+    pub async fn poll_hand_over(&self, successor: GroupId) -> Vec<(NodeId, HandOverProgress)> {
+        self.parts.hand_overs.poll_nodes(successor).await
     }
 
-    /// The sender with which the failure watch reports to [`Self::wait_for_failure`].
-    pub(crate) fn failure_sender(&self) -> &watch::Sender<Option<NodeFailure>> {
-        &self.inner.failure
+    /// This node's copy of the map of cells.
+    ///
+    /// # Errors
+    /// If the cluster is not a cell.
+    pub fn cell_map(&self) -> Result<CellMap, CellError> {
+        self.parts.cells.map().get()
     }
 
-    /// Sets the background tasks that [`Self::shutdown`] waits for.
-    pub(crate) fn set_tasks(&self, tasks: Vec<JoinHandle<()>>) {
-        *self.inner.tasks.lock() = tasks;
+    /// Requests the report of every cell of `map`, including this node's cell. Changes nothing.
+    pub async fn ask_cells(&self, map: &CellMap) -> Vec<Result<CellReport, CellError>> {
+        self.parts.cells.reporter().ask_cells(map).await
     }
 
-    /// Returns a group, and creates a replica of it if this node has none.
-    pub(crate) async fn ensure_group(&self, id: GroupId) -> Result<Arc<Group>, NodeOpenError> {
-        if let Some(group) = self.group(id) {
-            return Ok(group);
-        }
-        // Open one group at a time: two replicas of the same group would overwrite each other's
-        // records in the log.
-        let _lock = self.lock_opening().await;
-        if let Some(group) = self.group(id) {
-            return Ok(group);
-        }
-        let group = self.inner.opener.open_or_create(id, true).await?;
-        self.insert_group(group.clone());
-        Ok(group)
+    /// Returns when the change is durable in the cell that decides it. Safe to repeat. After
+    /// [`CellChange::Resume`], the result has the shards that were not in the backup.
+    pub fn change_cells(&self, change: CellChange) -> BoxFuture<'_, Result<Vec<u32>, CellError>> {
+        self.parts.cells.change(change)
     }
 
-    /// Prevents other tasks from opening or dropping a group until the guard is dropped.
-    pub(crate) async fn lock_opening(&self) -> tokio::sync::MutexGuard<'_, ()> {
-        self.inner.open_lock.lock().await
+    /// Answers what a node has passed to [`Transport::call_cell`](crate::Transport::call_cell).
+    pub fn answer_cell(&self, request: Bytes) -> BoxFuture<'_, Bytes> {
+        self.parts.cells.answer_encoded(request)
     }
 
-    /// Adds a group. [`Self::update_shard_table`] makes it visible to look-ups by shard.
-    pub(crate) fn insert_group(&self, group: Arc<Group>) {
-        self.inner.groups.write().by_id.insert(group.id(), group);
-    }
-
-    /// Removes a group, so that no further request finds it.
-    pub(crate) fn remove_group(&self, id: GroupId) {
-        let mut groups = self.inner.groups.write();
-        if groups.by_id.remove(&id).is_none() {
-            return;
-        }
-        groups.all_shards = Arc::default();
-        let other = |group: &Option<Arc<Group>>| group.clone().filter(|group| group.id() != id);
-        groups.by_shard = groups.by_shard.iter().map(other).collect();
-    }
-
-    /// Rebuilds `by_shard` and `all_shards`, once the meta group knows the number of shards.
-    pub(crate) fn update_shard_table(&self) {
-        let mut groups = self.inner.groups.write();
-        let mut by_shard: Vec<Option<Arc<Group>>> = Vec::new();
-        self.meta().shard().meta(|meta| {
-            for (shard, id) in meta.shard_groups().filter(|(shard, _)| meta.serves(*shard)) {
-                by_shard.resize(shard as usize, None);
-                let predecessor = by_shard.last().filter(|_| meta.is_pending_successor(id));
-                by_shard.push(groups.by_id.get(&id).cloned().or_else(|| predecessor?.clone()));
-            }
-            by_shard.resize(meta.shards() as usize, None);
-        });
-        // Callers of `shards` use the index as the shard's number, so the list is complete or
-        // empty.
-        let all_shards: Option<Vec<_>> = by_shard.iter().cloned().collect();
-        groups.all_shards = all_shards.unwrap_or_default().into();
-        groups.by_shard = by_shard.into();
+    /// Lets tests create and drop replicas without a placement.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn placement(&self) -> &crate::replicas::placement::PlacementFollower {
+        &self.parts.placement
     }
 }

@@ -4,13 +4,19 @@
 //! machine ([`state_machine`]) and a network ([`network`]). The rest of the crate sees openraft
 //! through the types of this module, and other crates see engine types only.
 
+use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Duration;
 
-use openraft::Raft;
+use futures::future::BoxFuture;
+use openraft::errors::Fatal;
+use openraft::metrics::WaitError;
+use openraft::{Raft, RaftMetrics, RaftState};
 
 use self::state_machine::StateMachine;
-use self::types::TypeConfig;
+use self::types::{TypeConfig, vote_parts};
+use crate::NodeId;
 
 pub(crate) mod append_coalescing;
 pub(crate) mod apply_notifier;
@@ -20,7 +26,7 @@ pub(crate) mod convert;
 pub(crate) mod entry_sink;
 pub(crate) mod log_store;
 pub(crate) mod network;
-mod responder;
+pub(crate) mod runtime;
 pub(crate) mod snapshot;
 pub(crate) mod state_machine;
 #[cfg(test)]
@@ -44,6 +50,28 @@ impl GroupRaft {
     pub(crate) fn new(raft: OpenRaft) -> Self {
         Self(Arc::new(Box::new(raft)))
     }
+
+    /// Reads the members from openraft's state. Its metrics are empty for a moment after a start.
+    pub(crate) fn read_membership(
+        &self,
+    ) -> BoxFuture<'_, Result<LatestMembership, Fatal<TypeConfig>>> {
+        Box::pin(self.with_raft_state(LatestMembership::of))
+    }
+
+    /// Makes the replica a candidate without waiting for an election timeout.
+    pub(crate) fn start_election(&self) -> BoxFuture<'_, Result<(), Fatal<TypeConfig>>> {
+        Box::pin(async { self.trigger().elect(false).await })
+    }
+
+    /// Waits until the metrics meet a condition. `what` describes the condition in the error.
+    pub(crate) fn wait_until<'a>(
+        &'a self,
+        what: &'static str,
+        wait_max: Duration,
+        is_met: &'a (dyn Fn(&RaftMetrics<TypeConfig>) -> bool + Sync),
+    ) -> BoxFuture<'a, Result<(), WaitError>> {
+        Box::pin(async move { self.wait(Some(wait_max)).metrics(is_met, what).await.map(drop) })
+    }
 }
 
 impl Deref for GroupRaft {
@@ -51,5 +79,37 @@ impl Deref for GroupRaft {
 
     fn deref(&self) -> &OpenRaft {
         (*self.0).as_ref()
+    }
+}
+
+/// The latest membership in this replica's log, committed or not.
+pub(crate) struct LatestMembership {
+    pub(crate) voters: BTreeSet<NodeId>,
+    /// During joint consensus, the voters of the new configuration.
+    pub(crate) next_voters: BTreeSet<NodeId>,
+    /// Voters and learners.
+    pub(crate) nodes: BTreeSet<NodeId>,
+    pub(crate) is_joint: bool,
+    pub(crate) is_committed: bool,
+    /// Log index of the membership entry.
+    pub(crate) changed_at: Option<u64>,
+    /// The current term of the replica.
+    pub(crate) term: u64,
+}
+
+impl LatestMembership {
+    fn of(state: &RaftState<TypeConfig>) -> Self {
+        let effective = state.membership_state.effective();
+        let membership = effective.membership();
+        let committed = state.membership_state.committed();
+        Self {
+            voters: membership.voter_ids().collect(),
+            next_voters: membership.get_joint_config().last().cloned().unwrap_or_default(),
+            nodes: membership.nodes().map(|(id, ())| *id).collect(),
+            is_joint: membership.get_joint_config().len() > 1,
+            is_committed: effective.log_id() == committed.log_id(),
+            changed_at: effective.log_id().map(|at| at.index),
+            term: vote_parts(state.vote_ref()).0,
+        }
     }
 }

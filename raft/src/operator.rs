@@ -10,9 +10,9 @@ use switchboard_engine::GroupId;
 use tokio::time::sleep;
 
 use crate::NodeId;
-use crate::background::checkpointer::take_checkpoint_and_purge;
 use crate::error::MembershipError;
 use crate::group::Group;
+use crate::group::checkpoint::take_checkpoint_and_purge;
 use crate::node::Node;
 use crate::openraft::convert::to_engine;
 
@@ -25,15 +25,15 @@ const CATCH_UP_ENTRIES_MAX: u64 = 16;
 
 /// Opens a group, and creates a replica of it if the node has none.
 pub async fn open_group(node: &Node, id: GroupId) -> Option<Arc<Group>> {
-    node.ensure_group(id).await.ok()
+    node.placement().ensure_replica(id).await.ok()
 }
 
 /// Drops the node's replica of a group if no voter depends on it, and creates an empty one. Returns
 /// whether the replica was dropped.
 pub async fn recreate_replica(node: &Node, id: GroupId) -> bool {
-    let dropped = node.drop_replica_if_unneeded(id).await;
+    let dropped = node.placement().drop_replica_if_unneeded(id).await;
     // This fails only if the disk fails.
-    let _ = node.ensure_group(id).await;
+    let _ = node.placement().ensure_replica(id).await;
     dropped
 }
 

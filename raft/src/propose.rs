@@ -7,13 +7,50 @@
 //!                                  └────────────────────────┘
 //! ```
 //! The [`proposer`] moves commands from the queue into entries, and submits the entries to openraft
-//! through an [`entry_sink`]. [`admission`] refuses commands while the disk is almost full.
+//! through an [`EntrySink`]. [`admission`] refuses commands while the disk is almost full.
 
 pub(crate) mod admission;
-pub(crate) mod entry_sink;
 mod entry_size;
-mod proposal_queue;
 pub(crate) mod proposer;
-pub(crate) mod queue_usage;
-mod queued_proposal;
+pub(crate) mod queue;
 pub(crate) mod replies;
+
+use std::future::Future;
+use std::pin::Pin;
+
+use bytes::Bytes;
+use switchboard_engine::Reply;
+
+use crate::NodeId;
+
+/// The outcome of a submitted entry.
+#[derive(Debug)]
+pub(crate) enum EntryOutcome {
+    /// The entry was applied. There is one reply for each command.
+    Applied(Vec<Reply>),
+    /// The entry was refused before it was appended, because the leader has no lease yet.
+    LeaseExpired,
+    /// The entry was refused before it was appended. Contains the leader if it is known.
+    NotLeader(Option<NodeId>),
+    /// The entry was refused because the group is stopped.
+    Stopped,
+    /// The entry may have been applied already, may be applied later, or may never be applied.
+    Unknown,
+}
+
+/// Resolves when an entry is committed, or else with its outcome.
+pub(crate) type CommitFuture = Pin<Box<dyn Future<Output = Result<(), EntryOutcome>> + Send>>;
+
+/// Gets the outcome of a committed entry. It must not block. If the group stops first, it is
+/// dropped.
+pub(crate) type OutcomeCallback = Box<dyn FnOnce(EntryOutcome) + Send>;
+
+/// Appends entries to a log: to openraft, or in tests to a test double.
+pub(crate) trait EntrySink: Send + Sync + 'static {
+    /// Submits an entry. Entries are appended in the order of the calls.
+    fn submit(
+        &self,
+        entry: Bytes,
+        on_outcome: OutcomeCallback,
+    ) -> impl Future<Output = CommitFuture> + Send;
+}

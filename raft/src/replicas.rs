@@ -3,5 +3,4 @@
 pub(crate) mod bootstrap;
 pub(crate) mod disk_replacement;
 pub(crate) mod leadership;
-pub(crate) mod membership;
 pub(crate) mod placement;

@@ -12,12 +12,12 @@ use std::cell::Cell;
 
 use switchboard_engine::fs::sim::Random;
 
-mod runtime;
 mod watch;
 
-pub use runtime::SimRuntime;
+pub(crate) use watch::OrderedWatch;
 
 pub use crate::deprecated::simulation::*;
+pub use crate::openraft::runtime::RaftRuntime as SimRuntime;
 
 thread_local! {
     /// The state of the random number generator, while this thread runs a simulation.
@@ -47,7 +47,7 @@ pub(crate) fn is_running() -> bool {
 }
 
 /// The next random number of this thread's simulation.
-fn next_random() -> Option<u64> {
+pub(crate) fn next_random() -> Option<u64> {
     let number = Random::new(RANDOM.get()?).next();
     RANDOM.set(Some(number));
     Some(number)

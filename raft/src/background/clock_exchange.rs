@@ -13,7 +13,9 @@ use tokio_util::sync::CancellationToken;
 use crate::NodeId;
 use crate::group::Group;
 use crate::limits::{CLOCK_ANSWER_WAIT_MAX, CLOCK_EXCHANGE_INTERVAL, CLOCK_EXCHANGE_RETRY};
+use crate::local_node::GroupTable;
 use crate::openraft::transport::{PeerRequest, PeerResponse, Transport};
+use crate::tasks::join_all;
 use crate::time::clocks::{ClockReading, ClusterClocks};
 
 /// Reads the clocks repeatedly, and more often while too few clocks are known.
@@ -21,14 +23,14 @@ pub(crate) async fn run(
     clocks: Arc<ClusterClocks>,
     transport: Arc<dyn Transport>,
     node_id: NodeId,
-    groups: impl Fn() -> Vec<Arc<Group>> + Send,
+    groups: Arc<GroupTable>,
     mut role_changes: watch::Receiver<()>,
     stop: CancellationToken,
 ) {
     loop {
-        let peers = update_peers(&clocks, node_id, &groups()).await;
+        let peers = update_peers(&clocks, node_id, &groups.all()).await;
         let readings = peers.into_iter().map(|peer| read_clock(&clocks, &*transport, peer));
-        let readings = futures::future::join_all(readings);
+        let readings = join_all(readings);
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
@@ -58,7 +60,7 @@ pub(crate) async fn update_peers(
     groups: &[Arc<Group>],
 ) -> BTreeSet<NodeId> {
     let mut members = BTreeSet::new();
-    let reported = futures::future::join_all(groups.iter().map(|group| group.members())).await;
+    let reported = join_all(groups.iter().map(|group| group.members())).await;
     for (group, group_members) in groups.iter().zip(reported) {
         // A stopped group reports no members.
         let group_members = group_members.unwrap_or_default();

@@ -13,11 +13,13 @@ use tokio_util::sync::CancellationToken;
 use crate::error::NodeFailure;
 use crate::group::Group;
 use crate::limits::FAILURE_CHECK_INTERVAL;
+use crate::local_node::GroupTable;
+use crate::tasks::join_all;
 
 /// Checks for a failure repeatedly, and ends when it has reported one.
 pub(crate) async fn run(
     log: Log,
-    groups: impl Fn() -> Vec<Arc<Group>> + Send,
+    groups: Arc<GroupTable>,
     formats: Formats,
     report: watch::Sender<Option<NodeFailure>>,
     stop: CancellationToken,
@@ -29,7 +31,7 @@ pub(crate) async fn run(
             () = stop.cancelled() => return,
             _ = interval.tick() => {}
         }
-        if let Some(failure) = find_failure(&log, &groups(), formats).await {
+        if let Some(failure) = find_failure(&log, &groups.all(), formats).await {
             tracing::error!(%failure, "node failed and has to be restarted");
             report.send_replace(Some(failure));
             return;
@@ -49,8 +51,9 @@ async fn find_failure(log: &Log, groups: &[Arc<Group>], formats: Formats) -> Opt
     if let Some(active) = meta.and_then(|meta| find_unreadable_format(meta, formats)) {
         return Some(NodeFailure::Format { active, formats });
     }
-    // If openraft's task has panicked, its call fails. The metrics would still show their last value.
-    let answers = futures::future::join_all(groups.iter().map(|group| group.voters())).await;
+    // If openraft's task has panicked, its call fails. The metrics would still show their last
+    // value.
+    let answers = join_all(groups.iter().map(|group| group.raft().read_membership())).await;
     for (group, answer) in groups.iter().zip(answers) {
         if let Err(error) = answer
             && !group.is_leaving()
@@ -67,8 +70,8 @@ mod tests {
 
     use super::*;
     use crate::limits::SEGMENT_BYTES_MIN;
+    use crate::local_node::options::NodeOptions;
     use crate::node::Node;
-    use crate::node::options::NodeOptions;
 
     #[tokio::test]
     async fn a_panic_in_openraft_is_reported_as_a_failure_of_its_group() {

@@ -10,7 +10,7 @@
 //! After the pause, the leader sends heartbeats again for a while, because the followers may be
 //! reachable again. It repeats this until a majority responds.
 
-use std::collections::BTreeMap;
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,11 +21,12 @@ use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
 use crate::group::Group;
+use crate::local_node::GroupTable;
 use crate::openraft::config::{HEARTBEAT_INTERVAL, QUORUM_LOSS_PAUSE, QUORUM_SILENCE_MAX};
 
 /// For each group that this node leads: the term, and when this task first saw the node lead in
 /// that term.
-type LedTerms = BTreeMap<GroupId, (u64, Instant)>;
+type LedTerms = HashMap<GroupId, (u64, Instant)>;
 
 /// A group that this node leads and that has other members.
 struct Leadership {
@@ -52,7 +53,7 @@ impl Leadership {
     }
 }
 
-pub(crate) async fn run(groups: impl Fn() -> Vec<Arc<Group>> + Send, stop: CancellationToken) {
+pub(crate) async fn run(groups: Arc<GroupTable>, stop: CancellationToken) {
     let mut interval = tokio::time::interval(HEARTBEAT_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut led_terms = LedTerms::new();
@@ -63,7 +64,7 @@ pub(crate) async fn run(groups: impl Fn() -> Vec<Arc<Group>> + Send, stop: Cance
             _ = interval.tick() => {}
         }
         let mut still_led = LedTerms::new();
-        for group in groups() {
+        for group in groups.all() {
             let Some(Leadership { term, quorum_silence }) = Leadership::of(&group) else {
                 continue;
             };

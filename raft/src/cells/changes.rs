@@ -8,31 +8,53 @@ use switchboard_engine::{
     CellId, CellInfo, CellMap, CellMove, CellPhase, FORMAT_CELLS, MetaState, ShardOwner, ShardRange,
 };
 
+use super::map::ReplicatedMap;
+use super::reports::CellReporter;
 use super::rules::MapDraft;
+use crate::cell_client::CellClient;
 use crate::cell_protocol::CellError::{self, Busy, Refused};
 use crate::cell_protocol::CellRequest;
 use crate::limits::CELL_REPORT_WAIT_MAX;
-use crate::node::Node;
+use crate::local_node::GroupTable;
 
-impl Node {
-    pub(super) async fn init_cell(&self, name: String, urls: Vec<String>) -> Result<(), CellError> {
-        self.change_map(|MapDraft { meta, map, .. }| {
-            if map.cells.first().is_some_and(|it| it.name == name) && map.own == 0 {
-                return Ok(());
-            }
-            map.id = check_can_become_cell(meta)?;
-            map.cells.push(new_cell(name, urls));
-            for (_, group) in meta.shard_groups() {
-                let mut owner = ShardOwner::default();
-                owner.group = Some(group);
-                map.shards.push(owner);
-            }
-            Ok(())
-        })
-        .await
+/// Changes the map of cells on request.
+pub(super) struct CellEditor<'a> {
+    groups: &'a GroupTable,
+    map: &'a ReplicatedMap,
+    client: &'a CellClient,
+    reporter: &'a CellReporter,
+}
+
+impl<'a> CellEditor<'a> {
+    pub(super) fn new(
+        groups: &'a GroupTable,
+        map: &'a ReplicatedMap,
+        client: &'a CellClient,
+        reporter: &'a CellReporter,
+    ) -> Self {
+        Self { groups, map, client, reporter }
     }
 
-    /// For a known cell, this only makes contact. That helps if all its addresses have changed.
+    pub(super) async fn init_cell(&self, name: String, urls: Vec<String>) -> Result<(), CellError> {
+        self.map
+            .change(|MapDraft { meta, map, .. }| {
+                if map.cells.first().is_some_and(|it| it.name == name) && map.own == 0 {
+                    return Ok(());
+                }
+                map.id = check_can_become_cell(meta)?;
+                map.cells.push(new_cell(name, urls));
+                for (_, group) in meta.shard_groups() {
+                    let mut owner = ShardOwner::default();
+                    owner.group = Some(group);
+                    map.shards.push(owner);
+                }
+                Ok(())
+            })
+            .await
+    }
+
+    /// Adds a cell. A known cell is only contacted at `address`, which helps if all its addresses
+    /// have changed.
     pub(super) async fn add_cell(
         &self,
         name: String,
@@ -41,26 +63,28 @@ impl Node {
     ) -> Result<(), CellError> {
         let mut cell = new_cell(name, urls);
         cell.addresses = vec![address];
-        let is_known = find_cell(&self.cell_map()?, &cell.name).is_ok();
+        let is_known = find_cell(&self.map.get()?, &cell.name).is_ok();
         if !is_known {
-            let id = self.call_cell(&cell, &CellRequest::CheckEmpty, CELL_REPORT_WAIT_MAX).await?;
+            let id =
+                self.client.call(&cell, &CellRequest::CheckEmpty, CELL_REPORT_WAIT_MAX).await?;
             cell.cluster_id = ByteReader::new(id).array()?;
-            self.change_map(|MapDraft { map, .. }| {
-                if map.cells.len() == CELLS_MAX {
-                    return Err(Refused(format!("too many cells: the limit is {CELLS_MAX}")));
-                }
-                if map
-                    .cells
-                    .iter()
-                    .all(|it| it.name != cell.name && it.cluster_id != cell.cluster_id)
-                {
-                    map.cells.push(cell.clone());
-                }
-                Ok(())
-            })
-            .await?;
+            self.map
+                .change(|MapDraft { map, .. }| {
+                    if map.cells.len() == CELLS_MAX {
+                        return Err(Refused(format!("too many cells: the limit is {CELLS_MAX}")));
+                    }
+                    if map
+                        .cells
+                        .iter()
+                        .all(|it| it.name != cell.name && it.cluster_id != cell.cluster_id)
+                    {
+                        map.cells.push(cell.clone());
+                    }
+                    Ok(())
+                })
+                .await?;
         }
-        self.exchange_reports(&cell).await.map(drop).map_err(|error| match error {
+        self.reporter.exchange_reports(&cell).await.map(drop).map_err(|error| match error {
             Refused(_) if is_known => {
                 Refused(format!("the name {} is taken: choose another one", cell.name))
             }
@@ -68,10 +92,10 @@ impl Node {
         })
     }
 
-    /// Returns the cluster's id.
+    /// Checks that this cluster can be added as a cell. Returns the cluster's id.
     pub(super) async fn check_empty(&self) -> Result<[u8; 16], CellError> {
-        let id = self.meta().shard().meta(check_can_become_cell)?;
-        if self.take_inventory().await?.1 {
+        let id = self.groups.read_meta(check_can_become_cell)?;
+        if self.reporter.take_inventory().await?.has_data {
             return Err(Refused(
                 "the new cluster has data: only an empty one can be added".to_owned(),
             ));
@@ -81,21 +105,22 @@ impl Node {
 
     /// Becomes a cell if `theirs` lists this cluster.
     pub(super) async fn join_cells(&self, theirs: &CellMap) -> Result<(), CellError> {
-        let id = self.meta().shard().meta(|meta| meta.cluster()).map(|it| it.cluster_id);
+        let id = self.groups.read_meta(|meta| meta.cluster()).map(|it| it.cluster_id);
         let listed = theirs.others().find(|(_, it)| Some(it.cluster_id) == id && it.version == 0);
         let Some((own, _)) = listed else { return Ok(()) };
         let is_empty = self.check_empty().await;
-        self.change_map(|MapDraft { meta, map, .. }| {
-            if meta.cells().is_none() {
-                is_empty?;
-                map.clone_from(theirs);
-                (map.own, map.phase, map.departure, map.arrival) =
-                    (own, CellPhase::Joining, None, None);
-                map.shards.iter_mut().for_each(|it| it.group = None);
-            }
-            Ok(())
-        })
-        .await
+        self.map
+            .change(|MapDraft { meta, map, .. }| {
+                if meta.cells().is_none() {
+                    is_empty?;
+                    map.clone_from(theirs);
+                    (map.own, map.phase, map.departure, map.arrival) =
+                        (own, CellPhase::Joining, None, None);
+                    map.shards.iter_mut().for_each(|it| it.group = None);
+                }
+                Ok(())
+            })
+            .await
     }
 
     pub(super) async fn begin_departure(
@@ -103,7 +128,7 @@ impl Node {
         range: ShardRange,
         to: &str,
     ) -> Result<(), CellError> {
-        let map = self.cell_map()?;
+        let map = self.map.get()?;
         let partner = find_cell(&map, to).map_err(CellError::unavailable)?;
         let is_under_way = |map: &CellMap| {
             let departure = map.departure.as_ref().filter(|it| it.range() == range);
@@ -113,43 +138,46 @@ impl Node {
             return Ok(());
         }
         check_no_move(map.departure.as_ref())?;
-        let theirs = self.exchange_reports(map.cell(partner)).await?.map;
-        self.change_map(|MapDraft { meta, map, .. }| {
-            if is_under_way(map) {
-                return Ok(());
-            }
-            check_serving(&theirs)?;
-            check_no_move(theirs.arrival.as_ref().or(map.departure.as_ref()))?;
-            check_no_move(map.arrival.as_ref().filter(|it| it.range() == range))?;
-            check_settled(meta)?;
-            check_equal_counts(map, partner, range.shards())?;
-            let owner = map.owner(range);
-            if owner.cell != map.own || owner.group.is_none() {
-                return Err(CellError::unavailable("this cell does not have the shard"));
-            }
-            let mut moving = CellMove::default();
-            (moving.partner, moving.successor) = (partner, next_group(map, range)?);
-            map.departure = Some(moving);
-            Ok(())
-        })
-        .await
+        let theirs = self.reporter.exchange_reports(map.cell(partner)).await?.map;
+        self.map
+            .change(|MapDraft { meta, map, .. }| {
+                if is_under_way(map) {
+                    return Ok(());
+                }
+                check_serving(&theirs)?;
+                check_no_move(theirs.arrival.as_ref().or(map.departure.as_ref()))?;
+                check_no_move(map.arrival.as_ref().filter(|it| it.range() == range))?;
+                check_settled(meta)?;
+                check_equal_counts(map, partner, range.shards())?;
+                let owner = map.owner(range);
+                if owner.cell != map.own || owner.group.is_none() {
+                    return Err(CellError::unavailable("this cell does not have the shard"));
+                }
+                let mut moving = CellMove::default();
+                (moving.partner, moving.successor) = (partner, next_group(map, range)?);
+                map.departure = Some(moving);
+                Ok(())
+            })
+            .await
     }
 
     /// Succeeds also if the shard is not moving.
     pub(super) async fn abort_departure(&self, range: ShardRange) -> Result<(), CellError> {
-        self.change_map(|draft| {
-            let is_departing = draft.map.departure.as_ref().is_some_and(|it| it.range() == range);
-            if (is_departing && draft.abort_departure())
-                || draft.map.moves().all(|it| it.range() != range)
-            {
-                return Ok(());
-            }
-            Err(Refused(format!(
-                "shard {} already has its new owner: move it back when the move has ended",
-                range.shard()
-            )))
-        })
-        .await
+        self.map
+            .change(|draft| {
+                let is_departing =
+                    draft.map.departure.as_ref().is_some_and(|it| it.range() == range);
+                if (is_departing && draft.abort_departure())
+                    || draft.map.moves().all(|it| it.range() != range)
+                {
+                    return Ok(());
+                }
+                Err(Refused(format!(
+                    "shard {} already has its new owner: move it back when the move has ended",
+                    range.shard()
+                )))
+            })
+            .await
     }
 }
 

@@ -1,7 +1,7 @@
 //! Lets a cluster that was restored from a backup take the place of a lost cell.
 //!
-//! Shards may have moved since the backup, so the other cells are asked first. A shard that has left is
-//! dropped. One that has arrived is not in the backup, and starts empty.
+//! Shards may have moved since the backup, so the other cells are asked first. A shard that has
+//! left is dropped. One that has arrived is not in the backup, and starts empty.
 
 use switchboard_engine::limits::GENERATION_MAX;
 use switchboard_engine::{
@@ -10,23 +10,43 @@ use switchboard_engine::{
 };
 
 use super::changes::{check_serving, next_group};
+use super::map::ReplicatedMap;
+use super::reports::CellReporter;
 use super::rules::MapDraft;
 use crate::cell_protocol::CellError::{self, Busy, Refused};
 use crate::cell_protocol::{ArrivalStage, CellReport};
-use crate::node::Node;
+use crate::local_node::GroupTable;
+use crate::replicas::bootstrap::Bootstrap;
 
 const UNHEARD_HELP: &str = "name a node of a running cell with `--cell-store`, or add `--force` if no shard has \
                             moved since the backup";
 
-impl Node {
+/// Brings the map of a restored cell up to date.
+pub(super) struct CellResumption<'a> {
+    groups: &'a GroupTable,
+    map: &'a ReplicatedMap,
+    reporter: &'a CellReporter,
+    bootstrap: &'a Bootstrap,
+}
+
+impl<'a> CellResumption<'a> {
+    pub(super) fn new(
+        groups: &'a GroupTable,
+        map: &'a ReplicatedMap,
+        reporter: &'a CellReporter,
+        bootstrap: &'a Bootstrap,
+    ) -> Self {
+        Self { groups, map, reporter, bootstrap }
+    }
+
     /// Returns the shards that start empty.
-    pub(super) async fn resume_cell(
+    pub(super) async fn run(
         &self,
         name: &str,
         address: &str,
         force: bool,
     ) -> Result<Vec<u32>, CellError> {
-        let map = self.cell_map()?;
+        let map = self.map.get()?;
         let own = &map.cell(map.own).name;
         if own != name {
             return Err(Refused(format!(
@@ -45,20 +65,20 @@ impl Node {
         let shards =
             waiting.or(maps().max_by_key(|it| it.shards.len())).map_or(0, |it| it.shards.len());
         if shards > map.shards.len() {
-            self.commit_in_meta(Command::Split(SplitCommand::Begin(shards as u32))).await?;
+            self.map.commit(Command::Split(SplitCommand::Begin(shards as u32))).await?;
         }
-        self.change_map(|draft| catch_up(draft, &reports, generation)).await?;
+        self.map.change(|draft| catch_up(draft, &reports, generation)).await?;
         self.recreate_lost_shards(&reports, generation).await
     }
 
-    /// Returns a generation that no shard has had. Since the backup, a shard may have visited another cell,
-    /// and may have been restored there.
+    /// Returns a generation that no shard has had. Since the backup, a shard may have visited
+    /// another cell, and may have been restored there.
     async fn raise_generation(
         &self,
         map: &CellMap,
         reports: &[CellReport],
     ) -> Result<u8, CellError> {
-        let (cluster, version) = self.meta().shard().meta(|meta| (meta.cluster(), meta.version()));
+        let (cluster, version) = self.groups.read_meta(|meta| (meta.cluster(), meta.version()));
         let ClusterInfo { cluster_id, shards } =
             cluster.ok_or_else(|| CellError::unavailable("no cluster"))?;
         let others =
@@ -73,7 +93,8 @@ impl Node {
         if generation > own && map.phase == CellPhase::Restored {
             for id in map.shards.iter().filter_map(|it| it.group) {
                 let group = self
-                    .group(id)
+                    .groups
+                    .get(id)
                     .ok_or_else(|| Busy("the restored node must lead all groups".to_owned()))?;
                 // An initialized shard takes only the generation from this command.
                 let init = Command::Init(Init {
@@ -87,17 +108,15 @@ impl Node {
                     .await
                     .map_err(CellError::unavailable)?;
             }
-            self.commit_in_meta(Command::InitCluster(InitCluster {
-                cluster_id,
-                shards,
-                generation,
-            }))
-            .await?;
+            self.map
+                .commit(Command::InitCluster(InitCluster { cluster_id, shards, generation }))
+                .await?;
         }
         Ok(generation)
     }
 
-    /// Returns the reports of the other cells, also of those that were added or restored after the backup.
+    /// Returns the reports of the other cells, also of those that were added or restored after the
+    /// backup.
     async fn hear_all_cells(
         &self,
         mut map: CellMap,
@@ -107,10 +126,10 @@ impl Node {
         if !address.is_empty() {
             let mut unknown = CellInfo::default();
             unknown.addresses = vec![address.to_owned()];
-            learn_cells(&mut map, &self.request_report(&unknown, None).await?);
+            learn_cells(&mut map, &self.reporter.request_report(&unknown, None).await?);
         }
         let answers = loop {
-            let (answers, asked) = (self.ask_cells(&map).await, map.cells.clone());
+            let (answers, asked) = (self.reporter.ask_cells(&map).await, map.cells.clone());
             answers.iter().flatten().for_each(|report| learn_cells(&mut map, report));
             if map.cells.iter().map(|it| &it.addresses).eq(asked.iter().map(|it| &it.addresses)) {
                 break answers;
@@ -119,7 +138,7 @@ impl Node {
         let mut reports = Vec::new();
         for (id, answer) in answers.into_iter().enumerate() {
             match (id == usize::from(map.own), answer) {
-                (true, Ok(it)) if it.map.is_active() && !self.cell_map()?.is_active() => {
+                (true, Ok(it)) if it.map.is_active() && !self.map.get()?.is_active() => {
                     return Err(Refused(
                         "the cell of this backup is still running: stop it first".to_owned(),
                     ));
@@ -142,7 +161,7 @@ impl Node {
         reports: &[CellReport],
         generation: u8,
     ) -> Result<Vec<u32>, CellError> {
-        let map = self.cell_map()?;
+        let map = self.map.get()?;
         let mut lost = Vec::new();
         for range in (0..).map_while(|shard| ShardRange::new(shard, map.shards.len() as u32)) {
             let owner = map.owner(range);
@@ -152,17 +171,22 @@ impl Node {
                 continue;
             }
             let group = next_group(&map, range)?;
-            self.create_lone_shard(group, generation).await.map_err(CellError::unavailable)?;
-            self.change_map(|draft| {
-                if draft.map.owner(range) != owner || draft.map.shards.len() != map.shards.len() {
-                    return Err(CellError::unavailable("the map has changed meanwhile"));
-                }
-                draft.set_owner(range, map.own, owner.version + 1);
-                draft.map.shards[range.shard() as usize].group = Some(group);
-                draft.nodes = vec![self.node_id()];
-                Ok(())
-            })
-            .await?;
+            self.bootstrap
+                .create_lone_shard(group, generation)
+                .await
+                .map_err(CellError::unavailable)?;
+            self.map
+                .change(|draft| {
+                    if draft.map.owner(range) != owner || draft.map.shards.len() != map.shards.len()
+                    {
+                        return Err(CellError::unavailable("the map has changed meanwhile"));
+                    }
+                    draft.set_owner(range, map.own, owner.version + 1);
+                    draft.map.shards[range.shard() as usize].group = Some(group);
+                    draft.nodes = vec![self.groups.meta().node_id()];
+                    Ok(())
+                })
+                .await?;
             tracing::warn!(shard = range.shard(), "shard is not in the backup, and starts empty");
             lost.push(range.shard());
         }

@@ -1,34 +1,84 @@
 //! Takes the requests of operators and of other cells to the node that answers them.
 
+use std::sync::Arc;
+
 use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use switchboard_engine::limits::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX};
 use switchboard_engine::{CellId, CellMap, META_GROUP, ShardRange};
 
-use super::changes::{check_serving, find_cell};
+use super::changes::{CellEditor, check_serving, find_cell};
+use super::map::ReplicatedMap;
+use super::reports::CellReporter;
+use super::resume::CellResumption;
+use crate::cell_client::{CellClient, call_address};
 use crate::cell_protocol::CellError::{self, Refused};
 use crate::cell_protocol::{CellChange, CellReport, CellRequest, encode_response};
+use crate::hand_over::{CopySource, HandOverMonitor};
 use crate::limits::{CELL_CHANGE_WAIT_MAX, CELL_DEVICE_URLS_MAX};
-use crate::node::Node;
+use crate::local_node::{GroupOpener, GroupTable, LocalNode};
 use crate::read::barrier::Consistency;
+use crate::replicas::bootstrap::Bootstrap;
 
-impl Node {
-    /// Returns when the change is durable in the cell that decides it. Safe to repeat. After
-    /// [`CellChange::Resume`], the result has the shards that were not in the backup.
-    pub fn change_cells(&self, change: CellChange) -> BoxFuture<'_, Result<Vec<u32>, CellError>> {
+/// Answers requests about cells, or forwards them.
+pub(crate) struct CellService {
+    local: Arc<LocalNode>,
+    groups: Arc<GroupTable>,
+    opener: Arc<GroupOpener>,
+    map: Arc<ReplicatedMap>,
+    client: Arc<CellClient>,
+    reporter: Arc<CellReporter>,
+    source: Arc<CopySource>,
+}
+
+impl CellService {
+    pub(crate) fn new(
+        local: Arc<LocalNode>,
+        groups: Arc<GroupTable>,
+        opener: Arc<GroupOpener>,
+        monitor: Arc<HandOverMonitor>,
+        source: Arc<CopySource>,
+    ) -> Self {
+        let map = Arc::new(ReplicatedMap::new(groups.meta().clone()));
+        let client = Arc::new(CellClient::new(local.options().transport.clone()));
+        let reporter = Arc::new(CellReporter::new(
+            local.clone(),
+            groups.clone(),
+            map.clone(),
+            client.clone(),
+            monitor,
+        ));
+        Self { local, groups, opener, map, client, reporter, source }
+    }
+
+    pub(crate) fn map(&self) -> &Arc<ReplicatedMap> {
+        &self.map
+    }
+
+    pub(crate) fn reporter(&self) -> &Arc<CellReporter> {
+        &self.reporter
+    }
+
+    fn editor(&self) -> CellEditor<'_> {
+        CellEditor::new(&self.groups, &self.map, &self.client, &self.reporter)
+    }
+
+    /// Takes the request of an operator to the cell that decides it.
+    pub(crate) fn change(&self, change: CellChange) -> BoxFuture<'_, Result<Vec<u32>, CellError>> {
         Box::pin(async move {
             check_change(&change)?;
-            let shards = self.shard_count().unwrap_or(0);
+            let shards = self.groups.shard_count().unwrap_or(0);
             let request = CellRequest::Change(change.clone(), shards);
             if !matches!(change, CellChange::Init { .. } | CellChange::Resume { .. }) {
-                let map = self.cell_map()?;
+                let map = self.map.get()?;
                 if let CellChange::BeginMove { to, .. } = &change {
                     find_cell(&map, to)?;
                 }
                 let decider = find_decider(&map, &change, shards)?;
                 if decider != map.own {
                     return self
-                        .call_cell(map.cell(decider), &request, CELL_CHANGE_WAIT_MAX)
+                        .client
+                        .call(map.cell(decider), &request, CELL_CHANGE_WAIT_MAX)
                         .await
                         .map(|_| Vec::new());
                 }
@@ -38,8 +88,8 @@ impl Node {
         })
     }
 
-    /// Answers what a node has passed to [`Transport::call_cell`](crate::Transport::call_cell).
-    pub fn answer_cell(&self, request: Bytes) -> BoxFuture<'_, Bytes> {
+    /// Answers an encoded request of another node.
+    pub(crate) fn answer_encoded(&self, request: Bytes) -> BoxFuture<'_, Bytes> {
         Box::pin(async move {
             encode_response(&match CellRequest::decode(request) {
                 Ok((request, is_forwarded)) => self.answer(request, is_forwarded).await,
@@ -48,86 +98,115 @@ impl Node {
         })
     }
 
-    async fn answer(&self, request: CellRequest, is_forwarded: bool) -> Result<Bytes, CellError> {
-        if self.shard_count().is_none() {
-            return Err(CellError::unavailable(
-                "the node has no cluster: see `switchboard cluster init`",
-            ));
-        }
-        if !matches!(request, CellRequest::Inventory | CellRequest::Copy(..)) {
-            let leader = self.meta().leader().filter(|id| *id != self.node_id() && !is_forwarded);
-            if let Some(leader) = self.known_nodes().iter().find(|it| Some(it.node_id) == leader) {
-                return self
-                    .call_address(&leader.address, request.encode(true), CELL_CHANGE_WAIT_MAX)
+    fn answer(
+        &self,
+        request: CellRequest,
+        is_forwarded: bool,
+    ) -> BoxFuture<'_, Result<Bytes, CellError>> {
+        Box::pin(async move {
+            if self.groups.shard_count().is_none() {
+                return Err(CellError::unavailable(
+                    "the node has no cluster: see `switchboard cluster init`",
+                ));
+            }
+            if !matches!(request, CellRequest::Inventory | CellRequest::Copy(..)) {
+                let leader = self
+                    .groups
+                    .meta()
+                    .leader()
+                    .filter(|id| *id != self.local.id() && !is_forwarded);
+                if let Some(leader) =
+                    self.groups.known_nodes().iter().find(|it| Some(it.node_id) == leader)
+                {
+                    return call_address(
+                        self.local.transport(),
+                        &leader.address,
+                        request.encode(true),
+                        CELL_CHANGE_WAIT_MAX,
+                    )
                     .await;
+                }
+                self.groups
+                    .meta()
+                    .barrier(Consistency::Lease)
+                    .await
+                    .map_err(CellError::unavailable)?;
             }
-            self.meta().barrier(Consistency::Lease).await.map_err(CellError::unavailable)?;
-        }
-        match request {
-            CellRequest::Report(theirs) => self.answer_report(theirs.as_deref()).await,
-            CellRequest::Change(change, shards) => self.decide(change, shards).await,
-            CellRequest::CheckEmpty => Ok(self.check_empty().await?.to_vec().into()),
-            CellRequest::Copy(successor, part) => self.read_for_copy(successor, part).await,
-            CellRequest::Inventory => {
-                let has_replicas =
-                    !self.opener().stored_groups().is_empty() || self.groups().len() > 1;
-                let mut shards = self.groups().into_iter().filter(|it| it.id() != META_GROUP);
-                let has_data = shards.any(|it| it.shard().has_data());
-                Ok(vec![has_replicas.into(), has_data.into()].into())
+            match request {
+                CellRequest::Report(theirs) => self.answer_report(theirs.as_deref()).await,
+                CellRequest::Change(change, shards) => self.decide(change, shards).await,
+                CellRequest::CheckEmpty => Ok(self.editor().check_empty().await?.to_vec().into()),
+                CellRequest::Copy(successor, part) => self.source.read(successor, part).await,
+                CellRequest::Inventory => {
+                    let has_replicas =
+                        !self.opener.stored_groups().is_empty() || self.groups.all().len() > 1;
+                    let mut shards =
+                        self.groups.all().into_iter().filter(|it| it.id() != META_GROUP);
+                    let has_data = shards.any(|it| it.shard().has_data());
+                    Ok(vec![has_replicas.into(), has_data.into()].into())
+                }
             }
-        }
+        })
     }
 
     async fn answer_report(&self, theirs: Option<&CellReport>) -> Result<Bytes, CellError> {
         if let Some(theirs) = theirs {
-            self.join_cells(&theirs.map).await?;
-            self.absorb(theirs).await?;
+            self.editor().join_cells(&theirs.map).await?;
+            self.reporter.absorb(theirs).await?;
         }
         let needs_stage = |map: &CellMap| {
             let open = map.arrival.as_ref().filter(|it| !map.is_decided(it.successor));
             theirs.is_none_or(|theirs| open.is_some_and(|it| it.partner == theirs.map.own))
         };
         let mut out = BytesMut::new();
-        self.build_report(needs_stage).await?.encode(&mut out);
+        self.reporter.build_report(&needs_stage).await?.encode(&mut out);
         Ok(out.freeze())
     }
 
     async fn decide(&self, change: CellChange, shards: u32) -> Result<Bytes, CellError> {
         check_change(&change)?;
         if !matches!(change, CellChange::Init { .. } | CellChange::Resume { .. }) {
-            let map = self.cell_map()?;
+            let map = self.map.get()?;
             if find_decider(&map, &change, shards)? != map.own {
                 return Err(CellError::unavailable("the map of cells has just changed"));
             }
         }
         match change {
-            CellChange::Init { name, device_urls } => self.init_cell(name, device_urls).await,
+            CellChange::Init { name, device_urls } => {
+                self.editor().init_cell(name, device_urls).await
+            }
             CellChange::Add { name, device_urls, address } => {
-                self.add_cell(name, device_urls, address).await
+                self.editor().add_cell(name, device_urls, address).await
             }
             CellChange::BeginMove { shard, to } => {
-                self.begin_departure(find_range(shard, shards)?, &to).await
+                self.editor().begin_departure(find_range(shard, shards)?, &to).await
             }
             CellChange::AbortMove { shard } => {
-                self.abort_departure(find_range(shard, shards)?).await
+                self.editor().abort_departure(find_range(shard, shards)?).await
             }
             CellChange::Resume { name, address, force } => {
-                let lost = self.resume_cell(&name, &address, force).await?;
+                let bootstrap =
+                    Bootstrap::new(self.local.clone(), self.groups.clone(), self.opener.clone());
+                let resumption =
+                    CellResumption::new(&self.groups, &self.map, &self.reporter, &bootstrap);
+                let lost = resumption.run(&name, &address, force).await?;
                 return Ok(lost.into_iter().flat_map(u32::to_le_bytes).collect());
             }
             CellChange::Set { device_urls, .. } => {
-                self.change_map(|draft| {
-                    draft.map.cells[usize::from(draft.map.own)].device_urls = device_urls;
-                    Ok(())
-                })
-                .await
+                self.map
+                    .change(|draft| {
+                        draft.map.cells[usize::from(draft.map.own)].device_urls = device_urls;
+                        Ok(())
+                    })
+                    .await
             }
         }
         .map(|()| Bytes::new())
     }
 }
 
-/// Each fact has one cell that decides it, so operators on both sides of a partition cannot disagree.
+/// Each fact has one cell that decides it, so operators on both sides of a partition cannot
+/// disagree.
 fn find_decider(map: &CellMap, change: &CellChange, shards: u32) -> Result<CellId, CellError> {
     check_serving(map)?;
     match change {

@@ -15,8 +15,8 @@ use tokio::time::{sleep, timeout};
 
 use super::{LocalCluster, wait_until};
 use crate::NodeId;
-use crate::background::checkpointer::take_checkpoint_and_purge;
 use crate::group::Group;
+use crate::group::checkpoint::take_checkpoint_and_purge;
 use crate::openraft::transport::{PeerRequest, PeerResponse};
 use crate::openraft::types::RaftVote;
 

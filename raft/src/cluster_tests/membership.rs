@@ -157,12 +157,19 @@ async fn the_replica_of_a_member_is_not_dropped() {
     let cluster = start_cluster_with_spare_node().await;
     cluster.tick(GROUP).await;
     for node in &cluster.nodes[..3] {
-        assert!(!node.drop_replica_if_unneeded(GROUP).await, "a voter on node {}", node.node_id());
+        assert!(
+            !node.placement().drop_replica_if_unneeded(GROUP).await,
+            "a voter on node {}",
+            node.node_id()
+        );
         assert!(node.group(GROUP).is_some());
     }
     move_replica(&cluster, 1, 4).await;
     move_replica(&cluster, 4, 1).await;
-    assert!(!cluster.nodes[0].drop_replica_if_unneeded(GROUP).await, "it is a voter again");
+    assert!(
+        !cluster.nodes[0].placement().drop_replica_if_unneeded(GROUP).await,
+        "it is a voter again"
+    );
     // A learner's replica must be kept too, because it is about to become a voter.
     let replica = ReplicaMove { shard: SHARD, from: 0, to: 4 };
     cluster
@@ -173,7 +180,7 @@ async fn the_replica_of_a_member_is_not_dropped() {
         .await;
     wait_until("a replica", || cluster.nodes[3].group(GROUP).is_some()).await;
     change_members(&cluster, None, 4).await;
-    assert!(!cluster.nodes[3].drop_replica_if_unneeded(GROUP).await);
+    assert!(!cluster.nodes[3].placement().drop_replica_if_unneeded(GROUP).await);
     cluster.tick(GROUP).await;
     cluster.shutdown().await;
 }
@@ -189,11 +196,11 @@ async fn a_replica_is_not_dropped_while_no_leader_can_confirm_it() {
     .await;
     cluster.network.cut_off(2);
     cluster.network.cut_off(3);
-    assert!(!cluster.nodes[0].drop_replica_if_unneeded(GROUP).await);
+    assert!(!cluster.nodes[0].placement().drop_replica_if_unneeded(GROUP).await);
     assert!(cluster.nodes[0].group(GROUP).is_some());
     cluster.network.reconnect_all();
     let node = &cluster.nodes[0];
-    let dropped = async { while !node.drop_replica_if_unneeded(GROUP).await {} };
+    let dropped = async { while !node.placement().drop_replica_if_unneeded(GROUP).await {} };
     timeout(Duration::from_secs(60), dropped).await.expect("a leader confirms it");
     assert!(node.group(GROUP).is_none());
     cluster.shutdown().await;
@@ -214,7 +221,10 @@ async fn without_a_placement_every_replica_is_kept() {
     let commands = vec![Command::SetNode(node), Command::SetPlacement(other)];
     let replies = cluster.nodes[0].meta().propose(commands).expect("room").await.expect("applied");
     assert_eq!(replies[1], Reply::Done(CommandStatus::Fenced));
-    assert!(!cluster.nodes[0].drop_replica_if_unneeded(GROUP).await, "it is the only replica");
+    assert!(
+        !cluster.nodes[0].placement().drop_replica_if_unneeded(GROUP).await,
+        "it is the only replica"
+    );
     cluster.shutdown().await;
 }
 

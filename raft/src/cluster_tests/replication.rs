@@ -11,8 +11,8 @@ use tokio::task::coop::{consume_budget, has_budget_remaining};
 use tokio::time::{sleep, timeout};
 
 use super::{LocalCluster, applied_index, set_node_command};
-use crate::background::checkpointer::{PurgeExtent, take_checkpoint_and_purge};
 use crate::error::ProposeError;
+use crate::group::checkpoint::{PurgeExtent, take_checkpoint_and_purge};
 use crate::group::receive::ReceiveError;
 use crate::limits::SEGMENT_BYTES_MIN;
 use crate::node::Node;

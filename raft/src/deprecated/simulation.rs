@@ -15,6 +15,6 @@ pub mod hands {
     /// Makes the replica stand for election. Returns whether it could.
     #[deprecated(note = "use `operator::transfer_leader`")]
     pub async fn stand(group: &crate::Group) -> bool {
-        group.raft().trigger().elect(false).await.is_ok()
+        group.raft().start_election().await.is_ok()
     }
 }

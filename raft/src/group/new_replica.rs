@@ -27,9 +27,9 @@ use parking_lot::Mutex;
 use switchboard_engine::GroupId;
 use switchboard_engine::fs::{Files, write_atomic};
 
-use crate::blocking;
 use crate::openraft::convert::to_engine;
 use crate::openraft::types::{TypeConfig, vote_parts};
+use crate::tasks;
 
 /// The information in an append that shows whether a new replica has caught up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -115,7 +115,7 @@ impl NewReplicaMark {
             return Ok(());
         }
         let (files, dir, name) = (self.files.clone(), self.dir.clone(), self.group.to_string());
-        let removed = blocking::run(move || {
+        let removed = tasks::run_blocking(move || {
             match files.remove(&dir.join(name)) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
                 // A concurrent call may have removed the file.

@@ -1,6 +1,6 @@
 //! Requests of other nodes to a replica.
 
-use futures::FutureExt;
+use futures::{FutureExt, future::BoxFuture};
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{VoteRequest, VoteResponse};
 use openraft::storage::Snapshot;
@@ -34,47 +34,53 @@ impl Group {
     /// Requests of one peer must be passed in the order in which it sent them. Each request is
     /// passed to openraft when the returned future is first polled.
     pub async fn receive(&self, request: PeerRequest) -> Result<PeerResponse, ReceiveError> {
-        if self.is_leaving() {
-            return Err(ReceiveError::Stopped);
-        }
-        Ok(match request {
-            PeerRequest::Append(rpc) if !rpc.entries.is_empty() && self.is_disk_full() => {
-                return Err(ReceiveError::DiskFull);
+        self.respond(request).await
+    }
+
+    fn respond(&self, request: PeerRequest) -> BoxFuture<'_, Result<PeerResponse, ReceiveError>> {
+        Box::pin(async move {
+            if self.is_leaving() {
+                return Err(ReceiveError::Stopped);
             }
-            PeerRequest::Append(rpc) | PeerRequest::Heartbeat(rpc) => {
-                let arrived_at = Instant::now();
-                let committed = rpc.leader_commit.as_ref().map(|at| at.index);
-                let progress = AppendProgress::of(&rpc);
-                // Tokio makes a busy task yield at its next channel operation. Without
-                // `unconstrained`, a later append could then reach openraft before this one.
-                let response = unconstrained(self.raft().append_entries(rpc).boxed()).await;
-                let response = response.map_err(|_| ReceiveError::Stopped)?;
-                if response.is_success() {
-                    self.observe_commit(committed, arrived_at);
-                    self.admit_if_caught_up(progress).await;
+            Ok(match request {
+                PeerRequest::Append(rpc) if !rpc.entries.is_empty() && self.is_disk_full() => {
+                    return Err(ReceiveError::DiskFull);
                 }
-                PeerResponse::Append(response)
-            }
-            PeerRequest::Vote(rpc) | PeerRequest::PreVote(rpc) if !self.may_vote(&rpc) => {
-                PeerResponse::Vote(self.refuse_vote())
-            }
-            PeerRequest::Vote(rpc) => {
-                let response = self.raft().vote(rpc).boxed().await;
-                PeerResponse::Vote(response.map_err(|_| ReceiveError::Stopped)?)
-            }
-            PeerRequest::PreVote(rpc) => {
-                let response = self.raft().pre_vote(rpc).boxed().await;
-                PeerResponse::Vote(response.map_err(|_| ReceiveError::Stopped)?)
-            }
-            PeerRequest::TransferLeader(rpc) => {
-                let response = self.raft().handle_transfer_leader(rpc).boxed().await;
-                PeerResponse::TransferLeader(response.map_err(|_| ReceiveError::Stopped)?)
-            }
-            PeerRequest::Clock => PeerResponse::Clock { unix_ms: self.log_time().clock_ms() },
-            PeerRequest::MayDropReplica { node } => {
-                PeerResponse::MayDropReplica { is_certain: self.may_drop_replica(node).await }
-            }
-            PeerRequest::IsNewReplica => PeerResponse::IsNewReplica { is_new: self.is_new() },
+                PeerRequest::Append(rpc) | PeerRequest::Heartbeat(rpc) => {
+                    let arrived_at = Instant::now();
+                    let committed = rpc.leader_commit.as_ref().map(|at| at.index);
+                    let progress = AppendProgress::of(&rpc);
+                    // Tokio makes a busy task yield at its next channel operation. Without
+                    // `unconstrained`, a later append could then reach openraft before this one.
+                    let response = unconstrained(self.raft().append_entries(rpc)).await;
+                    let response = response.map_err(|_| ReceiveError::Stopped)?;
+                    if response.is_success() {
+                        self.observe_commit(committed, arrived_at);
+                        self.admit_if_caught_up(progress).await;
+                    }
+                    PeerResponse::Append(response)
+                }
+                PeerRequest::Vote(rpc) | PeerRequest::PreVote(rpc) if !self.may_vote(&rpc) => {
+                    PeerResponse::Vote(self.refuse_vote())
+                }
+                PeerRequest::Vote(rpc) => {
+                    let response = self.raft().vote(rpc).boxed().await;
+                    PeerResponse::Vote(response.map_err(|_| ReceiveError::Stopped)?)
+                }
+                PeerRequest::PreVote(rpc) => {
+                    let response = self.raft().pre_vote(rpc).boxed().await;
+                    PeerResponse::Vote(response.map_err(|_| ReceiveError::Stopped)?)
+                }
+                PeerRequest::TransferLeader(rpc) => {
+                    let response = self.raft().handle_transfer_leader(rpc).boxed().await;
+                    PeerResponse::TransferLeader(response.map_err(|_| ReceiveError::Stopped)?)
+                }
+                PeerRequest::Clock => PeerResponse::Clock { unix_ms: self.log_time().clock_ms() },
+                PeerRequest::MayDropReplica { node } => {
+                    PeerResponse::MayDropReplica { is_certain: self.may_drop_replica(node).await }
+                }
+                PeerRequest::IsNewReplica => PeerResponse::IsNewReplica { is_new: self.is_new() },
+            })
         })
     }
 
@@ -87,18 +93,28 @@ impl Group {
         vote: RaftVote,
         file: SnapshotFile,
     ) -> Result<RaftVote, ReceiveError> {
-        if self.is_leaving() {
-            return Err(ReceiveError::Stopped);
-        }
-        // Installing needs as much space again, because it copies the snapshot into body files and
-        // a checkpoint.
-        if !self.log().space().has_room_for(file.size().map_err(ReceiveError::Snapshot)?) {
-            return Err(ReceiveError::DiskFull);
-        }
-        let meta = file.read_meta().map_err(ReceiveError::Snapshot)?;
-        let snapshot = Snapshot { meta, snapshot: SnapshotData::File(file) };
-        let installed = self.raft().install_full_snapshot(vote, snapshot).boxed().await;
-        installed.map(|response| response.vote).map_err(|_| ReceiveError::Stopped)
+        self.install_snapshot(vote, file).await
+    }
+
+    fn install_snapshot(
+        &self,
+        vote: RaftVote,
+        file: SnapshotFile,
+    ) -> BoxFuture<'_, Result<RaftVote, ReceiveError>> {
+        Box::pin(async move {
+            if self.is_leaving() {
+                return Err(ReceiveError::Stopped);
+            }
+            // Installing needs as much space again, because it copies the snapshot into body files
+            // and a checkpoint.
+            if !self.log().space().has_room_for(file.size().map_err(ReceiveError::Snapshot)?) {
+                return Err(ReceiveError::DiskFull);
+            }
+            let meta = file.read_meta().map_err(ReceiveError::Snapshot)?;
+            let snapshot = Snapshot { meta, snapshot: SnapshotData::File(file) };
+            let installed = self.raft().install_full_snapshot(vote, snapshot).await;
+            installed.map(|response| response.vote).map_err(|_| ReceiveError::Stopped)
+        })
     }
 
     /// Whether this replica may grant a vote at this moment.

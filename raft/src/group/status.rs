@@ -3,7 +3,7 @@
 use openraft::{RaftMetrics, ServerState};
 use switchboard_engine::{GroupId, LogId};
 
-use crate::node_id::NodeId;
+use crate::NodeId;
 use crate::openraft::convert::to_engine;
 use crate::openraft::types::TypeConfig;
 use crate::propose::proposer::ProposerStats;

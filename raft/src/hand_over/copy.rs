@@ -4,23 +4,24 @@ use std::io;
 use std::sync::Arc;
 
 use futures::stream::FuturesUnordered;
-use futures::{FutureExt, StreamExt};
+use futures::{StreamExt, future::BoxFuture};
 use switchboard_engine::log::{AppendError, Log, ReadError, Record};
 use switchboard_engine::{
     ApplyError, Command, DecodeError, EntryPayload, EntryReader, GroupId, HandOverPhase,
     ImportError, LogId, Position, Shard, ShardRange,
 };
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use crate::blocking;
 use crate::error::NodeOpenError;
 use crate::group::Group;
 use crate::limits::{APPEND_BYTES_MAX, HAND_OVER_STEP_PAUSE};
-use crate::node::Node;
+use crate::local_node::{GroupOpener, GroupTable, LocalNode};
 use crate::openraft::codec::encode_vote;
 use crate::openraft::config::ELECTION_TIMEOUT_MIN;
-use crate::openraft::snapshot::SnapshotFile;
+use crate::openraft::snapshot::{SnapshotDir, SnapshotFile};
 use crate::openraft::types::RaftVote;
+use crate::tasks;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ShardCopyError {
@@ -48,38 +49,125 @@ pub(super) enum ShardCopyError {
     Append(#[from] AppendError),
 }
 
-pub(super) fn check_room(node: &Node, bytes: u64) -> Result<(), ShardCopyError> {
-    node.log().space().has_room_for(bytes).then_some(()).ok_or(ShardCopyError::DiskFull)
+/// Creates and deletes copies on this node's disk, and turns a finished copy into a replica.
+pub(crate) struct CopyInstaller {
+    local: Arc<LocalNode>,
+    groups: Arc<GroupTable>,
+    opener: Arc<GroupOpener>,
+    /// Notified when a copy has become a replica.
+    takeovers: Arc<Notify>,
 }
 
-pub(super) async fn import(
-    node: &Node,
-    id: GroupId,
-    file: SnapshotFile,
-    is_still_due: impl FnOnce() -> bool,
-) -> Result<Option<Arc<Shard>>, ShardCopyError> {
-    let _lock = node.lock_opening().await;
-    if !is_still_due() {
-        return Ok(None);
+impl CopyInstaller {
+    pub(crate) fn new(
+        local: Arc<LocalNode>,
+        groups: Arc<GroupTable>,
+        opener: Arc<GroupOpener>,
+        takeovers: Arc<Notify>,
+    ) -> Self {
+        Self { local, groups, opener, takeovers }
     }
-    remove_files(node, id).await?;
-    let copy = node.opener().load(id).await?;
-    // A snapshot from after the seal has entries that other copies lack, so only a sole replica may use it.
-    // Once the move is decided, a sole replica needs such a snapshot: no other can get a new generation.
-    let generation = node.meta().shard().meta(|meta| {
-        let is_sole = meta.replicas_of(ShardRange::of_successor(id)?).len() == 1;
-        (is_sole && meta.cells()?.is_decided(id))
-            .then(|| Position::clamped(meta.version()).generation())
-    });
-    blocking::run_or_panic(move || {
-        copy.import_predecessor(
-            Shard::read_export_group(&mut file.reader()?)?,
-            generation,
-            &mut file.reader()?,
-        )?;
-        Ok(Some(copy))
-    })
-    .await
+
+    pub(super) fn snapshots(&self) -> &SnapshotDir {
+        self.opener.snapshots()
+    }
+
+    /// Whether the disk has a copy for the group that has not reached its seal.
+    pub(super) fn has_unfinished(&self, id: GroupId) -> bool {
+        self.opener.is_unfinished_copy(id)
+    }
+
+    /// Loads an unfinished copy from the disk.
+    pub(super) async fn load(&self, id: GroupId) -> Result<Arc<Shard>, ShardCopyError> {
+        Ok(self.opener.load(id).await?)
+    }
+
+    pub(super) fn check_room(&self, bytes: u64) -> Result<(), ShardCopyError> {
+        self.local.log().space().has_room_for(bytes).then_some(()).ok_or(ShardCopyError::DiskFull)
+    }
+
+    /// Loads a snapshot of the predecessor as the copy `id`. Returns `None` unless the copy
+    /// `is_still_due`.
+    pub(super) fn import<'a>(
+        &'a self,
+        id: GroupId,
+        file: SnapshotFile,
+        is_still_due: &'a (dyn Fn() -> bool + Sync),
+    ) -> BoxFuture<'a, Result<Option<Arc<Shard>>, ShardCopyError>> {
+        Box::pin(async move {
+            let _writer = self.groups.lock().await;
+            if !is_still_due() {
+                return Ok(None);
+            }
+            self.remove_files(id).await?;
+            let copy = self.opener.load(id).await?;
+            // A snapshot from after the seal has entries that other copies lack, so only a sole
+            // replica may use it. Once the move is decided, a sole replica needs such a snapshot:
+            // no other can get a new generation.
+            let generation = self.groups.read_meta(|meta| {
+                let is_sole = meta.replicas_of(ShardRange::of_successor(id)?).len() == 1;
+                (is_sole && meta.cells()?.is_decided(id))
+                    .then(|| Position::clamped(meta.version()).generation())
+            });
+            tasks::run_or_panic(move || {
+                copy.import_predecessor(
+                    Shard::read_export_group(&mut file.reader()?)?,
+                    generation,
+                    &mut file.reader()?,
+                )?;
+                Ok(Some(copy))
+            })
+            .await
+        })
+    }
+
+    /// Starts a copy that has reached the seal as a replica.
+    pub(super) fn take_over(
+        &self,
+        copy: Arc<Shard>,
+        is_first_candidate: bool,
+    ) -> BoxFuture<'_, Result<(), ShardCopyError>> {
+        Box::pin(async move {
+            let (group, seal) = (copy.group(), copy.applied().unwrap_or_default());
+            let writer = self.groups.lock().await;
+            // With this vote, the successor's own entries get higher terms than the copied ones.
+            let bytes = encode_vote(&RaftVote::new(seal.term + 1, self.local.id()));
+            self.append(Record::Vote { group, bytes }).await?;
+            let successor = self.opener.start(copy, false).await?;
+            writer.insert(successor.clone());
+            self.groups.update_shard_table();
+            drop(writer);
+            self.takeovers.notify_one();
+            tracing::info!(group, %seal, "took over the users of a shard");
+            if is_first_candidate {
+                let _ = timeout(ELECTION_TIMEOUT_MIN, elect_early(&successor)).await;
+            }
+            Ok(())
+        })
+    }
+
+    /// Deletes a copy, unless it has become a replica.
+    pub(super) async fn discard(&self, group: GroupId) -> Result<(), ShardCopyError> {
+        let _writer = self.groups.lock().await;
+        if self.groups.get(group).is_some() || self.local.log().group_state(group).vote.is_some() {
+            return Ok(());
+        }
+        if self.opener.is_unfinished_copy(group) {
+            self.append(Record::Drop { group }).await?;
+        }
+        Ok(self.remove_files(group).await?)
+    }
+
+    async fn append(&self, record: Record) -> Result<(), AppendError> {
+        let log = self.local.log().clone();
+        tasks::run_or_panic(move || log.append_wait(vec![record])).await
+    }
+
+    async fn remove_files(&self, group: GroupId) -> io::Result<()> {
+        let (files, dir) =
+            (self.local.options().files.clone(), self.local.options().data_dir.clone());
+        tasks::run_or_panic(move || Shard::remove_files(&files, &dir, group)).await
+    }
 }
 
 /// Lets the log start after the snapshot.
@@ -135,28 +223,6 @@ fn has_hand_over_step(payload: &EntryPayload) -> bool {
     commands.any(|it| matches!(it.command, Command::HandOver(_)))
 }
 
-pub(super) async fn take_over(
-    node: &Node,
-    copy: Arc<Shard>,
-    is_first_candidate: bool,
-) -> Result<(), ShardCopyError> {
-    let (group, seal) = (copy.group(), copy.applied().unwrap_or_default());
-    let lock = node.lock_opening().await;
-    // With this vote, the successor's own entries get higher terms than the copied ones.
-    let bytes = encode_vote(&RaftVote::new(seal.term + 1, node.node_id()));
-    append(node, Record::Vote { group, bytes }).await?;
-    let successor = node.opener().start(copy, false).await?;
-    node.insert_group(successor.clone());
-    node.update_shard_table();
-    drop(lock);
-    node.takeovers().notify_one();
-    tracing::info!(group, %seal, "took over the users of a shard");
-    if is_first_candidate {
-        let _ = timeout(ELECTION_TIMEOUT_MIN, elect_early(&successor)).await;
-    }
-    Ok(())
-}
-
 /// Saves the election timeout: asks for votes as soon as a majority has started its replicas.
 async fn elect_early(successor: &Group) {
     let voters = successor.voters().await.unwrap_or_default();
@@ -168,27 +234,6 @@ async fn elect_early(successor: &Group) {
     let starts: FuturesUnordered<_> = voters.iter().copied().map(started).collect();
     starts.take(voters.len() / 2 + 1).count().await;
     if successor.leader().is_none() {
-        let _ = successor.raft().trigger().elect(false).boxed().await;
+        let _ = successor.raft().start_election().await;
     }
-}
-
-pub(super) async fn discard(node: &Node, group: GroupId) -> Result<(), ShardCopyError> {
-    let _lock = node.lock_opening().await;
-    if node.group(group).is_some() || node.log().group_state(group).vote.is_some() {
-        return Ok(());
-    }
-    if node.opener().is_unfinished_copy(group) {
-        append(node, Record::Drop { group }).await?;
-    }
-    Ok(remove_files(node, group).await?)
-}
-
-async fn append(node: &Node, record: Record) -> Result<(), AppendError> {
-    let log = node.log().clone();
-    blocking::run_or_panic(move || log.append_wait(vec![record])).await
-}
-
-async fn remove_files(node: &Node, group: GroupId) -> io::Result<()> {
-    let (files, dir) = (node.options().files.clone(), node.options().data_dir.clone());
-    blocking::run_or_panic(move || Shard::remove_files(&files, &dir, group)).await
 }

@@ -7,16 +7,41 @@ use bytes::{BufMut, Bytes, BytesMut};
 use switchboard_engine::GroupId;
 use tokio::time::Instant;
 
-use crate::blocking;
 use crate::cell_protocol::{CellError, CopyPart};
 use crate::group::Group;
 use crate::limits::{APPEND_BYTES_MAX, CELL_ENTRIES_MAX, CELL_ENTRIES_WAIT_MAX};
-use crate::node::Node;
-use crate::openraft::snapshot::SnapshotData;
+use crate::local_node::{GroupTable, LocalNode};
+use crate::openraft::snapshot::{SnapshotData, SnapshotDir, SnapshotFile};
 use crate::openraft::wire::put_entry;
+use crate::tasks;
 
-impl Node {
-    pub(crate) async fn read_for_copy(
+/// Reads snapshots, entries and state hashes of departing shards.
+pub(crate) struct CopySource {
+    local: Arc<LocalNode>,
+    groups: Arc<GroupTable>,
+    snapshots: SnapshotDir,
+    /// The lock is held while the snapshot is written, so that concurrent readers share one file.
+    export: tokio::sync::Mutex<Option<ShardExport>>,
+}
+
+/// The snapshot of a departing shard.
+struct ShardExport {
+    successor: GroupId,
+    /// True if the snapshot was begun before the seal.
+    is_copying: bool,
+    file: SnapshotFile,
+}
+
+impl CopySource {
+    pub(crate) fn new(
+        local: Arc<LocalNode>,
+        groups: Arc<GroupTable>,
+        snapshots: SnapshotDir,
+    ) -> Self {
+        Self { local, groups, snapshots, export: tokio::sync::Mutex::default() }
+    }
+
+    pub(crate) async fn read(
         &self,
         successor: GroupId,
         part: CopyPart,
@@ -28,23 +53,23 @@ impl Node {
             CopyPart::Entries(after) => self.read_entries(group, after).await,
             CopyPart::Hash => {
                 let (at, hash) =
-                    blocking::run_or_panic(move || group.shard().state_hash_for(successor)).await;
+                    tasks::run_or_panic(move || group.shard().state_hash_for(successor)).await;
                 Ok([&at.index.to_le_bytes()[..], &hash.to_le_bytes()].concat().into())
             }
         };
         read.map_err(|error| {
-            CellError::Unavailable(format!("node {} of the old owner: {error}", self.node_id()))
+            CellError::Unavailable(format!("node {} of the old owner: {error}", self.local.id()))
         })
     }
 
     fn find_predecessor(&self, successor: GroupId) -> Option<Arc<Group>> {
-        let mut others = self.groups().into_iter().filter(|group| group.id() != successor);
+        let mut others = self.groups.all().into_iter().filter(|group| group.id() != successor);
         others.find(|group| group.shard().hand_over().is_some_and(|it| it.successor == successor))
     }
 
     pub(super) fn drop_unused_export(&self) {
-        if let Ok(mut export) = self.cell_work().export.try_lock() {
-            export.take_if(|(successor, ..)| self.find_predecessor(*successor).is_none());
+        if let Ok(mut export) = self.export.try_lock() {
+            export.take_if(|it| self.find_predecessor(it.successor).is_none());
         }
     }
 
@@ -54,13 +79,17 @@ impl Node {
         successor: GroupId,
         offset: u64,
     ) -> io::Result<Bytes> {
-        let mut export = self.cell_work().export.lock().await;
+        let mut export = self.export.lock().await;
         let is_copying = super::copy::is_copying(group.shard());
-        let file = match export.take().filter(|it| (it.0, it.1) == (successor, is_copying)) {
-            Some((.., file)) => file,
+        let file = match export
+            .take()
+            .filter(|it| (it.successor, it.is_copying) == (successor, is_copying))
+        {
+            Some(export) => export.file,
             None => {
-                let (shard, dir) = (group.shard().clone(), self.opener().snapshots.clone());
+                let (shard, dir) = (group.shard().clone(), self.snapshots.clone());
                 if !self
+                    .local
                     .log()
                     .space()
                     .has_room_for(shard.stats().message_bytes + shard.checkpoint_file_bytes())
@@ -70,9 +99,9 @@ impl Node {
                 SnapshotData::Live { shard, dir }.into_file().await?
             }
         };
-        *export = Some((successor, is_copying, file.clone()));
+        *export = Some(ShardExport { successor, is_copying, file: file.clone() });
         drop(export);
-        blocking::run_or_panic(move || {
+        tasks::run_or_panic(move || {
             let mut out = Vec::new();
             out.put_u64_le(file.read_meta()?.last_log_id.map_or(0, |at| at.index));
             out.put_u64_le(file.size()?);
@@ -90,8 +119,8 @@ impl Node {
         if is_idle && !group.is_current() {
             return Err(io::Error::other("its replica is behind"));
         }
-        let (log, end) = (self.log().clone(), group.shard().applied().unwrap_or_default());
-        blocking::run_or_panic(move || {
+        let (log, end) = (self.local.log().clone(), group.shard().applied().unwrap_or_default());
+        tasks::run_or_panic(move || {
             let mut out = BytesMut::from(&end.index.to_le_bytes()[..]);
             if first <= end.index {
                 let entries =

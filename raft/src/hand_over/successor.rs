@@ -1,124 +1,170 @@
-//! Builds this node's replica of a successor: it imports a snapshot of the predecessor, compares state
-//! hashes, follows the committed log up to the seal, and starts Raft.
+//! Builds this node's replica of a successor: it imports a snapshot of the predecessor, compares
+//! state hashes, follows the committed log up to the seal, and starts Raft.
 //!
 //! The hashes are compared before the seal, because hashing takes longer than a shard may pause. A
-//! copy that cannot reach the seal is discarded. The node then gets an empty replica from the placement.
+//! copy that cannot reach the seal is discarded. The node then gets an empty replica from the
+//! placement.
 
 use std::sync::Arc;
 
 use switchboard_engine::log::Log;
 use switchboard_engine::{GroupId, HandOverPhase, LogId, Shard};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
 
-use super::arrival;
-use super::copy::{self, ShardCopyError, discard, is_copying};
+use super::arrival::{self, ShardArrival};
+use super::copy::{self, CopyInstaller, ShardCopyError, is_copying};
+use super::monitor::HandOverMonitor;
 use crate::error::NodeOpenError;
 use crate::group::Group;
-use crate::node::Node;
+use crate::limits::HAND_OVER_RETRY_PAUSE;
+use crate::local_node::{GroupTable, LocalNode};
 use crate::openraft::snapshot::SnapshotData;
 use crate::openraft::transport::HandOverProgress;
-use crate::{blocking, planted_bugs};
+use crate::{planted_bugs, tasks};
 
-/// Takes the next step with `copy`, or begins one if that is due.
-pub(super) async fn advance(
-    node: &Node,
-    copy: &mut Option<Arc<Shard>>,
-) -> Result<(), ShardCopyError> {
-    let is_stored =
-        |id: &GroupId| node.group(*id).is_none() && node.opener().is_unfinished_copy(*id);
-    let (id, result) = if let Some(shard) = copy.take() {
-        (shard.group(), catch_up(node, shard).await)
-    } else if let Some(id) = node.log().groups().into_iter().find(is_stored) {
-        (id, node.opener().load(id).await.map(Some).map_err(Into::into))
-    } else if let Some((predecessor, id)) = find_shard_to_copy(node) {
-        (id, import(node, &predecessor, id).await)
-    } else if let Some(id) = arrival::find_due(node) {
-        (id, arrival::import(node, id).await)
-    } else {
-        return Ok(());
-    };
-    let Err(error) = result.map(|next| *copy = next) else { return Ok(()) };
-    *node.copy_progress().lock() = Default::default();
-    let error = if is_useless(node, id, &error) {
-        discard(node, id).await.err().unwrap_or(error)
-    } else {
-        error
-    };
-    if matches!(error, ShardCopyError::Outdated | ShardCopyError::Interrupted) {
-        return Ok(());
-    }
-    tracing::warn!(group = id, %error, "copy of a shard failed and will be retried");
-    *node.copy_progress().lock() =
-        (id, HandOverProgress { failure: error.to_string(), ..Default::default() });
-    Err(error)
+/// The task that makes this node's copies of shards, one at a time.
+pub(crate) struct ShardCopier {
+    local: Arc<LocalNode>,
+    groups: Arc<GroupTable>,
+    installer: CopyInstaller,
+    monitor: Arc<HandOverMonitor>,
+    stop: CancellationToken,
 }
 
-/// Any other copy is loaded again later. A seal may rely on it, and no new one can be made then.
-fn is_useless(node: &Node, id: GroupId, error: &ShardCopyError) -> bool {
-    match error {
-        ShardCopyError::Outdated | ShardCopyError::Differs(_) => true,
-        ShardCopyError::Open(NodeOpenError::Shard { source, .. }) if source.is_damage() => {
-            node.known_nodes().len() > 1
+impl ShardCopier {
+    pub(crate) fn new(
+        local: Arc<LocalNode>,
+        groups: Arc<GroupTable>,
+        installer: CopyInstaller,
+        monitor: Arc<HandOverMonitor>,
+        stop: CancellationToken,
+    ) -> Self {
+        Self { local, groups, installer, monitor, stop }
+    }
+
+    pub(crate) async fn run(self) {
+        let mut copy = None;
+        while !self.stop.is_cancelled() {
+            if self.advance(&mut copy).await.is_ok() {
+                let pause = super::pause(self.groups.meta(), copy.is_some());
+                self.stop.run_until_cancelled(pause).await;
+            } else {
+                self.stop.run_until_cancelled(sleep(HAND_OVER_RETRY_PAUSE)).await;
+                self.monitor.forget_copy();
+            }
         }
-        _ => !node.opener().is_unfinished_copy(id),
     }
-}
 
-/// Returns the predecessor and the id of its successor.
-fn find_shard_to_copy(node: &Node) -> Option<(Arc<Group>, GroupId)> {
-    node.meta().shard().meta(|meta| {
-        let range = meta.split()?.range;
-        let (predecessor, id) = (node.group(meta.group_of(range))?, range.successor_group());
-        let hand_over = predecessor.shard().hand_over()?;
-        // A node with a new disk replays old hand-overs, and must not take part in them again.
-        let is_due = (hand_over.successor, hand_over.phase) == (id, HandOverPhase::Copying)
-            && node.is_among(meta, meta.replicas_of(range))
-            && node.group(id).is_none();
-        is_due.then_some((predecessor, id))
-    })
-}
-
-async fn import(
-    node: &Node,
-    predecessor: &Group,
-    id: GroupId,
-) -> Result<Option<Arc<Shard>>, ShardCopyError> {
-    let (source, hand_over) = (predecessor.shard(), predecessor.shard().hand_over());
-    copy::check_room(node, 2 * (source.stats().message_bytes + source.checkpoint_file_bytes()))?;
-    let dir = node.opener().snapshots.clone();
-    let file = SnapshotData::Live { shard: source.clone(), dir }.into_file().await?;
-    copy::check_room(node, file.size()?)?;
-    let is_still_due =
-        || source.hand_over() == hand_over && find_shard_to_copy(node).is_some_and(|it| it.1 == id);
-    copy::import(node, id, file, is_still_due).await
-}
-
-/// Returns `None` once the copy has become a replica.
-async fn catch_up(node: &Node, copy: Arc<Shard>) -> Result<Option<Arc<Shard>>, ShardCopyError> {
-    let hand_over = copy.hand_over().ok_or(ShardCopyError::Outdated)?;
-    if hand_over.is_move() {
-        return arrival::catch_up(node, copy).await.map(|()| None);
+    fn arrival(&self, successor: GroupId) -> ShardArrival<'_> {
+        ShardArrival::new(&self.local, &self.groups, &self.monitor, &self.stop, successor)
     }
-    let predecessor = node.group(hand_over.predecessor).ok_or(ShardCopyError::Outdated)?;
-    let verified =
-        (copy.group(), HandOverProgress { copied_for: hand_over.id, ..Default::default() });
-    let is_verified = *node.copy_progress().lock() == verified;
-    let (log, source, target) = (node.log().clone(), predecessor.shard().clone(), copy.clone());
-    blocking::run_or_panic(move || {
-        if !is_verified {
-            verify(&log, &source, &target)?;
+
+    /// Takes the next step with `copy`, or begins one if that is due.
+    async fn advance(&self, copy: &mut Option<Arc<Shard>>) -> Result<(), ShardCopyError> {
+        let is_stored =
+            |id: &GroupId| self.groups.get(*id).is_none() && self.installer.has_unfinished(*id);
+        let (id, result) = if let Some(shard) = copy.take() {
+            (shard.group(), self.catch_up(shard).await)
+        } else if let Some(id) = self.local.log().groups().into_iter().find(is_stored) {
+            (id, self.installer.load(id).await.map(Some))
+        } else if let Some((predecessor, id)) = self.find_shard_to_copy() {
+            (id, self.import(&predecessor, id).await)
+        } else if let Some(id) = arrival::find_due(&self.local, &self.groups) {
+            (id, self.arrival(id).import(&self.installer).await)
+        } else {
+            return Ok(());
+        };
+        let Err(error) = result.map(|next| *copy = next) else { return Ok(()) };
+        self.monitor.forget_copy();
+        let error = if self.is_useless(id, &error) {
+            self.installer.discard(id).await.err().unwrap_or(error)
+        } else {
+            error
+        };
+        if matches!(error, ShardCopyError::Outdated | ShardCopyError::Interrupted) {
+            return Ok(());
         }
-        let skips_users = is_verified && planted_bugs::STALE_SUCCESSOR.is_planted();
-        follow(&log, source.group(), &target, source.applied().unwrap_or_default(), skips_users)
-    })
-    .await?;
-    if copy.hand_over().is_some_and(|it| it.phase == HandOverPhase::Sealed) {
-        return copy::take_over(node, copy, predecessor.is_leader()).await.map(|()| None);
+        tracing::warn!(group = id, %error, "copy of a shard failed and will be retried");
+        self.monitor
+            .report_copy(id, HandOverProgress { failure: error.to_string(), ..Default::default() });
+        Err(error)
     }
-    *node.copy_progress().lock() = verified;
-    Ok(Some(copy))
+
+    /// Whether a failed copy should be discarded. A copy that is kept is loaded again later: a seal
+    /// may rely on it, and no new copy can be made after the seal.
+    fn is_useless(&self, id: GroupId, error: &ShardCopyError) -> bool {
+        match error {
+            ShardCopyError::Outdated | ShardCopyError::Differs(_) => true,
+            ShardCopyError::Open(NodeOpenError::Shard { source, .. }) if source.is_damage() => {
+                self.groups.known_nodes().len() > 1
+            }
+            _ => !self.installer.has_unfinished(id),
+        }
+    }
+
+    /// Returns the predecessor and the id of its successor.
+    fn find_shard_to_copy(&self) -> Option<(Arc<Group>, GroupId)> {
+        self.groups.read_meta(|meta| {
+            let range = meta.split()?.range;
+            let (predecessor, id) =
+                (self.groups.get(meta.group_of(range))?, range.successor_group());
+            let hand_over = predecessor.shard().hand_over()?;
+            // A node with a new disk replays old hand-overs, and must not take part in them again.
+            let is_due = (hand_over.successor, hand_over.phase) == (id, HandOverPhase::Copying)
+                && self.local.is_among(meta, meta.replicas_of(range))
+                && self.groups.get(id).is_none();
+            is_due.then_some((predecessor, id))
+        })
+    }
+
+    async fn import(
+        &self,
+        predecessor: &Group,
+        id: GroupId,
+    ) -> Result<Option<Arc<Shard>>, ShardCopyError> {
+        let (source, hand_over) = (predecessor.shard(), predecessor.shard().hand_over());
+        self.installer
+            .check_room(2 * (source.stats().message_bytes + source.checkpoint_file_bytes()))?;
+        let dir = self.installer.snapshots().clone();
+        let file = SnapshotData::Live { shard: source.clone(), dir }.into_file().await?;
+        self.installer.check_room(file.size()?)?;
+        let is_still_due = || {
+            source.hand_over() == hand_over
+                && self.find_shard_to_copy().is_some_and(|it| it.1 == id)
+        };
+        self.installer.import(id, file, &is_still_due).await
+    }
+
+    /// Returns `None` once the copy has become a replica.
+    async fn catch_up(&self, copy: Arc<Shard>) -> Result<Option<Arc<Shard>>, ShardCopyError> {
+        let hand_over = copy.hand_over().ok_or(ShardCopyError::Outdated)?;
+        if hand_over.is_move() {
+            return self.arrival(copy.group()).catch_up(&self.installer, copy).await.map(|()| None);
+        }
+        let predecessor = self.groups.get(hand_over.predecessor).ok_or(ShardCopyError::Outdated)?;
+        let verified = HandOverProgress { copied_for: hand_over.id, ..Default::default() };
+        let is_verified = self.monitor.copy_progress(copy.group()) == verified;
+        let (log, source, target) =
+            (self.local.log().clone(), predecessor.shard().clone(), copy.clone());
+        tasks::run_or_panic(move || {
+            if !is_verified {
+                verify(&log, &source, &target)?;
+            }
+            let skips_users = is_verified && planted_bugs::STALE_SUCCESSOR.is_planted();
+            follow(&log, source.group(), &target, source.applied().unwrap_or_default(), skips_users)
+        })
+        .await?;
+        if copy.hand_over().is_some_and(|it| it.phase == HandOverPhase::Sealed) {
+            return self.installer.take_over(copy, predecessor.is_leader()).await.map(|()| None);
+        }
+        self.monitor.report_copy(copy.group(), verified);
+        Ok(Some(copy))
+    }
 }
 
-/// A node that is late may find the predecessor sealed. The states then differ by design.
+/// Compares the state hashes of the copy and its predecessor. A late node may find the predecessor
+/// sealed. The two states then differ by design, and are not compared.
 fn verify(log: &Log, predecessor: &Shard, copy: &Shard) -> Result<(), ShardCopyError> {
     copy::begin_log(log, copy)?;
     let (at, hash) = predecessor.state_hash_for(copy.group());

@@ -9,7 +9,7 @@
 //! otherwise one. `nodes` are voters and learners. Ids are in ascending order, so equal memberships
 //! have equal bytes.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use switchboard_engine::DecodeError;
@@ -93,8 +93,7 @@ pub(crate) fn decode_membership(bytes: Bytes) -> Result<RaftMembership, RaftCode
     for _ in 0..reader.u8()? {
         configs.push(read_ids(&mut reader)?.into_iter().collect::<BTreeSet<_>>());
     }
-    let nodes: BTreeMap<NodeId, ()> =
-        read_ids(&mut reader)?.into_iter().map(|id| (id, ())).collect();
+    let nodes: BTreeSet<NodeId> = read_ids(&mut reader)?.into_iter().collect();
     reader.expect_end()?;
     RaftMembership::new(configs, nodes)
         .map_err(|error| RaftCodecError::Membership { reason: error.to_string() })
@@ -107,6 +106,8 @@ fn read_ids(reader: &mut ByteReader) -> Result<Vec<NodeId>, DecodeError> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
 
     fn joint_membership() -> RaftMembership {

@@ -6,9 +6,8 @@ use openraft::raft::ClientWriteResult;
 use tokio::sync::oneshot;
 
 use super::GroupRaft;
-use super::responder::EntryResponder;
-use super::types::{EntryData, TypeConfig};
-use crate::propose::entry_sink::{CommitFuture, EntryOutcome, EntrySink, OutcomeCallback};
+use super::types::{EntryData, EntryResponder, TypeConfig};
+use crate::propose::{CommitFuture, EntryOutcome, EntrySink, OutcomeCallback};
 
 /// Writes entries to one group.
 pub(crate) struct RaftEntrySink(pub(crate) GroupRaft);

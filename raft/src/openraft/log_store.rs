@@ -29,7 +29,7 @@ use super::codec::{decode_vote, encode_vote};
 use super::convert::{entry_to_raft, payload_to_engine, to_engine, to_raft};
 use super::types::{RaftEntry, RaftLogId, RaftVote, TypeConfig};
 use crate::limits::{APPEND_BYTES_MAX, APPLY_READ_BYTES_MAX};
-use crate::{blocking, planted_bugs};
+use crate::{planted_bugs, tasks};
 
 /// One group's part of the node's log.
 #[derive(Clone)]
@@ -96,7 +96,7 @@ impl LogStore {
         if pinned.iter().all(PinnedEntry::is_cached) {
             return read_pinned(&pinned);
         }
-        blocking::run_independent(move || read_pinned(&pinned)).await.map_err(io::Error::other)?
+        tasks::run_independent(move || read_pinned(&pinned)).await.map_err(io::Error::other)?
     }
 
     fn log_id_at(&self, index: u64) -> io::Result<LogId> {

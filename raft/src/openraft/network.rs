@@ -26,9 +26,9 @@ use super::append_coalescing::{AppendMessage, CoalescedAppends};
 use super::snapshot::{RaftSnapshot, SnapshotData, SnapshotFile};
 use super::transport::{PeerRequest, PeerResponse, Transport, TransportError};
 use super::types::{RaftVote, SnapshotMeta, TypeConfig};
-use crate::blocking;
+use crate::NodeId;
 use crate::limits::APPENDS_IN_FLIGHT_MAX;
-use crate::node_id::NodeId;
+use crate::tasks;
 
 /// Creates the networks of one group.
 #[derive(Clone)]
@@ -232,7 +232,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                 unsent_snapshots.lock().insert(self.target, file);
             } else {
                 // Deleting a large file would hold up the event loop.
-                drop(blocking::run_independent(move || drop(file)).await);
+                drop(tasks::run_independent(move || drop(file)).await);
             }
             response.map(SnapshotResponse::new).map_err(|error| {
                 self.to_rpc_error(error, RPCTypes::InstallSnapshot, option.hard_ttl()).into()

@@ -22,8 +22,8 @@ use switchboard_engine::fs::{FileHandle, Files, OpenMode};
 
 use super::convert::{decode_stored_membership, to_raft};
 use super::types::{SnapshotMeta, TypeConfig};
-use crate::blocking;
 use crate::limits::SNAPSHOT_BUFFER_BYTES;
+use crate::tasks;
 
 pub(crate) type RaftSnapshot = openraft::alias::SnapshotOf<TypeConfig, SnapshotData>;
 
@@ -55,7 +55,7 @@ impl SnapshotDir {
         F: FnOnce(&mut dyn Write) -> io::Result<()> + Send + 'static,
     {
         let dir = self.clone();
-        let task = blocking::run(move || {
+        let task = tasks::run_blocking(move || {
             let mut partial = dir.create_partial()?;
             let mut writer = BufWriter::with_capacity(SNAPSHOT_BUFFER_BYTES, &mut partial.writer);
             export(&mut writer)?;

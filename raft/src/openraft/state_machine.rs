@@ -22,9 +22,9 @@ use super::apply_notifier::ApplyNotifier;
 use super::convert::{decode_stored_membership, payload_to_engine, to_engine, to_raft};
 use super::snapshot::{RaftSnapshot, SnapshotData, SnapshotDir};
 use super::types::{RaftLogId, Replies, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::blocking;
 use crate::limits::APPLY_COMMANDS_PER_TURN;
 use crate::planted_bugs;
+use crate::tasks;
 
 /// The state machine of one group.
 pub(crate) struct StateMachine {
@@ -104,7 +104,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     ) -> io::Result<()> {
         let file = snapshot.into_file().await?;
         let (shard, expected) = (self.shard.clone(), meta.clone());
-        let install = blocking::run(move || {
+        let install = tasks::run_blocking(move || {
             let found = file.read_meta()?;
             if found != expected {
                 let message = format!("snapshot file holds {found}, expected {expected}");
@@ -165,7 +165,7 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         // Before the first entry there is no state to checkpoint, and an empty snapshot is correct.
         if self.take_checkpoint && self.shard.applied().is_some() {
             let shard = self.shard.clone();
-            let taken = blocking::run(move || shard.checkpoint());
+            let taken = tasks::run_blocking(move || shard.checkpoint());
             taken.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
         }
         let current = self.current_checkpoint()?;

@@ -21,7 +21,7 @@ use switchboard_engine::GroupId;
 
 use super::snapshot::SnapshotFile;
 use super::types::{RaftVote, TypeConfig};
-use crate::node_id::NodeId;
+use crate::NodeId;
 use crate::planted_bugs;
 
 /// A request from one replica to another.
@@ -101,7 +101,8 @@ pub enum PeerResponse {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct HandOverProgress {
-    /// The id of the hand-over for which the node has a durable and verified copy; 0 if there is none.
+    /// The id of the hand-over for which the node has a durable and verified copy; 0 if there is
+    /// none.
     pub copied_for: u64,
     /// The successor has committed an entry of its own, so a majority has its state.
     pub has_taken_over: bool,
@@ -162,8 +163,8 @@ pub trait Transport: Send + Sync + 'static {
         snapshot: SnapshotFile,
     ) -> BoxFuture<'static, Result<RaftVote, TransportError>>;
 
-    /// Calls [`Node::hand_over_progress`](crate::Node::hand_over_progress) on a peer. Without this method,
-    /// shards with several replicas cannot be split.
+    /// Calls [`Node::hand_over_progress`](crate::Node::hand_over_progress) on a peer. Without this
+    /// method, shards with several replicas cannot be split.
     fn hand_over_progress(
         &self,
         to: NodeId,
@@ -172,8 +173,9 @@ pub trait Transport: Send + Sync + 'static {
         Box::pin(async move { Err(TransportError::Unreachable(to)) })
     }
 
-    /// Calls [`Node::answer_cell`](crate::Node::answer_cell) on the node of any cell that has this address.
-    /// The call fails when the connection is lost. Without this method, a cluster cannot be a cell.
+    /// Calls [`Node::answer_cell`](crate::Node::answer_cell) on the node of any cell that has this
+    /// address. The call fails when the connection is lost. Without this method, a cluster cannot
+    /// be a cell.
     fn call_cell(&self, _address: &str, _request: Bytes) -> BoxFuture<'static, io::Result<Bytes>> {
         Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
     }

@@ -10,26 +10,23 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use openraft::OptionalSend;
+use openraft::alias::LogIdOf;
 use openraft::impls::{self, leader_id_std};
+use openraft::raft::responder::Responder;
 use openraft::vote::RaftLeaderId;
+use openraft::{OptionalSend, RaftTypeConfig};
 use switchboard_engine::Reply;
+use tokio::sync::oneshot;
 
-use super::responder::EntryResponder;
-use crate::node_id::NodeId;
-
-#[cfg(not(feature = "simulation"))]
-use openraft::TokioRuntime as Runtime;
-
-#[cfg(feature = "simulation")]
-use crate::simulation::SimRuntime as Runtime;
+use super::runtime::RaftRuntime;
+use crate::NodeId;
 
 /// The type parameters of openraft in this crate.
 #[derive(Debug, Clone, Copy, Default, Eq, PartialEq, Ord, PartialOrd)]
 pub struct TypeConfig {}
 
 // `declare_raft_types!` cannot set the responder.
-impl openraft::RaftTypeConfig for TypeConfig {
+impl RaftTypeConfig for TypeConfig {
     type D = EntryData;
     type R = Replies;
     type NodeId = u64;
@@ -41,7 +38,7 @@ impl openraft::RaftTypeConfig for TypeConfig {
     type Entry = openraft::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
     type Responder<T: OptionalSend + 'static> = EntryResponder<T>;
     type Batch<T: OptionalSend + 'static> = impls::InlineBatch<T>;
-    type AsyncRuntime = Runtime;
+    type AsyncRuntime = RaftRuntime;
     type ErrorSource = impls::BoxedErrorSource;
 }
 
@@ -93,6 +90,27 @@ impl Replies {
     #[must_use]
     pub fn as_slice(&self) -> &[Reply] {
         &self.0
+    }
+}
+
+/// Passes the result of a committed entry on at once, on the task that has applied it.
+pub struct EntryResponder<T> {
+    /// Taken at the commit. A result that comes without a commit goes here as an error.
+    pub(super) committed: Option<oneshot::Sender<Result<(), T>>>,
+    pub(super) on_result: Box<dyn FnOnce(T) + Send>,
+}
+
+impl<C: RaftTypeConfig, T: Send + 'static> Responder<C, T> for EntryResponder<T> {
+    fn on_commit(&mut self, _: LogIdOf<C>) {
+        // Sending fails if the proposer has stopped.
+        drop(self.committed.take().map(|committed| committed.send(Ok(()))));
+    }
+
+    fn on_complete(self, result: T) {
+        match self.committed {
+            Some(committed) => drop(committed.send(Err(result))),
+            None => (self.on_result)(result),
+        }
     }
 }
 

@@ -26,12 +26,12 @@ use switchboard_engine::{Command, EntryBuilder};
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::entry_sink::{CommitFuture, EntryOutcome, EntrySink};
 use super::entry_size::EntrySizeLimit;
-use super::proposal_queue::{EntryDue, ProposalQueue};
-use super::queue_usage::{QueueBounds, QueueUsage};
-use super::queued_proposal::{FilledEntry, QueuedProposal, fill_entry, report_outcome};
+use super::queue::{EntryDue, ProposalQueue};
+use super::queue::{FilledEntry, QueuedProposal, fill_entry, report_outcome};
+use super::queue::{QueueBounds, QueueUsage};
 use super::replies::PendingReplies;
+use super::{CommitFuture, EntryOutcome, EntrySink};
 use crate::error::{OverloadReason, Overloaded, ProposeError};
 use crate::limits;
 use crate::time::log_time::LogTime;

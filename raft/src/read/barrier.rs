@@ -6,17 +6,25 @@
 //! share the next check.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use futures::FutureExt;
-use openraft::LinearizerOption;
-use openraft::errors::{LinearizableReadError, RaftError};
+use futures::future::BoxFuture;
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{Fatal, LinearizableReadError, RaftError};
+use openraft::{Instant, LinearizerOption, ServerState};
 use parking_lot::Mutex;
+use switchboard_engine::LogId;
 use tokio::sync::oneshot;
 
 use crate::error::BarrierError;
 use crate::openraft::GroupRaft;
-use crate::planted_bugs;
+use crate::openraft::config::ELECTION_TIMEOUT_MAX;
+use crate::openraft::convert::to_engine;
+use crate::openraft::types::TypeConfig;
+use crate::{NodeId, planted_bugs, tasks};
 
 /// How fresh a read has to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +78,11 @@ impl ReadBarrier {
         if planted_bugs::STALE_READ.is_planted() {
             return Ok(());
         }
+        self.join_next_check().await.unwrap_or(Err(BarrierError::Stopped))
+    }
+
+    /// This function is not `async`, so that the check is compiled in this crate only.
+    fn join_next_check(self: &Arc<Self>) -> oneshot::Receiver<Result<(), BarrierError>> {
         let (waiter, checked) = oneshot::channel();
         let was_running = {
             let mut queue = self.queue.lock();
@@ -77,9 +90,9 @@ impl ReadBarrier {
             std::mem::replace(&mut queue.is_running, true)
         };
         if !was_running {
-            tokio::spawn(self.clone().run());
+            tasks::spawn(self.clone().run());
         }
-        checked.await.unwrap_or(Err(BarrierError::Stopped))
+        checked
     }
 
     /// Repeats the check until no read waits.
@@ -114,5 +127,53 @@ impl ReadBarrier {
         })?;
         let ready = linearizer.await_ready(&self.raft).boxed().await;
         ready.map(drop).map_err(|_| BarrierError::Stopped)
+    }
+}
+
+/// Checks a leader's lease on the reader's own task, from the metrics that openraft has published.
+///
+/// The metrics may lag behind, but that only shortens the lease: until it ends, neither the leader
+/// nor a majority grants a vote. The exception is a transfer of leadership, which the metrics do
+/// not show.
+#[derive(Default)]
+pub(crate) struct LeaderLease {
+    /// Transfers that are not in `given_up_term` yet. A cancelled one stays counted, which is safe.
+    transfers: AtomicU64,
+    given_up_term: AtomicU64,
+}
+
+impl LeaderLease {
+    /// Whether the state at `applied` has every acknowledged write. If not, the reader asks
+    /// openraft.
+    pub(crate) fn allows_read(&self, raft: &GroupRaft, applied: Option<LogId>) -> bool {
+        let metrics = raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let voters = || metrics.membership_config.voter_ids();
+        let acked = metrics.last_quorum_acked.as_ref();
+        let has_lease = voters().eq([metrics.id])
+            || acked.is_some_and(|acked| acked.elapsed() < ELECTION_TIMEOUT_MAX);
+        // A leader knows what its predecessors committed only once it has an entry of its own term.
+        let is_current = applied.is_some_and(|at| at.term == metrics.current_term)
+            && applied >= metrics.local_committed.as_ref().map(to_engine);
+        // openraft itself transfers the leadership of a node that is no voter.
+        let may_transfer = !voters().any(|voter| voter == metrics.id)
+            || self.transfers.load(SeqCst) > 0
+            || self.given_up_term.load(SeqCst) >= metrics.current_term;
+        metrics.state == ServerState::Leader && has_lease && is_current && !may_transfer
+    }
+
+    /// Gives up the lease of the current term, and asks `to` to take over.
+    pub(crate) fn transfer<'a>(
+        &'a self,
+        raft: &'a GroupRaft,
+        to: NodeId,
+    ) -> BoxFuture<'a, Result<(), Fatal<TypeConfig>>> {
+        Box::pin(async move {
+            self.transfers.fetch_add(1, SeqCst);
+            raft.trigger().transfer_leader(to).await?;
+            self.given_up_term.fetch_max(raft.read_membership().await?.term, SeqCst);
+            self.transfers.fetch_sub(1, SeqCst);
+            Ok(())
+        })
     }
 }

@@ -1,4 +1,4 @@
-//! Creates a cluster: on [one node](single_node), or on [several nodes](cluster).
+//! Creates a cluster: on one node, or on [several nodes](cluster).
 //!
 //! Every step first checks whether it is done already. So if a crash or an unreachable node
 //! interrupts a call, the call can be repeated on the same node. It then continues where it
@@ -7,27 +7,103 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use futures::FutureExt;
+use futures::future::BoxFuture;
+use openraft::RaftMetrics;
 use openraft::errors::RaftError;
-use switchboard_engine::Command;
-use switchboard_engine::command::{Init, InitCluster, RaiseFormat, SetPlacement};
+use switchboard_engine::command::{Init, InitCluster, RaiseFormat, SetNode, SetPlacement};
+use switchboard_engine::{Command, GroupId};
 use tokio::time::Instant;
 
 use crate::NodeId;
 use crate::error::BootstrapError;
 use crate::group::Group;
-use crate::limits::SHARDS_MAX;
-use crate::node::Node;
+use crate::limits::{ONLY_VOTER_WAIT_MAX, SHARDS_MAX};
+use crate::local_node::{GroupOpener, GroupTable, LocalNode};
+use crate::openraft::types::TypeConfig;
 
 mod cluster;
-mod single_node;
 
-impl Node {
-    /// Returns random bytes. They come from the node's `Files` implementation, so they are
-    /// deterministic in a simulation.
-    pub fn random_bytes(&self) -> Result<[u8; 16], BootstrapError> {
+/// Creates the groups of a new cluster, and their first entries.
+pub(crate) struct Bootstrap {
+    local: Arc<LocalNode>,
+    groups: Arc<GroupTable>,
+    opener: Arc<GroupOpener>,
+}
+
+impl Bootstrap {
+    pub(crate) fn new(
+        local: Arc<LocalNode>,
+        groups: Arc<GroupTable>,
+        opener: Arc<GroupOpener>,
+    ) -> Self {
+        Self { local, groups, opener }
+    }
+
+    /// Creates a cluster of this node alone, and waits until the node leads every group.
+    pub(crate) fn create_single_node(
+        &self,
+        shards: u32,
+    ) -> BoxFuture<'_, Result<(), BootstrapError>> {
+        Box::pin(async move {
+            check_shard_count(shards)?;
+            let deadline = Instant::now() + ONLY_VOTER_WAIT_MAX;
+            let (meta, node_id) = (self.groups.meta(), self.local.id());
+            make_only_voter(meta, node_id).await?;
+            wait_until_leader(meta, node_id, deadline).await?;
+            // The number of shards is recorded before the groups of the shards are created.
+            self.init_cluster(shards, self.local.options().formats.newest, &|| self.random_bytes())
+                .await?;
+            self.record_own_node().await?;
+            self.record_placement(shards, &[node_id]).await?;
+            self.create_shards(shards, deadline).await?;
+            self.groups.update_shard_table();
+            Ok(())
+        })
+    }
+
+    /// Records this node's address and disk in the meta group if they are new or have changed.
+    async fn record_own_node(&self) -> Result<(), BootstrapError> {
+        let own = self.local.info();
+        if self.groups.known_nodes().contains(&own) {
+            return Ok(());
+        }
+        let set = SetNode { node_id: own.node_id, address: own.address, disk_id: own.disk_id };
+        propose(self.groups.meta(), vec![Command::SetNode(set)]).await
+    }
+
+    /// Creates all groups concurrently, so that they share the syncs of the log.
+    async fn create_shards(&self, shards: u32, deadline: Instant) -> Result<(), BootstrapError> {
+        if self.groups.read_meta(|meta| meta.cells().is_some()) {
+            for group in self.groups.all().iter().filter(|it| it.shard().applied().is_some()) {
+                // Fails if the group is dropped meanwhile.
+                let _ = wait_until_leader(group, self.local.id(), deadline).await;
+            }
+            return Ok(());
+        }
+        let is_pending = |id| self.groups.read_meta(|meta| meta.is_pending_successor(id));
+        let created =
+            (1..=shards).filter(|id| !is_pending(*id)).map(|id| self.create_lone_shard(id, 0));
+        futures::future::try_join_all(created).await.map(drop)
+    }
+
+    /// Creates a shard whose only replica is on this node, unless it exists.
+    pub(crate) fn create_lone_shard(
+        &self,
+        id: GroupId,
+        generation: u8,
+    ) -> BoxFuture<'_, Result<(), BootstrapError>> {
+        Box::pin(async move {
+            let group = self.opener.ensure(&self.groups, id).await?;
+            make_only_voter(&group, self.local.id()).await?;
+            wait_until_leader(&group, self.local.id(), Instant::now() + ONLY_VOTER_WAIT_MAX)
+                .await?;
+            self.init_shard(&group, generation).await
+        })
+    }
+
+    pub(crate) fn random_bytes(&self) -> Result<[u8; 16], BootstrapError> {
         let mut bytes = [0; 16];
-        self.options().files.fill_random(&mut bytes).map_err(BootstrapError::Random)?;
+        self.local.options().files.fill_random(&mut bytes).map_err(BootstrapError::Random)?;
         Ok(bytes)
     }
 
@@ -37,9 +113,9 @@ impl Node {
         &self,
         shards: u32,
         format: u32,
-        cluster_id: impl FnOnce() -> Result<[u8; 16], BootstrapError>,
+        cluster_id: &(dyn Fn() -> Result<[u8; 16], BootstrapError> + Sync),
     ) -> Result<(), BootstrapError> {
-        match self.shard_count() {
+        match self.groups.shard_count() {
             Some(found) if found != shards => {
                 Err(BootstrapError::OtherShardCount { requested: shards, found })
             }
@@ -47,7 +123,7 @@ impl Node {
             None => {
                 let command = InitCluster { cluster_id: cluster_id()?, shards, generation: 0 };
                 let raise_format = Command::RaiseFormat(RaiseFormat { to: format });
-                propose(self.meta(), vec![Command::InitCluster(command), raise_format]).await
+                propose(self.groups.meta(), vec![Command::InitCluster(command), raise_format]).await
             }
         }
     }
@@ -57,14 +133,14 @@ impl Node {
         if group.shard().is_initialized() {
             return Ok(());
         }
-        let rules = self.options().rules;
+        let rules = self.local.options().rules;
         let init = Init { generation, dedup_key: self.random_bytes()?, rules };
         propose(group, vec![Command::Init(init)]).await
     }
 
     /// Records a placement on `nodes` for each shard that has none.
     async fn record_placement(&self, shards: u32, nodes: &[NodeId]) -> Result<(), BootstrapError> {
-        let meta = self.meta();
+        let meta = self.groups.meta();
         let is_unplaced =
             |shard: &u32| meta.shard().meta(|meta| meta.placement().replicas(*shard).is_none());
         let place = |shard| Command::SetPlacement(SetPlacement { shard, replicas: nodes.to_vec() });
@@ -103,22 +179,13 @@ async fn wait_until_leader(
     deadline: Instant,
 ) -> Result<(), BootstrapError> {
     let timeout = deadline.saturating_duration_since(Instant::now());
-    let ready = group
-        .raft()
-        .wait(Some(timeout))
-        .metrics(
-            |metrics| {
-                // Once an entry of the leader's own term is applied, all earlier entries are
-                // applied too.
-                let applied_term = metrics.last_applied.map(|at| at.leader_id.term);
-                metrics.current_leader == Some(node_id)
-                    && applied_term == Some(metrics.current_term)
-            },
-            "the only voter leads",
-        )
-        .boxed()
-        .await;
-    ready.map(drop).map_err(|error| not_ready_error(group, &error))
+    // Once an entry of the leader's own term is applied, all earlier entries are applied too.
+    let is_ready = |metrics: &RaftMetrics<TypeConfig>| {
+        let applied_term = metrics.last_applied.map(|at| at.leader_id.term);
+        metrics.current_leader == Some(node_id) && applied_term == Some(metrics.current_term)
+    };
+    let ready = group.raft().wait_until("the only voter leads", timeout, &is_ready).await;
+    ready.map_err(|error| not_ready_error(group, &error))
 }
 
 async fn propose(group: &Group, commands: Vec<Command>) -> Result<(), BootstrapError> {

@@ -16,70 +16,63 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use futures::future::join_all;
 use switchboard_engine::command::ReadmitNode;
 use switchboard_engine::{Command, CommandStatus, META_GROUP, MetaState, Reply};
 use tokio_util::sync::CancellationToken;
 
+use super::placement::DropCheck;
 use crate::NodeId;
 use crate::error::MembershipError;
 use crate::group::Group;
 use crate::limits::DISK_REPLACEMENT_INTERVAL;
-use crate::node::{Node, WeakNode};
+use crate::local_node::{GroupTable, LocalNode};
+use crate::tasks::join_all;
 
-/// Runs the readmission steps (see the module documentation) in the groups that this node leads,
-/// until the node shuts down.
-pub(crate) async fn run(node: WeakNode, stop: CancellationToken) {
-    loop {
-        tokio::select! {
-            biased;
-            () = stop.cancelled() => return,
-            () = tokio::time::sleep(DISK_REPLACEMENT_INTERVAL) => {}
-        }
-        let Some(node) = node.upgrade() else { return };
-        let groups = node.groups();
-        let led = groups.iter().filter(|group| group.is_leader()).map(|group| async {
-            finish_abandoned_voter_change(group).await;
-            node.remove_lost_disks(group).await;
-        });
-        let round = async {
-            join_all(led).await;
-            node.readmit_removed_nodes().await;
-        };
-        // A change that the shutdown interrupts is repeated by the next leader.
-        let _ = stop.run_until_cancelled(round).await;
-    }
+/// The task that readmits nodes with new disks.
+pub(crate) struct DiskReplacement {
+    local: Arc<LocalNode>,
+    groups: Arc<GroupTable>,
 }
 
-/// Completes a change of voters that an earlier leader left unfinished. Does nothing while
-/// `membership_lock` is held, because this node is then making a change itself.
-async fn finish_abandoned_voter_change(group: &Group) {
-    if group.membership_lock.try_lock().is_err() || !group.is_changing_voters().await {
-        return;
+impl DiskReplacement {
+    pub(crate) fn new(local: Arc<LocalNode>, groups: Arc<GroupTable>) -> Self {
+        Self { local, groups }
     }
-    match group.finish_voter_change().await {
-        Ok(()) => tracing::info!(group = group.id(), "completed an unfinished change of voters"),
-        Err(MembershipError::InProgress) => {}
-        Err(error) => {
-            tracing::warn!(
-                group = group.id(), %error, "unfinished change of voters could not be completed"
-            );
+
+    /// Runs the readmission steps (see the module documentation) in the groups that this node
+    /// leads, until the node shuts down.
+    pub(crate) async fn run(self, stop: CancellationToken) {
+        loop {
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                () = tokio::time::sleep(DISK_REPLACEMENT_INTERVAL) => {}
+            }
+            let groups = self.groups.all();
+            let led = groups.iter().filter(|group| group.is_leader()).map(|group| async {
+                finish_abandoned_voter_change(group).await;
+                self.remove_lost_disks(group).await;
+            });
+            let round = async {
+                join_all(led).await;
+                self.readmit_removed_nodes().await;
+            };
+            // A change that the shutdown interrupts is repeated by the next leader.
+            let _ = stop.run_until_cancelled(round).await;
         }
     }
-}
 
-impl Node {
     /// Removes nodes with lost disks from a group. Learners are removed too, so that the leader
     /// forgets their progress.
     async fn remove_lost_disks(&self, group: &Arc<Group>) {
         // An outdated placement could name a node that has been readmitted since.
         let staleness_ms_max = DISK_REPLACEMENT_INTERVAL.as_millis();
-        if self.meta().staleness().ms.is_none_or(|ms| u128::from(ms) > staleness_ms_max) {
+        if self.groups.meta().staleness().ms.is_none_or(|ms| u128::from(ms) > staleness_ms_max) {
             return;
         }
         let returning =
             |meta: &MetaState| meta.placement().returning().map(|(node_id, _)| node_id).collect();
-        let lost: BTreeSet<NodeId> = self.meta().shard().meta(returning);
+        let lost: BTreeSet<NodeId> = self.groups.read_meta(returning);
         let status = group.status();
         let removed = if status.voters.iter().any(|voter| lost.contains(voter)) {
             group.remove_voters(&lost).await
@@ -103,17 +96,18 @@ impl Node {
     /// Records the new disks of nodes that have left every group. Only the meta group's leader does
     /// this.
     async fn readmit_removed_nodes(&self) {
-        if !self.meta().is_leader() {
+        if !self.groups.meta().is_leader() {
             return;
         }
         let returning: Vec<_> =
-            self.meta().shard().meta(|meta| meta.placement().returning().collect());
+            self.groups.read_meta(|meta| meta.placement().returning().collect());
         for (node_id, disk_id) in returning {
             if !self.has_left_every_group(node_id).await {
                 continue;
             }
             let readmit = ReadmitNode { node_id, disk_id, is_forgotten: true };
-            let Ok(replies) = self.meta().propose(vec![Command::ReadmitNode(readmit)]) else {
+            let Ok(replies) = self.groups.meta().propose(vec![Command::ReadmitNode(readmit)])
+            else {
                 continue;
             };
             match replies.await.as_deref() {
@@ -131,13 +125,30 @@ impl Node {
 
     async fn has_left_every_group(&self, node: NodeId) -> bool {
         let shards: Vec<_> =
-            self.meta().shard().meta(|meta| meta.shard_groups().map(|it| it.1).collect());
+            self.groups.read_meta(|meta| meta.shard_groups().map(|it| it.1).collect());
         for group in std::iter::once(META_GROUP).chain(shards) {
-            if !self.is_replica_unneeded(group, node).await {
+            if !DropCheck::new(&self.local, &self.groups).is_replica_unneeded(group, node).await {
                 tracing::debug!(group, node, "group still depends on a lost disk");
                 return false;
             }
         }
         true
+    }
+}
+
+/// Completes a change of voters that an earlier leader left unfinished. Does nothing while this
+/// node is making a change itself.
+async fn finish_abandoned_voter_change(group: &Group) {
+    if group.has_own_change_in_progress() || !group.is_changing_voters().await {
+        return;
+    }
+    match group.finish_voter_change().await {
+        Ok(()) => tracing::info!(group = group.id(), "completed an unfinished change of voters"),
+        Err(MembershipError::InProgress) => {}
+        Err(error) => {
+            tracing::warn!(
+                group = group.id(), %error, "unfinished change of voters could not be completed"
+            );
+        }
     }
 }

@@ -12,66 +12,26 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::FutureExt;
+use futures::future::BoxFuture;
 use openraft::async_runtime::WatchReceiver;
 use switchboard_engine::{GroupId, META_GROUP};
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::NodeId;
-use crate::error::TransferError;
 use crate::group::Group;
 use crate::group::status::{GroupStatus, ReplicaRole};
-use crate::limits::{
-    BALANCE_ENTRIES_BEHIND_MAX, BALANCE_INTERVAL, TRANSFER_POLL_INTERVAL, TRANSFER_WAIT_MAX,
-};
-use crate::node::Node;
+use crate::limits::{BALANCE_ENTRIES_BEHIND_MAX, BALANCE_INTERVAL};
+use crate::local_node::GroupTable;
+use crate::tasks::join_all;
 
-impl Group {
-    /// Transfers leadership to another voter, and waits until this replica sees that voter lead.
-    pub async fn transfer_leader(&self, to: NodeId) -> Result<(), TransferError> {
-        let status = self.status();
-        if status.leader == Some(to) {
-            return Ok(());
+/// Transfers every group that this node leads to the most up-to-date voter.
+pub(crate) fn transfer_all(groups: Vec<Arc<Group>>) -> BoxFuture<'static, Vec<()>> {
+    join_all(groups.into_iter().map(|group| async move {
+        let Some(to) = choose_successor(group.node_id(), &group.status()) else { return };
+        if let Err(error) = group.transfer_leader(to).await {
+            tracing::warn!(group = group.id(), to, %error, "leadership was not transferred");
         }
-        if status.role != ReplicaRole::Leader {
-            return Err(TransferError::NotLeader { leader: status.leader });
-        }
-        if !status.voters.contains(&to) {
-            return Err(TransferError::NotVoter { node: to, voters: status.voters });
-        }
-        // Once openraft begins a transfer, it refuses all writes until the next election. So ask
-        // first whether the other replica can take over.
-        if !self.can_peer_vote(to).await {
-            return Err(TransferError::Refused { node: to });
-        }
-        let stopped = |_| TransferError::Stopped;
-        self.lease.transfer(self.raft(), to).boxed().await.map_err(stopped)?;
-        let deadline = Instant::now() + TRANSFER_WAIT_MAX;
-        while Instant::now() < deadline {
-            if self.leader() == Some(to) {
-                return Ok(());
-            }
-            tokio::time::sleep(TRANSFER_POLL_INTERVAL).await;
-        }
-        Err(TransferError::Refused { node: to })
-    }
-}
-
-impl Node {
-    /// Transfers every group that this node leads to the most up-to-date voter. If a transfer
-    /// fails, an election follows when this node stops.
-    pub async fn hand_over_leadership(&self) {
-        let node_id = self.node_id();
-        let transfers = self.groups().into_iter().map(|group| async move {
-            let status = group.status();
-            let Some(to) = choose_successor(node_id, &status) else { return };
-            if let Err(error) = group.transfer_leader(to).await {
-                tracing::warn!(group = group.id(), to, %error, "leadership was not transferred");
-            }
-        });
-        futures::future::join_all(transfers).await;
-    }
+    }))
 }
 
 /// The other voter that holds the most entries, or `None` if this node does not lead. Among equals,
@@ -105,7 +65,8 @@ fn distribute_leaders(replicas: &BTreeMap<GroupId, Vec<NodeId>>) -> BTreeMap<Gro
     let first = |(group, voters): (&GroupId, &Vec<NodeId>)| {
         default_leader(*group, voters).map(|leader| (*group, leader))
     };
-    let mut leaders: BTreeMap<GroupId, NodeId> = replicas.iter().filter_map(first).collect();
+    let mut leaders = BTreeMap::new();
+    leaders.extend(replicas.iter().filter_map(first));
     let mut led_groups: BTreeMap<NodeId, usize> = BTreeMap::new();
     for node in replicas.values().flatten() {
         led_groups.entry(*node).or_default();
@@ -130,12 +91,13 @@ fn distribute_leaders(replicas: &BTreeMap<GroupId, Vec<NodeId>>) -> BTreeMap<Gro
 
 /// The desired leader of each shard, by the placement in the meta group.
 fn compute_desired_leaders(meta: &Group) -> BTreeMap<GroupId, NodeId> {
-    let replicas = meta.shard().meta(|state| {
+    let mut replicas = BTreeMap::new();
+    meta.shard().meta(|state| {
         let shards = state.shard_groups().filter_map(|(shard, group)| {
             let replicas = state.placement().replicas(shard)?.to_vec();
             Some((group, replicas))
         });
-        shards.collect()
+        replicas.extend(shards);
     });
     distribute_leaders(&replicas)
 }
@@ -165,7 +127,7 @@ fn plan_transfers(
 /// Transfers groups to their desired leaders, one at a time, until the node shuts down.
 pub(crate) async fn balance_leaders(
     node_id: NodeId,
-    groups: impl Fn() -> Vec<Arc<Group>> + Send,
+    groups: Arc<GroupTable>,
     stop: CancellationToken,
 ) {
     let mut pause = BALANCE_INTERVAL;
@@ -175,7 +137,7 @@ pub(crate) async fn balance_leaders(
             () = stop.cancelled() => return,
             () = tokio::time::sleep(pause) => {}
         }
-        let groups = groups();
+        let groups = groups.all();
         // A leader without a quorum does not know how far its followers have caught up.
         let has_quorum = |group: &&Arc<Group>| {
             let metrics = group.raft().metrics();

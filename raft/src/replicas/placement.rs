@@ -15,18 +15,20 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use switchboard_engine::log::{Log, Record};
 use switchboard_engine::{GroupId, META_GROUP, MetaState, Shard};
+use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use crate::NodeId;
-use crate::blocking;
 use crate::error::NodeOpenError;
 use crate::group::Group;
 use crate::hand_over::arrival;
 use crate::limits::{DROP_REPLICA_WAIT_MAX, PLACEMENT_RETRY_INTERVAL};
-use crate::node::{Node, WeakNode};
+use crate::local_node::{GroupOpener, GroupTable, LocalNode};
 use crate::openraft::transport::{PeerRequest, PeerResponse};
+use crate::tasks::{self, join_all};
 
 /// The groups whose replicas on this node differ from the placement.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -36,86 +38,106 @@ struct PlacementDiff {
     to_drop: Vec<GroupId>,
 }
 
-/// Keeps this node's replicas in line with the placement until the node shuts down.
-pub(crate) async fn follow_placement(node: WeakNode, stop: CancellationToken) {
-    let (mut applied, takeovers) = match node.upgrade() {
-        Some(node) => (node.meta().watch_applied(), node.takeovers().clone()),
-        None => return,
-    };
-    loop {
-        applied.borrow_and_update();
-        let Some(node) = node.upgrade() else { return };
-        let is_complete = apply_placement(&node).await;
-        drop(node);
-        // Retry soon if a replica could not be created or dropped. Every other change arrives as an
-        // entry of the meta group, which wakes this loop.
-        let pause = if is_complete { Duration::from_secs(3_600) } else { PLACEMENT_RETRY_INTERVAL };
-        tokio::select! {
-            biased;
-            () = stop.cancelled() => return,
-            changed = applied.changed() => if changed.is_err() { return },
-            // A late copy may become a replica after its shard has left this node.
-            () = takeovers.notified() => {}
-            () = tokio::time::sleep(pause) => {}
-        }
-    }
+/// Creates and drops the replicas of this node.
+pub(crate) struct PlacementFollower {
+    local: Arc<LocalNode>,
+    groups: Arc<GroupTable>,
+    opener: Arc<GroupOpener>,
+    /// Notified when the copy of a shard has become a replica.
+    takeovers: Arc<Notify>,
 }
 
-/// Creates and drops replicas. Returns false if some could not be created or dropped yet.
-async fn apply_placement(node: &Node) -> bool {
-    if node.meta().shard().meta(|meta| meta.cells().is_some()) {
-        node.update_shard_table();
-        node.drop_obsolete_replicas().await;
+impl PlacementFollower {
+    pub(crate) fn new(
+        local: Arc<LocalNode>,
+        groups: Arc<GroupTable>,
+        opener: Arc<GroupOpener>,
+        takeovers: Arc<Notify>,
+    ) -> Self {
+        Self { local, groups, opener, takeovers }
     }
-    let PlacementDiff { to_create, to_drop } = diff_placement(node);
-    let mut is_complete = true;
-    for (shard, id) in to_create {
-        is_complete &= node.create_replica(id).await.unwrap_or_else(|error| {
-            tracing::error!(shard, %error, "replica of a shard could not be created");
-            false
-        });
-    }
-    for id in to_drop {
-        is_complete &= node.drop_replica_if_unneeded(id).await;
-    }
-    node.update_shard_table();
-    is_complete
-}
 
-fn diff_placement(node: &Node) -> PlacementDiff {
-    node.meta().shard().meta(|meta| {
-        let node_id = node.node_id();
-        // A node with a new disk replays the meta log, and must skip the placements of its old disk.
-        let is_known = node.is_among(meta, &[node_id]);
-        let placement = meta.placement();
-        let mut diff = PlacementDiff::default();
-        for (shard, id) in meta.shard_groups() {
-            let has_replica = node.group(id).is_some();
-            let is_placed = placement.may_have_replica(shard, node_id);
-            if is_known && is_placed && !has_replica {
-                diff.to_create.push((shard, id));
-            } else if !is_placed && has_replica {
-                diff.to_drop.push(id);
+    /// Keeps this node's replicas in line with the placement until the node shuts down.
+    pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
+        let mut applied = self.groups.meta().watch_applied();
+        loop {
+            applied.borrow_and_update();
+            let is_complete = self.apply_placement().await;
+            // Retry soon if a replica could not be created or dropped. Every other change arrives
+            // as an entry of the meta group, which wakes this loop.
+            let pause =
+                if is_complete { Duration::from_secs(3_600) } else { PLACEMENT_RETRY_INTERVAL };
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => return,
+                changed = applied.changed() => if changed.is_err() { return },
+                // A late copy may become a replica after its shard has left this node.
+                () = self.takeovers.notified() => {}
+                () = tokio::time::sleep(pause) => {}
             }
         }
-        diff
-    })
-}
+    }
 
-impl Node {
+    /// Creates and drops replicas. Returns false if some could not be created or dropped yet.
+    async fn apply_placement(&self) -> bool {
+        if self.groups.read_meta(|meta| meta.cells().is_some()) {
+            self.groups.update_shard_table();
+            self.drop_obsolete_replicas().await;
+        }
+        let PlacementDiff { to_create, to_drop } = self.diff_placement();
+        let mut is_complete = true;
+        for (shard, id) in to_create {
+            is_complete &= self.create_replica(id).await.unwrap_or_else(|error| {
+                tracing::error!(shard, %error, "replica of a shard could not be created");
+                false
+            });
+        }
+        for id in to_drop {
+            is_complete &= self.drop_replica_if_unneeded(id).await;
+        }
+        self.groups.update_shard_table();
+        is_complete
+    }
+
+    fn diff_placement(&self) -> PlacementDiff {
+        self.groups.read_meta(|meta| {
+            let node_id = self.local.id();
+            // A node with a new disk replays the meta log, and must skip the placements of its old
+            // disk.
+            let is_known = self.local.is_among(meta, &[node_id]);
+            let placement = meta.placement();
+            let mut diff = PlacementDiff::default();
+            for (shard, id) in meta.shard_groups() {
+                let has_replica = self.groups.get(id).is_some();
+                let is_placed = placement.may_have_replica(shard, node_id);
+                if is_known && is_placed && !has_replica {
+                    diff.to_create.push((shard, id));
+                } else if !is_placed && has_replica {
+                    diff.to_drop.push(id);
+                }
+            }
+            diff
+        })
+    }
+
+    /// Returns a group, and creates a replica of it even if the placement does not name this node.
+    #[cfg(feature = "simulation")]
+    pub(crate) async fn ensure_replica(&self, id: GroupId) -> Result<Arc<Group>, NodeOpenError> {
+        self.opener.ensure(&self.groups, id).await
+    }
+
     /// Creates an empty replica. Returns false if a hand-over may still provide a full one.
     async fn create_replica(&self, id: GroupId) -> Result<bool, NodeOpenError> {
-        if self.meta().shard().meta(|meta| self.awaits_seal(meta, id)) {
+        if self.groups.read_meta(|meta| self.awaits_seal(meta, id)) {
             return Ok(false);
         }
-        let _lock = self.lock_opening().await;
-        if self.group(id).is_none() {
-            if self.opener().is_unfinished_copy(id) {
+        let writer = self.groups.lock().await;
+        if self.groups.get(id).is_none() {
+            if self.opener.is_unfinished_copy(id) {
                 return Ok(false);
             }
-            let may_have_voted =
-                !self.meta().shard().meta(|meta| self.has_missed_hand_over(meta, id));
-            self.insert_group(self.opener().open_or_create(id, may_have_voted).await?);
+            let may_have_voted = !self.groups.read_meta(|meta| self.has_missed_hand_over(meta, id));
+            writer.insert(self.opener.open_or_create(id, may_have_voted).await?);
         }
         Ok(true)
     }
@@ -123,31 +145,34 @@ impl Node {
     fn awaits_seal(&self, meta: &MetaState, id: GroupId) -> bool {
         let current = meta.split().map(|it| it.range).filter(|it| it.successor_group() == id);
         let is_sealed = current.is_some_and(|range| {
-            self.group(meta.group_of(range)).is_some_and(|it| !it.shard().range().covers(range))
+            self.groups
+                .get(meta.group_of(range))
+                .is_some_and(|it| !it.shard().range().covers(range))
         });
         (meta.is_pending_successor(id) && !is_sealed)
             || arrival::find_open(meta).is_some_and(|it| it.successor == id)
     }
 
-    /// A move ends only after its replica exists. So a node that is recorded for a successor, but has
-    /// no data of it, has never been part of it. Its empty replica may vote like any that lags behind.
+    /// A move ends only after its replica exists. So a node that is recorded for a successor, but
+    /// has no data of it, has never been part of it. Its empty replica may vote like any that lags
+    /// behind.
     fn has_missed_hand_over(&self, meta: &MetaState, id: GroupId) -> bool {
         let shard = meta.shard_groups().find(|(_, group)| *group == id);
         let nodes = shard.and_then(|(shard, _)| meta.placement().replicas(shard));
-        id > meta.original_shards() && self.is_among(meta, nodes.unwrap_or_default())
+        id > meta.original_shards() && self.local.is_among(meta, nodes.unwrap_or_default())
     }
 
     /// Drops the groups of shards that are now in another cell.
     async fn drop_obsolete_replicas(&self) {
-        for group in self.groups() {
-            if !self.meta().shard().meta(|meta| meta.is_obsolete(group.id())) {
+        for group in self.groups.all() {
+            if !self.groups.read_meta(|meta| meta.is_obsolete(group.id())) {
                 continue;
             }
-            let (_lock, log) = (self.lock_opening().await, self.log().clone());
+            let (writer, log) = (self.groups.lock().await, self.local.log().clone());
             // With an older meta state after a crash, the node would create the replica again.
-            if blocking::run_or_panic(move || log.flush()).await.is_ok() {
+            if tasks::run_or_panic(move || log.flush()).await.is_ok() {
                 group.set_leaving(true);
-                self.remove_group(group.id());
+                writer.remove(group.id());
                 self.drop_replica(group).await;
             }
         }
@@ -161,27 +186,71 @@ impl Node {
     /// or store entries after the leader's answer.
     pub(crate) async fn drop_replica_if_unneeded(&self, id: GroupId) -> bool {
         debug_assert_ne!(id, META_GROUP, "every node replicates the meta group");
-        let _lock = self.lock_opening().await;
-        let (node_id, Some(group)) = (self.node_id(), self.group(id)) else { return false };
-        let others = self.list_possible_leaders(Some(&group)).await;
-        if !self.is_drop_confirmed(id, node_id, &others).await {
+        let writer = self.groups.lock().await;
+        let (node_id, Some(group)) = (self.local.id(), self.groups.get(id)) else { return false };
+        let check = DropCheck::new(&self.local, &self.groups);
+        let others = check.list_possible_leaders(Some(&group)).await;
+        if !check.is_drop_confirmed(id, node_id, &others).await {
             return false;
         }
         group.set_leaving(true);
-        self.remove_group(id);
-        if !self.is_drop_confirmed(id, node_id, &others).await {
+        writer.remove(id);
+        if !check.is_drop_confirmed(id, node_id, &others).await {
             group.set_leaving(false);
-            self.insert_group(group);
+            writer.insert(group);
             return false;
         }
         self.drop_replica(group).await;
         true
     }
 
+    /// Stops a replica that was removed from the group table, and deletes its data.
+    fn drop_replica(&self, group: Arc<Group>) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let id = group.id();
+            group.shutdown().await;
+            let shard = group.shard().clone();
+            if let Err(error) = tasks::run_blocking(move || shard.begin_removal()).await {
+                tracing::error!(
+                    group = id, %error, "state of a dropped replica could not be closed"
+                );
+                return;
+            }
+            // The log has to drop the group before the files are deleted. Otherwise, after a crash
+            // in between, the log would contain a group without files.
+            if let Err(reason) = drop_from_log(self.local.log(), id).await {
+                tracing::error!(group = id, reason, "replica could not be dropped from the log");
+                return;
+            }
+            drop(group);
+            tracing::info!(group = id, "replica dropped: it was moved to another node");
+            let (files, dir) =
+                (self.local.options().files.clone(), self.local.options().data_dir.clone());
+            let removed = tasks::run_blocking(move || Shard::remove_files(&files, &dir, id)).await;
+            if let Ok(Err(error)) = removed {
+                tracing::error!(
+                    group = id, %error, "files of a dropped replica could not be deleted"
+                );
+            }
+        })
+    }
+}
+
+/// Asks the leader of a group whether a replica may be dropped.
+pub(crate) struct DropCheck<'a> {
+    local: &'a LocalNode,
+    groups: &'a GroupTable,
+}
+
+impl<'a> DropCheck<'a> {
+    pub(crate) fn new(local: &'a LocalNode, groups: &'a GroupTable) -> Self {
+        Self { local, groups }
+    }
+
     /// Whether the group's leader, on this node or another one, confirms that no voter depends on
     /// the replica of `node`.
     pub(crate) async fn is_replica_unneeded(&self, id: GroupId, node: NodeId) -> bool {
-        let group = self.group(id);
+        let group = self.groups.get(id);
         if let Some(group) = &group
             && group.may_drop_replica(node).await
         {
@@ -195,11 +264,12 @@ impl Node {
     /// Returns the other nodes that might lead the group: all known cluster nodes, plus the members
     /// listed by the local replica.
     async fn list_possible_leaders(&self, group: Option<&Arc<Group>>) -> BTreeSet<NodeId> {
-        let mut others: BTreeSet<_> = self.known_nodes().iter().map(|node| node.node_id).collect();
+        let mut others: BTreeSet<_> =
+            self.groups.known_nodes().iter().map(|node| node.node_id).collect();
         if let Some(group) = group {
             others.extend(group.members().await.unwrap_or_default());
         }
-        others.remove(&self.node_id());
+        others.remove(&self.local.id());
         others
     }
 
@@ -213,36 +283,12 @@ impl Node {
     ) -> bool {
         let asked = others.iter().map(|other| {
             let request = PeerRequest::MayDropReplica { node };
-            self.options().transport.call(*other, id, request, Some(DROP_REPLICA_WAIT_MAX))
+            self.local.transport().call(*other, id, request, Some(DROP_REPLICA_WAIT_MAX))
         });
-        let responses = futures::future::join_all(asked).await;
+        let responses = join_all(asked).await;
         responses.iter().any(|response| {
             matches!(response, Ok(PeerResponse::MayDropReplica { is_certain: true }))
         })
-    }
-
-    /// Stops a replica that was removed from the group table, and deletes its data.
-    async fn drop_replica(&self, group: Arc<Group>) {
-        let id = group.id();
-        group.shutdown().await;
-        let shard = group.shard().clone();
-        if let Err(error) = blocking::run(move || shard.begin_removal()).await {
-            tracing::error!(group = id, %error, "state of a dropped replica could not be closed");
-            return;
-        }
-        // The log has to drop the group before the files are deleted. Otherwise, after a crash in
-        // between, the log would contain a group without files.
-        if let Err(reason) = drop_from_log(self.log(), id).await {
-            tracing::error!(group = id, reason, "replica could not be dropped from the log");
-            return;
-        }
-        drop(group);
-        tracing::info!(group = id, "replica dropped: it was moved to another node");
-        let (files, dir) = (self.options().files.clone(), self.options().data_dir.clone());
-        let removed = blocking::run(move || Shard::remove_files(&files, &dir, id)).await;
-        if let Ok(Err(error)) = removed {
-            tracing::error!(group = id, %error, "files of a dropped replica could not be deleted");
-        }
     }
 }
 

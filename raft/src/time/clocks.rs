@@ -23,7 +23,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use switchboard_engine::Clock;
 
-use super::pace::{ClockPace, whole_millis};
+use super::{ClockPace, whole_millis};
 use crate::NodeId;
 use crate::limits::{CLOCK_JUMP_MAX_MS, CLOCK_READING_AGE_MAX, CLOCK_STEADY_MIN};
 

@@ -56,7 +56,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::clocks::ClusterClocks;
-use super::pace::whole_millis;
+use super::whole_millis;
 use crate::NodeId;
 use crate::limits::{
     CLOCK_DRIFT_MAX_PART, CLOCK_JUMP_MAX_MS, CLOCK_STEADY_MIN, LEAP_FOLLOWED_MS_MAX,

@@ -12,7 +12,7 @@ use switchboard_engine::{
 use tokio::sync::Semaphore;
 
 use super::*;
-use crate::propose::entry_sink::OutcomeCallback;
+use crate::propose::OutcomeCallback;
 use crate::time::clocks::ClusterClocks;
 
 const BOUNDS: QueueBounds = QueueBounds { commands_max: 1_000, bytes_max: 8 << 20 };

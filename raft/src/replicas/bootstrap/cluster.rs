@@ -11,81 +11,83 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use switchboard_engine::command::SetNode;
 use switchboard_engine::{Command, FORMAT_OLDEST, NodeInfo, group_of_shard};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{check_shard_count, make_only_voter, propose, wait_until_leader};
+use super::{Bootstrap, check_shard_count, make_only_voter, propose, wait_until_leader};
 use crate::NodeId;
 use crate::error::{BootstrapError, ClusterBootstrapError, MembershipError};
 use crate::group::Group;
 use crate::limits::{BOOTSTRAP_WAIT_MAX, MEMBERSHIP_RETRY_PAUSE};
-use crate::node::Node;
 
-impl Node {
-    /// Creates the meta group of a new cluster on this node alone, and records all nodes in it.
-    ///
-    /// The caller chooses a random `cluster_id`, and can store it before it is used. If the cluster
-    /// was already created with the same arguments, this call changes nothing.
-    pub async fn bootstrap_cluster(
-        &self,
+impl Bootstrap {
+    /// Creates the meta group on this node alone, and records all `nodes` in it.
+    pub(crate) fn create_cluster<'a>(
+        &'a self,
         cluster_id: [u8; 16],
         shards: u32,
-        nodes: &[NodeInfo],
-    ) -> Result<(), ClusterBootstrapError> {
-        check_shard_count(shards)?;
-        let deadline = Instant::now() + BOOTSTRAP_WAIT_MAX;
-        self.become_only_voter(self.meta(), deadline).await?;
-        // The other nodes may run an older release, so the cluster starts with the oldest format.
-        self.init_cluster(shards, FORMAT_OLDEST, || Ok(cluster_id)).await?;
-        let known = self.known_nodes();
-        for NodeInfo { node_id, address, disk_id } in nodes.iter().filter(|n| !known.contains(n)) {
-            let set = SetNode { node_id: *node_id, address: address.clone(), disk_id: *disk_id };
-            propose(self.meta(), vec![Command::SetNode(set)]).await?;
-        }
-        // Use all nodes that the meta group knows, not only `nodes`: a shard without a recorded
-        // placement has a replica on each of them.
-        let node_ids: Vec<NodeId> = self.known_nodes().iter().map(|node| node.node_id).collect();
-        self.record_placement(shards, &node_ids).await?;
-        let found = self.meta().shard().meta(|meta| meta.cluster()).map(|found| found.cluster_id);
-        if found == Some(cluster_id) { Ok(()) } else { Err(ClusterBootstrapError::NoCluster) }
+        nodes: &'a [NodeInfo],
+    ) -> BoxFuture<'a, Result<(), ClusterBootstrapError>> {
+        Box::pin(async move {
+            check_shard_count(shards)?;
+            let deadline = Instant::now() + BOOTSTRAP_WAIT_MAX;
+            self.become_only_voter(self.groups.meta(), deadline).await?;
+            // The other nodes may run an older release, so the cluster starts with the oldest
+            // format.
+            self.init_cluster(shards, FORMAT_OLDEST, &|| Ok(cluster_id)).await?;
+            let known = self.groups.known_nodes();
+            for NodeInfo { node_id, address, disk_id } in
+                nodes.iter().filter(|n| !known.contains(n))
+            {
+                let set =
+                    SetNode { node_id: *node_id, address: address.clone(), disk_id: *disk_id };
+                propose(self.groups.meta(), vec![Command::SetNode(set)]).await?;
+            }
+            // Use all nodes that the meta group knows, not only `nodes`: a shard without a recorded
+            // placement has a replica on each of them.
+            let node_ids: Vec<NodeId> =
+                self.groups.known_nodes().iter().map(|node| node.node_id).collect();
+            self.record_placement(shards, &node_ids).await?;
+            let found = self.groups.read_meta(|meta| meta.cluster()).map(|found| found.cluster_id);
+            if found == Some(cluster_id) { Ok(()) } else { Err(ClusterBootstrapError::NoCluster) }
+        })
     }
 
-    /// Adds all nodes of the cluster to the meta group. Adds the nodes in each shard's placement to
-    /// that shard's group. Creates the groups that do not exist yet.
-    ///
-    /// Shards that are being moved, or that have no replica on this node, are left alone. Every
-    /// node must respond on the transport; this call waits for nodes that do not respond yet.
-    pub async fn add_cluster_members(&self) -> Result<(), ClusterBootstrapError> {
-        let deadline = Instant::now() + BOOTSTRAP_WAIT_MAX;
-        let voters: BTreeSet<NodeId> = self.known_nodes().iter().map(|node| node.node_id).collect();
-        let shards = self.shard_count().ok_or(ClusterBootstrapError::NoCluster)?;
-        make_voters(self.meta(), &voters, deadline).await?;
-        if self
-            .meta()
-            .shard()
-            .meta(|meta| meta.original_shards() < shards || meta.cells().is_some())
-        {
-            // Only a complete cluster can have been split, or be a cell.
-            return Ok(());
-        }
-        let created = (0..shards).filter_map(|shard| {
-            let voters = self.settled_replicas(shard)?;
-            Some(async move { self.create_shard(shard, &voters, deadline).await })
-        });
-        futures::future::try_join_all(created).await?;
-        self.update_shard_table();
-        Ok(())
+    /// Gives the meta group and each shard their voters, and creates the missing shards.
+    pub(crate) fn add_members(&self) -> BoxFuture<'_, Result<(), ClusterBootstrapError>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + BOOTSTRAP_WAIT_MAX;
+            let voters: BTreeSet<NodeId> =
+                self.groups.known_nodes().iter().map(|node| node.node_id).collect();
+            let shards = self.groups.shard_count().ok_or(ClusterBootstrapError::NoCluster)?;
+            make_voters(self.groups.meta(), &voters, deadline).await?;
+            if self
+                .groups
+                .read_meta(|meta| meta.original_shards() < shards || meta.cells().is_some())
+            {
+                // Only a complete cluster can have been split, or be a cell.
+                return Ok(());
+            }
+            let created = (0..shards).filter_map(|shard| {
+                let voters = self.settled_replicas(shard)?;
+                Some(async move { self.create_shard(shard, &voters, deadline).await })
+            });
+            futures::future::try_join_all(created).await?;
+            self.groups.update_shard_table();
+            Ok(())
+        })
     }
 
     /// The nodes with a replica of a shard, if this node is one of them and no replica is being
     /// moved.
     fn settled_replicas(&self, shard: u32) -> Option<BTreeSet<NodeId>> {
-        self.meta().shard().meta(|meta| {
+        self.groups.read_meta(|meta| {
             let placement = meta.placement();
             let nodes: BTreeSet<NodeId> = placement.replicas(shard)?.iter().copied().collect();
             let is_settled = placement.move_of(shard).is_none();
-            (is_settled && nodes.contains(&self.node_id())).then_some(nodes)
+            (is_settled && nodes.contains(&self.local.id())).then_some(nodes)
         })
     }
 
@@ -95,7 +97,7 @@ impl Node {
         voters: &BTreeSet<NodeId>,
         deadline: Instant,
     ) -> Result<(), ClusterBootstrapError> {
-        let opened = self.ensure_group(group_of_shard(shard)).await;
+        let opened = self.opener.ensure(&self.groups, group_of_shard(shard)).await;
         let group = opened.map_err(BootstrapError::Open)?;
         if !has_voters(&group, voters).await {
             self.become_only_voter(&group, deadline).await?;
@@ -112,11 +114,11 @@ impl Node {
         deadline: Instant,
     ) -> Result<(), BootstrapError> {
         let voters = group.voters().await.unwrap_or_default();
-        if !voters.is_empty() && voters != [self.node_id()] {
+        if !voters.is_empty() && voters != [self.local.id()] {
             return Ok(());
         }
-        make_only_voter(group, self.node_id()).await?;
-        wait_until_leader(group, self.node_id(), deadline).await
+        make_only_voter(group, self.local.id()).await?;
+        wait_until_leader(group, self.local.id(), deadline).await
     }
 }
 

@@ -1,4 +1,4 @@
-//! Changes the members of a group, one step at a time.
+//! Changes the members of a group, one step at a time, and transfers its leadership.
 //!
 //! ```text
 //!  add_learner ─▶ it catches up: entries, or a snapshot ─▶ change_voters: joint, then new voters
@@ -11,22 +11,27 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::FutureExt;
-use futures::future::join_all;
+use futures::future::BoxFuture;
+use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
-use openraft::{ChangeMembers, RaftState};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use crate::NodeId;
-use crate::error::MembershipError;
-use crate::group::Group;
-use crate::group::status::ReplicaRole;
-use crate::limits::{MEMBERSHIP_WAIT_MAX, NEW_REPLICA_WAIT_MAX};
+use super::Group;
+use super::status::ReplicaRole;
+use crate::error::{MembershipError, TransferError};
+use crate::limits::{
+    MEMBERSHIP_WAIT_MAX, NEW_REPLICA_WAIT_MAX, TRANSFER_POLL_INTERVAL, TRANSFER_WAIT_MAX,
+};
+use crate::openraft::LatestMembership;
 use crate::openraft::transport::{PeerRequest, PeerResponse};
 use crate::openraft::types::TypeConfig;
-use crate::planted_bugs;
 use crate::read::barrier::Consistency;
+use crate::tasks::join_all;
+use crate::{NodeId, planted_bugs};
+
+/// Returns the change to propose for the given members, or `None` if they need no change.
+type ChangePlan<'a> = &'a (dyn Fn(&LatestMembership) -> Option<ChangeMembers<NodeId, ()>> + Sync);
 
 /// A replica's replication progress, as seen by its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -55,7 +60,7 @@ impl Group {
     /// Adds a node as a learner, which receives entries and does not vote. The node need not
     /// respond yet.
     pub async fn add_learner(&self, node: NodeId) -> Result<(), MembershipError> {
-        self.change_members(|members| {
+        self.change_members(&|members| {
             (!members.nodes.contains(&node))
                 .then(|| ChangeMembers::AddNodes(BTreeMap::from([(node, ())])))
         })
@@ -64,7 +69,7 @@ impl Group {
 
     /// Removes a learner from the group.
     pub async fn remove_learner(&self, node: NodeId) -> Result<(), MembershipError> {
-        self.change_members(|members| {
+        self.change_members(&|members| {
             (members.nodes.contains(&node) && !members.voters.contains(&node))
                 .then(|| ChangeMembers::RemoveNodes(BTreeSet::from([node])))
         })
@@ -79,7 +84,7 @@ impl Group {
         &self,
         removed: &BTreeSet<NodeId>,
     ) -> Result<(), MembershipError> {
-        self.change_members(|members| {
+        self.change_members(&|members| {
             let remaining: BTreeSet<NodeId> = members.voters.difference(removed).copied().collect();
             (remaining.len() < members.voters.len() && !remaining.is_empty())
                 .then_some(ChangeMembers::ReplaceAllVoters(remaining))
@@ -93,32 +98,70 @@ impl Group {
     /// The change is refused if a learner is too new to vote, or if no majority of the new voters
     /// responds. In these cases the group would get stuck in a change that cannot be undone.
     pub async fn change_voters(&self, voters: &BTreeSet<NodeId>) -> Result<(), MembershipError> {
-        if voters.is_empty() {
-            return Err(MembershipError::Refused { reason: "no voters given".to_owned() });
-        }
-        let members = self.read_members().await?;
-        // With `SKIPPED_JOINT_STEP` planted, current voters are not probed: that bug shows only if
-        // the change can proceed while a voter is unreachable.
-        let is_asked = |node: &NodeId| {
-            !members.voters.contains(node) || !planted_bugs::SKIPPED_JOINT_STEP.is_planted()
-        };
-        let others = voters.iter().copied().filter(|node| *node != self.node_id());
-        let asked = others
-            .filter(is_asked)
-            .map(|node| async move { (!self.can_peer_vote(node).await).then_some(node) });
-        let silent: Vec<NodeId> = join_all(asked).await.into_iter().flatten().collect();
-        if let Some(node) = silent.iter().copied().find(|node| !members.voters.contains(node)) {
-            return Err(MembershipError::TooNew { node });
-        }
-        if silent.len() * 2 >= voters.len() {
-            let voters = voters.iter().copied().collect();
-            return Err(MembershipError::Silent { silent, voters });
-        }
-        self.change_members(|members| {
-            (members.is_joint || members.voters != *voters)
-                .then(|| ChangeMembers::ReplaceAllVoters(voters.clone()))
+        self.probe_and_change_voters(voters).await
+    }
+
+    fn probe_and_change_voters<'a>(
+        &'a self,
+        voters: &'a BTreeSet<NodeId>,
+    ) -> BoxFuture<'a, Result<(), MembershipError>> {
+        Box::pin(async move {
+            if voters.is_empty() {
+                return Err(MembershipError::Refused { reason: "no voters given".to_owned() });
+            }
+            let members = self.read_members().await?;
+            // With `SKIPPED_JOINT_STEP` planted, current voters are not probed: that bug shows only
+            // if the change can proceed while a voter is unreachable.
+            let is_asked = |node: &NodeId| {
+                !members.voters.contains(node) || !planted_bugs::SKIPPED_JOINT_STEP.is_planted()
+            };
+            let others = voters.iter().copied().filter(|node| *node != self.node_id());
+            let asked = others
+                .filter(is_asked)
+                .map(|node| async move { (!self.can_peer_vote(node).await).then_some(node) });
+            let silent: Vec<NodeId> = join_all(asked).await.into_iter().flatten().collect();
+            if let Some(node) = silent.iter().copied().find(|node| !members.voters.contains(node)) {
+                return Err(MembershipError::TooNew { node });
+            }
+            if silent.len() * 2 >= voters.len() {
+                let voters = voters.iter().copied().collect();
+                return Err(MembershipError::Silent { silent, voters });
+            }
+            self.change_members(&|members| {
+                (members.is_joint || members.voters != *voters)
+                    .then(|| ChangeMembers::ReplaceAllVoters(voters.clone()))
+            })
+            .await
         })
-        .await
+    }
+
+    /// Transfers leadership to another voter, and waits until this replica sees that voter lead.
+    pub async fn transfer_leader(&self, to: NodeId) -> Result<(), TransferError> {
+        let status = self.status();
+        if status.leader == Some(to) {
+            return Ok(());
+        }
+        if status.role != ReplicaRole::Leader {
+            return Err(TransferError::NotLeader { leader: status.leader });
+        }
+        if !status.voters.contains(&to) {
+            return Err(TransferError::NotVoter { node: to, voters: status.voters });
+        }
+        // Once openraft begins a transfer, it refuses all writes until the next election. So ask
+        // first whether the other replica can take over.
+        if !self.can_peer_vote(to).await {
+            return Err(TransferError::Refused { node: to });
+        }
+        let stopped = |_| TransferError::Stopped;
+        self.lease.transfer(self.raft(), to).await.map_err(stopped)?;
+        let deadline = Instant::now() + TRANSFER_WAIT_MAX;
+        while Instant::now() < deadline {
+            if self.leader() == Some(to) {
+                return Ok(());
+            }
+            tokio::time::sleep(TRANSFER_POLL_INTERVAL).await;
+        }
+        Err(TransferError::Refused { node: to })
     }
 
     /// Whether a node's replica responds and may vote.
@@ -134,9 +177,14 @@ impl Group {
         self.read_members().await.map_or(true, |members| members.is_joint)
     }
 
+    /// Whether this node is making a change of the members at this moment.
+    pub(crate) fn has_own_change_in_progress(&self) -> bool {
+        self.membership_lock.try_lock().is_err()
+    }
+
     /// Completes a change of the voters that an earlier leader left in joint consensus.
     pub async fn finish_voter_change(&self) -> Result<(), MembershipError> {
-        self.change_members(|members| {
+        self.change_members(&|members| {
             let next_voters = || ChangeMembers::ReplaceAllVoters(members.next_voters.clone());
             members.is_joint.then(next_voters)
         })
@@ -187,78 +235,56 @@ impl Group {
     ///
     /// True only if a majority has just confirmed that this replica leads, `node` is not a member,
     /// and every voter knows that `node` is not a member.
-    pub(crate) async fn may_drop_replica(&self, node: NodeId) -> bool {
-        if self.barrier(Consistency::Linearizable).await.is_err() {
-            return false;
-        }
-        let Ok(members) = self.read_members().await else { return false };
-        members.is_committed
-            && !members.is_joint
-            && !members.nodes.contains(&node)
-            && self.voters_without_entry(&members.voters, members.changed_at).is_empty()
+    pub(crate) fn may_drop_replica(&self, node: NodeId) -> BoxFuture<'_, bool> {
+        Box::pin(async move {
+            if self.barrier(Consistency::Linearizable).await.is_err() {
+                return false;
+            }
+            let Ok(members) = self.read_members().await else { return false };
+            members.is_committed
+                && !members.is_joint
+                && !members.nodes.contains(&node)
+                && self.voters_without_entry(&members.voters, members.changed_at).is_empty()
+        })
     }
 
     /// Proposes the change that `plan` returns for the current members, if any.
-    async fn change_members(
-        &self,
-        plan: impl FnOnce(&LatestMembership) -> Option<ChangeMembers<NodeId, ()>>,
-    ) -> Result<(), MembershipError> {
-        let _lock = self.membership_lock.lock().await;
-        let members = self.read_members().await?;
-        // A leader that has just removed itself still believes that it leads, but openraft accepts
-        // no further change from it.
-        let has_left = self.is_leader() && !members.voters.contains(&self.node_id());
-        if has_left {
-            return Err(MembershipError::NotLeader { leader: None });
-        }
-        let Some(change) = plan(&members) else {
-            return if members.is_committed { Ok(()) } else { Err(MembershipError::InProgress) };
-        };
-        // openraft 0.10.0-alpha.37 can panic if a change is proposed before the previous change is
-        // committed.
-        if !members.is_committed {
-            return Err(MembershipError::InProgress);
-        }
-        let changed = self.raft().change_membership(change, false).boxed();
-        match timeout(MEMBERSHIP_WAIT_MAX, changed).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(error)) => Err(to_membership_error(error)),
-            Err(_) => Err(MembershipError::NoQuorum),
-        }
+    fn change_members<'a>(
+        &'a self,
+        plan: ChangePlan<'a>,
+    ) -> BoxFuture<'a, Result<(), MembershipError>> {
+        Box::pin(async move {
+            let _lock = self.membership_lock.lock().await;
+            let members = self.read_members().await?;
+            // A leader that has just removed itself still believes that it leads, but openraft
+            // accepts no further change from it.
+            let has_left = self.is_leader() && !members.voters.contains(&self.node_id());
+            if has_left {
+                return Err(MembershipError::NotLeader { leader: None });
+            }
+            let Some(change) = plan(&members) else {
+                return if members.is_committed {
+                    Ok(())
+                } else {
+                    Err(MembershipError::InProgress)
+                };
+            };
+            // openraft 0.10.0-alpha.37 can panic if a change is proposed before the previous change
+            // is committed.
+            if !members.is_committed {
+                return Err(MembershipError::InProgress);
+            }
+            let changed = self.raft().change_membership(change, false);
+            match timeout(MEMBERSHIP_WAIT_MAX, changed).await {
+                Ok(Ok(_)) => Ok(()),
+                Ok(Err(error)) => Err(to_membership_error(error)),
+                Err(_) => Err(MembershipError::NoQuorum),
+            }
+        })
     }
 
     async fn read_members(&self) -> Result<LatestMembership, MembershipError> {
-        let members = self.raft().with_raft_state(LatestMembership::of).boxed().await;
-        members.map_err(|_| MembershipError::Stopped)
-    }
-}
-
-/// The latest membership in this replica's log, committed or not.
-struct LatestMembership {
-    voters: BTreeSet<NodeId>,
-    /// During joint consensus, the voters of the new configuration.
-    next_voters: BTreeSet<NodeId>,
-    /// Voters and learners.
-    nodes: BTreeSet<NodeId>,
-    is_joint: bool,
-    is_committed: bool,
-    /// Log index of the membership entry.
-    changed_at: Option<u64>,
-}
-
-impl LatestMembership {
-    fn of(state: &RaftState<TypeConfig>) -> Self {
-        let effective = state.membership_state.effective();
-        let membership = effective.membership();
-        let committed = state.membership_state.committed();
-        Self {
-            voters: membership.voter_ids().collect(),
-            next_voters: membership.get_joint_config().last().cloned().unwrap_or_default(),
-            nodes: membership.nodes().map(|(id, ())| *id).collect(),
-            is_joint: membership.get_joint_config().len() > 1,
-            is_committed: effective.log_id() == committed.log_id(),
-            changed_at: effective.log_id().map(|at| at.index),
-        }
+        self.raft().read_membership().await.map_err(|_| MembershipError::Stopped)
     }
 }
 

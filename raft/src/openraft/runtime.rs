@@ -1,24 +1,21 @@
-//! openraft's tokio runtime, with repeatable random numbers and wake-ups.
+//! openraft's runtime: Tokio, with boxed tasks. In a simulation, random numbers and wake-ups are
+//! repeatable.
 //!
 //! openraft has a `DeterministicRng`, which keeps a seed for each task and panics in tasks that it
-//! did not spawn. In [`SimRuntime`], the seed belongs to the thread, so that the same build also
-//! runs tests that are not simulations.
+//! did not spawn. Here the seed belongs to the thread, so that the same build also runs tests that
+//! are not simulations.
 
-use std::future::Future;
 use std::time::Duration;
 
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
-use rand::SeedableRng;
-use rand::rngs::SmallRng;
 
-use super::next_random;
-use super::watch::OrderedWatch;
+use crate::tasks;
 
-/// openraft's tokio runtime, made repeatable.
+/// The runtime of openraft in this crate.
 #[derive(Debug)]
-pub struct SimRuntime(TokioRuntime);
+pub struct RaftRuntime(TokioRuntime);
 
-impl AsyncRuntime for SimRuntime {
+impl AsyncRuntime for RaftRuntime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
     type Sleep = <TokioRuntime as AsyncRuntime>::Sleep;
@@ -26,18 +23,26 @@ impl AsyncRuntime for SimRuntime {
     type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R> + OptionalSend> =
         <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
-    type ThreadLocalRng = SmallRng;
     type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
-    type Watch = OrderedWatch;
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
+
+    #[cfg(not(feature = "simulation"))]
+    type Watch = <TokioRuntime as AsyncRuntime>::Watch;
+    #[cfg(feature = "simulation")]
+    type Watch = crate::simulation::OrderedWatch;
+
+    #[cfg(not(feature = "simulation"))]
+    type ThreadLocalRng = <TokioRuntime as AsyncRuntime>::ThreadLocalRng;
+    #[cfg(feature = "simulation")]
+    type ThreadLocalRng = rand::rngs::SmallRng;
 
     fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>
     where
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(future)
+        tasks::spawn(future)
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
@@ -66,8 +71,15 @@ impl AsyncRuntime for SimRuntime {
         TokioRuntime::is_panic(join_error)
     }
 
-    fn thread_rng() -> SmallRng {
-        SmallRng::seed_from_u64(next_random().unwrap_or_else(rand::random))
+    #[cfg(not(feature = "simulation"))]
+    fn thread_rng() -> Self::ThreadLocalRng {
+        TokioRuntime::thread_rng()
+    }
+
+    #[cfg(feature = "simulation")]
+    fn thread_rng() -> Self::ThreadLocalRng {
+        let seed = crate::simulation::next_random().unwrap_or_else(rand::random);
+        rand::SeedableRng::seed_from_u64(seed)
     }
 
     fn new(threads: usize) -> Self {

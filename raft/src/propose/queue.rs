@@ -1,14 +1,99 @@
-//! Moves queued proposals into entries, and the outcome of an entry back to its proposals.
+//! The proposals that wait for the next entry of a group: how much room they take, how they move
+//! into an entry, and how the outcome of the entry gets back to them.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use bytes::Bytes;
 use switchboard_engine::{Command, EntryBuilder, PushError, Reply};
+use tokio::time::Instant;
 
-use super::entry_sink::EntryOutcome;
-use super::queue_usage::QueueUsage;
+use super::EntryOutcome;
 use super::replies::ReplySlot;
 use crate::error::ProposeError;
+use crate::limits::{COMMAND_OVERHEAD_BYTES, DEFERRED_COMMANDS_MAX};
+
+/// Ordered from the earliest to the latest.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum EntryDue {
+    Now,
+    At(Instant),
+    #[default]
+    Never,
+}
+
+#[derive(Default)]
+pub(super) struct ProposalQueue {
+    proposals: VecDeque<QueuedProposal>,
+    due: EntryDue,
+    /// Includes commands that the running task has taken but not yet put into an entry.
+    pub(super) usage: QueueUsage,
+    pub(super) is_closed: bool,
+}
+
+impl ProposalQueue {
+    /// Adds a proposal that `usage` already counts. Returns whether the entry is now due earlier.
+    pub(super) fn push(&mut self, proposal: QueuedProposal, wait_max: Duration) -> bool {
+        self.proposals.push_back(proposal);
+        let may_wait = !wait_max.is_zero() && self.usage.commands <= DEFERRED_COMMANDS_MAX;
+        let due = if may_wait { EntryDue::At(Instant::now() + wait_max) } else { EntryDue::Now };
+        let is_earlier = due < self.due;
+        self.due = self.due.min(due);
+        is_earlier
+    }
+
+    pub(super) fn due(&self) -> EntryDue {
+        if self.is_closed { EntryDue::Now } else { self.due }
+    }
+
+    pub(super) fn move_all_to(&mut self, taken: &mut VecDeque<QueuedProposal>) {
+        taken.append(&mut self.proposals);
+        self.due = EntryDue::Never;
+    }
+}
+
+/// The bounds of a proposal queue.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct QueueBounds {
+    pub(crate) commands_max: usize,
+    pub(crate) bytes_max: usize,
+}
+
+/// Number and size of queued commands.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct QueueUsage {
+    pub(crate) commands: usize,
+    pub(crate) bytes: usize,
+}
+
+impl QueueUsage {
+    pub(super) fn of(commands: &[Command]) -> Self {
+        Self { commands: commands.len(), bytes: commands.iter().map(command_bytes).sum() }
+    }
+
+    pub(super) fn add(&mut self, other: Self) {
+        self.commands += other.commands;
+        self.bytes += other.bytes;
+    }
+
+    pub(super) fn add_command(&mut self, command: &Command) {
+        self.add(Self { commands: 1, bytes: command_bytes(command) });
+    }
+
+    pub(super) fn subtract(&mut self, other: Self) {
+        self.commands = self.commands.saturating_sub(other.commands);
+        self.bytes = self.bytes.saturating_sub(other.bytes);
+    }
+
+    pub(super) fn exceeds(&self, bounds: QueueBounds) -> bool {
+        self.commands > bounds.commands_max || self.bytes > bounds.bytes_max
+    }
+}
+
+/// Estimates the memory that a queued command holds.
+fn command_bytes(command: &Command) -> usize {
+    COMMAND_OVERHEAD_BYTES + command.encoded_len()
+}
 
 /// The commands of a proposal that are not in an entry yet.
 pub(super) struct QueuedProposal {

@@ -1,0 +1,92 @@
+//! Sends requests to the nodes of any cell.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use parking_lot::Mutex;
+use switchboard_engine::CellInfo;
+use tokio::time::timeout;
+
+use crate::cell_protocol::{CellError, CellRequest, decode_response};
+use crate::limits::CELL_NEXT_NODE_AFTER;
+use crate::openraft::transport::Transport;
+
+/// Calls other cells, and remembers which of their nodes answer.
+pub(crate) struct CellClient {
+    transport: Arc<dyn Transport>,
+    /// For each cell by name, the index of the address to try first. The lock is held for one
+    /// look-up.
+    contacts: Mutex<HashMap<String, usize>>,
+}
+
+impl CellClient {
+    pub(crate) fn new(transport: Arc<dyn Transport>) -> Self {
+        Self { transport, contacts: Mutex::default() }
+    }
+
+    /// Sends a request to the node of `cell` that answered last. Whenever a node fails or is slow,
+    /// sends the request to another node too.
+    pub(crate) fn call<'a>(
+        &'a self,
+        cell: &'a CellInfo,
+        request: &'a CellRequest,
+        wait_max: Duration,
+    ) -> BoxFuture<'a, Result<Bytes, CellError>> {
+        Box::pin(async move {
+            let (request, count) = (&request.encode(false), cell.addresses.len());
+            let contacts = &self.contacts;
+            let first = contacts.lock().get(&cell.name).copied().unwrap_or(0);
+            let nodes = cell.addresses.iter().enumerate().cycle().skip(first).take(count);
+            let mut waiting: VecDeque<_> = nodes.collect();
+            let (mut calls, mut reason) = (FuturesUnordered::new(), "no node answers".to_owned());
+            let answered = timeout(wait_max, async {
+                loop {
+                    if let Some((index, address)) = waiting.pop_front() {
+                        contacts.lock().insert(cell.name.clone(), index);
+                        calls.push(async move {
+                            (
+                                index,
+                                call_address(&*self.transport, address, request.clone(), wait_max)
+                                    .await,
+                            )
+                        });
+                    }
+                    let Ok(next) = timeout(CELL_NEXT_NODE_AFTER, calls.next()).await else {
+                        continue;
+                    };
+                    match next? {
+                        (_, Err(CellError::Unavailable(message))) => reason = message,
+                        (index, response) => {
+                            contacts.lock().insert(cell.name.clone(), index);
+                            return Some(response);
+                        }
+                    }
+                }
+            });
+            let response = answered.await.ok().flatten();
+            response.unwrap_or_else(|| {
+                Err(CellError::Unavailable(format!("cell {}: {reason}", cell.name)))
+            })
+        })
+    }
+}
+
+/// Sends an encoded request to one node, and returns the body of the response.
+pub(crate) fn call_address<'a>(
+    transport: &'a dyn Transport,
+    address: &'a str,
+    request: Bytes,
+    wait_max: Duration,
+) -> BoxFuture<'a, Result<Bytes, CellError>> {
+    Box::pin(async move {
+        let called = timeout(wait_max, transport.call_cell(address, request)).await;
+        let response = called.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()));
+        decode_response(
+            &response
+                .map_err(|it| CellError::Unavailable(format!("{address} does not answer: {it}")))?,
+        )
+    })
+}

@@ -1,0 +1,124 @@
+//! Takes a checkpoint of a group, and purges the group's log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use openraft::RaftMetrics;
+use openraft::async_runtime::WatchReceiver;
+use switchboard_engine::LogId;
+use switchboard_engine::log::Record;
+use tokio::time::{Instant, sleep};
+
+use super::Group;
+use crate::limits::CHECKPOINT_NOTE_WAIT_MAX;
+use crate::openraft::convert::to_engine;
+use crate::openraft::types::TypeConfig;
+use crate::{planted_bugs, tasks};
+
+pub(crate) fn last_checkpoint(group: &Group) -> Option<LogId> {
+    group.shard().checkpoint_meta().map(|checkpoint| checkpoint.at)
+}
+
+/// How much of the log was purged after a checkpoint.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PurgeExtent {
+    /// Everything that the new checkpoint contains.
+    ThisCheckpoint,
+    /// Everything that the previous checkpoint contains.
+    PreviousCheckpoint,
+}
+
+/// Takes a checkpoint and purges the log. Returns `None` if this failed.
+///
+/// The log is purged up to the previous checkpoint, so that a slightly lagging replica can catch up
+/// from the log without a snapshot. If `purge_all` is set, or no other node has a replica, the log
+/// is purged up to the new checkpoint.
+pub(crate) fn take_checkpoint_and_purge(
+    group: &Arc<Group>,
+    purge_all: bool,
+) -> BoxFuture<'_, Option<PurgeExtent>> {
+    Box::pin(async move {
+        let previous = last_checkpoint(group);
+        let shard = group.shard().clone();
+        let started = Instant::now();
+        if planted_bugs::PURGE_BEFORE_CHECKPOINT.is_planted()
+            && let Some(upto) = shard.applied()
+        {
+            group.log().append(vec![Record::Purge { group: group.id(), upto }], Box::new(|_| {}));
+            sleep(Duration::from_millis(20)).await;
+        }
+        let at = match tasks::run_blocking(move || shard.checkpoint()).await {
+            Ok(Ok(at)) => at,
+            Ok(Err(error)) => {
+                tracing::warn!(group = group.id(), %error, "checkpoint failed and will be retried");
+                return None;
+            }
+            Err(error) => {
+                tracing::error!(group = group.id(), %error, "checkpoint panicked");
+                return None;
+            }
+        };
+        tracing::info!(group = group.id(), %at, elapsed = ?started.elapsed(), "checkpoint");
+        let purge_all = purge_all || !has_other_replicas(group);
+        purge_log(group, at, if purge_all { Some(at) } else { previous }).await?;
+        Some(if purge_all { PurgeExtent::ThisCheckpoint } else { PurgeExtent::PreviousCheckpoint })
+    })
+}
+
+impl Group {
+    /// Takes a checkpoint now and purges the log up to it. If other nodes have replicas, purges the
+    /// log only up to the previous checkpoint.
+    ///
+    /// Returns false if this failed. The error is logged, and the group continues.
+    pub async fn checkpoint(self: &Arc<Self>) -> bool {
+        take_checkpoint_and_purge(self, false).await.is_some()
+    }
+
+    /// Makes new replicas start from a snapshot, if they would otherwise replay more than
+    /// `replay_bytes_max` of log. A snapshot is sent at a bounded rate and installed off the event
+    /// loop, and lacks the messages that were acknowledged. If this fails, they get the log.
+    pub async fn limit_replay(self: &Arc<Self>, replay_bytes_max: u64) {
+        let (log, id) = (self.log(), self.id());
+        let state = log.group_state(id);
+        if state.purged.is_some() || log.retained_bytes(id) <= replay_bytes_max {
+            return;
+        }
+        if last_checkpoint(self).is_none() {
+            self.checkpoint().await;
+        }
+        // openraft sends a snapshot if any entry is missing. The others stay for lagging followers.
+        if let Some(at) = last_checkpoint(self) {
+            purge_log(self, at, state.first.and_then(|first| log.log_id_at(id, first))).await;
+        }
+    }
+}
+
+fn has_other_replicas(group: &Group) -> bool {
+    let metrics = group.raft().metrics();
+    metrics.borrow_watched().membership_config.membership().nodes().count() > 1
+}
+
+/// Reports the checkpoint at `at` to openraft as a snapshot, and asks openraft to purge the log.
+/// Waits until both steps are done.
+fn purge_log(group: &Group, at: LogId, upto: Option<LogId>) -> BoxFuture<'_, Option<()>> {
+    Box::pin(async move {
+        let raft = group.raft();
+        raft.trigger().snapshot().await.ok()?;
+        let is_noted = |metrics: &RaftMetrics<TypeConfig>| {
+            metrics.snapshot.as_ref().map(to_engine) >= Some(at)
+        };
+        raft.wait_until("checkpoint noted", CHECKPOINT_NOTE_WAIT_MAX, &is_noted).await.ok()?;
+        let Some(upto) = upto else { return Some(()) };
+        if group.must_keep_log() {
+            return None;
+        }
+        raft.trigger().purge_log(upto.index).await.ok()?;
+        // A leader delays the purge while it sends these entries to a follower.
+        let is_purged = |metrics: &RaftMetrics<TypeConfig>| {
+            metrics.purged.as_ref().map(to_engine) >= Some(upto)
+        };
+        raft.wait_until("log purged", CHECKPOINT_NOTE_WAIT_MAX, &is_purged).await.ok()?;
+        Some(())
+    })
+}

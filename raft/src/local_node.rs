@@ -1,0 +1,61 @@
+//! The parts of a node that all its tasks build on.
+//!
+//! | type | owns |
+//! |---|---|
+//! | [`LocalNode`] | the options and the log; it never changes |
+//! | [`GroupTable`] | the running groups, and the lock that allows adding or removing one |
+//! | [`GroupOpener`] | what groups share with each other: clocks, disk admission, snapshot files |
+
+use switchboard_engine::log::Log;
+use switchboard_engine::{MetaState, NodeInfo};
+
+use self::options::NodeOptions;
+use crate::NodeId;
+use crate::openraft::transport::Transport;
+
+mod group_opener;
+mod group_table;
+pub(crate) mod options;
+
+pub(crate) use group_opener::GroupOpener;
+pub(crate) use group_table::GroupTable;
+
+/// The identity, options and log of this node.
+pub(crate) struct LocalNode {
+    options: NodeOptions,
+    log: Log,
+}
+
+impl LocalNode {
+    pub(crate) fn new(options: NodeOptions, log: Log) -> Self {
+        Self { options, log }
+    }
+
+    pub(crate) fn id(&self) -> NodeId {
+        self.options.node_id
+    }
+
+    pub(crate) fn options(&self) -> &NodeOptions {
+        &self.options
+    }
+
+    pub(crate) fn log(&self) -> &Log {
+        &self.log
+    }
+
+    pub(crate) fn transport(&self) -> &dyn Transport {
+        &*self.options.transport
+    }
+
+    /// The record that the meta group should store for this node.
+    pub(crate) fn info(&self) -> NodeInfo {
+        let address = self.options.address.clone();
+        NodeInfo { node_id: self.id(), address, disk_id: self.log.disk_id() }
+    }
+
+    /// Whether `nodes` contains this node, and the meta group records the disk that it has now.
+    pub(crate) fn is_among(&self, meta: &MetaState, nodes: &[NodeId]) -> bool {
+        nodes.contains(&self.id())
+            && meta.nodes().any(|it| it.node_id == self.id() && it.disk_id == self.log.disk_id())
+    }
+}

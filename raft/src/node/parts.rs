@@ -1,0 +1,206 @@
+//! Opens a node: creates its parts, connects them, and starts their tasks.
+//!
+//! A node opens the groups that have data on its disk. In a new data directory, this is only the
+//! meta group, without members. The node then waits until the cluster is
+//! [bootstrapped](crate::replicas::bootstrap), or until the leader of an existing cluster contacts
+//! it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
+use switchboard_engine::META_GROUP;
+use switchboard_engine::log::Log;
+use tokio::sync::{Notify, watch};
+
+use crate::background::checkpointer::{CheckpointPolicy, Checkpointer};
+use crate::background::failure_watch::find_unreadable_format;
+use crate::background::{self, BackgroundTasks, clock_exchange, failure_watch, heartbeats};
+use crate::cells::{CellService, ReportExchange};
+use crate::error::{NodeFailure, NodeOpenError};
+use crate::group::Group;
+use crate::hand_over::{CopyInstaller, CopySource, HandOverMonitor, ShardCopier, StepProposer};
+use crate::local_node::options::NodeOptions;
+use crate::local_node::{GroupOpener, GroupTable, LocalNode};
+use crate::openraft::snapshot::SnapshotDir;
+use crate::replicas::bootstrap::Bootstrap;
+use crate::replicas::disk_replacement::DiskReplacement;
+use crate::replicas::leadership;
+use crate::replicas::placement::PlacementFollower;
+use crate::restore::is_restore_unfinished;
+use crate::{NodeId, tasks};
+
+/// The parts of a running node. No part or task refers to this struct, so it is dropped with the
+/// last handle of the node.
+pub(super) struct NodeParts {
+    pub(super) local: Arc<LocalNode>,
+    pub(super) groups: Arc<GroupTable>,
+    pub(super) opener: Arc<GroupOpener>,
+    pub(super) bootstrap: Bootstrap,
+    pub(super) placement: Arc<PlacementFollower>,
+    pub(super) hand_overs: Arc<HandOverMonitor>,
+    pub(super) cells: CellService,
+    /// Set by the failure watch.
+    pub(super) failure: watch::Sender<Option<NodeFailure>>,
+    tasks: BackgroundTasks,
+}
+
+impl NodeParts {
+    pub(super) fn open(
+        options: NodeOptions,
+    ) -> BoxFuture<'static, Result<Arc<Self>, NodeOpenError>> {
+        Box::pin(async move {
+            options.check()?;
+            if is_restore_unfinished(&options.data_dir) {
+                return Err(NodeOpenError::RestoreUnfinished);
+            }
+            let (log, snapshots) = open_files(&options).await?;
+            let local = Arc::new(LocalNode::new(options, log));
+            let opener = Arc::new(GroupOpener::new(local.clone(), snapshots));
+            let groups = Arc::new(open_groups(&local, &opener).await?);
+            for group in groups.all() {
+                elect_if_only_voter(&group, local.id()).await;
+            }
+            clock_exchange::update_peers(opener.clocks(), local.id(), &groups.all()).await;
+            Ok(Arc::new(Self::start(local, groups, opener)))
+        })
+    }
+
+    fn start(local: Arc<LocalNode>, groups: Arc<GroupTable>, opener: Arc<GroupOpener>) -> Self {
+        let takeovers = Arc::new(Notify::new());
+        let installer =
+            CopyInstaller::new(local.clone(), groups.clone(), opener.clone(), takeovers.clone());
+        let placement =
+            PlacementFollower::new(local.clone(), groups.clone(), opener.clone(), takeovers);
+        let hand_overs = Arc::new(HandOverMonitor::new(local.clone(), groups.clone()));
+        let source =
+            Arc::new(CopySource::new(local.clone(), groups.clone(), opener.snapshots().clone()));
+        let parts = Self {
+            bootstrap: Bootstrap::new(local.clone(), groups.clone(), opener.clone()),
+            placement: Arc::new(placement),
+            cells: CellService::new(
+                local.clone(),
+                groups.clone(),
+                opener.clone(),
+                hand_overs.clone(),
+                source.clone(),
+            ),
+            failure: watch::Sender::new(None),
+            tasks: BackgroundTasks::default(),
+            hand_overs,
+            local,
+            groups,
+            opener,
+        };
+        parts.start_replication_tasks();
+        parts.start_hand_over_tasks(installer, source);
+        parts.start_maintenance_tasks();
+        parts
+    }
+
+    fn start_replication_tasks(&self) {
+        let Self { local, groups, tasks, .. } = self;
+        tasks.spawn(|stop| heartbeats::run(groups.clone(), stop));
+        tasks.spawn(|stop| background::propose_ticks(groups.clone(), stop));
+        tasks.spawn(|stop| leadership::balance_leaders(local.id(), groups.clone(), stop));
+        tasks.spawn(|stop| DiskReplacement::new(local.clone(), groups.clone()).run(stop));
+    }
+
+    fn start_hand_over_tasks(&self, installer: CopyInstaller, source: Arc<CopySource>) {
+        let Self { local, groups, opener, hand_overs, cells, tasks, .. } = self;
+        tasks.spawn(|stop| {
+            ShardCopier::new(local.clone(), groups.clone(), installer, hand_overs.clone(), stop)
+                .run()
+        });
+        tasks.spawn(|stop| StepProposer::new(groups.clone(), hand_overs.clone()).run(source, stop));
+        let (map, reporter) = (cells.map().clone(), cells.reporter().clone());
+        let exchange = ReportExchange::new(groups.clone(), map, reporter, hand_overs.clone());
+        tasks.spawn(|stop| exchange.run(opener.watch_roles(), stop));
+        tasks.spawn(|stop| self.placement.clone().run(stop));
+    }
+
+    fn start_maintenance_tasks(&self) {
+        let Self { local, groups, opener, failure, tasks, .. } = self;
+        let (options, log) = (local.options(), local.log());
+        let policy = CheckpointPolicy {
+            group_bytes: options.checkpoint_bytes,
+            log_bytes: options.log_bytes_max,
+        };
+        tasks.spawn(|stop| Checkpointer::new(policy, groups.clone()).run(stop));
+        tasks.spawn(|stop| {
+            background::measure_disk_space(log.clone(), opener.admission().clone(), stop)
+        });
+        let (clocks, transport) = (opener.clocks().clone(), options.transport.clone());
+        let roles = opener.watch_roles();
+        tasks.spawn(|stop| {
+            clock_exchange::run(clocks, transport, local.id(), groups.clone(), roles, stop)
+        });
+        tasks.spawn(|stop| {
+            failure_watch::run(log.clone(), groups.clone(), options.formats, failure.clone(), stop)
+        });
+    }
+
+    /// Stops the tasks, then the groups, and syncs the log.
+    pub(super) fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.tasks.stop().await;
+            let groups = self.groups.all();
+            tasks::join_all(groups.iter().map(|group| group.shutdown())).await;
+            let log = self.local.log().clone();
+            match tasks::run_blocking(move || log.flush()).await {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => tracing::error!(%error, "log could not be synced at shutdown"),
+                Err(error) => tracing::error!(%error, "log panicked at shutdown"),
+            }
+        })
+    }
+}
+
+/// Starts the meta group, and then every other group that has data in the log.
+async fn open_groups(local: &LocalNode, opener: &GroupOpener) -> Result<GroupTable, NodeOpenError> {
+    let meta = opener.open_or_create(META_GROUP, true).await?;
+    let formats = local.options().formats;
+    if let Some(active) = find_unreadable_format(&meta, formats) {
+        // Stop before the node serves data that it cannot read.
+        meta.shutdown().await;
+        return Err(NodeOpenError::Format { active, formats });
+    }
+    // Loading is CPU-bound, so load one group per CPU at a time.
+    let groups: BTreeMap<_, _> = stream::iter(opener.stored_groups())
+        .map(|id| opener.open(id).map_ok(move |group| (id, group)))
+        .buffer_unordered(tasks::parallelism())
+        .try_collect()
+        .await?;
+    Ok(GroupTable::new(meta, groups))
+}
+
+async fn open_files(options: &NodeOptions) -> Result<(Log, SnapshotDir), NodeOpenError> {
+    let options = options.clone();
+    tasks::run_or_panic(move || {
+        let log = Log::open(options.files.clone(), &options.data_dir, options.log)?;
+        if let Some(bytes) = log.stats().cut_at_open {
+            tracing::warn!(
+                bytes,
+                "newest log segment was truncated outside of this program; the data after that \
+                 point is lost"
+            );
+        }
+        let snapshots = SnapshotDir::open(options.files, &options.data_dir)
+            .map_err(NodeOpenError::Snapshots)?;
+        Ok((log, snapshots))
+    })
+    .await
+}
+
+/// Elects this node at once if it is the only voter. No other node can lead, so there is no
+/// election timeout to wait for.
+async fn elect_if_only_voter(group: &Group, node_id: NodeId) {
+    let elected = match group.voters().await {
+        Ok(voters) if voters == [node_id] => group.raft().start_election().await,
+        other => other.map(drop),
+    };
+    if let Err(error) = elected {
+        tracing::error!(group = group.id(), %error, "group cannot elect its only voter");
+    }
+}
