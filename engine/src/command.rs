@@ -7,7 +7,6 @@
 
 pub mod access;
 pub mod api_key;
-mod byte_tag;
 pub mod cell;
 mod check;
 pub mod device_keys;
@@ -53,8 +52,8 @@ use crate::{
     },
 };
 
-// A new command gets a row here. The compiler then asks for its limits and for its arm in `apply`. A tag
-// is the first byte of an encoded command, and must never be reused.
+// A new command gets a row here. The compiler then asks for its limits and for its arm in `apply`.
+// A tag is the first byte of an encoded command, and must never be reused.
 commands! {
     /// Initializes a shard, or starts a new generation of its log.
     1 Init(c: Init);
@@ -150,3 +149,27 @@ commands! {
     /// Records the owners of the shards, or the gateways of another cell.
     61 Cell(c: CellCommand);
 }
+
+/// Encodes an enum without fields as one byte, by implementing `to_u8` and `decode`. `$what` names
+/// the value in errors. A tag must never be reused for another variant.
+macro_rules! byte_tag {
+    ($type:ident, $what:literal, $($variant:ident = $tag:literal),+) => {
+        impl $type {
+            pub(crate) fn to_u8(self) -> u8 {
+                match self { $(Self::$variant => $tag),+ }
+            }
+
+            pub(crate) fn decode(
+                reader: &mut $crate::codec::ByteReader,
+            ) -> Result<Self, $crate::codec::DecodeError> {
+                let at = reader.offset();
+                match reader.u8()? {
+                    $($tag => Ok(Self::$variant),)+
+                    tag => Err($crate::codec::DecodeError::Tag { what: $what, tag, at }),
+                }
+            }
+        }
+    };
+}
+
+use byte_tag;

@@ -23,10 +23,8 @@ mod current_session_index;
 mod error;
 mod export;
 mod fetch;
-mod hand_over;
 mod import;
 mod open;
-mod removal;
 mod snapshot_writer;
 mod values;
 
@@ -39,18 +37,11 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 
-pub use error::{
-    CheckpointError, CheckpointLoadError, ExportError, FetchError, ImportError, ShardOpenError,
-};
-pub use fetch::{Page, PublishedKeys, StoredMessage};
-pub use import::{ExportHeader, Restoration};
-
-use current_session_index::CurrentSessionIndex;
-
+use self::current_session_index::CurrentSessionIndex;
 use crate::{
-    ApplyError, CheckpointMeta, CompactUserPresence, DeviceId, EntryPayload, GroupId, LogId,
-    MailboxStat, MetaState, PublishedKeyStatus, Reply, RevokedSessions, Rules, SessionRecord,
-    ShardStats, UserPresence,
+    ApplyError, CheckpointMeta, CompactUserPresence, DeviceId, EntryPayload, GroupId, HandOver,
+    LogId, MailboxStat, MetaState, PublishedKeyStatus, Reply, RevokedSessions, Rules,
+    SessionRecord, ShardRange, ShardStats, UserPresence,
     log::Log,
     state::{DeviceSessions, ReplicatedState, StateSnapshot},
     storage::{
@@ -59,6 +50,12 @@ use crate::{
         id_files::IdFiles,
     },
 };
+
+pub use error::{
+    CheckpointError, CheckpointLoadError, ExportError, FetchError, ImportError, ShardOpenError,
+};
+pub use fetch::{Page, PublishedKeys, StoredMessage};
+pub use import::{ExportHeader, Restoration};
 
 /// Options of [`Shard::open`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -320,5 +317,34 @@ impl Shard {
     fn snapshot(&self) -> StateSnapshot {
         let _guard = self.apply_lock.lock();
         StateSnapshot::new(&self.state())
+    }
+}
+
+impl Shard {
+    /// The users whom the shard serves, or [`ShardRange::ALL`] if it was never split. A split can
+    /// happen at any time, so check the range *after* a read.
+    #[must_use]
+    pub fn range(&self) -> ShardRange {
+        self.state.load().range()
+    }
+
+    /// Whether dropping the shard would lose users, values, access lists, reports or revocations.
+    #[must_use]
+    pub fn has_data(&self) -> bool {
+        self.stats().users + self.value_stats().values > 0 || self.state.load().has_rules_of_users()
+    }
+
+    /// The hand-over that the shard takes part in.
+    #[must_use]
+    pub fn hand_over(&self) -> Option<HandOver> {
+        self.state.load().hand_over()
+    }
+
+    /// Returns what [`Self::state_hash`] of a true copy in the group `successor` returns.
+    #[must_use]
+    pub fn state_hash_for(&self, successor: GroupId) -> (LogId, u128) {
+        let mut snapshot = self.snapshot();
+        snapshot.header.group = successor;
+        (snapshot.header.applied.unwrap_or_default(), snapshot.hash())
     }
 }

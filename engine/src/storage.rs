@@ -12,9 +12,44 @@
 pub mod backup;
 pub(crate) mod body_files;
 pub(crate) mod checkpoint;
-pub(crate) mod directory;
 pub(crate) mod id_files;
 pub mod scrub;
 pub(crate) mod sections;
 pub(crate) mod state_sections;
 pub(crate) mod value_sections;
+
+use std::{io, path::Path, str::FromStr};
+
+use crate::fs::Files;
+
+/// Lists the files whose name is a number followed by `suffix`. Returns these numbers, ascending.
+fn list_numbers<N: FromStr + Ord>(
+    files: &dyn Files,
+    dir: &Path,
+    suffix: &str,
+) -> io::Result<Vec<N>> {
+    let names = files.list(dir)?;
+    let number = |name: &String| name.strip_suffix(suffix)?.parse().ok();
+    let mut numbers: Vec<N> = names.iter().filter_map(number).collect();
+    numbers.sort_unstable();
+    Ok(numbers)
+}
+
+/// Durably removes each file for whose name `should_remove` returns true. Does nothing if the
+/// directory does not exist.
+pub(crate) fn remove_files(
+    files: &dyn Files,
+    dir: &Path,
+    should_remove: impl Fn(&str) -> bool,
+) -> io::Result<()> {
+    let names = match files.list(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        names => names?,
+    };
+    let mut has_removed = false;
+    for name in names.iter().filter(|name| should_remove(name)) {
+        files.remove(&dir.join(name))?;
+        has_removed = true;
+    }
+    if has_removed { files.sync_dir(dir) } else { Ok(()) }
+}

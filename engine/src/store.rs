@@ -20,7 +20,6 @@ mod committer;
 mod error;
 mod maintenance;
 mod mapped_tail;
-mod value_watch;
 mod values;
 
 use std::{
@@ -32,7 +31,7 @@ use bytes::Bytes;
 
 pub use async_store::AsyncStore;
 pub use error::{StoreError, StoreOpenError, StoreRestoreError, ValueError};
-pub use value_watch::ValueWatch;
+pub use values::ValueWatch;
 pub use values::Values;
 
 use self::{checkpointer::StoreCheckpointer, committer::Committer, mapped_tail::MappedTail};
@@ -52,7 +51,8 @@ const GROUP: GroupId = group_of_shard(0);
 /// An embedded store has no elections, so all its entries have the same term.
 const TERM: u64 = 1;
 
-/// What a write survives once its call has returned. It can differ each time that a store is opened.
+/// What a write survives once its call has returned. It can differ each time that a store is
+/// opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Durability {
@@ -60,8 +60,8 @@ pub enum Durability {
     #[default]
     Synced,
     /// A killed process: the call copies the write into a mapped file, and a sync follows within
-    /// milliseconds. A power cut can lose the last writes, but never an earlier one without all later
-    /// ones. Needs the system's files.
+    /// milliseconds. A power cut can lose the last writes, but never an earlier one without all
+    /// later ones. Needs the system's files.
     Mapped,
 }
 

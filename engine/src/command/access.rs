@@ -3,7 +3,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{Enqueue, RecordRef, byte_tag::byte_tag, session::decode_user};
+use super::{Enqueue, RecordRef, byte_tag, session::decode_user};
 use crate::{
     codec::{ByteReader, DecodeError, put_bytes_with_u8_len, put_count, put_varint},
     is_valid_user,
@@ -80,7 +80,8 @@ pub struct BudgetCharge {
     pub recipients: Vec<(Bytes, bool)>,
 }
 
-/// An [`Enqueue`] that is subject to the recipient's policy and to the sender's share of the mailbox.
+/// An [`Enqueue`] that is subject to the recipient's policy and to the sender's share of the
+/// mailbox.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct EnqueueFromUser {

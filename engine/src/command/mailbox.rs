@@ -17,7 +17,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::{
-    byte_tag::byte_tag,
+    byte_tag,
     session::{decode_device, decode_user, encode_device},
 };
 use crate::{

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, BytesMut};
 
-use super::byte_tag::byte_tag;
+use super::byte_tag;
 use crate::{
     codec::{ByteReader, DecodeError, put_bytes_with_u16_len},
     limits::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX},

@@ -6,7 +6,7 @@
 
 use bytes::{BufMut, BytesMut};
 
-use super::byte_tag::byte_tag;
+use super::byte_tag;
 use crate::{
     codec::{ByteReader, DecodeError, put_bytes_with_u16_len, put_count},
     limits::{NODES_MAX, SHARDS_MAX, STALLED_BYTES_MAX, ZONE_BYTES_MAX},

@@ -2,7 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::{RecordRef, byte_tag::byte_tag};
+use super::{RecordRef, byte_tag};
 use crate::{
     codec::{ByteReader, DecodeError, put_count, put_varint, varint_len},
     limits::{SMALL_VALUE_BYTES_MAX, VALUE_BYTES_MAX, VALUE_MEMORY_BYTES_MAX},
@@ -24,8 +24,9 @@ pub struct WriteValue {
     pub if_version: Option<u64>,
     /// Must hold too.
     pub condition: ValueCondition,
-    /// An id and a sequence number, which make the write safe to repeat. The shard remembers the reply
-    /// to the highest number of each id, for [`VALUE_REPLY_LIFE_MS`](crate::limits::VALUE_REPLY_LIFE_MS).
+    /// An id and a sequence number, which make the write safe to repeat. The shard remembers the
+    /// reply to the highest number of each id, for
+    /// [`VALUE_REPLY_LIFE_MS`](crate::limits::VALUE_REPLY_LIFE_MS).
     pub request: Option<([u8; 16], u64)>,
     /// The shard's values do not grow beyond this memory.
     pub memory_bytes_max: u64,

@@ -1,5 +1,5 @@
-//! The state that protects users from each other. It stands beside the user map, so that a user pays
-//! memory only for the parts in use, and keeps the slot for look-ups without a lock.
+//! The state that protects users from each other. It stands beside the user map, so that a user
+//! pays memory only for the parts in use, and keeps the slot for look-ups without a lock.
 //!
 //! | module | a user has this part |
 //! |---|---|
@@ -9,7 +9,6 @@
 //! | `reports` | until the back end has removed them |
 
 mod budgets;
-mod discards;
 mod encode;
 mod list;
 mod reports;
@@ -25,14 +24,14 @@ use bytes::Bytes;
 use siphasher::sip::SipHasher13;
 use xxhash_rust::xxh3::xxh3_64;
 
-pub use list::{AccessMarks, AccessStatus, SenderAccess};
-pub use reports::StoredReport;
-
 use super::{ReplicatedState, apply::ApplyContext};
 use crate::{
     AccessCommand, CommandStatus, ShardRange,
     limits::{BUDGETS, USER_BUCKETS},
 };
+
+pub use list::{AccessMarks, AccessStatus, SenderAccess};
+pub use reports::StoredReport;
 
 type ByUser<T> = BTreeMap<Box<[u8]>, T>;
 
@@ -100,8 +99,8 @@ fn bucket_of(user: &[u8]) -> usize {
     (xxh3_64(user) % USER_BUCKETS as u64) as usize
 }
 
-/// Stands for `other` in the records of `owner`. The lowest bit is 0, and free for a flag. The key is
-/// secret, so no user can choose a name that passes for another one.
+/// Stands for `other` in the records of `owner`. The lowest bit is 0, and free for a flag. The key
+/// is secret, so no user can choose a name that passes for another one.
 fn hash_other_user(key: &[u8; 16], owner: &[u8], other: &[u8]) -> u32 {
     let mut hasher = SipHasher13::new_with_key(key);
     hasher.write(&[owner.len() as u8]);
@@ -111,6 +110,7 @@ fn hash_other_user(key: &[u8; 16], owner: &[u8], other: &[u8]) -> u32 {
 }
 
 impl ReplicatedState {
+    #[inline(never)]
     pub(super) fn apply_access(
         &self,
         context: &ApplyContext,
@@ -151,5 +151,28 @@ impl ReplicatedState {
             });
             !ledgers.is_empty()
         });
+    }
+}
+
+impl AccessTable {
+    /// Records when a message of a blocked sender was discarded.
+    ///
+    /// The reply to a repeated message has the time of the original, which usually comes from the
+    /// mailbox. Without that time, a sender would notice the block.
+    pub(in crate::state) fn record_discard(&mut self, context: &ApplyContext) {
+        let (times, rules) = (Arc::make_mut(&mut self.discard_times), &context.rules);
+        // The dedup window forgets its ids in slices, so it keeps some beyond the horizon.
+        let oldest_ms = context.now_ms.saturating_sub(rules.dedup_horizon_ms.saturating_mul(2));
+        let excess = times.len().saturating_sub(rules.dedup_ids_max as usize);
+        times.drain(..times.partition_point(|(_, at_ms)| *at_ms < oldest_ms).max(excess));
+        if times.back().is_none_or(|(_, at_ms)| *at_ms != context.now_ms) {
+            times.push_back((context.position.get(), context.now_ms));
+        }
+    }
+
+    /// When the message `seq` was discarded, or 0 if that time is forgotten.
+    pub(in crate::state) fn discarded_at_ms(&self, seq: u64) -> u64 {
+        let index = self.discard_times.partition_point(|(first, _)| *first <= seq).checked_sub(1);
+        index.and_then(|index| self.discard_times.get(index)).map_or(0, |(_, at_ms)| *at_ms)
     }
 }

@@ -143,7 +143,8 @@ impl ReplicatedState {
             // `hashes` must be on the left of `zip`, which advances that side first. With the
             // commands on the left, `zip` would consume and lose a command when the hashes run out.
             for (hash, decoded) in hashes.into_iter().zip(commands.by_ref()) {
-                // The callers get the predecessor's replies to a sealing entry, and it refuses the rest.
+                // The callers get the predecessor's replies to a sealing entry, and it refuses the
+                // rest.
                 if was_copy && !self.is_unsealed_copy() && decoded.command.routing_key().is_some() {
                     replies.push(decoded.command.build_refusal(CommandStatus::Unavailable));
                     continue;
@@ -190,6 +191,8 @@ impl ReplicatedState {
         hashes
     }
 
+    /// The functions of rare commands are `#[inline(never)]`. Otherwise they all become part of
+    /// this function, which then takes long to optimize.
     fn apply_command(
         &self,
         at: LogId,

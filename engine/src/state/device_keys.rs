@@ -24,6 +24,7 @@ pub struct PublishedKeyStatus {
 }
 
 impl ReplicatedState {
+    #[inline(never)]
     pub(super) fn publish_keys(
         &self,
         context: &ApplyContext,
@@ -62,6 +63,7 @@ impl ReplicatedState {
         KeyClaimReply { status: CommandStatus::Ok, key }
     }
 
+    #[inline(never)]
     pub(super) fn set_device_list(&self, command: &SetDeviceList) -> CommandStatus {
         self.users.write(&command.user, |user| {
             let list = StoredDeviceList {
@@ -90,6 +92,7 @@ impl ReplicatedState {
         })
     }
 
+    #[inline(never)]
     pub(super) fn set_listed_devices(&self, command: &SetListedDevices) -> CommandStatus {
         self.users.write(&command.user, |user| {
             let current = user.device_list().filter(|list| list.version == command.version);

@@ -1,8 +1,8 @@
 //! Applies the steps of a hand-over.
 //!
-//! Predecessor and successor apply the same entries up to the seal. There each keeps its part of the
-//! range, so no user ever has two owners. Message ids and remembered replies name no user, and stay in
-//! both groups until they expire.
+//! Predecessor and successor apply the same entries up to the seal. There each keeps its part of
+//! the range, so no user ever has two owners. Message ids and remembered replies name no user, and
+//! stay in both groups until they expire.
 
 use std::sync::{Arc, atomic::Ordering};
 
@@ -58,6 +58,7 @@ impl ReplicatedState {
         it.phase == HandOverPhase::Copying && generation.is_none()
     }
 
+    #[inline(never)]
     pub(super) fn apply_hand_over(&self, command: HandOverCommand, position: u64) -> CommandStatus {
         use HandOverPhase::{Copying, Sealed, Trimming};
         let (group, mut own) = (self.header.read().group, self.range());

@@ -20,7 +20,7 @@
 //! | `slot`, `slot_table` | a device in 48 bytes; the hash table of a bucket |
 //! | `arena`, `mapped_words` | memory that readers may access at any time |
 //! | `gateway_table` | short numbers for gateway incarnations |
-//! | `bucket`, `side_table`, `packed_details`, `slab` | what the lock of a bucket guards |
+//! | `bucket`, `side_table`, `slab` | what the lock of a bucket guards |
 //! | `bulk_load` | adds the users of a checkpoint |
 //! | `prefetch` | loads the memory of users before they are changed |
 //! | `active_snapshots` | copies users before they change |
@@ -31,11 +31,9 @@ mod bucket;
 mod bulk_load;
 mod gateway_table;
 mod mapped_words;
-mod packed_details;
 mod prefetch;
 mod seqlock;
 mod session_index;
-mod shared_totals;
 mod side_table;
 mod slab;
 mod slot;
@@ -49,17 +47,15 @@ use std::sync::{
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use active_snapshots::ActiveSnapshots;
+use self::{active_snapshots::ActiveSnapshots, bucket::BucketContents};
+use super::users::{MailboxUsage, UserRecord, UserTotals};
+use crate::limits::USER_BUCKETS;
+
 pub(crate) use active_snapshots::SnapshotCopies;
-use bucket::BucketContents;
 pub(crate) use bucket::LockedBucket;
 pub(crate) use bulk_load::BulkLoader;
 pub use session_index::DeviceSessions;
 pub(crate) use session_index::SessionIndex;
-use shared_totals::SharedTotals;
-
-use super::users::{UserRecord, UserTotals};
-use crate::limits::USER_BUCKETS;
 
 /// All users of a shard.
 #[derive(Debug)]
@@ -215,6 +211,42 @@ impl Drop for UserMap {
         // Free the index's memory now, even if readers still hold the index. Such readers
         // discard their results: see `CurrentSessionIndex`.
         self.session_index.discard();
+    }
+}
+
+/// Totals of all users of a shard, updated by each change. With many shards, adding up all buckets
+/// instead would take milliseconds, because of cache misses.
+///
+/// Several writers update the totals concurrently. A reader may see the new value of one total and
+/// the old value of another.
+#[derive(Debug, Default)]
+struct SharedTotals {
+    users: AtomicU64,
+    sessions: AtomicU64,
+    messages: AtomicU64,
+    bytes: AtomicU64,
+}
+
+impl SharedTotals {
+    /// Adjusts the totals after one bucket's totals have changed from `old` to `new`.
+    fn replace(&self, old: UserTotals, new: UserTotals) {
+        let replace = |total: &AtomicU64, old: u64, new: u64| {
+            if old != new {
+                // A negative difference wraps around. The addition wraps around as well, so the
+                // total is correct.
+                total.fetch_add(new.wrapping_sub(old), Ordering::Relaxed);
+            }
+        };
+        replace(&self.users, old.users, new.users);
+        replace(&self.sessions, old.sessions, new.sessions);
+        replace(&self.messages, old.mailboxes.messages, new.mailboxes.messages);
+        replace(&self.bytes, old.mailboxes.bytes, new.mailboxes.bytes);
+    }
+
+    fn load(&self) -> UserTotals {
+        let load = |total: &AtomicU64| total.load(Ordering::Relaxed);
+        let mailboxes = MailboxUsage { messages: load(&self.messages), bytes: load(&self.bytes) };
+        UserTotals { users: load(&self.users), sessions: load(&self.sessions), mailboxes }
     }
 }
 

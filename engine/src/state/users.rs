@@ -4,11 +4,9 @@ mod details;
 mod device_keys;
 mod device_record;
 mod encode;
-mod listed_devices;
 mod mailbox;
 mod packing;
 mod queued_message;
-mod totals;
 mod user_record;
 
 pub use device_keys::MailboxHistory;
@@ -22,5 +20,4 @@ pub(crate) use encode::{
 pub(crate) use mailbox::{Mailbox, MailboxUsage, MessageQueue};
 pub(crate) use packing::{put_bytes, take_bytes};
 pub(crate) use queued_message::{MessageLocation, QueuedMessage};
-pub(crate) use totals::UserTotals;
-pub(crate) use user_record::{StoredDeviceList, UserRecord};
+pub(crate) use user_record::{StoredDeviceList, UserRecord, UserTotals};

@@ -8,31 +8,27 @@
 //! A write replaces a whole record in all three. An expired record is hidden at once, and each log
 //! entry frees a bounded number of them.
 
-mod bucket;
-mod hash_index;
-mod scan;
-mod snapshot;
 mod table;
 mod watchers;
 mod write;
 
 use std::sync::{
-    Arc,
+    Arc, OnceLock,
     atomic::{AtomicU64, Ordering},
 };
 
+use foldhash::fast::RandomState;
 use parking_lot::Mutex;
 
-pub use scan::ValuePage;
-pub(crate) use snapshot::ValueSnapshot;
-pub use watchers::ValueSubscription;
-pub use write::parse_integer;
-
-use self::{hash_index::HashIndex, table::ValueTable};
+use self::table::ValueTable;
 use crate::{
-    limits::EXPIRED_VALUES_PER_ENTRY,
+    limits::{EXPIRED_VALUES_PER_ENTRY, RETIRED_VALUES_MAX},
     value::{ValueKey, ValueRecord},
 };
+
+pub use table::ValuePage;
+pub use watchers::ValueSubscription;
+pub use write::parse_integer;
 
 pub(crate) struct ValueState {
     index: Arc<HashIndex>,
@@ -67,5 +63,77 @@ impl ValueState {
     pub(super) fn begin_entry(&self, now_ms: u64, commands: usize) {
         self.log_time_ms.store(now_ms, Ordering::Release);
         self.table.lock().remove_expired(now_ms, EXPIRED_VALUES_PER_ENTRY + 2 * commands);
+    }
+}
+
+/// Finds a record by its name, without a lock. It is never iterated, so its random seed has no
+/// effect on the replicated state.
+///
+/// A shard without values allocates nothing.
+#[derive(Default)]
+struct HashIndex(OnceLock<papaya::HashMap<ValueKey, (ValueRecord, usize), RandomState>>);
+
+impl HashIndex {
+    #[inline]
+    fn get(&self, key: &ValueKey) -> Option<ValueRecord> {
+        self.0.get()?.pin().get(key).map(|(record, _)| record.clone())
+    }
+
+    /// Where the record is in its bucket.
+    fn slot_of(&self, key: &ValueKey) -> Option<usize> {
+        self.0.get()?.pin().get(key).map(|(_, slot)| *slot)
+    }
+
+    fn insert(&self, record: ValueRecord, slot: usize) {
+        let map = self.0.get_or_init(|| {
+            let collector = seize::Collector::new().batch_size(RETIRED_VALUES_MAX);
+            papaya::HashMap::builder().hasher(RandomState::default()).collector(collector).build()
+        });
+        map.pin().insert(record.key(), (record, slot));
+    }
+
+    fn remove(&self, key: &ValueKey) {
+        if let Some(map) = self.0.get() {
+            map.pin().remove(key);
+        }
+    }
+}
+
+/// The values as of one entry, while `apply` continues. Beginning a snapshot copies nothing: the
+/// table keeps a replaced record until the snapshot has visited its bucket.
+#[derive(Debug)]
+pub(crate) struct ValueSnapshot {
+    state: Arc<ValueState>,
+    number: u64,
+}
+
+impl ValueSnapshot {
+    pub(crate) fn begin(state: &Arc<ValueState>) -> Self {
+        let table = &mut *state.table.lock();
+        let number = table.next_snapshot;
+        table.next_snapshot += 1;
+        table.snapshots.insert(number, vec![Vec::new(); table.buckets.len()]);
+        Self { state: Arc::clone(state), number }
+    }
+
+    /// Yields each record once, in no defined order. A second call yields nothing.
+    pub(crate) fn take_records(&self) -> impl Iterator<Item = ValueRecord> {
+        std::iter::from_fn(|| self.take_last_bucket()).flatten()
+    }
+
+    fn take_last_bucket(&self) -> Option<Vec<ValueRecord>> {
+        let table = &mut *self.state.table.lock();
+        let unvisited = table.snapshots.get_mut(&self.number)?;
+        let mut records = unvisited.pop()?;
+        let current = table.buckets[unvisited.len()].slots();
+        let unchanged = current.filter(|slot| slot.first_snapshot <= self.number);
+        records.extend(unchanged.map(|slot| slot.record.clone()));
+        Some(records)
+    }
+}
+
+impl Drop for ValueSnapshot {
+    fn drop(&mut self) {
+        self.state.table.lock().snapshots.remove(&self.number);
     }
 }

@@ -17,11 +17,10 @@
 mod blocks;
 mod format;
 mod reader;
-mod usage;
 mod writer;
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, HashMap, HashSet},
     io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -32,20 +31,20 @@ use foldhash::fast::FixedState;
 use parking_lot::Mutex;
 use thiserror::Error;
 
-pub(crate) use reader::{MappedBodyFile, find_damage};
-pub(crate) use usage::BodyFileUsage;
-pub(crate) use writer::BodyFileWriter;
-
 use self::{
-    format::BodyFileVersion,
+    format::{BodyFileVersion, plain_bytes},
     reader::{BodyReadError, LastBlock},
 };
-use super::directory::list_numbers;
+use super::list_numbers;
 use crate::{
     GroupId,
     fs::{FileHandle, Files, OpenMode, map::FileMap},
     limits::BODY_FILES_MAX,
+    state::{MessageLocation, QueuedMessage, UserRecord},
 };
+
+pub(crate) use reader::{MappedBodyFile, find_damage};
+pub(crate) use writer::BodyFileWriter;
 
 pub(crate) const SUFFIX: &str = ".old";
 
@@ -221,5 +220,54 @@ impl BodyFiles {
 impl std::fmt::Debug for BodyFiles {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "BodyFiles({})", self.dir.display())
+    }
+}
+
+/// How many bytes of each body file are still in use.
+///
+/// How many bytes are in use in each body file, by file number, counted without compression. Files
+/// without queued messages are absent.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct BodyFileUsage {
+    bytes: BTreeMap<u32, u64>,
+}
+
+impl BodyFileUsage {
+    /// Counts a message's record as in use, if `location` is in a body file.
+    pub(crate) fn add_message(&mut self, location: MessageLocation, message: &QueuedMessage) {
+        if let MessageLocation::InBodyFile { file, .. } = location {
+            self.add_record(file, message.record_len());
+        }
+    }
+
+    pub(crate) fn add_record(&mut self, file: u32, len: usize) {
+        *self.bytes.entry(file).or_default() += plain_bytes(len);
+    }
+
+    /// Adds the messages of a user. Several devices may share one message record, whose bytes are
+    /// added only once.
+    pub(crate) fn add_user(&mut self, user: &UserRecord) {
+        let mut seen = HashSet::<MessageLocation, FixedState>::default();
+        let may_share = user.devices().len() > 1;
+        for message in user.devices().iter().flat_map(|device| device.stored_records()) {
+            if !may_share || seen.insert(message.location()) {
+                self.add_message(message.location(), message);
+            }
+        }
+    }
+
+    pub(crate) fn merge(&mut self, other: &Self) {
+        for (file, bytes) in &other.bytes {
+            *self.bytes.entry(*file).or_default() += bytes;
+        }
+    }
+
+    pub(crate) fn contains(&self, file: u32) -> bool {
+        self.bytes.contains_key(&file)
+    }
+
+    /// Yields `(file number, bytes in use)` pairs.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, u64)> {
+        self.bytes.iter().map(|(file, bytes)| (*file, *bytes))
     }
 }

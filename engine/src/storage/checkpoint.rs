@@ -29,8 +29,8 @@ use bytes::{Bytes, BytesMut};
 
 use super::{
     body_files::BodyFileUsage,
-    directory::remove_files,
     id_files::{IdFile, IdFiles},
+    remove_files,
     sections::{FileKind, SectionError, SectionIndex, SectionWriter},
     state_sections::StateLoadError,
 };

@@ -27,7 +27,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::Mutex;
 
 use super::{
-    directory::list_numbers,
+    list_numbers,
     sections::{FileKind, SectionError, SectionReader, SectionWriter},
     state_sections::StateLoadError,
 };

@@ -1,13 +1,21 @@
 //! Keys and values in an embedded store.
 
-use std::sync::atomic::Ordering;
+use std::{
+    sync::{
+        Arc, Weak,
+        atomic::Ordering,
+        mpsc::{self, Receiver, RecvTimeoutError},
+    },
+    time::Duration,
+};
 
 use bytes::Bytes;
 
-use super::{Store, ValueError, refused_error, value_watch::ValueWatch};
+use super::{Store, ValueError, committer::Committer, refused_error};
 use crate::{
-    Command, Expiry, Reply, StoreError, Value, ValueInfo, ValueKey, ValueLimitError,
-    ValueOperation, ValueOutcome, ValueReply, ValueStats, WriteValue, limits::VALUE_PAGE_MAX,
+    Command, Expiry, Reply, StoreError, Value, ValueChange, ValueInfo, ValueKey, ValueLimitError,
+    ValueOperation, ValueOutcome, ValueReply, ValueStats, ValueSubscription, WriteValue,
+    limits::{VALUE_PAGE_MAX, WATCH_CHANGES_MAX, WATCH_EXPIRY_INTERVAL},
 };
 
 impl Store {
@@ -109,8 +117,8 @@ impl<'a> Values<'a> {
         self.put_if_version(key, 0, value, expiry)
     }
 
-    /// Like [`Self::put`], but fails with [`ValueError::Conflict`] unless the value has this version. A
-    /// missing value has version 0.
+    /// Like [`Self::put`], but fails with [`ValueError::Conflict`] unless the value has this
+    /// version. A missing value has version 0.
     pub fn put_if_version(
         self,
         key: impl AsRef<[u8]>,
@@ -149,7 +157,8 @@ impl<'a> Values<'a> {
         Ok(reply.outcome == ValueOutcome::Applied)
     }
 
-    /// Adds to a decimal number, and returns the sum. A missing value counts as 0, and gets `expiry`.
+    /// Adds to a decimal number, and returns the sum. A missing value counts as 0, and gets
+    /// `expiry`.
     pub fn increment(
         self,
         key: impl AsRef<[u8]>,
@@ -159,8 +168,8 @@ impl<'a> Values<'a> {
         Ok(self.write(key.as_ref(), ValueOperation::Increment(by), expiry.into(), None)?.number)
     }
 
-    /// Returns `max` values whose keys have `prefix`, in byte order, or fewer at the end. For the next
-    /// page, pass the last key as `after`.
+    /// Returns `max` values whose keys have `prefix`, in byte order, or fewer at the end. For the
+    /// next page, pass the last key as `after`.
     pub fn scan(
         self,
         prefix: impl AsRef<[u8]>,
@@ -242,4 +251,48 @@ impl<'a> Values<'a> {
 fn build_put(value: &[u8]) -> Result<ValueOperation, ValueLimitError> {
     ValueLimitError::check_data(value)?;
     Ok(ValueOperation::Put(Bytes::copy_from_slice(value)))
+}
+
+/// The changes under a prefix, in the order of the writes. It does not keep its store open.
+#[derive(Debug)]
+pub struct ValueWatch {
+    changes: Receiver<(ValueChange, ValueInfo)>,
+    committer: Weak<Committer>,
+    _subscription: ValueSubscription,
+}
+
+impl ValueWatch {
+    pub(super) fn start(store: &Store, prefix: ValueKey) -> Self {
+        let (sender, changes) = mpsc::sync_channel(WATCH_CHANGES_MAX);
+        let send = move |change, info| sender.try_send((change, info)).is_ok();
+        let _subscription = store.shard.watch_values(prefix, send);
+        Self { changes, committer: Arc::downgrade(&store.committer), _subscription }
+    }
+
+    /// Waits for the next change. Returns `None` after `timeout`.
+    ///
+    /// # Errors
+    /// [`ValueError::WatchEnded`] after the last change that the watch could keep.
+    pub fn wait(
+        &self,
+        mut timeout: Duration,
+    ) -> Result<Option<(ValueChange, ValueInfo)>, ValueError> {
+        loop {
+            if let Ok(change) = self.changes.try_recv() {
+                return Ok(Some(change));
+            }
+            // Only log entries remove expired values, and an idle store writes none.
+            if let Some(committer) = self.committer.upgrade() {
+                committer.tick_if_due()?;
+            }
+            let pause = timeout.min(WATCH_EXPIRY_INTERVAL);
+            timeout -= pause;
+            match self.changes.recv_timeout(pause) {
+                Ok(change) => return Ok(Some(change)),
+                Err(RecvTimeoutError::Disconnected) => return Err(ValueError::WatchEnded),
+                Err(RecvTimeoutError::Timeout) if timeout.is_zero() => return Ok(None),
+                Err(RecvTimeoutError::Timeout) => {}
+            }
+        }
+    }
 }

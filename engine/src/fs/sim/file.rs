@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 
 use super::super::{FileHandle, OpenMode, is_direct_aligned};
 use super::disk::SimDisk;
+use super::disk::{DiskOperation, DiskOperationKind};
 use super::inode::SimInode;
-use super::operation::{DiskOperation, DiskOperationKind};
 
 pub(super) struct SimFile {
     disk: Arc<Mutex<SimDisk>>,

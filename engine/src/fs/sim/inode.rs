@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 
+use super::Random;
 use super::SECTOR_BYTES;
-use super::random::Random;
 
 type Sector = [u8; SECTOR_BYTES];
 

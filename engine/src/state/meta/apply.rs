@@ -11,6 +11,7 @@ use crate::{
 };
 
 impl ReplicatedState {
+    #[inline(never)]
     pub(in crate::state) fn apply_meta(&self, context: &ApplyContext, command: &Command) -> Reply {
         let mut meta = self.meta.write();
         let mut next = Arc::unwrap_or_clone(Arc::clone(&meta));

@@ -100,7 +100,7 @@ pub(crate) fn decode_meta(bytes: Bytes) -> Result<MetaState, DecodeError> {
     meta.placement = decode_placement(&mut reader)?;
     if reader.remaining() > 0 {
         let keys = decode_api_keys(&mut reader)?;
-        meta.api_keys = keys.into_iter().map(|key| (key.id(), key)).collect();
+        meta.api_keys.extend(keys.into_iter().map(|key| (key.id(), key)));
     }
     if reader.remaining() > 0 {
         meta.decode_splits(&mut reader)?;

@@ -37,6 +37,7 @@ impl ReplicatedState {
         self.claim(context, claim)
     }
 
+    #[inline(never)]
     pub(in crate::state) fn revoke(&self, context: &ApplyContext, command: &Revoke) -> RevokeReply {
         if !self.add_revocation(context, &command.device) {
             return RevokeReply::refused(CommandStatus::Overloaded);
@@ -45,6 +46,7 @@ impl ReplicatedState {
         RevokeReply { status: CommandStatus::Ok, revoked_at_ms: context.now_ms, sessions }
     }
 
+    #[inline(never)]
     pub(in crate::state) fn erase(&self, context: &ApplyContext, command: &Erase) -> EraseReply {
         let user = DeviceId { user: command.user.clone(), device: ALL_DEVICES };
         if !self.add_revocation(context, &user) {

@@ -18,9 +18,9 @@ use foldhash::fast::FixedState;
 
 use self::slot_conversion::UserSlots;
 use super::{
-    packed_details::PackedDetails,
     seqlock,
     session_index::SessionIndex,
+    side_table::PackedDetails,
     side_table::{DetailsTable, MailboxTable},
     slot::{DeviceSlot, SlotKey, load_words},
     slot_table::{SlotPosition, SlotTable},

@@ -18,18 +18,19 @@
 //! version (see `seqlock`).
 
 mod layout;
-mod user_slots;
 mod write;
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-pub(super) use layout::HEAD_WORDS;
-use layout::{BLOCK_NUMBERS_START, TableLayout};
-
+use self::layout::{BLOCK_NUMBERS_START, TableLayout};
 use super::{
     arena::{Arena, BlockSize, LARGE_BLOCK_SLOTS, SMALL_BLOCK_SLOTS},
-    slot::{HASH_AND_LENGTH_MASK, SLOT_WORDS, SlotKey, SlotWords, sort_hash_of},
+    slot::{
+        DeviceSlot, HASH_AND_LENGTH_MASK, SLOT_WORDS, SlotKey, SlotWords, load_words, sort_hash_of,
+    },
 };
+
+pub(super) use layout::HEAD_WORDS;
 
 /// Number of slots that a reader compares without a branch.
 const WINDOW_SLOTS: usize = 6;
@@ -135,8 +136,8 @@ impl<'a> SlotTable<'a> {
         window.fold(0, |sum, word| sum ^ word.load(Relaxed))
     }
 
-    /// Returns the slot with this key and the rest of its block, or nothing. Without the bucket's lock,
-    /// the result is valid only if the version has not changed.
+    /// Returns the slot with this key and the rest of its block, or nothing. Without the bucket's
+    /// lock, the result is valid only if the version has not changed.
     ///
     /// Nearly every user is within a few slots after its home. So these slots are compared first,
     /// without a branch. With no branch to mispredict, the processor can begin a batch's next
@@ -209,4 +210,42 @@ impl<'a> SlotTable<'a> {
 fn is_slot_of(words: &SlotWords, key: &SlotKey) -> bool {
     (words[0].load(Relaxed) ^ key.hash_and_length) & HASH_AND_LENGTH_MASK == 0
         && (words[1].load(Relaxed) ^ key.name[0]) | (words[2].load(Relaxed) ^ key.name[1]) == 0
+}
+
+/// Walks over the slots of one user. Their sort hashes are consecutive, so they are nearly always
+/// neighbours, and only the first needs a search.
+struct SlotsOfUser<'a> {
+    table: SlotTable<'a>,
+    key: SlotKey,
+    /// Begins with the slot of `key`. Empty after the user's last slot.
+    slots: &'a [SlotWords],
+}
+
+impl SlotTable<'_> {
+    /// The slots of a user, by rank. Without the lock, they are valid only if the version has not
+    /// changed.
+    #[inline(always)]
+    pub(in crate::state::user_map) fn slots_of(
+        self,
+        key: &SlotKey,
+    ) -> impl Iterator<Item = DeviceSlot> {
+        SlotsOfUser { table: self, key: *key, slots: self.find_for_reader(key) }
+    }
+}
+
+impl Iterator for SlotsOfUser<'_> {
+    type Item = DeviceSlot;
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<DeviceSlot> {
+        let (words, following) = std::mem::take(&mut self.slots).split_first()?;
+        let slot = DeviceSlot::unpack(load_words(words));
+        if slot.has_next {
+            let key = self.key.at_rank(1);
+            let is_neighbour = following.first().is_some_and(|next| is_slot_of(next, &key));
+            self.slots = if is_neighbour { following } else { self.table.find_beyond_window(key) };
+            self.key = key;
+        }
+        Some(slot)
+    }
 }

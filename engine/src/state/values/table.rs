@@ -1,16 +1,21 @@
-//! Keeps the indexes and the totals of a shard's records in step.
+//! Keeps the indexes and the totals of a shard's records in step, and lists values by prefix.
+//!
+//! A page of a list includes expired values. This bounds the work for one page.
 
-use std::{collections::BTreeMap, sync::Arc};
-
-use super::{
-    bucket::{ValueBucket, ValueSlot},
-    hash_index::HashIndex,
-    watchers::ValueWatchers,
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BinaryHeap},
+    ops::Bound,
+    sync::Arc,
 };
+
+use slab::Slab;
+
+use super::{HashIndex, watchers::ValueWatchers};
 use crate::{
     ShardRange,
-    limits::VALUE_BUCKETS,
-    value::{NEVER, ValueChange, ValueKey, ValueRecord, ValueStats},
+    limits::{VALUE_BUCKETS, VALUE_PAGE_MAX},
+    value::{NEVER, ValueChange, ValueInfo, ValueKey, ValueRecord, ValueStats},
 };
 
 pub(crate) struct ValueTable {
@@ -159,5 +164,112 @@ impl ValueTable {
         if let Some(current) = self.index.get(&key).filter(|it| it.version() == moved.version()) {
             self.insert(&key, moved.with_expiry(current.expires_at_ms()));
         }
+    }
+}
+
+pub(super) struct ValueSlot {
+    pub(super) record: ValueRecord,
+    /// The number of the first snapshot that began after the record was written.
+    pub(super) first_snapshot: u64,
+}
+
+/// Records in the order of their names. A name keeps its slot, so replacing a record needs no
+/// search.
+#[derive(Default)]
+pub(super) struct ValueBucket {
+    names: BTreeMap<ValueKey, usize>,
+    slots: Slab<ValueSlot>,
+}
+
+impl ValueBucket {
+    /// Adds a new name, and returns the number of its slot.
+    pub(super) fn add(&mut self, key: ValueKey, slot: ValueSlot) -> usize {
+        let number = self.slots.insert(slot);
+        self.names.insert(key, number);
+        number
+    }
+
+    pub(super) fn replace(&mut self, number: usize, slot: ValueSlot) -> ValueSlot {
+        std::mem::replace(&mut self.slots[number], slot)
+    }
+
+    pub(super) fn remove(&mut self, key: &ValueKey) -> Option<ValueSlot> {
+        let removed = self.slots.remove(self.names.remove(key)?);
+        if self.slots.is_empty() {
+            self.slots = Slab::new();
+        }
+        Some(removed)
+    }
+
+    /// Iterates over the occupied slots, in no defined order.
+    pub(super) fn slots(&self) -> impl Iterator<Item = &ValueSlot> {
+        self.slots.iter().map(|(_, slot)| slot)
+    }
+
+    /// The records whose names have `prefix` and are above `after`, in order.
+    pub(super) fn range<'a>(
+        &'a self,
+        prefix: &'a ValueKey,
+        after: Option<&'a ValueKey>,
+    ) -> impl Iterator<Item = &'a ValueRecord> {
+        let start =
+            after.filter(|it| *it >= prefix).map_or(Bound::Included(prefix), Bound::Excluded);
+        self.names
+            .range::<ValueKey, _>((start, Bound::Unbounded))
+            .take_while(|(key, _)| key.name().starts_with(prefix.name()))
+            .map(|(_, number)| &self.slots[*number].record)
+    }
+}
+
+/// Values with a common prefix. The caller leaves out those that have expired.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ValuePage {
+    /// At most 1,024.
+    pub values: Vec<ValueInfo>,
+    /// Whether the scan has to continue after the last of `values`.
+    pub more: bool,
+}
+
+impl ValuePage {
+    fn collect<'a>(mut records: impl Iterator<Item = &'a ValueRecord>, max: usize) -> Self {
+        let page = records.by_ref().take(max.clamp(1, VALUE_PAGE_MAX));
+        Self { values: page.cloned().map(ValueInfo).collect(), more: records.next().is_some() }
+    }
+}
+
+impl ValueTable {
+    pub(crate) fn scan_bucket(
+        &self,
+        bucket: usize,
+        prefix: &ValueKey,
+        after: Option<&ValueKey>,
+        max: usize,
+    ) -> ValuePage {
+        ValuePage::collect(self.range(bucket, prefix, after), max)
+    }
+
+    /// Merges all buckets in order of keys.
+    pub(crate) fn scan(
+        &self,
+        prefix: &ValueKey,
+        after: Option<&ValueKey>,
+        max: usize,
+    ) -> ValuePage {
+        if prefix.has_user() {
+            return self.scan_bucket(prefix.bucket(), prefix, after, max);
+        }
+        let mut buckets: Vec<_> =
+            (0..VALUE_BUCKETS).map(|bucket| self.range(bucket, prefix, after).peekable()).collect();
+        let mut heads: BinaryHeap<_> = (0..VALUE_BUCKETS)
+            .filter_map(|bucket| Some(Reverse((buckets[bucket].peek().copied()?.name(), bucket))))
+            .collect();
+        let merged = std::iter::from_fn(|| {
+            let Reverse((_, bucket)) = heads.pop()?;
+            let record = buckets[bucket].next();
+            heads.extend(buckets[bucket].peek().copied().map(|it| Reverse((it.name(), bucket))));
+            record
+        });
+        ValuePage::collect(merged, max)
     }
 }

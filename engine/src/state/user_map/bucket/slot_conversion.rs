@@ -1,7 +1,7 @@
 //! Converts between a [`UserRecord`] and the slots of its devices.
 //!
-//! A slot refers to a gateway number and to an entry of a side table. While a user is taken out, these
-//! references stay reserved, so that storing the user again can reuse them.
+//! A slot refers to a gateway number and to an entry of a side table. While a user is taken out,
+//! these references stay reserved, so that storing the user again can reuse them.
 
 use smallvec::SmallVec;
 
@@ -10,7 +10,7 @@ use crate::{
     PRIMARY_DEVICE, SessionRecord,
     state::{
         user_map::{
-            packed_details::PackedDetails,
+            side_table::PackedDetails,
             slot::{DeviceSlot, LAST_SEEN_MS_MAX, SlotKey, SlotSession, USER_SLOTS_MAX},
         },
         users::{DeviceRecord, UserRecord},
@@ -66,8 +66,8 @@ impl LockedBucket<'_> {
         }
     }
 
-    /// Builds the slots of a user, still without side indexes. Keeps the gateway numbers of the `old`
-    /// slots where it can, and acquires the others. `None` if the user does not fit.
+    /// Builds the slots of a user, still without side indexes. Keeps the gateway numbers of the
+    /// `old` slots where it can, and acquires the others. `None` if the user does not fit.
     pub(super) fn build_slots(
         &self,
         key: &SlotKey,
