@@ -35,17 +35,25 @@ pub mod export_import;
 pub mod frames;
 mod fuzz_replica;
 pub mod input;
-mod limits;
 pub mod log_recovery;
 pub mod peer_codec;
 pub mod resp_parser;
 pub mod sections;
-#[path = "../../engine/tests/shard/shard_model.rs"]
+#[path = "../../engine/tests/engine/shard/shard_model.rs"]
 mod shard_model;
 pub mod state_model;
 mod value_model;
 
 use std::path::Path;
+
+/// Replaces the store's limits for its parser, which [`crate::resp_parser`] includes. These limits
+/// are so small that short inputs exceed each of them.
+mod limits {
+    pub(crate) const RESP_ARGUMENTS_MAX: usize = 32;
+    pub(crate) const RESP_LINE_BYTES_MAX: usize = 64;
+    pub(crate) const RESP_COMMAND_BYTES_MAX: usize = 320;
+    pub(crate) const RESP_SKIPPED_BYTES_MAX: usize = 1_024;
+}
 
 /// The name and the bytes of an input from which the fuzzer starts.
 pub type SeedInput = (&'static str, Vec<u8>);

@@ -1,0 +1,20 @@
+//! Tests of a shard on a simulated disk: its replies, its durability, and the agreement of
+//! replicas.
+
+mod access;
+mod bad_input;
+mod checkpoints;
+mod command_kinds;
+mod compression;
+mod deepest_mailboxes;
+mod determinism;
+mod device_keys;
+mod golden;
+mod ids;
+mod random_commands;
+mod restoring;
+mod revocations;
+mod shard_model;
+mod splits;
+mod support;
+mod values;

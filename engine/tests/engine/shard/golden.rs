@@ -1,0 +1,266 @@
+//! Golden-file tests for checkpoints, exports, body files and id files. The `vN` suffix of a file
+//! name is the format that introduced the data in that file. All golden files must stay readable.
+
+use std::path::Path;
+
+use bytes::Bytes;
+use switchboard_engine::{
+    ClaimKey, Command, EntryBuilder, Erase, GatewayKind, HandOverCommand, InitCluster, META_GROUP,
+    MessageKind, PublishKeys, RaiseFormat, RegisterGateway, Revoke, Rules, SetDeviceList, SetNode,
+    Shard, ShardOptions, ShardRange, SplitCommand, fs::write_atomic,
+};
+
+use super::support::{
+    GROUP, LogDriver, START_MS, TestReplica, claim, claim_with_token, device, enqueue,
+};
+
+const CHECKPOINT: &str = include_str!("golden/checkpoint-v1.hex");
+const EXPORT: &str = include_str!("golden/export-v1.hex");
+const EXPORT_2: &str = include_str!("golden/export-v2.hex");
+const EXPORT_KEYS: &str = include_str!("golden/export-keys-v3.hex");
+const EXPORT_ACCESS: &str = include_str!("golden/export-access-v5.hex");
+const EXPORT_VALUES: &str = include_str!("golden/export-values-v5.hex");
+const ENTRY_VALUES: &str = include_str!("golden/entry-values-v5.hex");
+const META: &str = include_str!("golden/export-meta-v1.hex");
+const BODY_FILE: &str = include_str!("golden/old-v1.hex");
+const COMPRESSED_BODY_FILE: &str = include_str!("golden/old-blocks-v3.hex");
+const ID_FILE: &str = include_str!("golden/ids-v1.hex");
+
+/// A group with a session, a push token, a message for all devices, and an expired receipt.
+fn sample_replica() -> TestReplica {
+    let replica = TestReplica::new(1, ShardOptions::default());
+    let mut driver = LogDriver::initialize(&[&replica], Rules::default());
+    let Command::Claim(mut with_token) = claim(&device("bob", 2), 5) else { unreachable!() };
+    with_token.push_token = Bytes::from_static(b"token");
+    driver.propose_one(&[&replica], Command::Claim(with_token));
+    driver.propose_one(&[&replica], enqueue("bob", 0, 1, "to all"));
+    let Command::Enqueue(mut receipt) = enqueue("bob", 1, 2, "receipt") else { unreachable!() };
+    receipt.kind = MessageKind::Receipt;
+    receipt.ttl_ms = 10;
+    driver.propose_one(&[&replica], Command::Enqueue(receipt));
+    // The receipt expires, but stays in memory until its bucket is swept.
+    driver.now_ms += 10;
+    driver.propose_one(&[&replica], Command::Tick);
+    replica
+}
+
+fn to_hex(bytes: &[u8]) -> String {
+    let lines = bytes.chunks(32).map(|line| line.iter().map(|b| format!("{b:02x}")).collect());
+    lines.collect::<Vec<String>>().join("\n") + "\n"
+}
+
+fn from_hex(hex: &str) -> Vec<u8> {
+    let digits: Vec<char> = hex.chars().filter(|c| !c.is_whitespace()).collect();
+    let byte = |pair: &[char]| u8::from_str_radix(&pair.iter().collect::<String>(), 16);
+    digits.chunks(2).map(|pair| byte(pair).expect("hexadecimal")).collect()
+}
+
+fn assert_golden(name: &str, content: &[u8], expected: &str) {
+    if std::env::var_os("SWITCHBOARD_GOLDEN_WRITE").is_some() {
+        let path = format!("{}/tests/engine/shard/golden/{name}", env!("CARGO_MANIFEST_DIR"));
+        std::fs::write(path, to_hex(content)).expect("the golden file is writable");
+    } else {
+        assert_eq!(to_hex(content), expected, "{name}");
+    }
+}
+
+#[test]
+fn the_bytes_of_a_checkpoint_and_its_files_are_stable() {
+    let replica = sample_replica();
+    let at = replica.shard.checkpoint().expect("checkpoint");
+    let content = |path: String| replica.files.content(Path::new(&path)).expect("the file");
+    let checkpoint = content(format!("/data/checkpoints/{GROUP}-{:016x}.ckpt", at.index));
+    assert_golden("checkpoint-v1.hex", &checkpoint, CHECKPOINT);
+    let body_file = content(format!("/data/bodies/{GROUP}/{:010}.old", 1));
+    assert_golden("old-v1.hex", &body_file, BODY_FILE);
+    let id_file = content(format!("/data/ids/{GROUP}/{:016}.ids", 1));
+    assert_golden("ids-v1.hex", &id_file, ID_FILE);
+}
+
+/// Another release of the compressor may choose other bytes, so only reading is tested.
+#[test]
+fn a_compressed_body_file_stays_readable() {
+    let replica = TestReplica::new(1, ShardOptions::default());
+    let mut driver = LogDriver::initialize(&[&replica], Rules::default());
+    driver.propose_one(&[&replica], Command::RaiseFormat(RaiseFormat { to: 3 }));
+    let bodies = ["far ".repeat(5_000), "away".to_owned()];
+    for (number, body) in (1..).zip(&bodies) {
+        driver.propose_one(&[&replica], enqueue("bob", 1, number, body.clone()));
+    }
+    replica.shard.checkpoint().expect("checkpoint");
+    let (dir, name) = (format!("/data/bodies/{GROUP}"), "0000000001.old");
+    if std::env::var_os("SWITCHBOARD_GOLDEN_WRITE").is_some() {
+        let written = replica.files.content(&Path::new(&dir).join(name)).expect("the file");
+        return assert_golden("old-blocks-v3.hex", &written, "");
+    }
+    write_atomic(&replica.files, Path::new(&dir), name, &from_hex(COMPRESSED_BODY_FILE)).unwrap();
+    let page = replica.reopen().fetch(&device("bob", 1));
+    assert!(page.messages.iter().map(|message| &message.body).eq(&bodies));
+}
+
+#[test]
+fn the_bytes_of_an_export_are_stable_and_can_be_imported() {
+    let replica = sample_replica();
+    let mut export = Vec::new();
+    replica.shard.export(&mut export).expect("export");
+    assert_golden("export-v1.hex", &export, EXPORT);
+    let other = TestReplica::new(2, ShardOptions::default());
+    let header = Shard::read_export_header(&mut &from_hex(EXPORT)[..]).expect("header");
+    assert_eq!(header.at, replica.shard.applied());
+    other.shard.import(&mut &from_hex(EXPORT)[..]).expect("import");
+    assert_eq!(other.shard.state_hash(), replica.shard.state_hash());
+    assert_eq!(other.fetch(&device("bob", 2)), replica.fetch(&device("bob", 2)));
+    assert_eq!(other.fetch(&device("bob", 1)).messages.len(), 1, "the receipt has expired");
+}
+
+#[test]
+fn the_bytes_of_an_export_with_revocations_are_stable_and_can_be_imported() {
+    let replica = TestReplica::new(1, ShardOptions::default());
+    let mut driver = LogDriver::initialize(&[&replica], Rules::default());
+    driver.propose_one(&[&replica], Command::RaiseFormat(RaiseFormat { to: 2 }));
+    driver.propose_one(&[&replica], claim_with_token(&device("bob", 2), 5, START_MS));
+    driver.propose_one(&[&replica], Command::Erase(Erase { user: "bob".into() }));
+    driver.propose_one(&[&replica], Command::Revoke(Revoke { device: device("ann", 3) }));
+    let mut export = Vec::new();
+    replica.shard.export(&mut export).expect("export");
+    assert_golden("export-v2.hex", &export, EXPORT_2);
+    let other = TestReplica::new(2, ShardOptions::default());
+    other.shard.import(&mut &from_hex(EXPORT_2)[..]).expect("import");
+    assert_eq!(other.shard.state_hash(), replica.shard.state_hash());
+}
+
+#[test]
+fn the_bytes_of_an_export_with_public_keys_are_stable_and_can_be_imported() {
+    let replica = TestReplica::new(1, ShardOptions::default());
+    let mut driver = LogDriver::initialize(&[&replica], Rules::default());
+    let (bob, keys) = (device("bob", 1), Bytes::from_static(b"keys"));
+    let publish = PublishKeys { device: bob.clone(), one_time_keys: 2, keys };
+    let (user, list) = ("bob".into(), Bytes::from_static(b"signed"));
+    let claim = ClaimKey { device: bob, claimer: device("ann", 1), request_id: [3; 16] };
+    driver.propose_one(&[&replica], Command::PublishKeys(publish));
+    driver.propose_one(
+        &[&replica],
+        Command::SetDeviceList(SetDeviceList { user, previous_version: 0, version: 5, list }),
+    );
+    driver.propose_one(&[&replica], Command::ClaimKey(claim));
+    let mut export = Vec::new();
+    replica.shard.export(&mut export).expect("export");
+    assert_golden("export-keys-v3.hex", &export, EXPORT_KEYS);
+    let other = TestReplica::new(2, ShardOptions::default());
+    other.shard.import(&mut &from_hex(EXPORT_KEYS)[..]).expect("import");
+    assert_eq!(other.shard.state_hash(), replica.shard.state_hash());
+}
+
+#[test]
+fn the_bytes_of_an_export_of_the_meta_group_are_stable() {
+    let replica = TestReplica::of_group(3, META_GROUP);
+    let mut driver = LogDriver::new();
+    let cluster = InitCluster { cluster_id: [1; 16], shards: 16, generation: 0 };
+    driver.propose_one(&[&replica], Command::InitCluster(cluster));
+    let node = SetNode { node_id: 1, address: "127.0.0.1:7400".into(), disk_id: [2; 16] };
+    driver.propose_one(&[&replica], Command::SetNode(node));
+    let (name, address) = ("g1".into(), "127.0.0.1:7415".into());
+    let gateway = RegisterGateway { name, address, kind: GatewayKind::Gateway };
+    driver.propose_one(&[&replica], Command::RegisterGateway(gateway));
+    let mut export = Vec::new();
+    replica.shard.export(&mut export).expect("export");
+    assert_golden("export-meta-v1.hex", &export, META);
+    let other = TestReplica::of_group(4, META_GROUP);
+    other.shard.import(&mut &from_hex(META)[..]).expect("import");
+    assert_eq!(other.shard.state_hash(), replica.shard.state_hash());
+}
+
+#[test]
+fn the_bytes_of_an_export_with_an_access_table_are_stable_and_can_be_imported() {
+    let (shard, mut export) = (super::access::BobsShard::sample().replica.shard, Vec::new());
+    shard.export(&mut export).expect("export");
+    assert_golden("export-access-v5.hex", &export, EXPORT_ACCESS);
+    let other = TestReplica::new(2, ShardOptions::default());
+    other.shard.import(&mut &from_hex(EXPORT_ACCESS)[..]).expect("import");
+    assert_eq!(other.shard.state_hash(), shard.state_hash());
+    assert_eq!(other.shard.franking_secret(), shard.franking_secret());
+}
+
+#[test]
+fn the_bytes_of_values_in_an_entry_and_in_an_export_are_stable() {
+    let (commands, mut entry) = (super::values::sample_commands(), EntryBuilder::new(START_MS));
+    for command in &commands {
+        let before = entry.bytes();
+        entry.push(command).expect("room");
+        assert_eq!(entry.bytes() - before, command.encoded_len());
+    }
+    assert_golden("entry-values-v5.hex", &entry.finish(), ENTRY_VALUES);
+    let (replica, mut export) = (TestReplica::new(1, ShardOptions::default()), Vec::new());
+    LogDriver::initialize(&[&replica], Rules::default()).propose(&[&replica], &commands);
+    replica.shard.export(&mut export).expect("export");
+    assert_golden("export-values-v5.hex", &export, EXPORT_VALUES);
+    let other = TestReplica::new(2, ShardOptions::default());
+    other.shard.import(&mut &export[..]).expect("import");
+    assert_eq!(other.shard.state_hash(), replica.shard.state_hash());
+}
+
+#[test]
+fn the_bytes_of_a_split_in_an_entry_and_in_exports_are_stable() {
+    let range = ShardRange::new(0, 2).unwrap();
+    let id = 2 << 16;
+    let of_shard = [
+        HandOverCommand::Begin(range),
+        HandOverCommand::Seal(id),
+        HandOverCommand::Trim(id),
+        HandOverCommand::Abort(id),
+    ];
+    let of_meta = [
+        SplitCommand::Begin(8),
+        SplitCommand::Double(range),
+        SplitCommand::Advance(range),
+        SplitCommand::Abort,
+    ];
+    let commands = [of_shard.map(Command::HandOver), of_meta.map(Command::Split)].concat();
+    let mut entry = EntryBuilder::new(START_MS);
+    commands.iter().for_each(|command| entry.push(command).expect("room"));
+    let (mut bytes, shard) =
+        (entry.finish().to_vec(), TestReplica::new(1, ShardOptions::default()));
+    let driver = LogDriver::initialize(&[&shard], Rules::default());
+    for (replica, mut driver) in [(shard, driver), super::splits::create_cluster()] {
+        driver.propose(&[&replica], &commands);
+        replica.shard.export(&mut bytes).expect("export");
+    }
+    assert_golden("split-v5.hex", &bytes, include_str!("golden/split-v5.hex"));
+}
+
+#[test]
+fn the_bytes_of_cells_in_an_entry_and_in_exports_are_stable() {
+    use switchboard_engine::{CellCommand, CellGateways, CellMap};
+    let successor = ShardRange::new(0, 2).unwrap().group_at_version(1).unwrap();
+    let (mut map, mut gateways) = (Box::<CellMap>::default(), CellGateways::default());
+    (map.cells, map.shards) = (vec![Default::default(); 2], vec![Default::default(); 2]);
+    (map.cells[1].name, map.cells[1].addresses) = ("b".into(), vec!["b:1".into()]);
+    (map.shards[0].group, map.shards[1].cell, map.shards[1].version) = (Some(1), 1, 3);
+    let departure = map.departure.get_or_insert_default();
+    (departure.successor, departure.partner, departure.sources) =
+        (successor, 1, vec!["a:1".into()]);
+    (gateways.version, gateways.live) = (9, [(1 << 24, (8, "g:1".into()))].into());
+    let (meta, shard) =
+        (super::splits::create_cluster(), TestReplica::new(1, ShardOptions::default()));
+    let based_on = meta.0.shard.meta(|it| it.version());
+    let commands = [
+        Command::HandOver(HandOverCommand::BeginMove(successor)),
+        Command::HandOver(HandOverCommand::Seal(2 << 16)),
+        Command::Cell(CellCommand::SetMap { based_on, map, nodes: vec![1] }),
+        Command::Cell(CellCommand::SetGateways(1, gateways)),
+    ];
+    let mut entry = EntryBuilder::new(START_MS);
+    commands.iter().for_each(|command| entry.push(command).expect("room"));
+    let mut bytes = entry.finish().to_vec();
+    let driver = LogDriver::initialize(&[&shard], Rules::default());
+    for (replica, mut driver) in [(shard, driver), meta] {
+        driver.propose(&[&replica], &commands);
+        let (start, copy) = (bytes.len(), TestReplica::of_group(2, replica.shard.group()));
+        replica.shard.export(&mut bytes).expect("export");
+        copy.shard.import(&mut &bytes[start..]).expect("import");
+        assert_eq!(copy.shard.state_hash(), replica.shard.state_hash());
+        let has_gateway = copy.shard.meta(|it| it.gateway_address(1 << 24, 8).is_some());
+        assert_ne!(has_gateway, copy.shard.range() == ShardRange::NONE);
+    }
+    assert_golden("cells-v5.hex", &bytes, include_str!("golden/cells-v5.hex"));
+}

@@ -1,0 +1,155 @@
+//! Revoked login tokens, and erased users.
+
+use switchboard_engine::{
+    ALL_DEVICES, ClaimReply, Command, CommandStatus, Erase, EraseReply, MessageKind, Reply, Revoke,
+    RevokeReply, Rules, ShardOptions, limits::REVOCATION_LIFE_MS,
+};
+
+use super::support::{
+    LogDriver, START_MS, TestReplica, claim, claim_reply, claim_with_token, device, enqueue,
+    enqueue_reply, release,
+};
+
+struct TestShard {
+    replica: TestReplica,
+    driver: LogDriver,
+}
+
+impl TestShard {
+    fn new(seed: u64) -> Self {
+        let replica = TestReplica::new(seed, ShardOptions::default());
+        let driver = LogDriver::initialize(&[&replica], Rules::default());
+        Self { replica, driver }
+    }
+
+    fn propose(&mut self, command: Command) -> Reply {
+        self.driver.propose_one(&[&self.replica], command)
+    }
+
+    fn log_in(&mut self, number: u16, token_issued_at_ms: u64) -> ClaimReply {
+        claim_reply(self.propose(claim_with_token(&device("bob", number), 1, token_issued_at_ms)))
+    }
+
+    fn revoke(&mut self, number: u16) -> RevokeReply {
+        let reply = self.propose(Command::Revoke(Revoke { device: device("bob", number) }));
+        let Reply::Revoked(reply) = reply else { panic!("{reply:?}") };
+        reply
+    }
+
+    fn erase(&mut self) -> EraseReply {
+        let Reply::Erased(reply) = self.propose(Command::Erase(Erase { user: "bob".into() }))
+        else {
+            panic!("not a reply to an erasure")
+        };
+        reply
+    }
+
+    /// The epochs of the revoked sessions that have not been released yet.
+    fn revoked_epochs(&self) -> Vec<u64> {
+        let revoked = self.replica.shard.revoked_sessions(0);
+        revoked.sessions.iter().map(|session| session.epoch).collect()
+    }
+
+    /// Exports the shard, and continues with a new replica that has imported the export.
+    fn move_to_new_replica(self, seed: u64) -> Self {
+        let mut export = Vec::new();
+        self.replica.shard.export(&mut export).expect("export");
+        let replica = TestReplica::new(seed, ShardOptions::default());
+        replica.shard.import(&mut &export[..]).expect("import");
+        assert_eq!(replica.shard.state_hash(), self.replica.shard.state_hash());
+        let mut driver = LogDriver::new();
+        driver.now_ms = self.driver.now_ms;
+        driver.continue_after(&replica);
+        Self { replica, driver }
+    }
+
+    /// Takes a checkpoint and restarts the replica.
+    fn restart(self) -> Self {
+        let hash = self.replica.shard.state_hash();
+        self.replica.shard.checkpoint().expect("checkpoint");
+        let replica = self.replica.reopen();
+        assert_eq!(replica.shard.state_hash(), hash);
+        Self { replica, ..self }
+    }
+}
+
+#[test]
+fn a_revoked_token_is_refused_until_it_has_expired() {
+    let mut shard = TestShard::new(1);
+    let first = shard.log_in(1, START_MS);
+    shard.driver.now_ms += 1_000;
+    let revoked = shard.revoke(ALL_DEVICES);
+    assert_eq!((revoked.status, revoked.revoked_at_ms), (CommandStatus::Ok, START_MS + 1_000));
+    assert_eq!(revoked.sessions[0].epoch, first.epoch);
+    let mut shard = shard.restart().move_to_new_replica(2);
+    for number in [1, 2] {
+        assert_eq!(shard.log_in(number, START_MS + 1_000).status, CommandStatus::Fenced);
+    }
+    assert_eq!(shard.revoked_epochs(), [first.epoch], "the refused claims changed nothing");
+    // A login without a token succeeds, and so does a login with a newer token.
+    assert_eq!(claim_reply(shard.propose(claim(&device("bob", 1), 1))).status, CommandStatus::Ok);
+    assert_eq!(shard.log_in(2, START_MS + 1_001).status, CommandStatus::Ok);
+    assert_eq!(shard.revoked_epochs(), [0; 0]);
+    shard.driver.now_ms = START_MS + 1_000 + REVOCATION_LIFE_MS - 1;
+    assert_eq!(shard.log_in(1, START_MS).status, CommandStatus::Fenced);
+    shard.driver.now_ms += 1;
+    assert_eq!(shard.log_in(1, START_MS).status, CommandStatus::Ok);
+    assert_eq!(shard.replica.shard.revocation_count(), 0);
+}
+
+#[test]
+fn a_revocation_of_one_device_leaves_the_others() {
+    let mut shard = TestShard::new(1);
+    let epochs = [1, 2].map(|number| shard.log_in(number, START_MS).epoch);
+    assert_eq!(shard.revoke(2).sessions.len(), 1);
+    assert_eq!(shard.revoked_epochs(), [epochs[1]]);
+    assert_eq!(shard.log_in(1, START_MS).status, CommandStatus::Ok);
+    assert_eq!(shard.log_in(2, START_MS).status, CommandStatus::Fenced);
+    shard.propose(release(&device("bob", 2), epochs[1]));
+    let found = shard.replica.shard.revoked_sessions(0);
+    assert!(found.sessions.is_empty() && found.settled > epochs[1]);
+    assert_eq!(shard.replica.shard.revoked_sessions(found.settled), found);
+}
+
+#[test]
+fn an_erased_user_leaves_nothing_but_connections_that_have_to_end() {
+    let mut shard = TestShard::new(1);
+    for number in 1..=3 {
+        shard.log_in(number, START_MS);
+    }
+    let sessions = [1, 2].map(|number| shard.log_in(number, START_MS).epoch);
+    shard.propose(release(&device("bob", 3), 0));
+    let Command::Enqueue(mut receipt) = enqueue("bob", 1, 1, "r") else { unreachable!() };
+    receipt.kind = MessageKind::Receipt;
+    shard.propose(Command::Enqueue(receipt));
+    shard.propose(enqueue("bob", ALL_DEVICES, 2, "to all"));
+    let erased = shard.erase();
+    assert_eq!((erased.status, erased.devices, erased.messages), (CommandStatus::Ok, 3, 4));
+    assert_eq!(erased.sessions.len(), 2);
+    assert_eq!(shard.replica.shard.locate(b"bob").devices.as_slice(), [1, 2]);
+    assert_eq!(shard.revoked_epochs(), sessions);
+    // A device that is still connected accepts messages. They are removed together with the device.
+    assert_eq!(
+        enqueue_reply(shard.propose(enqueue("bob", 2, 3, "late"))).status,
+        CommandStatus::Ok
+    );
+    let mut shard = shard.restart().move_to_new_replica(2);
+    for (number, epoch) in [(1, sessions[0]), (2, sessions[1])] {
+        shard.propose(release(&device("bob", number), epoch));
+    }
+    assert_eq!(shard.replica.shard.locate(b"bob").devices.as_slice(), [1]);
+    assert_eq!((shard.replica.shard.stats().users, shard.replica.shard.stats().messages), (0, 0));
+    assert_eq!(shard.log_in(2, START_MS).status, CommandStatus::Fenced);
+    assert_eq!(shard.erase().devices, 0, "a repeat finds nothing");
+}
+
+#[test]
+fn a_device_that_logs_in_again_after_the_erasure_stays() {
+    let mut shard = TestShard::new(1);
+    let old = shard.log_in(2, START_MS).epoch;
+    shard.erase();
+    let new = shard.log_in(2, START_MS + 1);
+    assert_eq!(new.replaced.map(|session| session.epoch), Some(old));
+    shard.propose(release(&device("bob", 2), new.epoch));
+    assert_eq!(shard.replica.shard.locate(b"bob").devices.as_slice(), [1, 2]);
+}

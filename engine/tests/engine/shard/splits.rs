@@ -1,0 +1,161 @@
+//! The hand-over of half a shard, and the numbering of shards and groups.
+
+use bytes::Bytes;
+use switchboard_engine::{
+    AccessCommand, Command, CommandStatus, HandOverCommand, InitCluster, META_GROUP, MetaState,
+    Position, PublishKeys, Reply, Revoke, Rules, SetNode, SetPlacement, ShardRange, SplitCommand,
+};
+
+use super::support::{GROUP, LogDriver, TestReplica, claim, device, enqueue, enqueue_reply};
+
+const OK: Reply = Reply::Done(CommandStatus::Ok);
+const FENCED: Reply = Reply::Done(CommandStatus::Fenced);
+/// More than one command can trim.
+const USERS: u64 = 5_000;
+
+fn give_one_of_everything(number: u64) -> [Command; 5] {
+    let name = format!("a-user-with-a-long-name-{number}");
+    let (phone, keys) = (device(&name, 1), Bytes::from_static(b"keys"));
+    [
+        Command::Revoke(Revoke { device: device(&name, 2) }),
+        claim(&phone, number),
+        enqueue(&name, 1, number, "hello"),
+        Command::Access(phone.user.clone(), AccessCommand::AddReport([1; 16], "report".into())),
+        Command::PublishKeys(PublishKeys { device: phone, one_time_keys: 1, keys }),
+    ]
+}
+
+#[test]
+fn after_a_hand_over_each_user_is_whole_in_exactly_one_group() {
+    let lower = TestReplica::of_group(1, GROUP);
+    let mut driver = LogDriver::initialize(&[&lower], Rules::default());
+    let commands: Vec<_> = (0..USERS).flat_map(give_one_of_everything).collect();
+    let (early, late) = commands.split_at(commands.len() - 100);
+    early.chunks(500).for_each(|entry| drop(driver.propose(&[&lower], entry)));
+    assert!(copy_for(2, &lower, None).is_none());
+    driver.propose_one(&[&lower], Command::HandOver(HandOverCommand::Begin(ShardRange::ALL)));
+    let upper = copy_for(2, &lower, None).unwrap();
+    driver.continue_after(&upper);
+    driver.propose(&[&lower, &upper], late);
+    assert_eq!(upper.shard.state_hash(), lower.shard.state_hash_for(2));
+
+    let id = lower.shard.hand_over().unwrap().id;
+    let steps = [
+        HandOverCommand::Trim(id),
+        HandOverCommand::Seal(id + 1),
+        HandOverCommand::Seal(id),
+        HandOverCommand::Abort(id),
+    ];
+    assert_eq!(
+        driver.propose(&[&lower, &upper], &steps.map(Command::HandOver)),
+        [FENCED, FENCED, OK, FENCED]
+    );
+
+    let mut total = 0;
+    for (mut half, shard) in [(lower, 0), (upper, 1)] {
+        half.shard.checkpoint().unwrap();
+        driver.continue_after(&half);
+        while driver.propose_one(&[&half], Command::HandOver(HandOverCommand::Trim(id))) == OK {
+            half.shard.checkpoint().unwrap();
+            half = half.reopen_after_power_cut();
+        }
+        let (range, stats) = (ShardRange::new(shard, 2).unwrap(), half.shard.stats());
+        let others = [half.shard.revocation_count(), half.shard.report_count()].map(|it| it as u64);
+        assert_eq!([stats.sessions, stats.messages, others[0], others[1]], [stats.users; 4]);
+        total += stats.users;
+        for number in USERS - 40..USERS {
+            let name = format!("a-user-with-a-long-name-{number}");
+            let (phone, is_own) = (device(&name, 1), range.contains(name.as_bytes()));
+            assert_eq!(half.shard.published_keys(&phone).unwrap().is_some(), is_own);
+            assert_eq!(half.fetch(&phone).messages.len(), usize::from(is_own));
+            let repeat = enqueue_reply(driver.propose_one(&[&half], enqueue(&name, 1, number, "")));
+            assert_eq!(
+                repeat.status,
+                if is_own { CommandStatus::Duplicate } else { CommandStatus::Unavailable }
+            );
+        }
+    }
+    assert_eq!(total, USERS);
+}
+
+fn copy_for(successor: u32, source: &TestReplica, generation: Option<u8>) -> Option<TestReplica> {
+    let (copy, mut export) = (TestReplica::of_group(2, successor), Vec::new());
+    source.shard.export(&mut export).unwrap();
+    copy.shard.import_predecessor(GROUP, generation, &mut &export[..]).ok().map(|()| copy)
+}
+
+#[test]
+fn a_write_that_is_refused_in_the_sealing_entry_has_no_effect_in_the_successor() {
+    let moved = ShardRange::ALL.group_at_version(1).unwrap();
+    for (begin, successor) in
+        [(HandOverCommand::Begin(ShardRange::ALL), 2), (HandOverCommand::BeginMove(moved), moved)]
+    {
+        let old = TestReplica::of_group(1, GROUP);
+        let mut driver = LogDriver::initialize(&[&old], Rules::default());
+        driver.propose_one(&[&old], Command::HandOver(begin));
+        let new = copy_for(successor, &old, None).unwrap();
+        let seal = HandOverCommand::Seal(old.shard.hand_over().unwrap().id);
+        let mut entry = vec![enqueue("early", 1, 99, ""), Command::HandOver(seal)];
+        entry.extend((0..20).map(|number| enqueue(&format!("user-{number}"), 1, number, "")));
+        let last = driver.propose(&[&old], &entry).split_off(2);
+        assert!(last.into_iter().any(|it| enqueue_reply(it).status == CommandStatus::Unavailable));
+        driver.continue_after(&new);
+        driver.propose(&[&new], &entry);
+        assert_eq!(new.shard.stats().messages, 1);
+    }
+}
+
+#[test]
+fn a_sealed_shard_is_copied_only_with_a_generation_for_its_positions() {
+    let (old, moved) =
+        (TestReplica::of_group(1, GROUP), ShardRange::ALL.group_at_version(1).unwrap());
+    let mut driver = LogDriver::initialize(&[&old], Rules::default());
+    driver.propose_one(&[&old], Command::HandOver(HandOverCommand::BeginMove(moved)));
+    let seal = HandOverCommand::Seal(old.shard.hand_over().unwrap().id);
+    assert!(copy_for(moved, &old, Some(3)).is_none());
+    driver.propose_one(&[&old], Command::HandOver(seal));
+    assert!(copy_for(moved, &old, None).is_none());
+    let new = copy_for(moved, &old, Some(3)).unwrap();
+    driver.continue_after(&new);
+    let stored = enqueue_reply(driver.propose_one(&[&new], enqueue("bob", 1, 1, ""))).stored;
+    assert_eq!(Position::clamped(stored[0].seq).generation(), 3);
+}
+
+/// The meta group of one node with two shards.
+pub(crate) fn create_cluster() -> (TestReplica, LogDriver) {
+    let (meta, mut driver) = (TestReplica::of_group(1, META_GROUP), LogDriver::new());
+    let place = |shard| Command::SetPlacement(SetPlacement { shard, replicas: vec![1] });
+    let init = Command::InitCluster(InitCluster { cluster_id: [1; 16], shards: 2, generation: 0 });
+    let node = Command::SetNode(SetNode { node_id: 1, address: "a:1".into(), disk_id: [1; 16] });
+    driver.propose(&[&meta], &[init, node, place(0), place(1)]);
+    (meta, driver)
+}
+
+#[test]
+fn an_abort_undoes_a_split_before_its_doubling_and_completes_the_doubling_afterwards() {
+    use SplitCommand::{Abort, Advance, Begin, Double};
+    let (mut meta, mut driver) = create_cluster();
+    let of = |shard, shards| ShardRange::new(shard, shards).unwrap();
+    for (step, reply, shards, left) in [
+        (Begin(16), OK, 2, 14),
+        (Advance(of(0, 2)), FENCED, 2, 14),
+        (Abort, OK, 2, 0),
+        (Double(of(0, 2)), FENCED, 2, 0),
+        (Begin(16), OK, 2, 14),
+        (Double(of(0, 2)), OK, 4, 14),
+        (Double(of(0, 2)), FENCED, 4, 14),
+        (Advance(of(0, 2)), OK, 4, 13),
+        (Advance(of(1, 2)), OK, 4, 12),
+        (Double(of(0, 4)), OK, 8, 12),
+        (Abort, OK, 8, 4),
+    ] {
+        assert_eq!(driver.propose_one(&[&meta], Command::Split(step)), reply, "{step:?}");
+        meta.shard.checkpoint().unwrap();
+        meta = meta.reopen();
+        let progress =
+            |it: &MetaState| (it.shards(), it.split().map_or(0, |it| it.hand_overs_left()));
+        assert_eq!(meta.shard.meta(progress), (shards, left), "{step:?}");
+    }
+    let groups: Vec<_> = meta.shard.meta(|it| it.shard_groups().map(|(_, group)| group).collect());
+    assert_eq!(groups, [1, 5, 3, 6, 2, 7, 4, 8]);
+}

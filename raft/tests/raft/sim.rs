@@ -1,0 +1,105 @@
+//! Simulations of whole clusters, from one seed and on one thread.
+//!
+//! The engine, the log and the replication are the production code. Disks lose and tear writes, the
+//! network delays, loses and repeats messages, and clocks are wrong. See
+//! `docs/adr/0015-deterministic-simulation.md` for how the simulation is made deterministic.
+//!
+//! | variable | effect |
+//! |---|---|
+//! | `SWITCHBOARD_SIM_SEEDS=N` | run N seeds |
+//! | `SWITCHBOARD_SIM_FIRST=S` | start with seed S |
+//! | `SWITCHBOARD_SIM_SEED=S` | run seed S only |
+//! | `SWITCHBOARD_SIM_MS=M` | inject faults for M simulated milliseconds |
+//! | `SWITCHBOARD_SIM_STRESS=moves` or `blackouts` | make these faults the most frequent |
+//! | `SWITCHBOARD_SIM_TRACE=1` | print every event |
+#![allow(unreachable_pub, missing_docs)]
+
+mod clients;
+mod clock;
+mod counters;
+mod faults;
+mod invariants;
+mod network;
+mod observer;
+mod planted_bugs;
+mod process;
+mod service;
+mod simulation;
+mod slow_link;
+mod trace;
+mod value_clients;
+
+use counters::RunSummary;
+use faults::FaultMix;
+use simulation::{SimConfig, run};
+
+/// Seeds that every `cargo test` runs.
+const DEFAULT_SEEDS: u64 = 3;
+const DEFAULT_FAULT_MS: u64 = 10_000;
+
+fn number_from_env(name: &str, default: u64) -> u64 {
+    match std::env::var(name) {
+        Ok(value) => {
+            value.parse().unwrap_or_else(|_| panic!("invalid {name} `{value}`: not a number"))
+        }
+        Err(_) => default,
+    }
+}
+
+fn fault_mix_from_env() -> FaultMix {
+    let Ok(name) = std::env::var("SWITCHBOARD_SIM_STRESS") else { return FaultMix::Even };
+    FaultMix::from_name(&name).unwrap_or_else(|| {
+        panic!("invalid SWITCHBOARD_SIM_STRESS `{name}`: must be evenly, moves or blackouts")
+    })
+}
+
+/// The command that repeats a run.
+fn format_repeat_command(test: &str, config: SimConfig) -> String {
+    let SimConfig { seed, fault_ms, fault_mix, .. } = config;
+    let stress = fault_mix.name();
+    format!(
+        "SWITCHBOARD_SIM_SEED={seed} SWITCHBOARD_SIM_MS={fault_ms} SWITCHBOARD_SIM_STRESS={stress} \
+         cargo test -p switchboard-raft --test raft {test} -- --nocapture"
+    )
+}
+
+fn seeds_from_env() -> std::ops::Range<u64> {
+    let is_single = std::env::var("SWITCHBOARD_SIM_SEED").is_ok();
+    let seeds = if is_single { 1 } else { number_from_env("SWITCHBOARD_SIM_SEEDS", DEFAULT_SEEDS) };
+    let first = number_from_env("SWITCHBOARD_SIM_FIRST", 1);
+    let first = number_from_env("SWITCHBOARD_SIM_SEED", first);
+    first..first + seeds
+}
+
+#[test]
+fn every_invariant_holds_under_faults() {
+    let seeds = seeds_from_env();
+    let fault_ms = number_from_env("SWITCHBOARD_SIM_MS", DEFAULT_FAULT_MS);
+    let fault_mix = fault_mix_from_env();
+    let mut summary = RunSummary::default();
+    for seed in seeds.clone() {
+        let config = SimConfig { seed, fault_ms, fault_mix, trust_replaced_disks: false };
+        let result = run(config);
+        if let Some(violation) = result.violation {
+            let repeat = format_repeat_command("every_invariant", config);
+            panic!("{violation}\n{:?}\n{repeat}", result.counters);
+        }
+        summary.add(&result.counters);
+    }
+    println!("{summary}");
+    if seeds.count() >= 20 && fault_mix == FaultMix::Even {
+        assert_eq!(summary.rare_events(), Vec::<&str>::new(), "too rare to test anything");
+    }
+}
+
+#[test]
+fn runs_with_the_same_seed_are_identical() {
+    let fault_mix = FaultMix::Even;
+    let config = SimConfig { seed: 77, fault_ms: 4_000, fault_mix, trust_replaced_disks: false };
+    let (one, two) = (run(config), run(config));
+    assert_eq!(one.violation, two.violation);
+    assert_eq!(one.counters, two.counters);
+    assert_eq!((one.trace.events, one.trace.hash()), (two.trace.events, two.trace.hash()));
+    let other = run(SimConfig { seed: 79, ..config });
+    assert_ne!(one.trace.hash(), other.trace.hash());
+}

@@ -1,0 +1,101 @@
+//! Tests of the invariants themselves. Each test plants a bug and names the invariants that must
+//! detect it within a few seeds.
+
+use switchboard_raft::planted_bugs::{self, PlantedBug};
+
+use crate::sim::faults::FaultMix;
+use crate::sim::number_from_env;
+use crate::sim::simulation::{SimConfig, run};
+
+/// How many seeds are tried for each bug.
+const SEEDS_MAX: u64 = 80;
+const FAULT_MS: u64 = 8_000;
+
+/// Plants a bug, and runs seeds until one of the given invariants is violated. Violations of other
+/// invariants do not count.
+///
+/// `first_seed` is known to find the bug. Starting with it only saves time. To find another such
+/// seed, run the test with `SWITCHBOARD_SIM_FIRST`.
+fn assert_found(bug: PlantedBug, first_seed: u64, invariants: &[&str]) {
+    let first_seed = number_from_env("SWITCHBOARD_SIM_FIRST", first_seed);
+    let fault_mix = match bug {
+        planted_bugs::ANSWER_BEFORE_SYNC | planted_bugs::LOST_VOTE => FaultMix::ManyBlackouts,
+        planted_bugs::SKIPPED_JOINT_STEP => FaultMix::ManyMoves,
+        _ => FaultMix::Even,
+    };
+    let mut misses = Vec::new();
+    for seed in first_seed..first_seed + SEEDS_MAX {
+        let _guard = bug.plant();
+        let result = run(SimConfig {
+            seed,
+            fault_ms: FAULT_MS,
+            fault_mix,
+            trust_replaced_disks: bug == planted_bugs::LOST_DISK_VOTES,
+        });
+        match result.violation {
+            Some(violation) if invariants.contains(&violation.invariant) => {
+                println!("{bug:?}: seed {seed}: {violation}");
+                return;
+            }
+            Some(violation) => misses.push(format!("seed {seed}: {violation}")),
+            None => misses.push(format!("seed {seed}: no violation, {:?}", result.counters)),
+        }
+    }
+    panic!("{bug:?} was not found by {invariants:?}\n{}", misses.join("\n"));
+}
+
+#[test]
+fn acknowledging_entries_before_the_sync_is_found() {
+    let invariants =
+        ["no lost message", "state machine safety", "leader completeness", "linearizability"];
+    assert_found(planted_bugs::ANSWER_BEFORE_SYNC, 1, &invariants);
+}
+
+#[test]
+fn applying_entries_by_the_wall_clock_is_found() {
+    assert_found(planted_bugs::APPLY_BY_WALL_CLOCK, 1, &["replicas agree", "log time"]);
+}
+
+#[test]
+fn losing_a_vote_in_a_restart_is_found() {
+    assert_found(planted_bugs::LOST_VOTE, 1, &["vote durability"]);
+}
+
+#[test]
+fn leading_the_old_term_after_a_restart_is_found() {
+    assert_found(planted_bugs::LEADER_RESTORE, 13, &["log matching"]);
+}
+
+#[test]
+fn purging_the_log_before_the_checkpoint_is_durable_is_found() {
+    assert_found(planted_bugs::PURGE_BEFORE_CHECKPOINT, 4, &["restart"]);
+}
+
+#[test]
+fn serving_stale_reads_is_found() {
+    assert_found(planted_bugs::STALE_READ, 1, &["linearizability"]);
+}
+
+#[test]
+fn stamping_entries_by_the_leaders_own_clock_is_found() {
+    assert_found(planted_bugs::OWN_CLOCK, 1, &["log time"]);
+}
+
+#[test]
+fn changing_voters_without_the_joint_step_is_found() {
+    let invariants =
+        ["election safety", "leader completeness", "state machine safety", "no lost message"];
+    assert_found(planted_bugs::SKIPPED_JOINT_STEP, 10, &invariants);
+}
+
+#[test]
+fn letting_a_node_with_a_new_disk_vote_is_found() {
+    let invariants = [
+        "no lost message",
+        "state machine safety",
+        "leader completeness",
+        "linearizability",
+        "availability",
+    ];
+    assert_found(planted_bugs::LOST_DISK_VOTES, 1, &invariants);
+}
