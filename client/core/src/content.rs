@@ -39,7 +39,8 @@ pub struct MessageKey {
     pub message_id: [u8; 16],
 }
 
-/// What a text can have beside it. On the wire it is JSON of details, or a zero byte and this message.
+/// What a text can have beside it. On the wire it is JSON of details, or a zero byte and this
+/// message.
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Extras {
     /// JSON of `MessageDetails`.

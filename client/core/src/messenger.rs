@@ -5,8 +5,8 @@
 //! gateway: received, accepted, keys     ─▶ │ MessengerState │ ─▶ actions: then carried out
 //! database: records at the start        ─▶ └────────────────┘ ─▶ events: then shown
 //! ```
-//! [`MessengerState`] consists of parts. Each part owns its fields and takes the other parts that it
-//! needs as arguments. A module uses only the modules below it in this table.
+//! [`MessengerState`] consists of parts. Each part owns its fields and takes the other parts that
+//! it needs as arguments. A module uses only the modules below it in this table.
 //!
 //! | module | contents |
 //! |---|---|

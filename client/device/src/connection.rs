@@ -84,7 +84,8 @@ impl Connection {
         Self::open_within(gateway, trust, from, timeout).await
     }
 
-    /// Returns a boxed future, so that the handshakes are compiled in this crate, and not in each caller.
+    /// Returns a boxed future, so that the handshakes are compiled in this crate, and not in each
+    /// caller.
     fn open_within<'a>(
         gateway: &'a GatewayAddress,
         trust: Option<&'a Trust>,

@@ -283,8 +283,9 @@ impl Device {
         self.shared.protocol.lock().key_status()
     }
 
-    /// The number with which the device has last logged in; 0 before that. A device that was started
-    /// with the number 0 has got it from the gateway, and must be started with it from now on.
+    /// The number with which the device has last logged in; 0 before that. A device that was
+    /// started with the number 0 has got it from the gateway, and must be started with it from now
+    /// on.
     #[must_use]
     pub fn number(&self) -> u16 {
         self.shared.protocol.lock().login().device

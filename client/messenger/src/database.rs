@@ -28,8 +28,8 @@ pub(crate) use rows::{SqliteRows, complete};
 
 use crate::limits::DATABASE_BUSY_TIMEOUT;
 
-/// The version of the database, in `PRAGMA user_version`. Version 2 has the tables of version 1, and
-/// more kinds of records.
+/// The version of the database, in `PRAGMA user_version`. Version 2 has the tables of version 1,
+/// and more kinds of records.
 const VERSION: i64 = 2;
 /// The name of a record that shows whether the database is opened with the right key.
 const KEY_CHECK: &str = "key-check";

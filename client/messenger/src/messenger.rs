@@ -1,7 +1,8 @@
 //! The handle for the application.
 //!
-//! The compiler builds the body of a generic or `async` function again in each crate that calls it. So
-//! the public functions are thin, and pass larger work to a function that returns a boxed future.
+//! The compiler builds the body of a generic or `async` function again in each crate that calls it.
+//! So the public functions are thin, and pass larger work to a function that returns a boxed
+//! future.
 
 mod account;
 mod content;

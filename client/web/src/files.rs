@@ -1,4 +1,5 @@
-//! The steps of uploads, downloads and recovery. `ts/files.ts` and `ts/messenger.ts` put them together.
+//! The steps of uploads, downloads and recovery. `ts/files.ts` and `ts/messenger.ts` put them
+//! together.
 #![allow(missing_docs)]
 
 use sha2::{Digest as _, Sha256};

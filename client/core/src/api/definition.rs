@@ -1,11 +1,12 @@
-//! The definition of calls, messages and events, from which the types of other languages are generated.
+//! The definition of calls, messages and events, from which the types of other languages are
+//! generated.
 //!
 //! The generator of the TypeScript types includes this file, so it uses nothing else of this crate.
 
 /// Passes the definition to a macro, which generates the types or conversions of one platform.
 ///
-/// A field may have a default after `=`. Each field of `Message` has a function after `=>`, which reads
-/// the field from a stored message and its annotations.
+/// A field may have a default after `=`. Each field of `Message` has a function after `=>`, which
+/// reads the field from a stored message and its annotations.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! with_api_definition {
@@ -201,7 +202,8 @@ macro_rules! with_api_definition {
             struct ReportSummary {
                 /// The report discloses these messages.
                 included: Vec<String>,
-                /// These are left out, because this device cannot prove that the user has sent them.
+                /// These are left out, because this device cannot prove that the user has sent
+                /// them.
                 unproven: Vec<String>,
             }
 
@@ -266,12 +268,13 @@ macro_rules! with_api_definition {
                 /// behind it if the number is negative. Messages show wrong times, and typing and
                 /// presence do not work.
                 WrongClock { ahead_ms: i64 },
-                /// Messages were written for an earlier key of `user`. They wait until the new key is
-                /// confirmed.
+                /// Messages were written for an earlier key of `user`. They wait until the new key
+                /// is confirmed.
                 WaitingForConfirmation { user: String },
                 /// This device lacks messages, and asks for them. A page has a mark in their place.
                 GapOpened { conversation: String },
-                /// A missing message has arrived, or will not come. Load the visible messages again.
+                /// A missing message has arrived, or will not come. Load the visible messages
+                /// again.
                 GapFilled { conversation: String },
                 /// This device may have missed messages, and asks other devices about them.
                 CatchingUp { reason: String },
@@ -283,7 +286,8 @@ macro_rules! with_api_definition {
                 AccessRefused { reason: String },
                 /// The server has all reports of this device about `user`.
                 Reported { user: String },
-                /// The server has refused a report. It is sent again after an hour, or after a restart.
+                /// The server has refused a report. It is sent again after an hour, or after a
+                /// restart.
                 ReportDelayed { user: String, reason: String },
                 /// A message was edited, deleted for everyone, or has other reactions. It also
                 /// follows a new message that has any of these, or that will disappear.
@@ -301,9 +305,9 @@ macro_rules! with_api_definition {
     };
 }
 
-/// Like [`with_api_definition`], for the calls that need nothing of a platform. The body of a change
-/// makes a [`Call`](crate::runtime::Call); `new_id` is a UUIDv7 that stays the same if the platform
-/// repeats the call. A query looks at the messenger's `state`, and a read at its `store`.
+/// Like [`with_api_definition`], for the calls that need nothing of a platform. The body of a
+/// change makes a [`Call`](crate::runtime::Call); `new_id` is a UUIDv7 that stays the same if the
+/// platform repeats the call. A query looks at the messenger's `state`, and a read at its `store`.
 #[doc(hidden)]
 #[macro_export]
 macro_rules! with_call_definition {
@@ -317,8 +321,8 @@ macro_rules! with_call_definition {
         $crate::with_call_definition! {
             @flatten $generate
             changes(new_id) {
-                /// Writes a text. Returns its id when it is stored on this device. It is sent as soon
-                /// as possible, also after a restart.
+                /// Writes a text. Returns its id when it is stored on this device. It is sent as
+                /// soon as possible, also after a restart.
                 fn send(to: String, text: String) -> String { write(new_id, &to, MessageBody::Text(text))? }
                 /// Like `send`, with details, for example those of a reply.
                 fn send_with_details(to: String, text: String, details: MessageDetails) -> String {
@@ -373,35 +377,37 @@ macro_rules! with_call_definition {
                 }
                 /// Sends a failed message again. Does nothing for any other message.
                 fn retry(id: String) { Call::Retry(parse_message_id(&id)?) }
-                /// Makes a waiting message fail, unless it has left this device. An event reports it.
+                /// Makes a waiting message fail, unless it has left this device. An event reports
+                /// it.
                 fn cancel(id: String) { Call::Cancel(parse_message_id(&id)?) }
                 /// Marks messages from `user` as shown. Their sender sees them as read.
                 fn mark_shown(user: String, ids: Vec<String>) {
                     let message_ids = parse_all(&ids, parse_message_id)?;
                     Call::Show { from_user: parse_valid_user(&user)?, message_ids, on_all_devices: true }
                 }
-                /// Tells a user whether this user is typing. Call it at every key press. Typing ends by
-                /// itself after 6 seconds, and with the next message.
+                /// Tells a user whether this user is typing. Call it at every key press. Typing
+                /// ends by itself after 6 seconds, and with the next message.
                 fn set_typing(to: String, typing: bool) default(typing = true) {
                     Call::SetTyping { to_user: parse_valid_user(&to)?, is_typing: typing }
                 }
-                /// Sets whether this device shows its presence and sees that of others. The setting is
-                /// stored.
+                /// Sets whether this device shows its presence and sees that of others. The setting
+                /// is stored.
                 fn allow_presence(allowed: bool) { Call::AllowPresence(allowed) }
                 /// Replaces the users whose presence is reported, at most 16. Both users must allow
                 /// presence, and each must have written to the other.
                 fn watch_presence(users: Vec<String>) {
                     Call::WatchPresence(parse_all(&users, parse_valid_user)?)
                 }
-                /// Accepts the new key of `user`. Call it when the person who uses this device has seen
-                /// that the key has changed.
+                /// Accepts the new key of `user`. Call it when the person who uses this device has
+                /// seen that the key has changed.
                 fn confirm_key(user: String) { Call::ConfirmKey(parse_valid_user(&user)?) }
-                /// Adds a new device of this user, and returns its number. The new device reports the
-                /// code in its event `NotLinked`.
+                /// Adds a new device of this user, and returns its number. The new device reports
+                /// the code in its event `NotLinked`.
                 fn link(code: String) -> u16 { Call::Link(code) }
                 /// Removes another device of this user.
                 fn remove_device(device: u16) { Call::RemoveDevice(device) }
-                /// Gives the user a new key and removes all other devices. For users who have lost them.
+                /// Gives the user a new key and removes all other devices. For users who have lost
+                /// them.
                 fn reset_account() { Call::ResetAccount }
                 /// Nothing of `user` arrives any more, on any device. The user is not told.
                 fn block(user: String) { change_access(AccessChange::Block, &user)? }
@@ -416,7 +422,8 @@ macro_rules! with_call_definition {
                     Call::ChangeAccess(AccessChange::Policy(policy))
                 }
                 /// Discloses messages of `user` to the back end; without `ids`, the latest 20. The
-                /// report stays on this device until the server has it. `reason` has up to 2,048 bytes.
+                /// report stays on this device until the server has it. `reason` has up to 2,048
+                /// bytes.
                 fn report(user: String, ids: Option<Vec<String>>, reason: String)
                     default(ids = None, reason = "") -> ReportSummary
                 {

@@ -1,7 +1,8 @@
 //! A message that changes another message, or a setting.
 //!
-//! A target keeps one amendment of each kind, or for some kinds one of each user. The highest version
-//! wins, and then the highest id. So the order of arrival does not matter. A deletion is final.
+//! A target keeps one amendment of each kind, or for some kinds one of each user. The highest
+//! version wins, and then the highest id. So the order of arrival does not matter. A deletion is
+//! final.
 
 use super::kinds::{AmendmentKind, Annotations, ConversationSettings};
 

@@ -1,8 +1,8 @@
 //! Encrypts the chunks of an attachment. A platform reads and writes the file, and passes these
 //! requests to the protocol.
 //!
-//! Each file has a key of its own. The nonce is the index of the chunk and the size of the file, so a
-//! chunk is valid only in its place, and a file cannot be cut short.
+//! Each file has a key of its own. The nonce is the index of the chunk and the size of the file, so
+//! a chunk is valid only in its place, and a file cannot be cut short.
 
 use chacha20poly1305::{ChaCha20Poly1305, KeyInit as _, Nonce, aead::Aead as _};
 use switchboard_api::{

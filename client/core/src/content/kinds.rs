@@ -51,7 +51,9 @@ macro_rules! define_amendment_kinds {
                     ends_with_deletion: false,
                 };
                 match self {
-                    $(Self::$kind => AmendmentRules { scope: Scope::$scope, $($rule: true,)* ..PLAIN },)*
+                    $(Self::$kind => {
+                        AmendmentRules { scope: Scope::$scope, $($rule: true,)* ..PLAIN }
+                    })*
                 }
             }
         }
@@ -137,7 +139,8 @@ pub(crate) struct AmendmentDraft {
 pub(crate) const DELETION_TEXT: &str = "(deleted a message)";
 
 impl ContentCall {
-    /// The amendment that the call writes. `None` for the calls that the runtime handles one by one.
+    /// The amendment that the call writes. `None` for the calls that the runtime handles one by
+    /// one.
     pub(crate) fn into_amendment(self) -> Result<Option<AmendmentDraft>, ContentError> {
         use AmendmentKind as Kind;
         let (kind, target, value, text) = match self {

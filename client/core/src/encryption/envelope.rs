@@ -106,7 +106,8 @@ impl Envelope {
 
     pub(crate) fn parse(body: &[u8]) -> Result<Self, OpenError> {
         let rest = body.strip_prefix(&MAGIC).ok_or(OpenError::NotAnEnvelope)?;
-        // The store must have tagged the same bytes. An envelope without the field may end like one.
+        // The store must have tagged the same bytes. An envelope without the field may end like
+        // one.
         let is_tagged = |it: &Self| {
             it.commitment.is_empty() || commitment_of(body).is_some_and(|end| it.commitment == end)
         };

@@ -1,7 +1,7 @@
 //! Keeps a copy of the user's access list, and sends the changes of this device to the store.
 //!
-//! The store keeps a blocked user's messages out of the mailbox. The device uses its copy to drop the
-//! messages that are already there, and to send no automatic answers to a blocked user.
+//! The store keeps a blocked user's messages out of the mailbox. The device uses its copy to drop
+//! the messages that are already there, and to send no automatic answers to a blocked user.
 //!
 //! A sender takes its blocked messages for lost, so repairs would fetch them after the block has
 //! ended. A device therefore remembers when each block ended, and tells the user's other devices.
@@ -131,8 +131,8 @@ impl AccessState {
     }
 
     /// Whether a received message has to wait for the list. `last_request` is the last request from
-    /// before its arrival. A message of a blocked user may mean that the block has just ended, so the
-    /// list is read again.
+    /// before its arrival. A message of a blocked user may mean that the block has just ended, so
+    /// the list is read again.
     pub(crate) fn delays_message(
         &self,
         sender: &[u8],
@@ -236,7 +236,8 @@ impl AccessState {
         }
     }
 
-    /// Puts the confirmed list and the unsent changes into force, stores them, and reports a change.
+    /// Puts the confirmed list and the unsent changes into force, stores them, and reports a
+    /// change.
     pub(crate) fn apply(&mut self, io: &mut MessengerIo) {
         let list = AccessList::new(&self.stored.confirmed, &self.stored.unsent);
         list.blocked.iter().filter(|it| !self.is_blocked(it)).for_each(|it| io.note_blocked(it));

@@ -178,8 +178,8 @@ impl Account {
         self.key_divisor = divisor;
     }
 
-    /// Publishes keys if too few are left or if they are old. Requests the list of the user's devices
-    /// instead if it has changed.
+    /// Publishes keys if too few are left or if they are old. Requests the list of the user's
+    /// devices instead if it has changed.
     pub(crate) fn check_keys(&mut self, contacts: &mut Contacts, io: &mut MessengerIo) {
         let version = contacts.version(self.user());
         let is_current = self.is_linked(contacts) && self.key_status.device_list_version == version;
@@ -208,8 +208,9 @@ impl Account {
         }
     }
 
-    /// Publishes new keys, at most once an hour. Call it when a message cannot be decrypted: the store
-    /// may hand out keys that an old copy of the database lacks, or that were used before a restore.
+    /// Publishes new keys, at most once an hour. Call it when a message cannot be decrypted: the
+    /// store may hand out keys that an old copy of the database lacks, or that were used before a
+    /// restore.
     pub(crate) fn replace_doubtful_keys(&mut self, contacts: &Contacts, io: &mut MessengerIo) {
         let is_old = io.now_ms().abs_diff(self.stored.published_at_ms()) >= HOUR_MS;
         if is_old && io.is_online() && self.is_linked(contacts) && self.owns_mailbox(contacts) {
@@ -302,8 +303,8 @@ impl Account {
         self.unconfirmed_list.is_some()
     }
 
-    /// The keys of a device of this user, from the unconfirmed list. An unlinked device needs them to
-    /// decrypt the `UserKeyTransfer`.
+    /// The keys of a device of this user, from the unconfirmed list. An unlinked device needs them
+    /// to decrypt the `UserKeyTransfer`.
     pub(crate) fn unconfirmed_device(&self, user: &[u8], device: u16) -> Option<DeviceIdentity> {
         let list = self.unconfirmed_list.as_ref().filter(|_| user == self.user())?;
         list.devices.iter().find(|it| it.device == device).copied()

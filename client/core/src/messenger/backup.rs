@@ -1,5 +1,5 @@
-//! Keeps the backup up to date. Each device has a section of its own, and uploads only the parts whose
-//! rows have changed.
+//! Keeps the backup up to date. Each device has a section of its own, and uploads only the parts
+//! whose rows have changed.
 //!
 //! ```text
 //!  write changed parts ─▶ read the index ─▶ write the index ─▶ done
@@ -45,8 +45,8 @@ use crate::{
 
 const RECORD_NAME: &str = "backup";
 
-/// An update of the backup. It goes from the newest rows to the oldest, so new messages cannot keep it
-/// from ending.
+/// An update of the backup. It goes from the newest rows to the oldest, so new messages cannot keep
+/// it from ending.
 #[derive(Debug, Default)]
 struct BackupUpdate {
     /// The number of ranges that have yet to be checked.
@@ -146,8 +146,8 @@ impl Backup {
             && self.stored.restore_key.is_empty()
     }
 
-    /// Asks for an update, or with `is_on` false for the deletion of the backup. Returns the amendment
-    /// for the user's other devices if the key changes.
+    /// Asks for an update, or with `is_on` false for the deletion of the backup. Returns the
+    /// amendment for the user's other devices if the key changes.
     pub(crate) fn request(
         &mut self,
         is_on: bool,
@@ -200,7 +200,8 @@ impl Backup {
                     && self.recovery_key(account).is_some()))
     }
 
-    /// Takes the next step, if one is due. Returns the rows that [`Self::upload_rows`] needs for it.
+    /// Takes the next step, if one is due. Returns the rows that [`Self::upload_rows`] needs for
+    /// it.
     pub(crate) fn continue_update(
         &mut self,
         account: &Account,
@@ -374,8 +375,8 @@ impl Backup {
     }
 }
 
-/// Returns the id and the content of each part with contacts. The id is a hash of the content, so the
-/// server can tell which parts have changed.
+/// Returns the id and the content of each part with contacts. The id is a hash of the content, so
+/// the server can tell which parts have changed.
 fn encode_contacts(all: &Contacts, device: u16, cipher: &Cipher) -> Vec<(Vec<u8>, Vec<u8>)> {
     let (mut parts, mut contacts, mut bytes) = (Vec::new(), Vec::new(), 0);
     let count = all.iter().len();

@@ -156,8 +156,8 @@ impl Contacts {
         is_doubtful
     }
 
-    /// Whether a repeat must wait until the user's key is confirmed. A message of release 0.2 has no
-    /// stamp, so its time decides.
+    /// Whether a repeat must wait until the user's key is confirmed. A message of release 0.2 has
+    /// no stamp, so its time decides.
     pub(crate) fn awaits_confirmed_key(
         &mut self,
         user: &[u8],

@@ -119,11 +119,11 @@ impl MessengerIo {
         self.now_ms
     }
 
-    /// The time to compare with times of the store. A server could lie about it, so it never decides
-    /// whether a signal is fresh.
+    /// The time to compare with times of the store. A server could lie about it, so it never
+    /// decides whether a signal is fresh.
     ///
-    /// The gateway's time lags by the duration of the login. So it is used only if the clock of this
-    /// device is far off.
+    /// The gateway's time lags by the duration of the login. So it is used only if the clock of
+    /// this device is far off.
     pub(crate) fn server_time_ms(&self) -> u64 {
         let is_far = |server_ms: &u64| server_ms.abs_diff(self.now_ms) > SIGNAL_CLOCK_SKEW_MAX_MS;
         self.server_ms.filter(is_far).unwrap_or(self.now_ms)

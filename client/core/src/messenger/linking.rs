@@ -168,8 +168,9 @@ impl DeviceSetups {
         }
     }
 
-    /// Makes the next part of the history for `device`, from as many of `messages` as fit. The part is
-    /// the last one only if this device `has_all_messages`. `None` if there is nothing to send yet.
+    /// Makes the next part of the history for `device`, from as many of `messages` as fit. The part
+    /// is the last one only if this device `has_all_messages`. `None` if there is nothing to send
+    /// yet.
     pub(crate) fn next_history_part(
         &mut self,
         device: u16,
@@ -271,8 +272,8 @@ pub(crate) fn encode_for_history((message, stamp): &StampedMessage) -> Vec<u8> {
     }
 }
 
-/// Stores the messages of a part of the history or of a backup. A backup has its contacts in earlier
-/// parts, and its messages have no positions.
+/// Stores the messages of a part of the history or of a backup. A backup has its contacts in
+/// earlier parts, and its messages have no positions.
 pub(crate) fn import_messages(
     part: &HistoryPart,
     is_backup: bool,

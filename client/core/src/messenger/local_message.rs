@@ -109,8 +109,8 @@ impl MessageBody {
         self.extras().custom
     }
 
-    /// Checks a body that an application wants to send. Its bytes may come from another user, and must not
-    /// edit, delete or replace anything in this user's name.
+    /// Checks a body that an application wants to send. Its bytes may come from another user, so
+    /// they must not edit, delete or replace anything in this user's name.
     pub fn check_for_sending(&self) -> Result<(), crate::ContentError> {
         self.extras().amendment.map_or(Ok(()), |_| Err(crate::ContentError::ReservedData))
     }
@@ -267,8 +267,8 @@ impl LocalMessage {
 
 /// One attempt to send a message. The default is a first attempt that has not failed.
 ///
-/// A device learns of failures and retries from copies, repeats, withdrawals, heads and the history.
-/// These arrive in any order, so each names its attempt, and the latest attempt wins:
+/// A device learns of failures and retries from copies, repeats, withdrawals, heads and the
+/// history. These arrive in any order, so each names its attempt, and the latest attempt wins:
 ///
 /// ```text
 ///  sent, 0 retries  <  failed, 0 retries  <  sent, 1 retry  <  failed, 1 retry  <  …  <  delivered

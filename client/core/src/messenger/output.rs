@@ -327,8 +327,8 @@ pub enum MessengerEvent {
 }
 
 /// The work on rows that accompanies one [`MessengerOutput`]. Only
-/// [`Runtime`](crate::runtime::Runtime) does it. A device with another database does not notice gaps,
-/// but still repeats its own messages until they are delivered.
+/// [`Runtime`](crate::runtime::Runtime) does it. A device with another database does not notice
+/// gaps, but still repeats its own messages until they are delivered.
 #[derive(Debug, Default)]
 pub(crate) struct RowWork {
     /// For the messages that the output adds, or for stored ones.

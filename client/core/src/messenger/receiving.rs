@@ -49,8 +49,8 @@ pub(crate) struct DecryptedMessage {
 }
 
 impl ReceivedMessage {
-    /// Turns a stored `Unsupported` message back into a received one, because this release may be able
-    /// to read it.
+    /// Turns a stored `Unsupported` message back into a received one, because this release may be
+    /// able to read it.
     pub(crate) fn from_unsupported(message: LocalMessage) -> Option<Self> {
         let MessageBody::Unreadable(body) = message.body else { return None };
         Some(Self {
@@ -85,8 +85,8 @@ impl ReceivedMessage {
         io.emit(MessengerEvent::Unreadable { from_user: self.from_user.clone(), reason });
     }
 
-    /// Tries the keys of each current or removed device with the sender's device number. `tag` is the
-    /// store's proof for a report.
+    /// Tries the keys of each current or removed device with the sender's device number. `tag` is
+    /// the store's proof for a report.
     pub(crate) fn decrypt(
         &self,
         tag: Option<FrankingTag>,
@@ -123,8 +123,8 @@ impl ReceivedMessage {
         Err(error)
     }
 
-    /// Keeps only the fields of a stamp that another user may set. Drops the link to a previous message
-    /// that was written during a block.
+    /// Keeps only the fields of a stamp that another user may set. Drops the link to a previous
+    /// message that was written during a block.
     fn sanitize_stamp(
         &self,
         stamp: Option<Stamp>,
@@ -157,8 +157,8 @@ impl ReceivedMessage {
         }
     }
 
-    /// Reads a message that is not encrypted, or the copy of one that the back end has sent for this
-    /// user. `None` for an encrypted message.
+    /// Reads a message that is not encrypted, or the copy of one that the back end has sent for
+    /// this user. `None` for an encrypted message.
     pub(crate) fn read_unencrypted(&self, own_user: &[u8]) -> Option<LocalMessage> {
         if !is_envelope(&self.body) {
             return Some(self.to_local(false, MessageState::Unread, to_body(self.body.clone())));
@@ -200,7 +200,8 @@ fn to_body(bytes: Vec<u8>) -> MessageBody {
         .map_or_else(|error| MessageBody::Data(error.into_bytes()), MessageBody::Text)
 }
 
-/// Stores the stamp of a decrypted message, and learns from it which key the message was written for.
+/// Stores the stamp of a decrypted message, and learns from it which key the message was written
+/// for.
 pub(crate) fn accept_stamp(
     message: &LocalMessage,
     stamp: Option<Stamp>,
@@ -249,7 +250,8 @@ pub(crate) fn accept_read_notice(
     missing: &MissingMessages,
     io: &mut MessengerIo,
 ) {
-    // Do not mark an unreadable message as read: its readable version could then no longer replace it.
+    // Do not mark an unreadable message as read: its readable version could then no longer replace
+    // it.
     message_ids.retain(|id| {
         !missing.contains(&MessageKey { from_user: conversation.clone(), message_id: *id })
     });

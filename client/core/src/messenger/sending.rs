@@ -3,7 +3,7 @@
 //! | part | contents |
 //! |---|---|
 //! | `Outbox` | encrypts messages in order, for the current devices of the recipient |
-//! | `UndeliveredMessages` | keeps messages until they are delivered, and decides when to repeat them |
+//! | `UndeliveredMessages` | keeps and repeats messages until they are delivered |
 //! | `ReadNotices` | tells the user's other devices which messages were read |
 //! | `SignalState` | typing and presence, in both directions |
 //! | `Uploads` | files whose messages are not written yet |

@@ -2,11 +2,11 @@
 //!
 //! | file | calls |
 //! |---|---|
-//! | this one | the connection, ticks, and the responses of the store |
-//! | `account` | devices and keys, linking, access, the backup |
+//! | this one | the connection, ticks, the responses of the store, and the access list |
+//! | `account` | devices and keys, linking |
 //! | `sending` | writing, the gateway's answers, signals, uploads and reports |
 //! | `receiving` | received messages and receipts, showing |
-//! | `repair` | notices, requests and repeats |
+//! | `repair` | notices, requests and repeats; the backup |
 //! | `loading` | the state from the database |
 
 mod account;
@@ -18,10 +18,11 @@ mod sending;
 use switchboard_api::{
     device::v1::{error::Code, key_response::Response},
     v1::ItemStatus,
+    validate::ValidationError,
 };
 
 use super::{
-    access::AccessState,
+    access::{AccessChange, AccessList, AccessState},
     account::Account,
     backup::{Backup, Recovery},
     contacts::Contacts,
@@ -38,7 +39,7 @@ use super::{
 };
 use crate::protocol::{KeyStatus, Login};
 
-/// See the [module](super).
+/// The encrypted conversations of one device. See the [module](super).
 #[derive(Debug)]
 pub struct MessengerState {
     io: MessengerIo,
@@ -74,8 +75,9 @@ impl MessengerState {
         self.account.device()
     }
 
-    /// Learns the time of the gateway, and reports [`WrongClock`](super::MessengerEvent::WrongClock)
-    /// if the clock of this device differs. Call it on `Event::Online`, before [`Self::connected`].
+    /// Learns the time of the gateway, and reports
+    /// [`WrongClock`](super::MessengerEvent::WrongClock) if the clock of this device differs. Call
+    /// it on `Event::Online`, before [`Self::connected`].
     pub fn compare_clocks(&mut self, server_time_ms: u64, now_ms: u64) -> MessengerOutput {
         self.call(now_ms, |this| this.io.compare_clocks(server_time_ms))
     }
@@ -233,6 +235,71 @@ impl MessengerState {
         }
     }
 
+    /// Who may write to this user. Only a device of `switchboard-messenger` or of the web client
+    /// keeps the list.
+    #[must_use]
+    pub fn access_list(&self) -> &AccessList {
+        self.access.list()
+    }
+
+    pub(crate) fn may_answer(&self, user: &[u8]) -> bool {
+        self.access.may_answer(user, &self.io)
+    }
+
+    /// Whether this device is connected, and knows who was blocked while it was away.
+    pub(crate) fn knows_blocks(&self) -> bool {
+        self.access.is_current(&self.io)
+    }
+
+    /// The change is in force on this device at once, and is stored until the server has answered.
+    pub(crate) fn change_access(
+        &mut self,
+        change: AccessChange,
+        now_ms: u64,
+    ) -> Result<MessengerOutput, ValidationError> {
+        self.access.add_change(change, self.io.user())?;
+        Ok(self.call(now_ms, Self::apply_access))
+    }
+
+    pub(crate) fn access_changed(&mut self, version: u64, now_ms: u64) -> MessengerOutput {
+        self.access.announce(version);
+        self.call(now_ms, Self::continue_access)
+    }
+
+    /// Puts a change of the access list into force, and continues the work that depends on the
+    /// list.
+    fn apply_access(&mut self) {
+        self.access.apply(&mut self.io);
+        if self.io.is_online() {
+            self.continue_access();
+            self.open_held();
+            self.send_all_waiting();
+            self.continue_setups();
+        }
+    }
+
+    fn continue_access(&mut self) {
+        if self.io.is_online() {
+            self.access.send_due_requests(&mut self.io);
+            self.continue_sharing_unblocks();
+        }
+    }
+
+    fn continue_sharing_unblocks(&mut self) {
+        if !self.access.has_unshared_unblocks() || !self.io.is_online() {
+            return;
+        }
+        if let Some(notice) = self.access.begin_sharing() {
+            for device in self.other_own_devices() {
+                self.outbox.queue_notice(self.io.user(), device, notice.clone(), &self.io);
+            }
+            self.send_to_own_devices();
+        }
+        if !self.outbox.has_unsent_notice(self.user()) {
+            self.access.end_sharing(&mut self.io);
+        }
+    }
+
     pub(crate) fn own_key(&self, message_id: [u8; 16]) -> MessageKey {
         self.io.own_key(message_id)
     }
@@ -266,8 +333,8 @@ impl MessengerState {
         self.io.take_output()
     }
 
-    /// Returns the row work of the last call. The messenger collects row work only after the first call
-    /// of this method.
+    /// Returns the row work of the last call. The messenger collects row work only after the first
+    /// call of this method.
     pub(crate) fn take_row_work(&mut self) -> RowWork {
         self.io.take_row_work()
     }

@@ -1,7 +1,7 @@
 //! Requests about public keys. They are repeated until a gateway has answered them.
 //!
-//! Chunks of files are such requests too. They leave after all other frames, and so few are in flight
-//! that a message waits for little more than one of them.
+//! Chunks of files are such requests too. They leave after all other frames, and so few are in
+//! flight that a message waits for little more than one of them.
 
 use std::{collections::VecDeque, time::Duration};
 

@@ -49,7 +49,8 @@ pub enum Call {
     ChangeAccess(AccessChange),
     /// The id is for the message that the call writes. A caller may repeat it with the same id.
     Content([u8; 16], ContentCall),
-    /// Without `message_ids`, reports the latest messages. A caller may repeat it with the same `id`.
+    /// Without `message_ids`, reports the latest messages. A caller may repeat it with the same
+    /// `id`.
     Report {
         id: [u8; 16],
         user: Vec<u8>,

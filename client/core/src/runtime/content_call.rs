@@ -195,8 +195,8 @@ impl Runtime {
         (to_user, MessageBody::Data(extras.pack(text)))
     }
 
-    /// Returns the deletions for a whole conversation. They name each message, so no clock is involved,
-    /// and messages that this device has not seen stay.
+    /// Returns the deletions for a whole conversation. They name each message, so no clock is
+    /// involved, and messages that this device has not seen stay.
     async fn delete_all<R: Rows>(
         &self,
         store: &Store<'_, R>,

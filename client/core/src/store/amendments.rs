@@ -234,7 +234,8 @@ impl<R: Rows> Store<'_, R> {
         }
     }
 
-    /// Amendments other than edits have no text of a user. They stay, because new devices need them.
+    /// Amendments other than edits have no text of a user. They stay, because new devices need
+    /// them.
     fn erase_text(&self, stored: &mut StoredMessage) {
         if !stored.has_text()
             || stored.message.amendment().is_some_and(|it| it.kind() != AmendmentKind::Edit)

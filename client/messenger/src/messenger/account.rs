@@ -147,8 +147,8 @@ impl Messenger {
         self.read_state(MessengerState::unsent_reports).await
     }
 
-    /// Turns recovery on, or brings the backup up to date. Returns the recovery key when the server has
-    /// the backup. From then on, all devices of the user keep it up to date.
+    /// Turns recovery on, or brings the backup up to date. Returns the recovery key when the server
+    /// has the backup. From then on, all devices of the user keep it up to date.
     pub async fn back_up(&self) -> Result<String, ConversationError> {
         Ok(self
             .run_recovery_call(ContentCall::BackUp { new_key: false })

@@ -103,8 +103,8 @@ impl Messenger {
     /// Uploads a file of up to 2 GiB, and then writes its message. Returns the id of that.
     /// `on_progress` gets the finished bytes and all bytes.
     ///
-    /// The call waits for a connection. If its future is dropped or the process ends, a call with the
-    /// same recipient, name and content resumes the upload.
+    /// The call waits for a connection. If its future is dropped or the process ends, a call with
+    /// the same recipient, name and content resumes the upload.
     pub async fn send_file(
         &self,
         to_user: impl Into<Vec<u8>>,
@@ -153,8 +153,8 @@ impl Messenger {
         Ok(self.call_checked(Call::Content(id, ContentCall::FinishUpload)).await?.message_id)
     }
 
-    /// Returns false if the file has changed. A changed chunk is never encrypted, because an earlier
-    /// attempt may have used its nonce.
+    /// Returns false if the file has changed. A changed chunk is never encrypted, because an
+    /// earlier attempt may have used its nonce.
     async fn upload_chunks(
         &self,
         file: &Attachment,
@@ -226,8 +226,8 @@ impl Messenger {
         self.call(Call::Content(message_id, ContentCall::CancelUpload)).await
     }
 
-    /// Downloads an attachment. It replaces `path` when it is whole and authentic. Until then it is a
-    /// hidden file in the same directory, from which a later call resumes.
+    /// Downloads an attachment. It replaces `path` when it is whole and authentic. Until then it is
+    /// a hidden file in the same directory, from which a later call resumes.
     pub async fn save_file(
         &self,
         file: &Attachment,

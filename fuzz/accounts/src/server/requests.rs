@@ -1,5 +1,5 @@
-//! Answers as a gateway does: about backups, about blocks, and while the cell of another user is cut
-//! off. Other devices learn of a change of the blocks only at their next login.
+//! Answers as a gateway does: about backups, about blocks, and while the cell of another user is
+//! cut off. Other devices learn of a change of the blocks only at their next login.
 
 use std::collections::BTreeMap;
 

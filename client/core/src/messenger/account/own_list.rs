@@ -124,7 +124,8 @@ impl Account {
         self.is_changing_list
     }
 
-    /// Ends the request of [`Self::change_list`]. `removed` is the device that the store has removed.
+    /// Ends the request of [`Self::change_list`]. `removed` is the device that the store has
+    /// removed.
     pub(crate) fn end_list_change(
         &mut self,
         removed: Option<u16>,
@@ -202,8 +203,8 @@ impl Account {
         is_newer && !signed.replaced_keys().contains(&own.key_prefix())
     }
 
-    /// Compares the list at the store with what this device knows of its account, and creates, repairs
-    /// or adopts the list. Returns whether the user has new devices.
+    /// Compares the list at the store with what this device knows of its account, and creates,
+    /// repairs or adopts the list. Returns whether the user has new devices.
     pub(crate) fn reconcile_list(
         &mut self,
         signed: Option<SignedDeviceList>,
@@ -283,8 +284,9 @@ impl Account {
         self.stored.new_user_key().is_some()
     }
 
-    /// Publishes a list with this device only. `current` is the list at the store: its other devices
-    /// are removed afterwards. Returns `current` instead if it is already signed with the new key.
+    /// Publishes a list with this device only. `current` is the list at the store: its other
+    /// devices are removed afterwards. Returns `current` instead if it is already signed with the
+    /// new key.
     pub(crate) fn continue_reset(
         &mut self,
         current: Option<SignedDeviceList>,
@@ -319,7 +321,8 @@ impl Account {
         None
     }
 
-    /// Adopts the new key of the user, if `accepted` is signed with it. Returns whether it was adopted.
+    /// Adopts the new key of the user, if `accepted` is signed with it. Returns whether it was
+    /// adopted.
     pub(crate) fn finish_reset(&mut self, accepted: &SignedDeviceList) -> bool {
         let Ok((_, key)) = accepted.verify(self.user(), None) else { return false };
         let is_finished = self.stored.finish_reset(key);

@@ -11,7 +11,8 @@ use crate::{
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(super) struct BackupRecord {
-    /// The recovery key, then the prefix of the user key that it was made for. Empty: recovery is off.
+    /// The recovery key, then the prefix of the user key that it was made for. Empty: recovery is
+    /// off.
     #[prost(bytes = "vec", tag = "1")]
     pub(super) key: Vec<u8>,
     #[prost(uint64, tag = "2")]
@@ -36,7 +37,8 @@ pub(super) struct BackupRecord {
     /// The recovery key of an unfinished restore.
     #[prost(bytes = "vec", tag = "9")]
     pub(super) restore_key: Vec<u8>,
-    /// The parts that the last restore could not read. They stay in the backup, for another attempt.
+    /// The parts that the last restore could not read. They stay in the backup, for another
+    /// attempt.
     #[prost(bytes = "vec", tag = "10")]
     pub(super) unread_parts: Vec<u8>,
 }

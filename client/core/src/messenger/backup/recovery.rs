@@ -1,5 +1,5 @@
-//! Restores a backup: reads the index, imports its parts, and then adds this device to the user's list
-//! with the user key. Contacts see a new device, and repeat what was not delivered.
+//! Restores a backup: reads the index, imports its parts, and then adds this device to the user's
+//! list with the user key. Contacts see a new device, and repeat what was not delivered.
 //!
 //! Importing a part twice changes nothing, so a restore that is interrupted begins again.
 
@@ -209,8 +209,8 @@ impl Recovery {
         io.emit(MessengerEvent::History { device, messages, total: messages, is_complete });
     }
 
-    /// Decides what to do with `current`, the user's list at the store. Ends the restore if this device
-    /// cannot join that list.
+    /// Decides what to do with `current`, the user's list at the store. Ends the restore if this
+    /// device cannot join that list.
     pub(crate) fn decide_join(
         &mut self,
         current: Option<&SignedDeviceList>,

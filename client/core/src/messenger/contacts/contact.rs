@@ -135,8 +135,8 @@ impl Contact {
             || self.key().is_some_and(|key| self.keys.needs_confirmation(&key_prefix(key)))
     }
 
-    /// Whether the user's current devices may get a message that was written for this key. If no key
-    /// was known at the time of writing, they may get it unless a key change is unconfirmed.
+    /// Whether the user's current devices may get a message that was written for this key. If no
+    /// key was known at the time of writing, they may get it unless a key change is unconfirmed.
     pub(crate) fn may_read(&self, written_for: &KeyPrefix) -> bool {
         match written_for.is_empty() {
             true => !self.has_changed_key(),

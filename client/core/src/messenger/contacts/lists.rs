@@ -93,8 +93,8 @@ impl Contacts {
         self.look_ups.iter().any(|user| !self.is_list_unreachable(user))
     }
 
-    /// Lets other work pass what waits for the keys of `user`. The own user is excepted, because all
-    /// work needs the own keys.
+    /// Lets other work pass what waits for the keys of `user`. The own user is excepted, because
+    /// all work needs the own keys.
     pub(crate) fn mark_unreachable(&mut self, user: &[u8]) {
         if let Some(contact) = self.by_user.get_mut(user) {
             contact.is_unreachable = user != self.own_user;
@@ -113,8 +113,8 @@ impl Contacts {
         }
     }
 
-    /// Ends the request with this id. Returns false, and repeats the request, if its response may be
-    /// outdated.
+    /// Ends the request with this id. Returns false, and repeats the request, if its response may
+    /// be outdated.
     pub(crate) fn end_list_request(&mut self, user: &[u8], id: u64, io: &mut MessengerIo) -> bool {
         let contact = self.entry(user);
         contact.is_requested = false;
@@ -141,8 +141,8 @@ impl Contacts {
             contact.devices().is_empty() || contact.version() != stored_version;
     }
 
-    /// Adopts the list of a user's devices if it is authentic, and reports what has changed. Returns
-    /// whether the user has a new key or new devices.
+    /// Adopts the list of a user's devices if it is authentic, and reports what has changed.
+    /// Returns whether the user has a new key or new devices.
     pub(crate) fn adopt_list(
         &mut self,
         user: &[u8],

@@ -226,8 +226,8 @@ impl CatchUp {
         }
     }
 
-    /// Queues a notice that makes a device send its heads. If this process ends before the notice has
-    /// left, the next process asks all devices of the user.
+    /// Queues a notice that makes a device send its heads. If this process ends before the notice
+    /// has left, the next process asks all devices of the user.
     pub(crate) fn ask_device(
         &mut self,
         user: &[u8],

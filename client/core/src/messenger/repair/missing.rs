@@ -91,8 +91,8 @@ impl MissingMessages {
         record.name.starts_with(RECORD_PREFIX)
     }
 
-    /// Makes the messages match `unfinished`, the rows of the database, and loads their requests from
-    /// `records`. Requests that this process is sending stay queued.
+    /// Makes the messages match `unfinished`, the rows of the database, and loads their requests
+    /// from `records`. Requests that this process is sending stay queued.
     pub(crate) fn load(&mut self, unfinished: &[LocalMessage], mut records: Vec<StoredRecord>) {
         let in_state = |state: MessageState| unfinished.iter().filter(move |it| it.state == state);
         let keys = |state| in_state(state).map(|it| it.key.clone()).collect::<HashSet<_>>();

@@ -172,8 +172,8 @@ impl ResendRequests {
         Some(self.requests.get(&request_id)?.for_user.clone())
     }
 
-    /// Queues the loaded message or its withdrawal. Ends or postpones the request if the device may not
-    /// have the message.
+    /// Queues the loaded message or its withdrawal. Ends or postpones the request if the device may
+    /// not have the message.
     pub(crate) fn answer(
         &mut self,
         request_id: [u8; 16],

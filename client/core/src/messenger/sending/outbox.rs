@@ -1,12 +1,12 @@
 //! The messages that no gateway has accepted, in one queue for each recipient.
 //!
-//! The user's other devices get a copy of each message. The server stores the copy after its message,
-//! and keeps the order only within one conversation. So a later message can overtake a copy, and a
-//! receipt can arrive before the copy is stored.
+//! The user's other devices get a copy of each message. The server stores the copy after its
+//! message, and keeps the order only within one conversation. So a later message can overtake a
+//! copy, and a receipt can arrive before the copy is stored.
 //!
 //! Any number of messages can overtake one to an unreachable recipient. Such a *postponed* message
-//! loses its copy. When it is accepted, the other devices get a *late copy*, as if they had requested
-//! the message.
+//! loses its copy. When it is accepted, the other devices get a *late copy*, as if they had
+//! requested the message.
 
 mod pass;
 
@@ -82,7 +82,8 @@ impl UnsentMessage {
     }
 }
 
-/// A message that has left the outbox without being sent. The part that queued it has to learn this.
+/// A message that has left the outbox without being sent. The part that queued it has to learn
+/// this.
 #[derive(Debug)]
 pub(crate) enum Setback {
     Failed {
@@ -322,8 +323,8 @@ impl Outbox {
         self.entry(user).return_message(message);
     }
 
-    /// Lets other conversations pass these messages. Messages to the own user still count as in flight,
-    /// because they share their encryption sessions with the copies.
+    /// Lets other conversations pass these messages. Messages to the own user still count as in
+    /// flight, because they share their encryption sessions with the copies.
     pub(crate) fn postpone(&mut self, ids: &[[u8; 16]], io: &MessengerIo) {
         for (user, queue) in &mut self.queues {
             for message in &mut queue.in_flight {
@@ -371,8 +372,8 @@ impl Outbox {
         queue.flat_map(|queue| queue.in_flight.iter().chain(&queue.to_single_devices))
     }
 
-    /// True if a removed message is a request for messages, and the outbox has the same request for no
-    /// other device.
+    /// True if a removed message is a request for messages, and the outbox has the same request for
+    /// no other device.
     pub(crate) fn completes_request(&self, message: &UnsentMessage) -> bool {
         let Content { to_user, kind, .. } = &message.content;
         matches!(kind, ContentKind::Resend { message_ids } if !message_ids.is_empty())
@@ -413,8 +414,8 @@ impl Outbox {
             && unsent.any(|it| it.message_id == message_id)
     }
 
-    /// Whether any message waits for the store. Messages to users who have no keys or are unreachable
-    /// do not count.
+    /// Whether any message waits for the store. Messages to users who have no keys or are
+    /// unreachable do not count.
     pub(crate) fn is_active(&self, contacts: &Contacts) -> bool {
         let awaits_keys = |contact: Option<&Contact>| {
             contact.is_some_and(|it| it.awaits_keys() && !it.is_unreachable())

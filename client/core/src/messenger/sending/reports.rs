@@ -63,8 +63,8 @@ impl UnsentReports {
         self.stored.len()
     }
 
-    /// Stores as many reports as the messages need. Their ids count up from `id`, so a repeated call
-    /// adds nothing.
+    /// Stores as many reports as the messages need. Their ids count up from `id`, so a repeated
+    /// call adds nothing.
     pub(crate) fn add(
         &mut self,
         id: [u8; 16],

@@ -2,8 +2,8 @@
 //!
 //! Signals may be lost. So a device repeats them, and the state that they report expires.
 //!
-//! Only the users to whom this user has written may see its presence. So a stranger gains nothing by
-//! sending a message.
+//! Only the users to whom this user has written may see its presence. So a stranger gains nothing
+//! by sending a message.
 
 mod activities;
 
@@ -190,7 +190,8 @@ impl SignalState {
         Ok(())
     }
 
-    /// Sends the presence requests that are due, and reports changes. Runs at the end of every call.
+    /// Sends the presence requests that are due, and reports changes. Runs at the end of every
+    /// call.
     pub(crate) fn update(&mut self, channel: &mut SignalChannel<'_>) {
         let (now_ms, mut watched) = (channel.io.now_ms(), std::mem::take(&mut self.watched));
         let SignalChannel { contacts, access, .. } = *channel;

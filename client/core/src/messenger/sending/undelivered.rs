@@ -158,8 +158,8 @@ impl UndeliveredMessages {
         }
     }
 
-    /// Marks a message as `Sent`. Call it when the message is durable at the store, or when no other
-    /// device needs it.
+    /// Marks a message as `Sent`. Call it when the message is durable at the store, or when no
+    /// other device needs it.
     pub(crate) fn confirm_sent(&mut self, to_user: &[u8], id: [u8; 16], io: &mut MessengerIo) {
         if to_user == io.user() {
             // The user has the message on this device.

@@ -23,7 +23,8 @@ pub struct Upload {
     pub message: LocalMessage,
     /// Its attachment.
     pub file: Attachment,
-    /// A hash of the content. It keeps a resumed upload from encrypting other bytes with the same key.
+    /// A hash of the content. It keeps a resumed upload from encrypting other bytes with the same
+    /// key.
     digest: [u8; 32],
 }
 

@@ -1,21 +1,16 @@
-//! The calls about devices and their keys, linking, access and the backup.
-
-use std::ops::Range;
+//! The calls about devices and their keys, and about linking.
 
 use switchboard_api::{
     device::v1::key_response::Response,
     v1::{self, ItemStatus},
-    validate::ValidationError,
 };
 
 use super::MessengerState;
 use crate::{
-    content::Amendment,
     encryption::{ContentKind, HistoryPart, Notice, SafetyNumber, SignedDeviceList},
     messenger::{
-        access::{AccessChange, AccessList},
         account::{LinkCodeError, RemoveDeviceError},
-        backup::{Join, PartRows, RecoveryStatus},
+        backup::Join,
         linking::{import_messages, report_history},
         local_message::{LocalMessage, StampedMessage},
         output::{MessengerEvent, MessengerOutput},
@@ -286,8 +281,8 @@ impl MessengerState {
         }))
     }
 
-    /// The devices of this user that have logged in, but do not belong to the account, as of the last
-    /// [`Self::look_up`]. They can be removed too.
+    /// The devices of this user that have logged in, but do not belong to the account, as of the
+    /// last [`Self::look_up`]. They can be removed too.
     #[must_use]
     pub fn unlinked_devices(&self) -> &[u16] {
         self.account.unlinked_devices()
@@ -400,8 +395,8 @@ impl MessengerState {
         import_messages(part, false, missing, contacts, io);
         if part.is_last {
             account.stop_awaiting_history();
-            // Another device may have reported a failure before it knew this device, and `source` may
-            // have sent the history before that report arrived.
+            // Another device may have reported a failure before it knew this device, and `source`
+            // may have sent the history before that report arrived.
             for device in account.other_devices(account.user(), contacts) {
                 if device != source && io.has_runtime() {
                     catch_up.ask_device(
@@ -416,112 +411,5 @@ impl MessengerState {
         }
         report_history(account.device(), part, io);
         self.send_all_waiting();
-    }
-
-    /// Who may write to this user. Only a device of `switchboard-messenger` or of the web client
-    /// keeps the list.
-    #[must_use]
-    pub fn access_list(&self) -> &AccessList {
-        self.access.list()
-    }
-
-    pub(crate) fn may_answer(&self, user: &[u8]) -> bool {
-        self.access.may_answer(user, &self.io)
-    }
-
-    /// Whether this device is connected, and knows who was blocked while it was away.
-    pub(crate) fn knows_blocks(&self) -> bool {
-        self.access.is_current(&self.io)
-    }
-
-    /// The change is in force on this device at once, and is stored until the server has answered.
-    pub(crate) fn change_access(
-        &mut self,
-        change: AccessChange,
-        now_ms: u64,
-    ) -> Result<MessengerOutput, ValidationError> {
-        self.access.add_change(change, self.io.user())?;
-        Ok(self.call(now_ms, Self::apply_access))
-    }
-
-    pub(crate) fn access_changed(&mut self, version: u64, now_ms: u64) -> MessengerOutput {
-        self.access.announce(version);
-        self.call(now_ms, Self::continue_access)
-    }
-
-    /// Puts a change of the access list into force, and continues the work that depends on the list.
-    pub(super) fn apply_access(&mut self) {
-        self.access.apply(&mut self.io);
-        if self.io.is_online() {
-            self.continue_access();
-            self.open_held();
-            self.send_all_waiting();
-            self.continue_setups();
-        }
-    }
-
-    pub(super) fn continue_access(&mut self) {
-        if self.io.is_online() {
-            self.access.send_due_requests(&mut self.io);
-            self.continue_sharing_unblocks();
-        }
-    }
-
-    pub(super) fn continue_sharing_unblocks(&mut self) {
-        if !self.access.has_unshared_unblocks() || !self.io.is_online() {
-            return;
-        }
-        if let Some(notice) = self.access.begin_sharing() {
-            for device in self.other_own_devices() {
-                self.outbox.queue_notice(self.io.user(), device, notice.clone(), &self.io);
-            }
-            self.send_to_own_devices();
-        }
-        if !self.outbox.has_unsent_notice(self.user()) {
-            self.access.end_sharing(&mut self.io);
-        }
-    }
-
-    /// Whether recovery is on, and how the last backup or restore has ended.
-    #[must_use]
-    pub fn recovery_status(&self) -> RecoveryStatus {
-        self.backup.status(&self.account)
-    }
-
-    pub(crate) fn request_backup(&mut self, is_on: bool, wants_new_key: bool) -> Option<Amendment> {
-        self.backup.request(is_on, wants_new_key, &self.account, &self.contacts, &mut self.io)
-    }
-
-    pub(crate) fn adopt_recovery_key(&mut self, version: u64, key: Vec<u8>) {
-        self.backup.adopt_key(version, key, &mut self.io);
-    }
-
-    pub(crate) fn note_written_row(&mut self, row_id: u64) {
-        self.backup.note_row(row_id);
-    }
-
-    /// Takes the next step, if one is due. Returns the rows that [`Self::upload_rows`] needs for it.
-    pub(crate) fn continue_backup(&mut self) -> Option<Range<u64>> {
-        self.backup.continue_update(&self.account, &self.contacts, &mut self.io)
-    }
-
-    pub(crate) fn upload_rows(&mut self, rows: PartRows) {
-        self.backup.upload_rows(rows, &self.account, &mut self.io);
-    }
-
-    pub(crate) fn begin_recovery(&mut self, text: &str) {
-        if self.recovery.begin(text, &mut self.backup, &self.account, &self.contacts, &mut self.io)
-        {
-            self.continue_recovery();
-        }
-    }
-
-    pub(super) fn continue_recovery(&mut self) {
-        if self.recovery.advance(&mut self.backup, &self.account, &mut self.contacts, &mut self.io)
-        {
-            // Messages that came after the last backup are found like lost ones.
-            self.catch_up.begin_after_loss(&self.contacts, &mut self.io);
-            self.continue_catch_up();
-        }
     }
 }

@@ -160,7 +160,8 @@ impl MessengerState {
         }
         match message.decrypt(tag, account, contacts, access) {
             Ok(decrypted) => self.accept_decrypted(message, decrypted),
-            // A private amendment goes to all devices of the user, also to the one that has sent it.
+            // A private amendment goes to all devices of the user, also to the one that has sent
+            // it.
             Err(OpenError::NotForThisDevice)
                 if user == io.user()
                     && device == account.device()

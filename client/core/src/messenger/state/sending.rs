@@ -82,8 +82,8 @@ impl MessengerState {
         self.call(now_ms, |this| {
             let to_user = &message.conversation;
             let mut stamp = Stamp { repeats: 0, ..stamp.unwrap_or_default() };
-            // Only the writing device counts retries, so that a number names one attempt. A device has
-            // the number 0 before its first login.
+            // Only the writing device counts retries, so that a number names one attempt. A device
+            // has the number 0 before its first login.
             if [0, this.device()].contains(&message.from_device) {
                 stamp.retries = stamp.retries.saturating_add(1);
             }
@@ -273,8 +273,8 @@ impl MessengerState {
         }
     }
 
-    /// Ends the requests that an accepted or failed message has answered, and records the request that
-    /// it has carried.
+    /// Ends the requests that an accepted or failed message has answered, and records the request
+    /// that it has carried.
     fn end_requests(&mut self, message: &UnsentMessage, completes_request: bool) {
         let Content { to_user, kind, .. } = &message.content;
         self.resends.end(message.message_id, &mut self.io);
@@ -302,7 +302,8 @@ impl MessengerState {
 
     /// Tells a user whether this user is typing. Call it with `true` at every key press: few of
     /// these calls send a signal. Typing ends with the next message, or after
-    /// [`TYPING_LIFE_MS`](crate::limits::TYPING_LIFE_MS). Does nothing before the first message between the two users.
+    /// [`TYPING_LIFE_MS`](crate::limits::TYPING_LIFE_MS). Does nothing before the first message
+    /// between the two users.
     pub fn set_typing(&mut self, to_user: &[u8], is_typing: bool, now_ms: u64) -> MessengerOutput {
         self.call(now_ms, |this| {
             let (signals, mut channel) = this.signal_parts();

@@ -1,7 +1,7 @@
 //! Keeps the messages to unreachable recipients out of the way of all others.
 //!
-//! Only the oldest message to such a recipient is repeated, as a *probe* outside the window. When it
-//! is accepted or refused permanently, the later ones return to the window.
+//! Only the oldest message to such a recipient is repeated, as a *probe* outside the window. When
+//! it is accepted or refused permanently, the later ones return to the window.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -24,8 +24,9 @@ pub(super) struct UnreachableRecipient {
 }
 
 impl UnreachableRecipient {
-    /// The copy of an encrypted message would be overtaken so often that no device could read it. So
-    /// it is left out, and the id is added to `postponed` for the messenger, which sends a new copy.
+    /// The copy of an encrypted message would be overtaken so often that no device could read it.
+    /// So it is left out, and the id is added to `postponed` for the messenger, which sends a new
+    /// copy.
     pub(super) fn push(&mut self, mut entry: OutboxEntry, postponed: &mut Vec<[u8; 16]>) {
         if entry.is_encrypted {
             entry.options.to_own_devices = false;

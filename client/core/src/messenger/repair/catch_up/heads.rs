@@ -129,8 +129,8 @@ fn queue_heads(
     }
 }
 
-/// Returns the heads, failures and retries that a device may learn. A contact learns only of messages
-/// that its current devices have written or could read.
+/// Returns the heads, failures and retries that a device may learn. A contact learns only of
+/// messages that its current devices have written or could read.
 pub(crate) fn select_heads(
     (user, device): &DeviceAddress,
     heads: &[StampedMessage],

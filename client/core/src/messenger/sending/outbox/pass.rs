@@ -114,8 +114,8 @@ impl SendPass<'_> {
         }
     }
 
-    /// A message waits while there is no session with its device. It fails if the device was removed.
-    /// A request also fails if the device has no keys.
+    /// A message waits while there is no session with its device. It fails if the device was
+    /// removed. A request also fails if the device has no keys.
     fn send_to_single_devices(&mut self, readers: &[DeviceIdentity]) {
         let user = self.user;
         for message in std::mem::take(&mut self.outbox.entry(user).to_single_devices) {
@@ -145,8 +145,8 @@ impl SendPass<'_> {
         devices.any(|it| it.device == number && !self.account.is_this_device(self.user, it))
     }
 
-    /// Whether another message may be encrypted now. A copy in flight becomes unreadable if its reader
-    /// has to skip too many later ones; see [`ENCRYPTED_AHEAD_MAX`].
+    /// Whether another message may be encrypted now. A copy in flight becomes unreadable if its
+    /// reader has to skip too many later ones; see [`ENCRYPTED_AHEAD_MAX`].
     fn may_encrypt(&self) -> bool {
         if self.account.is_only_device(self.contacts) {
             return true;
