@@ -9,9 +9,8 @@ use axum::{
     response::{IntoResponse, Response},
     routing::get,
 };
+use switchboard_admin::NodeStatuses;
 use switchboard_api::v1::StatusResponse;
-
-use crate::store_node::StoreNode;
 
 const PAGE: &str = include_str!("../console/index.html");
 /// The place in [`PAGE`] for the status table.
@@ -38,9 +37,9 @@ console_files! {
         "dom.js" "format.js" "login.js" "main.js" "moves.js" "nodes.js" "tables.js" "users.js",
 }
 
-pub(crate) fn router(store: Arc<StoreNode>) -> Router {
+pub(crate) fn router(statuses: Arc<NodeStatuses>) -> Router {
     let page = async move || {
-        let page = PAGE.replacen(STATUS_MARK, &render_status(&store.status()), 1);
+        let page = PAGE.replacen(STATUS_MARK, &render_status(&statuses.status()), 1);
         respond("text/html; charset=utf-8", page)
     };
     let mut router = Router::new().route("/", get(page));

@@ -8,46 +8,28 @@ use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use axum::Router;
 use futures::future::BoxFuture;
+use switchboard_admin::{Admin, ApiKeys, admin_rpcs, http_routes};
 use switchboard_engine::{
     Clock, SystemClock,
     fs::{Files, RealFiles},
     log::{Log, LogOpenError},
 };
+use switchboard_node::{
+    LocalAccess, LoginLimit, MembershipFileError, PeerNodes, RespListener, StoreNode,
+    StoreNodeOptions, http_router, serve_grpc,
+};
 use switchboard_process::{
-    BindError, Readiness, Shutdown, bind,
+    BindError, Readiness, bind,
     grpc::AcceptedCallers,
     http,
-    tls::{CredentialsError, IdentityError, is_wrong_content},
+    tls::{CredentialsError, Identity, IdentityError, is_wrong_content},
 };
 use switchboard_raft::{BootstrapError, Node, NodeOpenError};
-use switchboard_transport::{InProcessNetwork, RequestIdPool};
-use tokio::{
-    sync::{Notify, Semaphore, watch},
-    task::JoinHandle,
-};
+use switchboard_transport::InProcessNetwork;
+use tokio::{net::TcpListener, task::JoinHandle};
 
 pub use self::api_key_file::ApiKeyFileError;
-use crate::{
-    api::{
-        admin_rpcs::{self, Admin},
-        build_server, node_rpcs,
-    },
-    config::StoreConfig,
-    console,
-    http_api::{self, LocalAccess},
-    leases::sweep,
-    limits, metrics,
-    peers::{PeerNodes, membership::MembershipFileError},
-    placement::mover,
-    resp::RespListener,
-    sessions::revoked_sessions,
-    shard_rules,
-    store_node::{
-        StoreNode, activity_history::ActivityHistory, audit_trail::AuditTrail,
-        event_log::SessionEventLog, leader_table::LeaderTable, lease_table::LeaseTable,
-        move_progress::MoveProgressTable,
-    },
-};
+use crate::{config::StoreConfig, console, limits};
 
 /// Why a store did not start.
 #[derive(Debug, thiserror::Error)]
@@ -113,6 +95,7 @@ pub struct StoreFailure {
 pub struct StoreServer {
     addresses: Vec<(&'static str, SocketAddr)>,
     store: Arc<StoreNode>,
+    api_keys: Arc<ApiKeys>,
     readiness: Readiness,
     grpc: JoinHandle<Result<(), tonic::transport::Error>>,
 }
@@ -180,7 +163,7 @@ async fn launch(
     let grpc_listener = bind("listen", config.listen)?;
     let http_listener = bind("http", config.http)?;
     let resp = config.listen_resp.map(|address| bind("listen_resp", address)).transpose()?;
-    let resp = resp.map(|listener| RespListener::new(listener, &config)).transpose()?;
+    let resp = resp.map(|listener| open_resp(listener, &config)).transpose()?;
     let grpc_address = grpc_listener.local_addr().map_err(|error| serve_error(&error))?;
     let http_address = http_listener.local_addr().map_err(|error| serve_error(&error))?;
     let local_access = LocalAccess::new(http_address, config.credentials.are_set());
@@ -189,85 +172,40 @@ async fn launch(
     let credentials = accepted.credentials.clone();
     let peers = PeerNodes::open(config.node_id, config.formats, config.data.clone(), credentials)?;
     let node = open_node::open_node(&config, &environment, &peers, grpc_address).await?;
-    let store = Arc::new(build_store_node(config, environment.clock, node, peers, http_address));
-    let admin = Admin::register(&store);
-    spawn_background_tasks(&store);
-    store.serve_enqueue_streams_in(&environment.local);
+    let store = StoreNode::start(node, peers, node_options(&config), &environment.local);
     let readiness = Readiness::new();
-    store.shutdown.spawn(metrics::run(store.clone(), readiness.clone()));
-    let api = http_api::router(store.clone(), local_access);
-    let pages = console::router(store.clone()).merge(api).merge(environment.pages);
+    let admin = Admin::start(&store, &readiness, http_address, config.shards);
+    let api = http_router(&store, local_access, http_routes(&admin));
+    let pages = console::router(admin.statuses.clone()).merge(api).merge(environment.pages);
     http::serve(http_listener, &readiness, pages, &store.shutdown)
         .map_err(|error| serve_error(&error))?;
-    let mut rpcs = node_rpcs::rpcs(&store);
-    rpcs.extend(admin_rpcs::rpcs(&admin));
-    let grpc_server = build_server(rpcs, &store.shutdown, &readiness, accepted)
+    let grpc = serve_grpc(&store, admin_rpcs(&admin), grpc_listener, &readiness, accepted)
         .map_err(|error| serve_error(&error))?;
-    let grpc = tokio::spawn(grpc_server.serve(grpc_listener, store.shutdown.token()));
     store.shutdown.spawn(readiness::keep_up_to_date(store.clone(), readiness.clone()));
     let mut addresses = vec![("store-grpc", grpc_address), ("store-http", http_address)];
     if let Some(resp) = resp {
         addresses.push(("store-resp", resp.start(&store).map_err(|error| serve_error(&error))?));
     }
-    Ok(StoreServer { addresses, store, readiness, grpc })
+    Ok(StoreServer { addresses, store, api_keys: admin.api_keys.clone(), readiness, grpc })
 }
 
-fn build_store_node(
-    config: StoreConfig,
-    clock: Arc<dyn Clock>,
-    node: Node,
-    peers: Arc<PeerNodes>,
-    http_address: SocketAddr,
-) -> StoreNode {
-    StoreNode {
-        raft_node: node,
-        peers,
-        admin_handler: Default::default(),
-        placement_lock: tokio::sync::Mutex::default(),
-        shards_default: config.shards,
-        leaders: LeaderTable::default(),
-        shard_map: watch::Sender::default(),
-        move_progress: MoveProgressTable::default(),
-        leases: LeaseTable::new(Duration::from_millis(config.lease_ms)),
+fn node_options(config: &StoreConfig) -> StoreNodeOptions {
+    let login_limit =
+        LoginLimit { per_s: config.logins_per_s(), is_adaptive: config.logins_per_second == 0 };
+    StoreNodeOptions {
+        lease: Duration::from_millis(config.lease_ms),
+        login_limit,
         default_policy: config.access_policy.into(),
-        logins_per_s: config.logins_per_s(),
-        is_login_budget_adaptive: config.logins_per_second == 0,
-        events: SessionEventLog::new(clock.unix_ms()),
         value_memory_bytes_max: config.limits.value_memory_bytes_max,
-        request_ids: RequestIdPool::default(),
-        lost_shards: Default::default(),
-        change_journals: Default::default(),
-        revocation_applied: Notify::new(),
-        watch_permits: Arc::new(Semaphore::new(limits::WATCHES_MAX)),
-        backup_permits: Arc::new(Semaphore::new(limits::BACKUPS_MAX)),
-        probe_permits: Semaphore::new(limits::PROBES_MAX),
-        search_permits: Arc::new(Semaphore::new(limits::MAILBOX_SEARCHES_MAX)),
-        activity: Arc::new(ActivityHistory::new(std::time::Instant::now())),
-        audit: AuditTrail::default(),
-        http_address,
-        data_dir: config.data,
-        clock,
-        shutdown: Shutdown::new(),
-        started_at: tokio::time::Instant::now(),
     }
 }
 
-fn spawn_background_tasks(store: &Arc<StoreNode>) {
-    let shutdown = &store.shutdown;
-    shutdown.spawn(store.clone().expire_leases());
-    shutdown.spawn(shard_rules::run(store.clone()));
-    shutdown.spawn(sweep::run(store.clone()));
-    shutdown.spawn(revoked_sessions::run(store.clone()));
-    shutdown.spawn(store.clone().poll_leaders());
-    shutdown.spawn(store.clone().publish_shard_map());
-    shutdown.spawn(store.clone().follow_membership());
-    shutdown.spawn(store.clone().refresh_membership());
-    shutdown.spawn(store.clone().keep_cells_connected());
-    shutdown.spawn(mover::run(store.clone()));
-    let (token, watched) = (shutdown.token(), store.clone());
-    shutdown.spawn(async move {
-        token.run_until_cancelled(watched.peers.watch_reachability()).await;
-    });
+fn open_resp(listener: TcpListener, config: &StoreConfig) -> Result<RespListener, IdentityError> {
+    let files = config.tls_resp_cert.as_ref().zip(config.tls_resp_key.as_ref());
+    let identity = files.map(|(cert, key)| Identity::load(cert, key)).transpose()?;
+    // Without certificates, the gRPC port gives every local process the values anyway.
+    let is_local = config.listen_resp.is_some_and(|address| address.ip().is_loopback());
+    Ok(RespListener::new(listener, identity, !is_local || config.credentials.are_set()))
 }
 
 /// Resolves when the log has failed. The log is polled, because the groups notice a failure only
@@ -285,8 +223,8 @@ impl StoreServer {
         &self.addresses
     }
 
-    /// Resolves when this node belongs to a cluster in which every shard has a leader, or 10 s after
-    /// half of them have one.
+    /// Resolves when this node belongs to a cluster in which every shard has a leader, or 10 s
+    /// after half of them have one.
     pub async fn ready(&self) {
         readiness::wait_until_ready(&self.store).await;
     }
@@ -294,8 +232,8 @@ impl StoreServer {
     /// Resolves when the store cannot continue, for example because its disk failed.
     pub async fn wait(&mut self) -> StoreFailure {
         let reason = tokio::select! {
-            failure = self.store.raft_node.wait_for_failure() => failure.to_string(),
-            () = wait_for_log_failure(&self.store.raft_node) => {
+            failure = self.store.replicas.raft().wait_for_failure() => failure.to_string(),
+            () = wait_for_log_failure(self.store.replicas.raft()) => {
                 "the log is closed after a failed write or sync".to_owned()
             }
             ended = &mut self.grpc => format!("the gRPC server ended: {ended:?}"),
@@ -314,7 +252,7 @@ impl StoreServer {
     pub async fn shutdown(self) -> bool {
         self.readiness.stop();
         if !self.store.peers.is_alone() {
-            self.store.raft_node.hand_over_leadership().await;
+            self.store.replicas.raft().hand_over_leadership().await;
         }
         self.store.shutdown.trigger();
         let drained = self.store.shutdown.drain(limits::DRAIN_TIMEOUT).await;
@@ -325,10 +263,10 @@ impl StoreServer {
             tracing::warn!(drained, ended, "shutdown timed out: cutting off calls");
             abort.abort();
         }
-        self.store.raft_node.shutdown().await;
-        let files = self.store.raft_node.options().files.clone();
-        let data_dir = self.store.raft_node.options().data_dir.clone();
-        drop(self.store);
+        self.store.replicas.raft().shutdown().await;
+        let files = self.store.replicas.raft().options().files.clone();
+        let data_dir = self.store.replicas.raft().options().data_dir.clone();
+        drop((self.store, self.api_keys));
         // Connection tasks may hold the log open for a moment after they have ended.
         let released = async {
             while !Log::is_closed(&*files, &data_dir) {

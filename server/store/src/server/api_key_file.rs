@@ -2,12 +2,15 @@
 
 use std::{
     fs,
-    io::{self, Write as _},
+    io::{
+        Write as _, {self},
+    },
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
 };
 
 use switchboard_api::v1;
+use switchboard_node::check_api_key;
 use switchboard_transport::read_text_file;
 
 use super::StoreServer;
@@ -36,11 +39,11 @@ impl StoreServer {
     /// See [`ApiKeyFileError`].
     pub async fn ensure_api_key(&self, name: &str, path: &Path) -> Result<(), ApiKeyFileError> {
         let found = read_text_file(path).unwrap_or_default();
-        if self.store.check_api_key(found.trim()).is_some() {
+        if check_api_key(&self.store.replicas, found.trim()).is_some() {
             return Ok(());
         }
         let request = v1::CreateApiKeyRequest { name: name.to_owned(), ..Default::default() };
-        let created = self.store.create_api_key(request).await;
+        let created = self.api_keys.create_api_key(request).await;
         let refused = |status: tonic::Status| ApiKeyFileError::Refused(status.message().to_owned());
         replace_key_file(path, &created.map_err(refused)?.secret)
             .map_err(|source| ApiKeyFileError::File { path: path.to_owned(), source })

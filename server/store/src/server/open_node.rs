@@ -4,11 +4,12 @@
 use std::{net::SocketAddr, sync::Arc};
 
 use switchboard_engine::META_GROUP;
+use switchboard_node::{PeerNodes, set_rules};
 use switchboard_process::event_loops;
 use switchboard_raft::{BootstrapError, Node, NodeOptions};
 
 use super::{Environment, StoreStartError};
-use crate::{config::StoreConfig, peers::PeerNodes, shard_rules};
+use crate::config::StoreConfig;
 
 /// Opens the data directory. `address` is where the gRPC server listens.
 pub(super) async fn open_node(
@@ -69,7 +70,7 @@ async fn open_single_node_cluster(
         }
     }
     for group in node.shards().iter() {
-        let set = shard_rules::set_rules(node, group).await;
+        let set = set_rules(node, group).await;
         set.map_err(|error| StoreStartError::Serve {
             reason: format!("the configured limits were not set: {error}"),
         })?;

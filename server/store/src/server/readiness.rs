@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use switchboard_node::StoreNode;
 use switchboard_process::Readiness;
 use tokio::time::{Instant, sleep};
 
-use crate::{limits, store_node::StoreNode};
+use crate::limits;
 
 /// Waits until this node can answer requests for every shard. Stops waiting once it has served
 /// at least half of them for `ALL_SHARDS_WAIT_MAX`.
@@ -22,8 +23,8 @@ pub(super) async fn wait_until_ready(store: &StoreNode) {
 }
 
 /// Keeps `readiness` up to date until the shutdown. The node stays ready during an election,
-/// because requests wait for the new leader. It also stays ready while it serves half of the shards:
-/// otherwise one lost shard would take every node out of a load balancer.
+/// because requests wait for the new leader. It also stays ready while it serves half of the
+/// shards: otherwise one lost shard would take every node out of a load balancer.
 pub(super) async fn keep_up_to_date(store: Arc<StoreNode>, readiness: Readiness) {
     let update = async {
         wait_until_ready(&store).await;
@@ -32,8 +33,9 @@ pub(super) async fn keep_up_to_date(store: Arc<StoreNode>, readiness: Readiness)
             if serves_half_of_the_shards(&store) {
                 led_at = Instant::now();
             }
-            store.update_lost_shards();
-            let is_replaced = store.cell_phase() == Some(switchboard_engine::CellPhase::Replaced);
+            store.values.update_lost_shards();
+            let is_replaced =
+                store.replicas.cell_phase() == Some(switchboard_engine::CellPhase::Replaced);
             readiness.set(led_at.elapsed() < limits::LEADERLESS_MAX && !is_replaced);
             sleep(limits::READINESS_INTERVAL).await;
         }
@@ -42,15 +44,20 @@ pub(super) async fn keep_up_to_date(store: Arc<StoreNode>, readiness: Readiness)
 }
 
 fn is_every_group_led(store: &StoreNode) -> bool {
-    let count = u32::try_from(store.raft_node.shard_table().len()).unwrap_or(0);
-    let is_led = |shard| store.leader_of(shard).is_some();
+    let count = u32::try_from(store.replicas.shard_table().len()).unwrap_or(0);
+    let is_led = |shard| store.leaders.leader_of(shard).is_some();
     count > 0
-        && store.own_shards().into_iter().all(is_led)
-        && store.raft_node.groups().iter().all(|group| !store.has_lost_majority(group))
+        && store.replicas.own_shards().into_iter().all(is_led)
+        && store
+            .replicas
+            .raft()
+            .groups()
+            .iter()
+            .all(|group| !store.replicas.has_lost_majority(group))
 }
 
 fn serves_half_of_the_shards(store: &StoreNode) -> bool {
-    let shards = store.own_shards();
-    let served = shards.iter().filter(|shard| store.serves_shard(**shard)).count();
-    !store.raft_node.shard_table().is_empty() && 2 * served >= shards.len()
+    let shards = store.replicas.own_shards();
+    let served = shards.iter().filter(|shard| store.leaders.serves_shard(**shard)).count();
+    !store.replicas.shard_table().is_empty() && 2 * served >= shards.len()
 }

@@ -19,7 +19,9 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("switchboard-accounts", &["api", "core", "engine"]),
     ("switchboard-histories", &["api"]),
     ("switchboard-process", &["api", "transport"]),
-    ("switchboard-store", &["engine", "raft", "api", "transport", "process"]),
+    ("switchboard-node", &["engine", "raft", "api", "transport", "process"]),
+    ("switchboard-admin", &["engine", "raft", "api", "transport", "process", "node"]),
+    ("switchboard-store", &["engine", "raft", "api", "transport", "process", "node", "admin"]),
     ("switchboard-gateway", &["api", "transport", "sdk", "process"]),
     ("switchboard-chat", &["api", "transport", "sdk", "process"]),
     ("switchboard-loadgen", &["api", "transport", "sdk", "device"]),
@@ -119,7 +121,7 @@ fn gateways_chats_and_clients_do_not_depend_on_the_store() {
                 .cloned();
             remaining.extend(new);
         }
-        for store in ["switchboard-store", "switchboard-raft", "switchboard-engine"] {
+        for store in ["switchboard-node", "switchboard-raft", "switchboard-engine"] {
             assert!(!found.contains(store), "{name} depends on {store} through one of {found:?}");
         }
     }

@@ -1,0 +1,115 @@
+//! Builds the parts that serve operators, and starts their tasks.
+
+use std::{net::SocketAddr, sync::Arc};
+
+use switchboard_node::{Forwarder, Leaders, Leases, Replicas, StoreNode, Watches};
+use switchboard_process::{Readiness, Shutdown};
+
+use crate::{
+    backup::Backups,
+    bootstrap::Bootstrap,
+    cluster::{
+        api_keys::ApiKeys, cells::CellCommands, members::Members, read_points::ReadPoints,
+        upgrade::Upgrades,
+    },
+    inspection::{
+        comparison::ReplicaComparison, mailbox_search::MailboxSearch, metrics::report_metrics,
+        probe::Probes, status::NodeStatuses,
+    },
+    placement::{Placement, PlacementLock, move_steps::MoveSteps, mover::Mover},
+};
+
+/// The parts that serve the operators of one node. The API passes each request to one of them; no
+/// part knows this type.
+pub struct Admin {
+    pub(crate) replicas: Arc<Replicas>,
+    pub(crate) leaders: Arc<Leaders>,
+    pub(crate) forwarder: Arc<Forwarder>,
+    pub(crate) leases: Arc<Leases>,
+    pub(crate) watches: Arc<Watches>,
+    pub(crate) read_points: Arc<ReadPoints>,
+    pub(crate) members: Arc<Members>,
+    /// The status of this node and of the others.
+    pub statuses: Arc<NodeStatuses>,
+    pub(crate) probes: Arc<Probes>,
+    pub(crate) comparison: Arc<ReplicaComparison>,
+    pub(crate) mailbox_search: Arc<MailboxSearch>,
+    pub(crate) backups: Arc<Backups>,
+    pub(crate) cells: Arc<CellCommands>,
+    pub(crate) upgrades: Arc<Upgrades>,
+    /// The keys of back ends.
+    pub api_keys: Arc<ApiKeys>,
+    pub(crate) move_steps: Arc<MoveSteps>,
+    pub(crate) placement: Arc<Placement>,
+    pub(crate) mover: Arc<Mover>,
+    pub(crate) bootstrap: Arc<Bootstrap>,
+    pub(crate) shutdown: Shutdown,
+}
+
+impl Admin {
+    /// Builds the parts and starts their tasks, which end with the node's shutdown.
+    ///
+    /// `http_address` is where the node serves its console. A new cluster gets `shards_default`
+    /// shards unless the operator names a number.
+    pub fn start(
+        node: &StoreNode,
+        readiness: &Readiness,
+        http_address: SocketAddr,
+        shards_default: u32,
+    ) -> Arc<Self> {
+        let StoreNode { peers, replicas, leaders, forwarder, leases, watches, shutdown, .. } = node;
+        let lock = PlacementLock::default();
+        let read_points = ReadPoints::new(replicas, leaders, forwarder);
+        let members = Members::new(replicas, peers, shutdown);
+        let statuses =
+            NodeStatuses::new(replicas, peers, leaders, forwarder, http_address, node.started_at);
+        let probes = Probes::new(replicas, peers);
+        let comparison = ReplicaComparison::new(replicas, leaders, forwarder);
+        let mailbox_search = MailboxSearch::new(replicas);
+        let backups = Backups::new(replicas, &read_points, shutdown);
+        let cells = CellCommands::new(replicas, &read_points);
+        let upgrades = Upgrades::new(replicas, forwarder, &read_points, &statuses);
+        let api_keys = ApiKeys::new(replicas, forwarder);
+        let move_steps = MoveSteps::new(replicas, peers);
+        let placement =
+            Placement::new(replicas, forwarder, &read_points, &members, &statuses, &lock);
+        let mover = Mover::new(replicas, leaders, forwarder, &statuses, &move_steps, &lock);
+        let bootstrap = Bootstrap::new(replicas, peers, &members, &upgrades, &lock, shards_default);
+
+        shutdown.spawn(members.clone().follow_membership());
+        shutdown.spawn(members.clone().refresh_membership());
+        shutdown.spawn(members.clone().keep_cells_connected());
+        shutdown.spawn(mover.clone().run(shutdown.clone()));
+        let metrics = report_metrics(replicas.clone(), statuses.clone(), readiness.clone());
+        shutdown.spawn(shutdown.token().run_until_cancelled_owned(metrics));
+
+        let admin = Arc::new(Self {
+            replicas: replicas.clone(),
+            leaders: leaders.clone(),
+            forwarder: forwarder.clone(),
+            leases: leases.clone(),
+            watches: watches.clone(),
+            read_points,
+            members,
+            statuses,
+            probes,
+            comparison,
+            mailbox_search,
+            backups,
+            cells,
+            upgrades,
+            api_keys,
+            move_steps,
+            placement,
+            mover,
+            bootstrap,
+            shutdown: shutdown.clone(),
+        });
+        let handler = admin.clone();
+        node.set_admin_handler(Box::new(move |call| {
+            let admin = handler.clone();
+            Box::pin(async move { admin.answer_call(call).await })
+        }));
+        admin
+    }
+}

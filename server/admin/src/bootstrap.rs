@@ -1,0 +1,152 @@
+//! `cluster init` creates a cluster from nodes that do not belong to a cluster yet.
+//!
+//! ```text
+//!  identify every node ─▶ save the membership ─▶ bootstrap the meta group with this node only
+//!       ─▶ invite the other nodes, which save the membership ─▶ add them to every group
+//!       ─▶ raise the format to the newest that every node reads
+//! ```
+//! Each step can be repeated, so after a crash the same command on the same node finishes the work.
+
+use std::sync::Arc;
+
+use switchboard_api::v1;
+use switchboard_engine::NodeInfo;
+use switchboard_node::{Membership, PeerNodes, Replicas, convert::hex, set_rules};
+use switchboard_raft::NodeId;
+use tonic::Status;
+
+use crate::{
+    cluster::{
+        members::{Members, identified_member},
+        upgrade::Upgrades,
+    },
+    errors,
+    placement::PlacementLock,
+};
+
+/// Creates a cluster.
+pub(crate) struct Bootstrap {
+    replicas: Arc<Replicas>,
+    peers: Arc<PeerNodes>,
+    members: Arc<Members>,
+    upgrades: Arc<Upgrades>,
+    lock: PlacementLock,
+    /// The number of shards of a new cluster, unless the request specifies it.
+    shards_default: u32,
+}
+
+impl Bootstrap {
+    pub(crate) fn new(
+        replicas: &Arc<Replicas>,
+        peers: &Arc<PeerNodes>,
+        members: &Arc<Members>,
+        upgrades: &Arc<Upgrades>,
+        lock: &PlacementLock,
+        shards_default: u32,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            replicas: replicas.clone(),
+            peers: peers.clone(),
+            members: members.clone(),
+            upgrades: upgrades.clone(),
+            lock: lock.clone(),
+            shards_default,
+        })
+    }
+
+    /// Creates a cluster from this node and the other nodes in the request.
+    pub(crate) async fn bootstrap_cluster(
+        &self,
+        request: v1::InitClusterRequest,
+    ) -> Result<v1::InitClusterResponse, Status> {
+        let _placement = self.lock.lock().await;
+        let shards = if request.shards == 0 { self.shards_default } else { request.shards };
+        let (members, invited) = self.identify_members(&request.peers).await?;
+        let membership = match self.peers.membership() {
+            Some(membership) if membership.members == members => {
+                // Another node had begun to create this cluster and invited this node. If this node
+                // continued, it would bootstrap a second meta group.
+                let voters = self.replicas.meta().status().voters;
+                if let Some(other) = invited.filter(|_| voters.is_empty()) {
+                    return Err(errors::bootstrapped_elsewhere(other));
+                }
+                Membership::clone(&membership)
+            }
+            Some(_) => return Err(errors::already_in_cluster(self.replicas.node_id())),
+            None if !self.members.identity().cluster_id.is_empty() => {
+                return Err(errors::already_in_cluster(self.replicas.node_id()));
+            }
+            None => {
+                let random = self.replicas.raft().random_bytes();
+                let cluster_id = random.map_err(|error| errors::internal(error.to_string()))?;
+                Membership { cluster_id, as_of: 0, members }
+            }
+        };
+        let saved =
+            self.peers.set_membership(membership.clone(), self.replicas.raft().disk_id()).await;
+        saved.map_err(|error| errors::from_membership_file_error(&error))?;
+        let bootstrapped = self.replicas.raft().bootstrap_cluster(
+            membership.cluster_id,
+            shards,
+            &membership.members,
+        );
+        bootstrapped.await.map_err(|error| errors::from_bootstrap_error(&error))?;
+        for member in membership.members.iter().filter(|m| m.node_id != self.replicas.node_id()) {
+            self.members.invite_node(member, &membership).await?;
+        }
+        self.replicas
+            .raft()
+            .add_cluster_members()
+            .await
+            .map_err(|error| errors::from_bootstrap_error(&error))?;
+        // A new cluster never has to roll back to an older release, so it starts with the newest
+        // format that all its nodes read.
+        if let Err(status) = self.upgrades.upgrade(v1::UpgradeRequest::default()).await {
+            tracing::info!(reason = status.message(), "the cluster begins in an older format");
+        }
+        // The first message must already meet the rules of this format. This node still leads the
+        // shards. After a failure, their leaders raise the format at their next check.
+        for group in self.replicas.shard_replicas().iter().filter(|group| group.is_leader()) {
+            if let Err(error) = set_rules(self.replicas.raft(), group).await {
+                tracing::debug!(group = group.id(), %error, "format of a shard not raised");
+            }
+        }
+        tracing::info!(shards, members = membership.members.len(), "cluster created");
+        Ok(v1::InitClusterResponse { cluster_id: hex(&membership.cluster_id), shards })
+    }
+
+    /// Asks each node of a new cluster for its identity. Fails if one belongs to another cluster.
+    /// Returns the members. If another node has already joined this cluster, also returns its id.
+    async fn identify_members(
+        &self,
+        nodes: &[v1::NodeInfo],
+    ) -> Result<(Vec<NodeInfo>, Option<NodeId>), Status> {
+        let own_id = self.replicas.node_id();
+        let own_cluster = self.peers.membership().map(|membership| membership.cluster_id.to_vec());
+        let (mut members, mut invited) = (Vec::new(), None);
+        for v1::NodeInfo { node_id, address } in nodes {
+            let is_own = *node_id == own_id;
+            let response = if is_own {
+                self.members.identity()
+            } else {
+                self.members.identify_node(*node_id, address).await?
+            };
+            let member = identified_member(*node_id, address, &response)?;
+            let is_free = response.cluster_id.is_empty();
+            if !is_free && own_cluster.as_ref().is_none_or(|id| *id != response.cluster_id) {
+                return Err(errors::already_in_cluster(*node_id));
+            }
+            if !is_own && !is_free {
+                invited = Some(*node_id);
+            }
+            members.push(member);
+        }
+        members.sort_by_key(|member| member.node_id);
+        members.dedup_by_key(|member| member.node_id);
+        let has_own = members.iter().any(|member| member.node_id == own_id);
+        if members.len() != nodes.len() || !has_own {
+            return Err(errors::invalid_members(own_id));
+        }
+        Ok((members, invited))
+    }
+}

@@ -1,0 +1,104 @@
+//! Manages the keys of back ends. The meta group stores only their hashes.
+
+use std::sync::Arc;
+
+use aws_lc_rs::rand;
+use switchboard_api::{v1, validate};
+use switchboard_engine::{
+    AddApiKey, ApiKeyInfo, Command, FORMAT_API_KEYS, RemoveApiKey, limits::API_KEYS_MAX,
+};
+use switchboard_node::{Forwarder, Replicas, Scope, convert::hex, hash_key};
+use tonic::Status;
+
+use crate::errors;
+
+/// Creates, lists and revokes API keys.
+pub struct ApiKeys {
+    replicas: Arc<Replicas>,
+    forwarder: Arc<Forwarder>,
+}
+
+impl ApiKeys {
+    pub(crate) fn new(replicas: &Arc<Replicas>, forwarder: &Arc<Forwarder>) -> Arc<Self> {
+        Arc::new(Self { replicas: replicas.clone(), forwarder: forwarder.clone() })
+    }
+
+    /// Generates a new key, unless the request supplies a key's hash. Then asks the leader of the
+    /// meta group to store the hash.
+    pub async fn create_api_key(
+        &self,
+        mut request: v1::CreateApiKeyRequest,
+    ) -> Result<v1::CreateApiKeyResponse, Status> {
+        validate::api_key_name(&request.name).map_err(|fault| errors::invalid_request(&fault))?;
+        let mut secret = String::new();
+        if request.sha256.is_empty() {
+            let mut random = [0; 32];
+            rand::fill(&mut random).map_err(|error| errors::internal(error.to_string()))?;
+            secret = format!("sb_{}", hex(&random));
+            request.sha256 = hash_key(&secret).to_vec().into();
+        }
+        let created =
+            self.forwarder.ask_meta_leader(request, |it| self.store_api_key_hash(it)).await?;
+        Ok(v1::CreateApiKeyResponse { secret, ..created })
+    }
+
+    /// Stores the hash of a key. Called on the leader of the meta group.
+    pub(crate) async fn store_api_key_hash(
+        &self,
+        request: v1::CreateApiKeyRequest,
+    ) -> Result<v1::CreateApiKeyResponse, Status> {
+        let v1::CreateApiKeyRequest { name, scopes, sha256 } = request;
+        let scopes = parse_scopes(&scopes)?;
+        let sha256 = <[u8; 32]>::try_from(sha256.as_ref())
+            .map_err(|_| errors::invalid_key_hash_length(sha256.len()))?;
+        if self.replicas.active_format() < FORMAT_API_KEYS {
+            return Err(errors::format_too_old("creating an API key", FORMAT_API_KEYS));
+        }
+        if self.replicas.read_meta(|meta| meta.api_keys().count()) >= API_KEYS_MAX {
+            return Err(errors::too_many_api_keys(API_KEYS_MAX));
+        }
+        self.replicas.change_meta(Command::AddApiKey(AddApiKey { sha256, scopes, name })).await?;
+        let id = ApiKeyInfo::id_of(&sha256);
+        let key = self.replicas.read_meta(|meta| meta.api_key(&id).map(describe_key));
+        Ok(v1::CreateApiKeyResponse { key, secret: String::new() })
+    }
+
+    pub(crate) fn list_api_keys(&self) -> v1::ListApiKeysResponse {
+        let keys = self.replicas.read_meta(|meta| meta.api_keys().map(describe_key).collect());
+        v1::ListApiKeysResponse { keys }
+    }
+
+    /// Removes a key. Called on the leader of the meta group.
+    pub(crate) async fn revoke_api_key(
+        &self,
+        request: v1::RevokeApiKeyRequest,
+    ) -> Result<v1::RevokeApiKeyResponse, Status> {
+        let find = |key: &&ApiKeyInfo| hex(&key.id()) == request.id;
+        let id = self.replicas.read_meta(|m| m.api_keys().find(find).map(ApiKeyInfo::id));
+        let id = id.ok_or_else(|| errors::unknown_api_key(&request.id))?;
+        self.replicas.change_meta(Command::RemoveApiKey(RemoveApiKey { id })).await?;
+        Ok(v1::RevokeApiKeyResponse {})
+    }
+}
+
+fn parse_scopes(names: &[String]) -> Result<u32, Status> {
+    if names.is_empty() {
+        // A key must not be able to drain nodes unless the operator has named that scope.
+        let defaults = Scope::ALL.into_iter().filter(|scope| *scope != Scope::OperateCluster);
+        return Ok(defaults.map(Scope::bit).sum());
+    }
+    names.iter().try_fold(0, |bits, name| {
+        let scope = Scope::ALL.into_iter().find(|scope| scope.name() == name);
+        scope.map(|scope| bits | scope.bit()).ok_or_else(|| errors::unknown_scope(name))
+    })
+}
+
+fn describe_key(key: &ApiKeyInfo) -> v1::ApiKey {
+    let has = |scope: &Scope| key.scopes & scope.bit() != 0;
+    v1::ApiKey {
+        id: hex(&key.id()),
+        name: key.name.clone(),
+        scopes: Scope::ALL.iter().filter(|s| has(s)).map(|s| s.name().to_owned()).collect(),
+        created_at_ms: key.created_at_ms,
+    }
+}

@@ -1,0 +1,139 @@
+//! Changes and lists the cells for operators. The replication layer does the work.
+
+use std::sync::Arc;
+
+use switchboard_api::v1::{
+    cell_status::State,
+    change_cells_request::{Change, Settings},
+    {self},
+};
+use switchboard_engine::{CellId, CellMap, CellPhase, ShardRange};
+use switchboard_node::{Replicas, list_shards_of};
+use switchboard_raft::{CellChange, CellReport};
+use tonic::Status;
+
+use super::read_points::ReadPoints;
+use crate::errors;
+
+const URL_SCHEMES: [&str; 5] = ["wss://", "tls://", "quic://", "ws://", "tcp://"];
+
+/// Changes and lists the cells.
+pub(crate) struct CellCommands {
+    replicas: Arc<Replicas>,
+    read_points: Arc<ReadPoints>,
+}
+
+impl CellCommands {
+    pub(crate) fn new(replicas: &Arc<Replicas>, read_points: &Arc<ReadPoints>) -> Arc<Self> {
+        Arc::new(Self { replicas: replicas.clone(), read_points: read_points.clone() })
+    }
+
+    pub(crate) async fn change_cells(
+        &self,
+        request: v1::ChangeCellsRequest,
+    ) -> Result<Vec<u32>, Status> {
+        let invalid =
+            || errors::placement_refused("INVALID", "the request has no change".to_owned());
+        let change = match request.change.ok_or_else(invalid)? {
+            Change::Init(it) => CellChange::Init { device_urls: check_urls(&it)?, name: it.name },
+            Change::Set(it) => CellChange::Set { device_urls: check_urls(&it)?, name: it.name },
+            Change::Add(add) => {
+                let it = add.settings.unwrap_or_default();
+                CellChange::Add {
+                    device_urls: check_urls(&it)?,
+                    name: it.name,
+                    address: add.address,
+                }
+            }
+            Change::BeginMove(it) => CellChange::BeginMove { shard: it.shard, to: it.to },
+            Change::AbortMove(shard) => CellChange::AbortMove { shard },
+            Change::Resume(it) => {
+                CellChange::Resume { name: it.name, address: it.address, force: it.force }
+            }
+        };
+        self.replicas.shard_count().ok_or_else(errors::not_initialized)?;
+        self.read_points.catch_up_with_leader(self.replicas.meta()).await?;
+        self.replicas.raft().change_cells(change).await.map_err(errors::from_cell_error)
+    }
+
+    /// Lists the cells and their shards. Where cells disagree on an owner, the newest version wins.
+    pub(crate) async fn list_cells(&self) -> Result<v1::ListCellsResponse, Status> {
+        self.replicas.shard_count().ok_or_else(errors::not_initialized)?;
+        self.read_points.catch_up_with_leader(self.replicas.meta()).await?;
+        let Ok(mut map) = self.replicas.raft().cell_map() else { return Ok(Default::default()) };
+        let reports: Vec<_> =
+            self.replicas.raft().ask_cells(&map).await.into_iter().map(Result::ok).collect();
+        let count = map.shards.len() as u32;
+        for theirs in reports.iter().flatten().map(|it| &it.map) {
+            let ranges = (0..).map_while(|shard| ShardRange::new(shard, count));
+            for (known, told) in map.shards.iter_mut().zip(ranges.map(|it| theirs.owner(it))) {
+                *known = std::cmp::max_by_key(*known, told, |it| it.version);
+            }
+        }
+        Ok(v1::ListCellsResponse {
+            cells: (0..=CellId::MAX)
+                .zip(&reports)
+                .map(|(id, it)| describe_cell(&map, id, it.as_ref()))
+                .collect(),
+            own_name: map.cell(map.own).name.clone(),
+            moves: describe_moves(&map, &reports),
+        })
+    }
+}
+
+fn describe_cell(map: &CellMap, id: CellId, report: Option<&CellReport>) -> v1::CellStatus {
+    let theirs = if id == map.own { Some(map) } else { report.map(|it| &it.map) };
+    let cell = theirs.map_or(map.cell(id), |it| it.cell(it.own));
+    let state = match theirs.map(|it| it.phase) {
+        Some(CellPhase::Serving) => State::Serving,
+        Some(CellPhase::Joining) => State::Joining,
+        Some(CellPhase::Restored) => State::Restored,
+        Some(CellPhase::Replaced) => State::Replaced,
+        _ => State::Unreachable,
+    };
+    v1::CellStatus {
+        name: cell.name.clone(),
+        state: state.into(),
+        shards: list_shards_of(map, id),
+        addresses: cell.addresses.clone(),
+        device_urls: cell.device_urls.clone(),
+        generation: cell.generation().into(),
+    }
+}
+
+/// Lists the moves between cells. Both cells report a move, but only the new owner reports
+/// failures.
+fn describe_moves(newest: &CellMap, reports: &[Option<CellReport>]) -> Vec<v1::CellMove> {
+    let mut moves = std::collections::BTreeMap::new();
+    let maps = reports.iter().flatten().map(|it| (&it.map, &it.failures[..]));
+    for (map, failures) in maps.chain([(newest, &[][..])]) {
+        let departure = map.departure.iter().map(|it| (it, map.own, it.partner, &[][..]));
+        let arrival = map.arrival.iter().map(|it| (it, it.partner, map.own, failures));
+        for (moving, from, to, failures) in departure.chain(arrival) {
+            let described = moves.entry(moving.successor).or_insert_with(|| v1::CellMove {
+                shard: moving.range().shard(),
+                from: map.cell(from).name.clone(),
+                to: map.cell(to).name.clone(),
+                is_decided: newest.is_decided(moving.successor),
+                failures: Vec::new(),
+            });
+            described.failures.extend_from_slice(failures);
+        }
+    }
+    moves.into_values().collect()
+}
+
+fn check_urls(settings: &Settings) -> Result<Vec<String>, Status> {
+    let is_valid = |url: &&String| {
+        let rest = URL_SCHEMES.iter().find_map(|scheme| url.strip_prefix(scheme));
+        rest.is_some_and(|it| !it.is_empty() && it.bytes().all(|byte| byte.is_ascii_graphic()))
+    };
+    let Some(url) = settings.device_urls.iter().find(|url| !is_valid(url)) else {
+        return Ok(settings.device_urls.clone());
+    };
+    let (url, schemes) = (url.escape_debug().to_string(), URL_SCHEMES.join(", "));
+    Err(errors::placement_refused(
+        "INVALID",
+        format!("invalid device URL `{url:.300}`: must be an address after one of {schemes}"),
+    ))
+}

@@ -1,0 +1,258 @@
+//! Identifies this node to others, joins a cluster, and keeps the saved membership up to date with
+//! the meta group and with the other nodes.
+
+use std::sync::Arc;
+
+use futures::future::join_all;
+use switchboard_api::v1::{
+    peer_service_client::PeerServiceClient,
+    {self},
+};
+use switchboard_engine::{META_GROUP, NodeInfo, NodeState};
+use switchboard_node::{HandshakeError, Membership, PROTOCOL, PeerNodes, Replicas};
+use switchboard_process::Shutdown;
+use switchboard_raft::NodeId;
+use switchboard_transport::{KeepAlive, endpoint};
+use tonic::{Status, transport::Channel};
+
+use crate::{errors, limits};
+
+/// Joins a cluster, invites other nodes, and keeps the saved list of members up to date.
+pub(crate) struct Members {
+    replicas: Arc<Replicas>,
+    peers: Arc<PeerNodes>,
+    shutdown: Shutdown,
+}
+
+impl Members {
+    pub(crate) fn new(
+        replicas: &Arc<Replicas>,
+        peers: &Arc<PeerNodes>,
+        shutdown: &Shutdown,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            replicas: replicas.clone(),
+            peers: peers.clone(),
+            shutdown: shutdown.clone(),
+        })
+    }
+
+    /// Builds the `Identify` response: this node's identity and the membership that it knows.
+    pub(crate) fn identity(&self) -> v1::IdentifyResponse {
+        let membership = self.peers.membership();
+        let cluster_id =
+            membership.as_ref().map(|membership| membership.cluster_id).or_else(|| {
+                self.replicas.read_meta(|meta| meta.cluster()).map(|cluster| cluster.cluster_id)
+            });
+        let formats = self.replicas.raft().formats();
+        v1::IdentifyResponse {
+            protocol: PROTOCOL,
+            node_id: self.replicas.node_id(),
+            disk_id: self.replicas.raft().disk_id().to_vec().into(),
+            cluster_id: cluster_id.map_or_else(Vec::new, |id| id.to_vec()).into(),
+            format_oldest: formats.oldest,
+            format_newest: formats.newest,
+            members: membership.as_ref().map(|m| m.to_messages()).unwrap_or_default(),
+            members_as_of: membership.map_or(0, |membership| membership.as_of),
+        }
+    }
+
+    /// Joins the cluster of the node that has sent the request.
+    pub(crate) async fn join_cluster(&self, request: v1::JoinRequest) -> Result<(), Status> {
+        let refused =
+            |error: HandshakeError| Err(errors::from_handshake_error(error.reason(), &error));
+        if request.protocol != PROTOCOL {
+            return refused(HandshakeError::Version { found: request.protocol });
+        }
+        let membership =
+            Membership::from_messages(&request.cluster_id, request.as_of, &request.members);
+        let Some(membership) = membership else { return refused(HandshakeError::NoCluster) };
+        let node = self.replicas.node_id();
+        let Some(own) = membership.member(node) else {
+            return refused(HandshakeError::NotMember { node });
+        };
+        if own.disk_id != self.replicas.raft().disk_id() {
+            return refused(HandshakeError::OtherDisk { node });
+        }
+        let known = self.identity().cluster_id;
+        if !known.is_empty() && known != request.cluster_id {
+            return refused(HandshakeError::OtherCluster);
+        }
+        // A node with log entries but no saved membership already belongs to another cluster. It
+        // may not have applied the entry with that cluster's id yet.
+        let has_entries = self.replicas.raft().log().group_state(META_GROUP).last.is_some();
+        if has_entries && self.peers.membership().is_none() {
+            return refused(HandshakeError::OtherCluster);
+        }
+        self.peers
+            .set_membership(membership, self.replicas.raft().disk_id())
+            .await
+            .map_err(|error| errors::from_membership_file_error(&error))
+    }
+
+    /// Connects to the node at an address. The node need not be a member of this cluster.
+    async fn connect(
+        &self,
+        node_id: NodeId,
+        address: &str,
+    ) -> Result<PeerServiceClient<Channel>, Status> {
+        let unreachable = |_| errors::member_unreachable(node_id, address);
+        let keep_alive =
+            KeepAlive { interval: limits::PEER_PING_INTERVAL, timeout: limits::PEER_PING_TIMEOUT };
+        let (timeout, credentials) = (limits::PEER_CONNECT_TIMEOUT, self.peers.credentials());
+        let endpoint = endpoint(address, timeout, keep_alive, credentials).map_err(unreachable)?;
+        let endpoint = endpoint.call_timeout(limits::FORWARD_TIMEOUT);
+        endpoint.connect().await.map(PeerServiceClient::new).map_err(unreachable)
+    }
+
+    /// Asks the node at an address for its identity.
+    pub(crate) async fn identify_node(
+        &self,
+        node_id: NodeId,
+        address: &str,
+    ) -> Result<v1::IdentifyResponse, Status> {
+        let mut client = self.connect(node_id, address).await?;
+        Ok(client.identify(v1::IdentifyRequest {}).await?.into_inner())
+    }
+
+    /// Sends the membership of a cluster to a node, which then joins the cluster.
+    pub(crate) async fn invite_node(
+        &self,
+        member: &NodeInfo,
+        membership: &Membership,
+    ) -> Result<(), Status> {
+        let mut client = self.connect(member.node_id, &member.address).await?;
+        let request = v1::JoinRequest {
+            protocol: PROTOCOL,
+            cluster_id: membership.cluster_id.to_vec().into(),
+            members: membership.to_messages(),
+            as_of: membership.as_of,
+        };
+        client.join(request).await.map(drop)
+    }
+
+    /// Saves the membership whenever the meta group changes it, until the shutdown.
+    pub(crate) async fn follow_membership(self: Arc<Self>) {
+        let token = self.shutdown.token();
+        let mut applied = self.replicas.meta().watch_applied();
+        loop {
+            applied.borrow_and_update();
+            if let Some(membership) = self.changed_membership() {
+                self.save_membership(membership).await;
+            }
+            tokio::select! {
+                () = token.cancelled() => return,
+                changed = applied.changed() => if changed.is_err() { return },
+            }
+        }
+    }
+
+    /// Each time this node refuses a peer, it asks the other members for a newer membership. Runs
+    /// until the shutdown.
+    ///
+    /// Suppose that the disk of another node was replaced while this node was down. This node does
+    /// not know the new disk, so it refuses the other node. If the other node leads the meta group,
+    /// this node learns of the new disk only through this refresh.
+    pub(crate) async fn refresh_membership(self: Arc<Self>) {
+        let token = self.shutdown.token();
+        let refresh = async {
+            loop {
+                self.peers.membership_invalidated().await;
+                self.fetch_newer_membership().await;
+                tokio::time::sleep(limits::MEMBERSHIP_REFRESH_PAUSE).await;
+            }
+        };
+        token.run_until_cancelled(refresh).await;
+    }
+
+    async fn fetch_newer_membership(&self) {
+        let Some(current) = self.peers.membership() else { return };
+        let others =
+            current.members.iter().filter(|member| member.node_id != self.replicas.node_id());
+        let responses =
+            join_all(others.map(|member| self.identify_node(member.node_id, &member.address)))
+                .await;
+        let memberships = responses.into_iter().flatten().filter_map(|response| {
+            Membership::from_messages(
+                &response.cluster_id,
+                response.members_as_of,
+                &response.members,
+            )
+        });
+        let newer = memberships
+            .filter(|other| other.cluster_id == current.cluster_id && other.as_of > current.as_of);
+        let Some(latest) = newer.max_by_key(|membership| membership.as_of) else { return };
+        // If this node was removed, or its disk was replaced, it keeps the old membership. The
+        // other nodes then refuse it, and their errors tell the operator why.
+        let own = latest.member(self.replicas.node_id()).map(|member| member.disk_id);
+        if own == Some(self.replicas.raft().disk_id()) {
+            self.save_membership(latest).await;
+        }
+    }
+
+    async fn save_membership(&self, membership: Membership) {
+        if let Err(error) =
+            self.peers.set_membership(membership, self.replicas.raft().disk_id()).await
+        {
+            tracing::error!(%error, "cannot save the members of the cluster");
+        }
+    }
+
+    /// The membership according to the meta group, if it differs from the current one. While a
+    /// restarted node replays its log, the meta group's state is old and lacks members that joined
+    /// later. So current members are kept unless the meta group has recorded their removal.
+    fn changed_membership(&self) -> Option<Membership> {
+        // The index is read first, so that the members are at least as new as the index.
+        let as_of = self.replicas.meta().shard().applied().map_or(0, |log_id| log_id.index);
+        let current = self.peers.membership();
+        let members = self.replicas.raft().known_nodes();
+        let own = self.replicas.node_id();
+        let is_member = members.iter().any(|member| member.node_id == own);
+        if !is_member || (current.is_none() && members.len() < 2) {
+            return None;
+        }
+        self.replicas.read_meta(|meta| {
+            let cluster_id = meta.cluster()?.cluster_id;
+            let is_removed = |member: &NodeInfo| {
+                meta.placement().role(member.node_id).state == NodeState::Removed
+            };
+            let mut all = members.clone();
+            for member in current.iter().flat_map(|membership| membership.members.iter()) {
+                if !all.iter().any(|other| other.node_id == member.node_id) && !is_removed(member) {
+                    all.push(member.clone());
+                }
+            }
+            all.sort_by_key(|member| member.node_id);
+            let membership = Membership { cluster_id, as_of, members: all };
+            let is_changed = current.is_none_or(|current| !current.has_same_members(&membership));
+            is_changed.then_some(membership)
+        })
+    }
+
+    pub(crate) async fn keep_cells_connected(self: Arc<Self>) {
+        let (token, mut entries) = (self.shutdown.token(), self.replicas.meta().watch_applied());
+        loop {
+            let is_cell =
+                self.replicas.raft().cell_map().map(|map| self.peers.connect_cells(&map)).is_ok();
+            tokio::select! {
+                () = token.cancelled() => return,
+                Ok(()) = entries.changed() => {}
+                () = tokio::time::sleep(limits::CELL_LINK_CHECK_INTERVAL), if is_cell => {}
+            }
+        }
+    }
+}
+
+/// Checks that a response comes from the expected node, and returns the node as a member.
+pub(crate) fn identified_member(
+    node_id: NodeId,
+    address: &str,
+    response: &v1::IdentifyResponse,
+) -> Result<NodeInfo, Status> {
+    if response.protocol != PROTOCOL || response.node_id != node_id {
+        return Err(errors::unexpected_node(node_id, address, response.node_id));
+    }
+    let disk_id = <[u8; 16]>::try_from(&response.disk_id[..]);
+    let disk_id = disk_id.map_err(|error| errors::invalid_peer_message(&error))?;
+    Ok(NodeInfo { node_id, address: address.to_owned(), disk_id })
+}

@@ -1,0 +1,171 @@
+//! The gRPC statuses of operators' calls.
+
+pub(crate) use switchboard_node::errors::{
+    cell_busy, check_applied, format_too_old, from_barrier_error, from_handshake_error, internal,
+    invalid_peer_message, invalid_request, no_leader, not_initialized, not_yet, placement_refused,
+    shutting_down, split_under_way, status, unknown_shard,
+};
+use switchboard_raft::{BootstrapError, ClusterBootstrapError, TransferError, WaitError};
+use tonic::{Code, Status};
+
+use crate::limits::RETRY_AFTER;
+
+// Cluster membership
+
+pub(crate) fn from_membership_file_error(error: &dyn std::error::Error) -> Status {
+    tracing::error!(%error, "cannot save the members of the cluster");
+    status(Code::Internal, "INTERNAL", error.to_string(), None)
+}
+
+pub(crate) fn member_unreachable(node: u64, address: &str) -> Status {
+    let message = format!("node {node} does not answer at {address}");
+    status(Code::Unavailable, "NODE_UNREACHABLE", message, None)
+}
+
+/// The node at `address` has an unexpected id or a different protocol version.
+pub(crate) fn unexpected_node(node: u64, address: &str, found: u64) -> Status {
+    let message = format!(
+        "expected node {node} at {address}, found node {found}, or a node of an incompatible \
+         version"
+    );
+    status(Code::FailedPrecondition, "OTHER_NODE", message, None)
+}
+
+pub(crate) fn already_in_cluster(node: u64) -> Status {
+    let message = format!("node {node} already belongs to a cluster");
+    status(Code::FailedPrecondition, "ALREADY_IN_CLUSTER", message, None)
+}
+
+/// The member list for a new cluster has a duplicate or does not include this node.
+pub(crate) fn invalid_members(node: u64) -> Status {
+    let message = format!("the members must include this node, {node}, and name each node once");
+    status(Code::InvalidArgument, "PEERS", message, None)
+}
+
+pub(crate) fn from_bootstrap_error(error: &ClusterBootstrapError) -> Status {
+    let message = match error {
+        // No retry is suggested for these errors, because it would fail the same way.
+        ClusterBootstrapError::Node(
+            BootstrapError::ShardCount { .. }
+            | BootstrapError::OtherShardCount { .. }
+            | BootstrapError::OtherVoters { .. },
+        ) => error.to_string(),
+        _ => format!("{error}: repeat the command, which continues where it stopped"),
+    };
+    status(Code::FailedPrecondition, "NOT_FOUNDED", message, None)
+}
+
+/// Another node has begun to bootstrap the cluster.
+pub(crate) fn bootstrapped_elsewhere(node_id: u64) -> Status {
+    let message = format!(
+        "another node has begun to create this cluster, which node {node_id} already joined: \
+         repeat `switchboard cluster init` with --store set to the node to which it was first sent"
+    );
+    status(Code::FailedPrecondition, "BEGUN_ELSEWHERE", message, None)
+}
+
+// Placement
+
+pub(crate) fn outdated_plan(planned_for: u64) -> Status {
+    let message = format!(
+        "the plan is for placement version {planned_for}, which is outdated: make a new plan with \
+         `switchboard shard plan`"
+    );
+    status(Code::FailedPrecondition, "PLACEMENT_MOVED_ON", message, None)
+}
+
+pub(crate) fn no_move(shard: u32) -> Status {
+    placement_refused("NO_MOVE", format!("shard {shard} is not being moved"))
+}
+
+pub(crate) fn too_late_to_abort(shard: u32) -> Status {
+    let message = format!(
+        "the voters of shard {shard} are already changing, so the move cannot be aborted: move the \
+         replica back when the move has ended"
+    );
+    placement_refused("TOO_LATE", message)
+}
+
+pub(crate) fn from_transfer_error(error: &TransferError) -> Status {
+    let message = error.to_string();
+    match error {
+        TransferError::NotLeader { .. } => {
+            status(Code::Unavailable, "NOT_LEADER", message, Some(RETRY_AFTER))
+        }
+        TransferError::NotVoter { .. } => {
+            status(Code::FailedPrecondition, "NOT_MEMBER", message, None)
+        }
+        TransferError::Refused { .. } => {
+            status(Code::Unavailable, "TRANSFER_REFUSED", message, Some(RETRY_AFTER))
+        }
+        TransferError::Stopped => shutting_down(),
+    }
+}
+
+pub(crate) fn unknown_node(node: u64) -> Status {
+    status(Code::NotFound, "UNKNOWN_NODE", format!("there is no node {node} in this cluster"), None)
+}
+
+// Cells
+
+pub(crate) fn from_cell_error(error: switchboard_raft::CellError) -> Status {
+    match error {
+        switchboard_raft::CellError::Unavailable(message) => {
+            status(Code::Unavailable, "NOT_YET", message, Some(RETRY_AFTER))
+        }
+        switchboard_raft::CellError::Busy(message) => placement_refused("CELL_BUSY", message),
+        other => placement_refused("CELL_REFUSED", other.to_string()),
+    }
+}
+
+// API keys
+
+pub(crate) fn unknown_scope(scope: &str) -> Status {
+    let message =
+        format!("unknown scope `{}`: see `switchboard key create --help`", scope.escape_debug());
+    status(Code::InvalidArgument, "UNKNOWN_SCOPE", message, None)
+}
+
+pub(crate) fn invalid_key_hash_length(length: usize) -> Status {
+    let message = format!("`sha256` has {length} bytes: must have 32, or none for a new key");
+    status(Code::InvalidArgument, "KEY_HASH_LENGTH", message, None)
+}
+
+pub(crate) fn unknown_api_key(id: &str) -> Status {
+    let message =
+        format!("there is no API key `{}`: see `switchboard key list`", id.escape_debug());
+    status(Code::NotFound, "UNKNOWN_API_KEY", message, None)
+}
+
+pub(crate) fn too_many_api_keys(max: usize) -> Status {
+    let message = format!("the cluster already has {max} API keys: revoke some first");
+    status(Code::FailedPrecondition, "TOO_MANY_API_KEYS", message, None)
+}
+
+// Backups and probes
+
+pub(crate) fn backup_in_progress() -> Status {
+    let message = "this node is already running a backup or verification: wait or ask another node";
+    status(Code::ResourceExhausted, "BACKUP_UNDER_WAY", message.to_owned(), None)
+}
+
+pub(crate) fn backup_failed(group: u32, error: &std::io::Error) -> Status {
+    let message = format!("group {group} was not backed up: {error}");
+    status(Code::Aborted, "NOT_BACKED_UP", message, None)
+}
+
+/// This node's replica has not caught up with the group's leader in time.
+pub(crate) fn replica_behind(group: u32, error: &WaitError) -> Status {
+    let message = format!("this replica of group {group} is behind: {error}; ask another node");
+    status(Code::Unavailable, "BEHIND", message, Some(RETRY_AFTER))
+}
+
+pub(crate) fn probe_in_progress(node: u64) -> Status {
+    let message = format!("node {node} is already being probed: wait a few seconds");
+    status(Code::ResourceExhausted, "PROBE_UNDER_WAY", message, None)
+}
+
+pub(crate) fn probe_failed(node: u64, error: &std::io::Error) -> Status {
+    let message = format!("cannot measure the disk of node {node}: {error}");
+    status(Code::Internal, "NOT_PROBED", message, None)
+}

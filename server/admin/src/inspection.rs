@@ -1,0 +1,8 @@
+//! Reports on nodes and replicas. Nothing here changes the cluster.
+
+mod audit_trail;
+pub(crate) mod comparison;
+pub(crate) mod mailbox_search;
+pub(crate) mod metrics;
+pub(crate) mod probe;
+pub(crate) mod status;

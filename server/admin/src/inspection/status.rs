@@ -1,0 +1,261 @@
+//! The status of this node, of the other nodes, and of the shards on them.
+
+use std::{collections::BTreeSet, future::ready, net::SocketAddr, sync::Arc, time::Instant};
+
+use futures::future::join_all;
+use switchboard_api::v1::{
+    list_nodes_response, list_shards_response as list, {self},
+};
+use switchboard_engine::{NodeInfo, NodeState, ShardRange};
+use switchboard_node::{Forwarder, Leaders, PeerNodes, Replicas, convert::hex, node_infos};
+use switchboard_raft::NodeId;
+use tonic::Status;
+
+use super::audit_trail::AuditTrail;
+use crate::limits;
+
+/// Reports the status of this node, and collects the statuses of the others.
+pub struct NodeStatuses {
+    replicas: Arc<Replicas>,
+    peers: Arc<PeerNodes>,
+    leaders: Arc<Leaders>,
+    forwarder: Arc<Forwarder>,
+    audit: AuditTrail,
+    http_address: SocketAddr,
+    started_at: Instant,
+}
+
+impl NodeStatuses {
+    pub(crate) fn new(
+        replicas: &Arc<Replicas>,
+        peers: &Arc<PeerNodes>,
+        leaders: &Arc<Leaders>,
+        forwarder: &Arc<Forwarder>,
+        http_address: SocketAddr,
+        started_at: Instant,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            replicas: replicas.clone(),
+            peers: peers.clone(),
+            leaders: leaders.clone(),
+            forwarder: forwarder.clone(),
+            audit: AuditTrail::default(),
+            http_address,
+            started_at,
+        })
+    }
+
+    /// The latest actions of operators.
+    pub(crate) fn audit(&self) -> &AuditTrail {
+        &self.audit
+    }
+
+    /// Asks `node` for its status.
+    async fn ask_status(&self, node: NodeId) -> Result<v1::StatusResponse, Status> {
+        self.forwarder.ask_node(node, v1::StatusRequest {}, |_| ready(Ok(self.status()))).await
+    }
+
+    /// The status of this node and of its replicas.
+    pub fn status(&self) -> v1::StatusResponse {
+        let shards = self.replicas.local_shards().into_iter().map(|(shard, group)| {
+            let (raft, mut state) = (group.status(), group.shard().stats());
+            if self.replicas.shares_replica(shard, &group) {
+                (state.users, state.sessions, state.messages, state.message_bytes) = (0, 0, 0, 0);
+            }
+            v1::ShardStatus {
+                shard,
+                term: raft.term,
+                leader_node_id: raft.leader.unwrap_or(0),
+                last_log_index: raft.last_index.unwrap_or(0),
+                committed_index: raft.committed.map_or(0, |id| id.index),
+                applied_index: raft.applied.map_or(0, |id| id.index),
+                checkpoint_index: raft.checkpoint.map_or(0, |id| id.index),
+                purged_index: raft.purged.map_or(0, |id| id.index),
+                users: state.users,
+                sessions: state.sessions,
+                messages: state.messages,
+                message_bytes: state.message_bytes,
+                dedup_horizon_ms: state.dedup_horizon_ms,
+                log_time_ms: state.log_time_ms,
+            }
+        });
+        let shards = shards.collect();
+        let log = self.replicas.raft().log().stats();
+        let formats = self.replicas.raft().formats();
+        v1::StatusResponse {
+            node_id: self.replicas.node_id(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            disk_id: hex(&self.replicas.raft().disk_id()),
+            uptime_ms: u64::try_from(self.started_at.elapsed().as_millis()).unwrap_or(u64::MAX),
+            log_segments: log.segments as u64,
+            log_bytes: log.bytes_total,
+            disk_almost_full: self.replicas.is_disk_almost_full(),
+            nodes: self.replicas.read_meta(node_infos),
+            shards,
+            format_oldest: formats.oldest,
+            format_newest: formats.newest,
+            format_active: self.replicas.active_format(),
+            meta_leader_node_id: self.replicas.meta().leader().unwrap_or(0),
+            alarms: self.alarms().into_iter().map(|(_, text)| text).collect(),
+        }
+    }
+
+    /// Returns the problems on this node that need an operator's attention, each with a name and a
+    /// text.
+    pub(super) fn alarms(&self) -> Vec<(&'static str, String)> {
+        let mut alarms = self.peers.alarms();
+        alarms.extend(self.replicas.explain_inactive_cell().map(|text| ("cell", text.to_owned())));
+        let own = self
+            .replicas
+            .raft()
+            .known_nodes()
+            .into_iter()
+            .find(|n| n.node_id == self.replicas.node_id());
+        let is_unspecified = |address: &String| {
+            address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified())
+        };
+        if let Some(address) = own.map(|own| own.address).filter(is_unspecified) {
+            let text = format!(
+                "other machines cannot connect to {address}, which this node advertises: set \
+                 `advertise` to an address that they reach"
+            );
+            alarms.push(("advertise", text));
+        }
+        if self.replicas.meta().status().clock_leaping {
+            let text = "the clock of this machine differs from those of most nodes, or was set \
+                        ahead: synchronise all of them with a time server";
+            alarms.push(("clock", text.to_owned()));
+        }
+        alarms
+    }
+
+    /// Lists every member, with its status if the member responds.
+    pub(crate) async fn list_nodes(&self) -> v1::ListNodesResponse {
+        let members = self.replicas.raft().known_nodes();
+        let nodes = members.into_iter().map(|member| async move {
+            let status = self.ask_status(member.node_id).await.ok();
+            self.describe_member(member, status)
+        });
+        v1::ListNodesResponse { nodes: join_all(nodes).await }
+    }
+
+    /// Adds what the meta group knows of a member to the status that the member has reported.
+    pub(crate) fn describe_member(
+        &self,
+        member: NodeInfo,
+        status: Option<v1::StatusResponse>,
+    ) -> list_nodes_response::Node {
+        let node_id = member.node_id;
+        let (role, returning) = self.replicas.read_meta(|meta| {
+            (meta.placement().role(node_id), meta.placement().is_returning(node_id))
+        });
+        let state = match role.state {
+            NodeState::Active => v1::NodeState::NodeActive,
+            NodeState::Draining => v1::NodeState::NodeDraining,
+            NodeState::Removed => v1::NodeState::NodeRemoved,
+        };
+        list_nodes_response::Node {
+            node: Some(v1::NodeInfo { node_id, address: member.address }),
+            status,
+            state: state.into(),
+            zone: role.zone,
+            returning,
+            meta_voter: self.replicas.meta().status().voters.contains(&node_id),
+        }
+    }
+
+    /// The rates and latencies of this node, and the actions of operators that it knows of.
+    pub(crate) fn recent_activity(&self) -> v1::ActivityResponse {
+        v1::ActivityResponse {
+            audit: self.audit.records(),
+            http_address: self.http_address.to_string(),
+            ..self.replicas.activity().report(Instant::now())
+        }
+    }
+
+    /// Asks `node` for its status. Returns `None` on an error or after [`limits::STATUS_TIMEOUT`].
+    pub(crate) async fn poll_status(&self, node: NodeId) -> Option<v1::StatusResponse> {
+        let status = self.ask_status(node);
+        tokio::time::timeout(limits::STATUS_TIMEOUT, status).await.ok()?.ok()
+    }
+
+    /// Polls the given nodes and returns those that do not respond in time.
+    pub(crate) async fn find_unresponsive(
+        &self,
+        nodes: impl IntoIterator<Item = NodeId>,
+    ) -> BTreeSet<NodeId> {
+        let unresponsive = nodes
+            .into_iter()
+            .map(|node| async move { self.poll_status(node).await.is_none().then_some(node) });
+        join_all(unresponsive).await.into_iter().flatten().collect()
+    }
+
+    /// Lists every shard, with the status reported by each node that hosts one of its replicas.
+    pub(crate) async fn list_shards(&self) -> v1::ListShardsResponse {
+        self.describe_shards(&self.list_nodes().await.nodes)
+    }
+
+    /// Lists every shard, with what `nodes` have reported of their replicas.
+    pub(crate) fn describe_shards(
+        &self,
+        nodes: &[v1::list_nodes_response::Node],
+    ) -> v1::ListShardsResponse {
+        let status_of = |node: NodeId, shard: u32| {
+            let node = nodes.iter().find(|n| n.node.as_ref().is_some_and(|n| n.node_id == node))?;
+            replica_status(node, shard)
+        };
+        let count = u32::try_from(self.replicas.shard_table().len()).unwrap_or(0);
+        let shards = self.replicas.own_shards().into_iter().map(|shard| {
+            let replica = |node_id: NodeId| {
+                let status = status_of(node_id, shard);
+                list::Replica {
+                    node_id,
+                    reachable: status.is_some(),
+                    last_log_index: status.map_or(0, |status| status.last_log_index),
+                    applied_index: status.map_or(0, |status| status.applied_index),
+                }
+            };
+            let replicas: Vec<_> =
+                self.leaders.replicas_of(shard).into_iter().map(replica).collect();
+            // Without a majority, Raft cannot elect a new leader, but the replicas still report the
+            // previous one. Such a shard is listed without a leader.
+            let is_reachable =
+                |node: &NodeId| replicas.iter().any(|r| r.node_id == *node && r.reachable);
+            let has_majority = 2 * replicas.iter().filter(|r| r.reachable).count() > replicas.len();
+            let leader =
+                self.leaders.leader_of(shard).filter(|node| has_majority && is_reachable(node));
+            let leader = leader.unwrap_or(0);
+            let status = status_of(leader, shard);
+            let group_of = |range| self.replicas.read_meta(|meta| meta.group_of(range));
+            list::Shard {
+                group: ShardRange::new(shard, count).map_or(0, group_of),
+                shard,
+                leader_node_id: leader,
+                term: status.map_or(0, |status| status.term),
+                messages: status.map_or(0, |status| status.messages),
+                sessions: status.map_or(0, |status| status.sessions),
+                replicas,
+            }
+        });
+        v1::ListShardsResponse { shards: shards.collect() }
+    }
+
+    /// The nodes that cannot take a replica: their disk is almost full, or they do not answer.
+    pub(crate) async fn find_nodes_without_room(&self) -> BTreeSet<NodeId> {
+        let nodes = self.replicas.raft().known_nodes().into_iter().map(|member| async move {
+            let status = self.poll_status(member.node_id).await;
+            status.is_none_or(|status| status.disk_almost_full).then_some(member.node_id)
+        });
+        join_all(nodes).await.into_iter().flatten().collect()
+    }
+}
+
+/// What a node has reported of its replica of a shard.
+pub(crate) fn replica_status(
+    node: &v1::list_nodes_response::Node,
+    shard: u32,
+) -> Option<&v1::ShardStatus> {
+    // A node lists its replicas in the order of their shards.
+    let replicas = &node.status.as_ref()?.shards;
+    replicas.get(replicas.binary_search_by_key(&shard, |status| status.shard).ok()?)
+}

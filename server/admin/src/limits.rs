@@ -1,0 +1,92 @@
+//! Bounds and intervals of operators' calls and of the tasks that keep the cluster in shape.
+
+use std::time::Duration;
+
+pub(crate) use switchboard_node::limits::{
+    CELL_LINK_CHECK_INTERVAL, FORWARD_TIMEOUT, PEER_CONNECT_TIMEOUT, PEER_PING_INTERVAL,
+    PEER_PING_TIMEOUT, RETRY_AFTER,
+};
+
+// Plans
+
+/// A plan adds replicas to a shard until it has this many.
+pub const REPLICAS_PER_SHARD: usize = 3;
+
+// Status
+
+/// A node that takes longer to return its status counts as down.
+pub const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+// The console
+
+/// Maximum number of operators' actions that a node keeps in memory. Its log has all of its own.
+pub const AUDIT_RECORDS_MAX: usize = 32;
+/// A replica that has yet to apply this many committed entries needs attention. Nodes report at
+/// different moments, so a busy replica always seems a few entries behind.
+pub const LAG_ATTENTION_ENTRIES: u64 = 1_000;
+/// Maximum number of nodes or shards that one sentence lists. The rest is counted.
+pub const LISTED_IDS_MAX: usize = 8;
+/// Maximum number of leadership transfers in flight when a node steps down.
+pub const TRANSFERS_AT_ONCE_MAX: usize = 64;
+/// Number of mailboxes in the list of the deepest.
+pub const DEEPEST_MAILBOXES_MAX: usize = 10;
+/// Maximum number of concurrent searches for the deepest mailboxes on one node. Further ones wait.
+pub const MAILBOX_SEARCHES_MAX: usize = 1;
+/// How long the list of the deepest mailboxes is reused, because a search may read every user.
+pub const MAILBOX_SEARCH_REUSE: Duration = Duration::from_secs(5);
+
+// Members
+
+/// Pause between two requests to other nodes for a newer membership.
+pub const MEMBERSHIP_REFRESH_PAUSE: Duration = Duration::from_secs(1);
+
+// Placement
+
+/// How often the mover checks each move.
+pub const MOVE_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Maximum number of concurrent moves in the whole cluster. Each move reads a shard on one node and
+/// writes it on another.
+pub const MOVES_AT_ONCE_MAX: usize = 4;
+/// A new replica gets a snapshot instead of a log that is longer than this.
+pub(crate) const REPLAY_BYTES_MAX: u64 = 8 << 20;
+/// A learner may become a voter once it lags by at most this many entries. That is roughly the
+/// number of entries in flight.
+pub const CATCH_UP_ENTRIES_MAX: u64 = 64;
+/// During a move, a replica may take over leadership if it lags by at most this many entries.
+pub const HAND_OVER_ENTRIES_MAX: u64 = switchboard_raft::limits::BALANCE_ENTRIES_BEHIND_MAX;
+/// A move without progress for this time is reported as stalled.
+pub const MOVE_STALLED_AFTER: Duration = Duration::from_secs(10);
+/// A move that is blocked for a known reason is reported as stalled after this time.
+pub const MOVE_BLOCKED_AFTER: Duration = Duration::from_secs(2);
+/// Maximum number of voters in the meta group. The other nodes are learners.
+pub const META_VOTERS_MAX: usize = 5;
+
+// Operators' calls
+
+/// Timeout for asking a group's leader for its log index and applying the entries up to it.
+pub const READ_POINT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause between two attempts to reach a group's leader.
+pub const READ_POINT_PAUSE: Duration = Duration::from_millis(50);
+/// Maximum number of concurrent backups and verifications on one node. Each reads all data.
+pub const BACKUPS_MAX: usize = 1;
+/// Size of the chunks in which a backup is streamed.
+pub const BACKUP_CHUNK_BYTES: usize = 256 << 10;
+/// Maximum number of backup chunks buffered ahead of the client.
+pub const BACKUP_CHUNKS_AHEAD_MAX: usize = 4;
+/// A backup is aborted if its client reads nothing for this time, because a running export blocks
+/// the shard's checkpoints.
+pub const BACKUP_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Maximum number of concurrent probes on one node. Two would distort each other's results.
+pub const PROBES_MAX: usize = 1;
+/// Default number of syncs in a probe.
+pub const PROBE_SYNCS: u32 = 100;
+/// Largest number of syncs in a probe.
+pub const PROBE_SYNCS_MAX: u32 = 1_000;
+/// How many times a probe calls every other node.
+pub const PROBE_CALLS: u32 = 50;
+/// Pause before each sync and after each call of a probe, so that it does not slow down requests.
+pub const PROBE_PAUSE: Duration = Duration::from_millis(20);
+/// Maximum number of attempts to get all replicas' hashes at the same log index.
+pub const COMPARE_TRIES_MAX: u32 = 50;
+/// Pause between two attempts to compare replicas.
+pub const COMPARE_PAUSE: Duration = Duration::from_millis(50);

@@ -1,0 +1,128 @@
+//! Which nodes have a replica of which shard, and how replicas move. The leader of the meta group
+//! records the changes that operators request, one at a time.
+//!
+//! ```text
+//!  an operator's change ─▶ Placement ─┬─ nodes.rs    nodes are added, drained, removed
+//!                                     ├─ splits.rs   splits begin and are aborted
+//!                                     └─ moves.rs    moves begin and are aborted
+//!  planner.rs        chooses moves that balance the cluster
+//!  mover.rs          carries moves out, on the leader of the meta group
+//!  move_steps.rs     takes one step of a move, on the leader of the shard
+//!  meta_voters.rs    chooses the nodes that vote in the meta group
+//! ```
+
+mod meta_voters;
+pub(crate) mod move_steps;
+pub(crate) mod mover;
+pub(crate) mod moves;
+mod nodes;
+mod planner;
+mod splits;
+
+use std::sync::Arc;
+
+use switchboard_api::v1::{
+    change_placement_request::Change,
+    {self},
+};
+use switchboard_node::{Forwarder, Replicas};
+use switchboard_raft::Consistency;
+use tonic::Status;
+
+use self::{meta_voters::MetaVoters, moves::replica_move_message};
+use crate::{
+    cluster::{members::Members, read_points::ReadPoints},
+    errors,
+    inspection::status::NodeStatuses,
+};
+
+/// Held while a cluster is bootstrapped, and while its members or its placement are changed.
+pub(crate) type PlacementLock = Arc<tokio::sync::Mutex<()>>;
+
+/// Checks and records the changes of placement that operators request.
+pub(crate) struct Placement {
+    replicas: Arc<Replicas>,
+    forwarder: Arc<Forwarder>,
+    read_points: Arc<ReadPoints>,
+    members: Arc<Members>,
+    statuses: Arc<NodeStatuses>,
+    meta_voters: Arc<MetaVoters>,
+    lock: PlacementLock,
+}
+
+impl Placement {
+    pub(crate) fn new(
+        replicas: &Arc<Replicas>,
+        forwarder: &Arc<Forwarder>,
+        read_points: &Arc<ReadPoints>,
+        members: &Arc<Members>,
+        statuses: &Arc<NodeStatuses>,
+        lock: &PlacementLock,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            replicas: replicas.clone(),
+            forwarder: forwarder.clone(),
+            read_points: read_points.clone(),
+            members: members.clone(),
+            statuses: statuses.clone(),
+            meta_voters: MetaVoters::new(replicas, statuses),
+            lock: lock.clone(),
+        })
+    }
+
+    /// Asks the leader of the meta group to carry out a change. Returns the new placement version.
+    pub(crate) async fn request_change(&self, change: Change) -> Result<u64, Status> {
+        let request = v1::ChangePlacementRequest { change: Some(change) };
+        Ok(self
+            .forwarder
+            .ask_meta_leader(request, |it| self.change_placement(it))
+            .await?
+            .placement_version)
+    }
+
+    /// Carries out a change. Called on the leader of the meta group.
+    pub(crate) async fn change_placement(
+        &self,
+        request: v1::ChangePlacementRequest,
+    ) -> Result<v1::ChangePlacementResponse, Status> {
+        // A change is checked against the current placement. The lock prevents other changes until
+        // this one is committed. The barrier makes sure that this node has applied every earlier
+        // change.
+        let _placement = self.lock.lock().await;
+        let is_leader = self.replicas.meta().barrier(Consistency::Lease).await;
+        is_leader.map_err(|_| errors::not_yet("the meta group has no leader with a majority"))?;
+        match request.change {
+            Some(Change::AddNode(request)) => self.add_node(request).await?,
+            Some(Change::RemoveNode(request)) => self.remove_node(request.node_id).await?,
+            Some(Change::DrainNode(request)) => self.drain_node(request).await?,
+            Some(Change::BeginMoves(request)) => self.begin_moves(request).await?,
+            Some(Change::AbortMove(request)) => self.abort_move(request.shard).await?,
+            Some(Change::BeginSplit(request)) => self.begin_split(request).await?,
+            Some(Change::AbortSplit(_)) => self.abort_split().await?,
+            None => {
+                return Err(errors::placement_refused(
+                    "INVALID",
+                    "the request has no change".to_owned(),
+                ));
+            }
+        }
+        let placement_version = self.replicas.read_meta(|meta| meta.placement().version());
+        Ok(v1::ChangePlacementResponse { placement_version })
+    }
+
+    /// Plans the moves that would add missing replicas, or else balance the cluster. Catches up
+    /// with the meta group first: a plan for an older placement would be refused, or lack moves.
+    pub(crate) async fn plan_rebalance(&self) -> Result<v1::PlanRebalanceResponse, Status> {
+        self.read_points.catch_up_with_leader(self.replicas.meta()).await?;
+        let without_room = self.statuses.find_nodes_without_room().await;
+        Ok(self.replicas.read_meta(|meta| {
+            let (nodes, shards) = planner::collect_input(meta, &without_room);
+            let missing = planner::plan_missing_replicas(&nodes, &shards);
+            let moves = if missing.is_empty() { planner::plan(&nodes, &shards) } else { missing };
+            v1::PlanRebalanceResponse {
+                placement_version: meta.placement().version(),
+                moves: moves.into_iter().map(replica_move_message).collect(),
+            }
+        }))
+    }
+}

@@ -1,0 +1,221 @@
+//! Adding, draining and removing nodes, on the leader of the meta group.
+
+use switchboard_api::v1;
+use switchboard_engine::{
+    Command, CommandStatus, NodeInfo, NodeRole, NodeState, ReadmitNode, ReplicaMove, Reply,
+    SetNode, SetNodeState,
+};
+use switchboard_node::{HandshakeError, Membership, reported_formats};
+use switchboard_raft::NodeId;
+use tonic::Status;
+
+use super::{Placement, planner};
+use crate::{cluster::members::identified_member, errors};
+
+impl Placement {
+    pub(super) async fn add_node(&self, request: v1::AddNodeRequest) -> Result<(), Status> {
+        let v1::NodeInfo { node_id, address } = request.node.unwrap_or_default();
+        if node_id == 0 || address.is_empty() {
+            let message = "the node needs an id above 0 and an address".to_owned();
+            return Err(errors::placement_refused("INVALID", message));
+        }
+        let (cluster, is_placed, role) = self.replicas.read_meta(|meta| {
+            let is_placed = |shard: u32| meta.placement().replicas(shard).is_some();
+            let all_placed = (0..meta.shards()).all(is_placed);
+            (meta.cluster(), all_placed, meta.placement().role(node_id))
+        });
+        let cluster = cluster.ok_or_else(errors::not_initialized)?;
+        if !is_placed {
+            return Err(errors::not_yet("the placement of the shards is being recorded"));
+        }
+        if role.state == NodeState::Removed {
+            let message = format!(
+                "node {node_id} was removed, and its id cannot be used again: start it with \
+                 another --node-id and an empty --data"
+            );
+            return Err(errors::placement_refused("NODE_REMOVED", message));
+        }
+        let member = self.identify_new_member(node_id, &address, cluster.cluster_id).await?;
+        let known =
+            self.replicas.raft().known_nodes().into_iter().find(|known| known.node_id == node_id);
+        if let Some(known) = known
+            && (known.disk_id != member.disk_id || self.is_returning(node_id))
+        {
+            return self.readmit_node(&known, &member, request.lost_disk, cluster.cluster_id).await;
+        }
+        let set = SetNode { node_id, address, disk_id: member.disk_id };
+        self.replicas.change_meta(Command::SetNode(set)).await?;
+        // If the command is repeated without a zone, the node keeps its zone.
+        let zone = if request.zone.is_empty() { role.zone } else { request.zone };
+        let role = SetNodeState { node_id, state: role.state, zone };
+        self.replicas.change_meta(Command::SetNodeState(role)).await?;
+        self.invite_member(&member, cluster.cluster_id).await
+    }
+
+    /// Whether a node is being readmitted after it lost its disk.
+    pub(super) fn is_returning(&self, node_id: NodeId) -> bool {
+        self.replicas.read_meta(|meta| meta.placement().is_returning(node_id))
+    }
+
+    /// Readmits a member with a new disk. An operator may repeat the command until the readmission
+    /// is complete. On such a retry, `known` already has the new disk id.
+    async fn readmit_node(
+        &self,
+        known: &NodeInfo,
+        member: &NodeInfo,
+        lost_disk: bool,
+        cluster_id: [u8; 16],
+    ) -> Result<(), Status> {
+        let node_id = known.node_id;
+        let has_new_disk = known.disk_id != member.disk_id;
+        if has_new_disk && !lost_disk {
+            let message = format!(
+                "node {node_id} is already a member, with a different disk. If that disk is only \
+                 not mounted, start the node on it. If it is permanently lost, run `switchboard \
+                 node add {node_id} {} --lost-disk`",
+                member.address
+            );
+            return Err(errors::placement_refused("OTHER_DISK", message));
+        }
+        if has_new_disk && self.statuses.poll_status(node_id).await.is_some() {
+            let message = format!(
+                "node {node_id} runs at {} with the disk with which it joined, so that disk is \
+                 not lost. If the node at {} is a new one, start it with another --node-id",
+                known.address, member.address
+            );
+            return Err(errors::placement_refused("NOT_LOST", message));
+        }
+        // The old disk stays recorded until `ReadmitNode` replaces it.
+        let (address, disk_id) = (member.address.clone(), known.disk_id);
+        self.replicas.change_meta(Command::SetNode(SetNode { node_id, address, disk_id })).await?;
+        let readmit = ReadmitNode { node_id, disk_id: member.disk_id, is_forgotten: false };
+        match self.replicas.propose_meta(Command::ReadmitNode(readmit)).await? {
+            Reply::Done(CommandStatus::Fenced) if self.replicas.active_split().is_some() => {
+                return Err(errors::split_under_way());
+            }
+            Reply::Done(CommandStatus::Fenced) => {
+                let message = format!(
+                    "shards of node {node_id} are moving: repeat the command when `switchboard \
+                     shard list` shows no moves of them"
+                );
+                return Err(errors::placement_refused("MOVE_UNDER_WAY", message));
+            }
+            Reply::Done(status) => errors::check_applied(status)?,
+            other => return Err(errors::internal(format!("unexpected reply: {other:?}"))),
+        }
+        self.invite_member(member, cluster_id).await
+    }
+
+    /// Removes a node that has no replicas.
+    pub(super) async fn remove_node(&self, node_id: NodeId) -> Result<(), Status> {
+        let (is_member, NodeRole { state, zone }, shards, nodes) =
+            self.replicas.read_meta(|meta| {
+                let is_member = meta.nodes().any(|n| n.node_id == node_id);
+                let placement = meta.placement();
+                let (role, shards) = (placement.role(node_id), placement.shards_on(node_id));
+                (is_member, role, shards, meta.nodes().count())
+            });
+        // Removing a node again succeeds, because a client repeats the request if the response was
+        // lost.
+        if state == NodeState::Removed {
+            return Ok(());
+        }
+        if !is_member {
+            return Err(errors::unknown_node(node_id));
+        }
+        if nodes == 1 {
+            let message = format!("node {node_id} is the last one: all data would be lost");
+            return Err(errors::placement_refused("LAST_NODE", message));
+        }
+        if !shards.is_empty() {
+            let message = format!(
+                "node {node_id} has replicas of {} shards ({shards:?}), and each shard would lose \
+                 one: run `switchboard node drain {node_id}` first to move them to other nodes",
+                shards.len()
+            );
+            return Err(errors::placement_refused("HAS_REPLICAS", message));
+        }
+        self.meta_voters.remove_meta_voter(node_id).await?;
+        let role = SetNodeState { node_id, state: NodeState::Removed, zone };
+        self.replicas.change_meta(Command::SetNodeState(role)).await
+    }
+
+    /// Marks a node as draining, or as active again. The mover moves the replicas of draining nodes
+    /// to other nodes.
+    pub(super) async fn drain_node(&self, request: v1::DrainNodeRequest) -> Result<(), Status> {
+        let v1::DrainNodeRequest { node_id, undo } = request;
+        self.check_member(node_id)?;
+        if !undo {
+            self.plan_drain(node_id).await?;
+        }
+        let zone = self.replicas.read_meta(|meta| meta.placement().role(node_id).zone);
+        let state = if undo { NodeState::Active } else { NodeState::Draining };
+        self.replicas
+            .change_meta(Command::SetNodeState(SetNodeState { node_id, state, zone }))
+            .await
+    }
+
+    /// Refuses a node that does not belong to the cluster.
+    pub(crate) fn check_member(&self, node_id: NodeId) -> Result<(), Status> {
+        let is_member =
+            self.replicas.raft().known_nodes().iter().any(|node| node.node_id == node_id);
+        if is_member { Ok(()) } else { Err(errors::unknown_node(node_id)) }
+    }
+
+    /// Plans the moves that a drain of a member would begin with. Fails if some of its replicas
+    /// have nowhere to go.
+    pub(crate) async fn plan_drain(&self, node_id: NodeId) -> Result<Vec<ReplicaMove>, Status> {
+        let without_room = self.statuses.find_nodes_without_room().await;
+        let (mut nodes, mut shards) =
+            self.replicas.read_meta(|meta| planner::collect_input(meta, &without_room));
+        for node in &mut nodes {
+            node.keeps_replicas &= node.node_id != node_id;
+        }
+        let mut moves = planner::plan_drains(&nodes, &shards);
+        moves.retain(|planned| planned.from == node_id);
+        shards.retain(|shard| shard.replicas.contains(&node_id));
+        let stuck = planner::stuck_shards(&nodes, &shards);
+        if !stuck.is_empty() {
+            let message = format!(
+                "no other node can take the replicas of {} shards ({stuck:?}): each replica of a \
+                 shard needs a node of its own that answers and has free disk space. Add a node \
+                 first with `switchboard node add`",
+                stuck.len()
+            );
+            return Err(errors::placement_refused("NOWHERE_TO_GO", message));
+        }
+        Ok(moves)
+    }
+
+    /// Identifies a node that is to be added, and checks that it can join this cluster.
+    async fn identify_new_member(
+        &self,
+        node_id: NodeId,
+        address: &str,
+        cluster_id: [u8; 16],
+    ) -> Result<NodeInfo, Status> {
+        let response = self.members.identify_node(node_id, address).await?;
+        let member = identified_member(node_id, address, &response)?;
+        if !response.cluster_id.is_empty() && response.cluster_id != cluster_id.as_slice() {
+            return Err(errors::already_in_cluster(node_id));
+        }
+        let formats = reported_formats(response.format_oldest, response.format_newest);
+        let active = self.replicas.active_format();
+        if !formats.reads(active) {
+            let error = HandshakeError::Format { node: node_id, active, formats };
+            return Err(errors::from_handshake_error(error.reason(), &error));
+        }
+        Ok(member)
+    }
+
+    /// Sends the membership of this cluster to a new or readmitted member.
+    async fn invite_member(&self, member: &NodeInfo, cluster_id: [u8; 16]) -> Result<(), Status> {
+        let mut members = self.replicas.raft().known_nodes();
+        members.retain(|known| known.node_id != member.node_id);
+        members.push(member.clone());
+        members.sort_by_key(|member| member.node_id);
+        // `as_of` is 0, so that this membership does not spread to other nodes. They must not learn
+        // of a new disk before every group has removed the replicas on the old disk.
+        self.members.invite_node(member, &Membership { cluster_id, as_of: 0, members }).await
+    }
+}

@@ -1,0 +1,97 @@
+//! The gRPC interface of a node.
+//!
+//! ```text
+//!  rpcs.rs         the rpcs that values and messages pass through, one row each
+//!  table.rs        what a row says, and what is derived from it
+//!  checks.rs       checks of requests that several rows share
+//!  streams.rs      handlers that answer with a stream
+//!  peer_calls.rs   the streams that other nodes open
+//! ```
+//! `switchboard-admin` has a second table, with the rpcs of operators.
+
+mod checks;
+mod peer_calls;
+pub(crate) mod rpcs;
+mod streams;
+mod table;
+
+use std::{collections::BTreeSet, sync::Arc, time::Instant};
+
+use switchboard_api::{
+    FILE_DESCRIPTOR_SET,
+    limits::GRPC_MESSAGE_BYTES_MAX,
+    rpc::split_path,
+    v1::methods::{CellPeerService, MailboxService, PeerService, SessionService},
+};
+use switchboard_process::{
+    Readiness, Shutdown,
+    grpc::{AcceptedCallers, GrpcOptions, GrpcServer, Interceptor, ReflectionError, Rpc},
+};
+use tokio::{net::TcpListener, task::JoinHandle};
+use tonic::Code;
+
+use crate::{errors, limits, store_node::StoreNode};
+
+/// The services whose requests may have [`GRPC_MESSAGE_BYTES_MAX`] bytes.
+const LARGE_REQUEST_SERVICES: [&str; 3] =
+    [SessionService::NAME, MailboxService::NAME, PeerService::NAME];
+
+/// The services that only nodes call. They have no metrics and no name in health checks, and a
+/// shutdown does not wait for their calls.
+const INTERNAL_SERVICES: [&str; 2] = [PeerService::NAME, CellPeerService::NAME];
+
+/// Serves the rpcs of a node and `further_rpcs`, until the shutdown.
+pub fn serve_grpc(
+    store: &Arc<StoreNode>,
+    further_rpcs: Vec<Rpc>,
+    listener: TcpListener,
+    readiness: &Readiness,
+    accepted: AcceptedCallers,
+) -> Result<JoinHandle<Result<(), tonic::transport::Error>>, ReflectionError> {
+    let mut rpcs = rpcs::rpcs(store);
+    rpcs.extend(further_rpcs);
+    let (interceptor, mut health_names) = (measure_calls(store.shutdown.clone()), BTreeSet::new());
+    for rpc in &mut rpcs {
+        let (service, _) = split_path(rpc.permission.path);
+        if LARGE_REQUEST_SERVICES.contains(&service) {
+            rpc.request_bytes_max = GRPC_MESSAGE_BYTES_MAX;
+        }
+        if !INTERNAL_SERVICES.contains(&service) {
+            rpc.interceptor = Some(interceptor.clone());
+            health_names.insert(service);
+        }
+    }
+    let options = GrpcOptions {
+        descriptors: FILE_DESCRIPTOR_SET,
+        health_names: &Vec::from_iter(health_names),
+        ping_interval: limits::HTTP2_PING_INTERVAL,
+        window_bytes: Some(limits::HTTP2_WINDOW_BYTES),
+        streams_max: Some(limits::HTTP2_STREAMS_MAX),
+    };
+    let server = GrpcServer::new(rpcs, options, readiness, accepted)?;
+    Ok(tokio::spawn(server.serve(listener, store.shutdown.token())))
+}
+
+/// Counts and times calls, and makes a shutdown wait for them. A call counts until its response
+/// begins. A streaming response runs in a separate task, and the shutdown waits for that task too.
+fn measure_calls(shutdown: Shutdown) -> Interceptor {
+    Arc::new(move |rpc, call| {
+        let (started, hold) = (Instant::now(), shutdown.hold());
+        Box::pin(async move {
+            let responses = call.await;
+            drop(hold);
+            if let Some(code) = responses.as_ref().err().map(tonic::Status::code) {
+                count_error(rpc, code);
+            }
+            metrics::histogram!("switchboard_store_rpc_seconds", "rpc" => rpc)
+                .record(started.elapsed());
+            responses.map_err(errors::unreadable_request)
+        })
+    })
+}
+
+fn count_error(rpc: &'static str, code: Code) {
+    let code = format!("{code:?}");
+    metrics::counter!("switchboard_store_rpc_errors_total", "rpc" => rpc, "code" => code)
+        .increment(1);
+}

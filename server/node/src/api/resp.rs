@@ -1,0 +1,113 @@
+//! The Redis protocol, for the commands that session libraries use (`docs/redis.md`).
+//!
+//! ```text
+//!  connection ─ bytes ─▶ parser ─ arguments ─▶ commands ─▶ session   logins and settings
+//!       ▲                                          │       strings, expiries, scan
+//!       └──────────── replies ◀── pipeline ◀─ steps ┘
+//! ```
+//! A command becomes steps. The pipeline sends neighbouring reads, or neighbouring writes, to the
+//! store as one batch.
+
+mod commands;
+mod connection;
+mod expiries;
+mod glob;
+pub(crate) mod parser;
+mod pipeline;
+mod replies;
+mod scan;
+mod session;
+mod step;
+mod strings;
+
+use std::{io, net::SocketAddr, sync::Arc};
+
+use switchboard_process::{event_loops, tls::Identity};
+use tokio::{
+    io::AsyncWriteExt as _,
+    net::{TcpListener, TcpStream},
+    sync::Semaphore,
+    time::{sleep, timeout},
+};
+use tokio_rustls::TlsAcceptor;
+
+use self::session::RespSession;
+use crate::{limits, store_node::StoreNode};
+
+/// Accepts the connections of Redis clients.
+pub struct RespListener {
+    listener: TcpListener,
+    identity: Option<Arc<Identity>>,
+    needs_key: bool,
+}
+
+impl RespListener {
+    /// Serves only TLS if there is an `identity`. Clients must log in with an API key if
+    /// `needs_key`.
+    pub fn new(listener: TcpListener, identity: Option<Arc<Identity>>, needs_key: bool) -> Self {
+        Self { listener, identity, needs_key }
+    }
+
+    /// Serves until the shutdown. Returns the bound address.
+    pub fn start(self, store: &Arc<StoreNode>) -> io::Result<SocketAddr> {
+        let (address, stop) = (self.listener.local_addr()?, store.shutdown.token());
+        let mut tls = None;
+        if let Some(identity) = self.identity.clone() {
+            tls = Some(Arc::new(identity.server_config(&[]).map_err(io::Error::other)?).into());
+            let reload = identity.reload_on_change(limits::RESP_CERTIFICATE_CHECK_INTERVAL);
+            store.shutdown.spawn(stop.clone().run_until_cancelled_owned(reload));
+        }
+        store.shutdown.spawn(stop.run_until_cancelled_owned(self.accept(store.clone(), tls)));
+        Ok(address)
+    }
+
+    async fn accept(self, store: Arc<StoreNode>, tls: Option<TlsAcceptor>) {
+        // The log and the other nodes need files too.
+        let files_max =
+            switchboard_process::open_files::limit().map_or(usize::MAX, |it| it as usize / 2);
+        let permits = Arc::new(Semaphore::new(limits::RESP_CONNECTIONS_MAX.min(files_max)));
+        for id in 1.. {
+            let event_loop = event_loops::pick();
+            let accepted = event_loops::accept_for(&event_loop, self.listener.accept()).await;
+            let Ok((mut socket, _)) = accepted else {
+                sleep(limits::RETRY_AFTER).await;
+                continue;
+            };
+            let Ok(permit) = permits.clone().try_acquire_owned() else {
+                // The buffer of a new socket is empty, so this does not wait for the client.
+                let _ = socket.write_all(b"-ERR max number of clients reached\r\n").await;
+                continue;
+            };
+            let (session, tls) = (RespSession::new(store.clone(), id, self.needs_key), tls.clone());
+            let guards = (permit, store.shutdown.hold());
+            event_loop.spawn(async move {
+                let connections = metrics::gauge!("switchboard_store_resp_connections");
+                connections.increment(1);
+                if let Err(error) = serve(socket, tls, session).await {
+                    tracing::debug!(id, %error, "connection of a Redis client ended");
+                }
+                connections.decrement(1);
+                drop(guards);
+            });
+        }
+    }
+}
+
+async fn serve(
+    socket: TcpStream,
+    tls: Option<TlsAcceptor>,
+    session: RespSession,
+) -> io::Result<()> {
+    socket.set_nodelay(true)?;
+    // Pools keep connections idle for hours, so only the system can tell that a client is gone.
+    let probes = socket2::TcpKeepalive::new().with_time(limits::RESP_KEEP_ALIVE);
+    socket2::SockRef::from(&socket).set_tcp_keepalive(&probes)?;
+    match tls {
+        Some(tls) => {
+            let socket =
+                timeout(limits::RESP_LOGIN_TIMEOUT, Box::pin(tls.accept(socket))).await??;
+            connection::serve(Box::new(socket), session).await
+        }
+        None => connection::serve(Box::new(socket), session).await,
+    }
+}

@@ -1,0 +1,20 @@
+//! The replicas on this node, the other nodes, and which of them answers a request.
+//!
+//! ```text
+//!  forwarding   answers a request here or at another node     watches   streams that follow shards
+//!      ▼                                                      shard_map the leaders, for clients
+//!  leaders      which node leads a shard                      leases    gateway and chat processes
+//!      ▼
+//!  replicas     reads and proposals on this node              rules     the configured limits
+//!      ▼
+//!  peers        the connections to the other nodes
+//! ```
+
+pub(crate) mod forwarding;
+pub(crate) mod leaders;
+pub(crate) mod leases;
+pub(crate) mod peers;
+pub(crate) mod replicas;
+pub(crate) mod rules;
+pub(crate) mod shard_map;
+pub(crate) mod watches;

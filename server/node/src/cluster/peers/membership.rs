@@ -1,0 +1,214 @@
+//! `peers.json`: the cluster that a node belongs to and the addresses of its members.
+//!
+//! The meta group has the same data. But after a restart, a node must reach a majority of the nodes
+//! before it can trust its replica of the meta group. This file gives it their addresses. The file
+//! is an object:
+//!
+//! ```json
+//! {"version": 1, "cluster_id": "<32 hex digits>",
+//!  "as_of": 42, "members": [{"node_id": 1, "address": "host:port", "disk_id": "<32 hex digits>"}]}
+//! ```
+//! `as_of` is the log index in the meta group at which these were the members. Of two memberships
+//! the one with the higher index is newer. The file is replaced as a whole (temporary file, sync,
+//! rename) before the node acts as a member.
+
+use std::{
+    fs::{
+        File, {self},
+    },
+    io::{
+        Write, {self},
+    },
+    path::Path,
+};
+
+use serde::{Deserialize, Serialize};
+use switchboard_api::v1;
+use switchboard_engine::NodeInfo;
+use switchboard_raft::NodeId;
+
+use crate::convert::hex;
+
+/// The file's name in the data directory.
+pub(crate) const FILE_NAME: &str = "peers.json";
+const VERSION: u32 = 1;
+
+/// Why the list of cluster members cannot be read or written.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum MembershipFileError {
+    /// The file cannot be read or written.
+    #[error("cannot read or write {FILE_NAME} in the data directory")]
+    Io(#[source] io::Error),
+    /// The file has invalid content.
+    #[error(
+        "{FILE_NAME} in the data directory is damaged: {reason}; see `A file is damaged` in \
+         docs/operations/store-failures.md"
+    )]
+    Damaged {
+        /// What is wrong with the file.
+        reason: String,
+    },
+    /// The task that wrote the file ended early.
+    #[error("{FILE_NAME} was not written")]
+    Task(#[source] tokio::task::JoinError),
+}
+
+/// A cluster and its members.
+#[derive(Clone, Debug)]
+pub struct Membership {
+    /// The random id that the cluster got when it was created.
+    pub cluster_id: [u8; 16],
+    /// The log index in the meta group at which these were the members; 0 for a new cluster.
+    pub as_of: u64,
+    /// The nodes of the cluster, including this one.
+    pub members: Vec<NodeInfo>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct MembershipFile {
+    version: u32,
+    cluster_id: String,
+    /// Absent in files written by early releases.
+    #[serde(default)]
+    as_of: u64,
+    members: Vec<MemberInFile>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct MemberInFile {
+    node_id: NodeId,
+    address: String,
+    disk_id: String,
+}
+
+impl Membership {
+    /// The member with this id.
+    pub fn member(&self, node_id: NodeId) -> Option<&NodeInfo> {
+        self.members.iter().find(|member| member.node_id == node_id)
+    }
+
+    /// Reads a membership that another node sent; `None` if an id has the wrong length.
+    pub fn from_messages(cluster_id: &[u8], as_of: u64, members: &[v1::Member]) -> Option<Self> {
+        let member = |member: &v1::Member| {
+            let disk_id = <[u8; 16]>::try_from(&member.disk_id[..]).ok()?;
+            Some(NodeInfo { node_id: member.node_id, address: member.address.clone(), disk_id })
+        };
+        let members = members.iter().map(member).collect::<Option<Vec<_>>>()?;
+        Some(Self { cluster_id: cluster_id.try_into().ok()?, as_of, members })
+    }
+
+    /// Converts the members to protobuf messages for another node.
+    pub fn to_messages(&self) -> Vec<v1::Member> {
+        let message = |member: &NodeInfo| v1::Member {
+            node_id: member.node_id,
+            address: member.address.clone(),
+            disk_id: member.disk_id.to_vec().into(),
+        };
+        self.members.iter().map(message).collect()
+    }
+
+    /// Whether both memberships have the same cluster and the same members. Ignores `as_of`.
+    pub fn has_same_members(&self, other: &Self) -> bool {
+        self.cluster_id == other.cluster_id && self.members == other.members
+    }
+
+    /// Loads the membership from a data directory; `None` if the node belongs to no cluster.
+    pub(crate) fn load(data_dir: &Path) -> Result<Option<Self>, MembershipFileError> {
+        match fs::read(data_dir.join(FILE_NAME)) {
+            Ok(bytes) => Self::parse(&bytes).map(Some),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(MembershipFileError::Io(error)),
+        }
+    }
+
+    /// Saves the membership durably.
+    pub(crate) fn save(&self, data_dir: &Path) -> Result<(), MembershipFileError> {
+        let write = || {
+            let temporary = data_dir.join(format!(".{FILE_NAME}"));
+            let mut file = File::create(&temporary)?;
+            file.write_all(&self.to_json()?)?;
+            file.sync_all()?;
+            fs::rename(&temporary, data_dir.join(FILE_NAME))?;
+            File::open(data_dir)?.sync_all()
+        };
+        write().map_err(MembershipFileError::Io)
+    }
+
+    fn to_json(&self) -> io::Result<Vec<u8>> {
+        let member = |member: &NodeInfo| MemberInFile {
+            node_id: member.node_id,
+            address: member.address.clone(),
+            disk_id: hex(&member.disk_id),
+        };
+        let members = self.members.iter().map(member).collect();
+        let (cluster_id, as_of) = (hex(&self.cluster_id), self.as_of);
+        let file = MembershipFile { version: VERSION, cluster_id, as_of, members };
+        Ok(serde_json::to_vec_pretty(&file)?)
+    }
+
+    fn parse(bytes: &[u8]) -> Result<Self, MembershipFileError> {
+        let damaged = |reason: String| MembershipFileError::Damaged { reason };
+        let file: MembershipFile =
+            serde_json::from_slice(bytes).map_err(|error| damaged(error.to_string()))?;
+        if file.version != VERSION {
+            return Err(damaged(format!("unknown version {}", file.version)));
+        }
+        let id = |text: &str| {
+            parse_id(text).ok_or_else(|| damaged(format!("`{text}` is not 32 hex digits")))
+        };
+        let member = |member: MemberInFile| {
+            let disk_id = id(&member.disk_id)?;
+            Ok(NodeInfo { node_id: member.node_id, address: member.address, disk_id })
+        };
+        let members = file.members.into_iter().map(member).collect::<Result<_, _>>()?;
+        Ok(Self { cluster_id: id(&file.cluster_id)?, as_of: file.as_of, members })
+    }
+}
+
+fn parse_id(text: &str) -> Option<[u8; 16]> {
+    // The digits are checked separately, because `from_str_radix` accepts a leading sign.
+    let is_hex = text.len() == 32 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+    let number = u128::from_str_radix(text, 16).ok().filter(|_| is_hex)?;
+    Some(number.to_be_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn membership() -> Membership {
+        let member = |node_id| NodeInfo {
+            node_id,
+            address: format!("127.0.0.1:{node_id}"),
+            disk_id: [node_id as u8; 16],
+        };
+        let members = (1..=3).map(member).collect();
+        Membership { cluster_id: *b"0123456789abcdef", as_of: 7, members }
+    }
+
+    #[test]
+    fn a_saved_membership_is_loaded_again() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(Membership::load(dir.path()).unwrap().is_none());
+        membership().save(dir.path()).unwrap();
+        let loaded = Membership::load(dir.path()).unwrap().expect("the file exists");
+        assert!(loaded.has_same_members(&membership()) && loaded.as_of == 7);
+        assert_eq!(membership().member(3).map(|member| member.node_id), Some(3));
+    }
+
+    #[test]
+    fn a_damaged_file_is_refused() {
+        let bytes = membership().to_json().unwrap();
+        let text = String::from_utf8(bytes).unwrap();
+        for damaged in [
+            text.replace("\"version\": 1", "\"version\": 2"),
+            text.replace("30313233", "3031323"),
+            text.replace("30313233", "+0313233"),
+            text[..text.len() / 2].to_owned(),
+        ] {
+            let parsed = Membership::parse(damaged.as_bytes());
+            assert!(matches!(parsed, Err(MembershipFileError::Damaged { .. })));
+        }
+    }
+}

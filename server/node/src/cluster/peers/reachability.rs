@@ -1,0 +1,55 @@
+//! Whether the other nodes reach this one at the address with which it joined the cluster.
+
+use std::sync::atomic::Ordering;
+
+use super::PeerNodes;
+
+impl PeerNodes {
+    /// Raises an alarm while this node has fewer incoming than outgoing streams to other nodes.
+    /// Does not return.
+    pub(crate) async fn watch_reachability(&self) {
+        let report = |missing: usize| {
+            let was_unreachable = self.is_unreachable.swap(missing > 0, Ordering::Relaxed);
+            if missing > 0 && !was_unreachable {
+                tracing::warn!("{}", self.unreachable_alarm());
+            }
+        };
+        self.inbound.report_missing(|| self.open_link_count(), report).await;
+    }
+
+    /// The number of open links to other nodes, without the links for urgent calls. The other nodes
+    /// should have as many links to this node.
+    fn open_link_count(&self) -> usize {
+        let table = self.table.read();
+        let links = table.links.values().flat_map(|links| [&links.entries, &links.requests]);
+        links.filter(|link| link.is_open()).count()
+    }
+
+    fn unreachable_alarm(&self) -> String {
+        let membership = self.membership();
+        let own = membership.as_ref().and_then(|membership| membership.member(self.node_id));
+        let address = own.map_or("its address", |own| &own.address);
+        format!(
+            "other nodes cannot connect to this node at {address}. If it listens elsewhere, run \
+             `switchboard node add {} ADDRESS` with an address that they reach",
+            self.node_id
+        )
+    }
+
+    /// The problems between this node and other nodes that an operator has to correct: nodes that
+    /// refuse this node or cannot reach it. Each has a name and a text.
+    pub fn alarms(&self) -> Vec<(&'static str, String)> {
+        let unreached = self
+            .is_unreachable
+            .load(Ordering::Relaxed)
+            .then(|| ("advertise", self.unreachable_alarm()));
+        let table = self.table.read();
+        let refusals = table.links.iter().filter_map(|(node, links)| {
+            Some((
+                "refused",
+                format!("node {node} refuses this node: {}", links.entries.refusal()?),
+            ))
+        });
+        refusals.chain(unreached).chain(self.cell_alarms()).collect()
+    }
+}

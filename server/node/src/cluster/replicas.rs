@@ -1,0 +1,309 @@
+//! Finds, reads and proposes to the replicas on this node.
+
+pub(crate) mod activity;
+pub(crate) mod proposals;
+
+use std::{sync::Arc, time::Instant};
+
+use switchboard_engine::{
+    CellId, CellPhase, Clock, Command, FORMAT_ACCESS, FORMAT_DEVICE_KEYS, GroupId, MetaState,
+    Reply, Shard, ShardRange, ShardSplit, log::SpaceLevel,
+};
+use switchboard_raft::{Consistency, Group, Node, NodeId, shard_of};
+use tonic::Status;
+
+use self::activity::ActivityHistory;
+use super::peers::PeerNodes;
+use crate::{errors, limits};
+
+/// The replicas on this node: of the meta group, and of some or all shards.
+pub struct Replicas {
+    peers: Arc<PeerNodes>,
+    raft: Node,
+    activity: Arc<ActivityHistory>,
+}
+
+impl Replicas {
+    pub(crate) fn new(peers: &Arc<PeerNodes>, raft: Node) -> Arc<Self> {
+        Arc::new(Self {
+            peers: peers.clone(),
+            raft,
+            activity: Arc::new(ActivityHistory::new(Instant::now())),
+        })
+    }
+
+    /// The replication layer.
+    pub fn raft(&self) -> &Node {
+        &self.raft
+    }
+
+    /// The id of this node.
+    pub fn node_id(&self) -> NodeId {
+        self.raft.node_id()
+    }
+
+    /// The clock for log times and leases.
+    pub fn clock(&self) -> &dyn Clock {
+        &*self.raft.options().clock
+    }
+
+    /// What this node has committed in the last seconds.
+    pub fn activity(&self) -> &ActivityHistory {
+        &self.activity
+    }
+
+    /// This node's replica of the meta group.
+    pub fn meta(&self) -> &Arc<Group> {
+        self.raft.meta()
+    }
+
+    /// Reads the state of the meta group, as far as this node has applied it.
+    pub fn read_meta<T>(&self, read: impl FnOnce(&MetaState) -> T) -> T {
+        self.meta().shard().meta(read)
+    }
+
+    /// The number of shards; `None` until this node belongs to a cluster.
+    pub fn shard_count(&self) -> Option<u32> {
+        self.raft.shard_count()
+    }
+
+    /// For each shard, its replica on this node.
+    pub fn shard_table(&self) -> Arc<[Option<Arc<Group>>]> {
+        self.raft.shard_table()
+    }
+
+    /// The replica of the user's shard, if this node has one.
+    pub(crate) fn shard_for(&self, user: &[u8]) -> Option<Arc<Group>> {
+        self.raft.shard_for(user)
+    }
+
+    /// The replica of the user's shard on this node.
+    pub(crate) fn replica_for_user(&self, user: &[u8]) -> Result<Arc<Group>, Status> {
+        self.shard_for(user).ok_or_else(|| match self.shard_count() {
+            Some(count) => errors::no_leader(shard_of(user, count)),
+            None => errors::not_initialized(),
+        })
+    }
+
+    /// Reads the user's shard once this node is sure that it leads it.
+    pub(crate) async fn read_on_leader<T>(
+        &self,
+        user: &[u8],
+        read: impl FnOnce(&Shard) -> T,
+    ) -> Result<T, Status> {
+        let group = self.replica_for_user(user)?;
+        group.barrier(Consistency::Lease).await.map_err(|it| errors::from_barrier_error(&it))?;
+        let found = read(group.shard());
+        check_owner(&group, user).map(|()| found)
+    }
+
+    /// Reads a whole shard once this node is sure that it leads the shard. `read` runs on a thread
+    /// that may block. It must stay within its range, because a replica has further data during a
+    /// split.
+    pub(crate) async fn read_shard_on_leader<T: Send + 'static>(
+        &self,
+        shard: u32,
+        read: impl FnOnce(&Group, ShardRange) -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let table = self.shard_table();
+        let found = table
+            .get(shard as usize)
+            .cloned()
+            .flatten()
+            .zip(ShardRange::new(shard, table.len() as u32));
+        let (group, range) = found.ok_or_else(|| errors::no_leader(shard))?;
+        group.barrier(Consistency::Lease).await.map_err(|it| errors::from_barrier_error(&it))?;
+        let task = tokio::task::spawn_blocking(move || {
+            let found = read(&group, range);
+            group.shard().range().covers(range).then_some(found)
+        });
+        task.await
+            .map_err(|error| errors::internal(error.to_string()))?
+            .ok_or_else(errors::shard_was_split)
+    }
+
+    /// Runs a read of several shards, and repeats it if a split has renumbered them meanwhile.
+    pub(crate) async fn read_shards<F: Future>(&self, read: impl Fn() -> F) -> F::Output {
+        loop {
+            let count = self.shard_count();
+            let found = read().await;
+            if self.shard_count() == count {
+                return found;
+            }
+        }
+    }
+
+    /// The split that is running, if any.
+    pub fn active_split(&self) -> Option<ShardSplit> {
+        self.read_meta(MetaState::split)
+    }
+
+    /// Fails while shards are being split or are moving between cells.
+    pub fn check_no_hand_over(&self) -> Result<(), Status> {
+        self.read_meta(|meta| match meta.split() {
+            Some(_) => Err(errors::split_under_way()),
+            None if meta.has_hand_over() => Err(errors::cell_busy()),
+            None => Ok(()),
+        })
+    }
+
+    /// The replica of a shard on this node.
+    pub fn shard_replica(&self, shard: u32) -> Option<Arc<Group>> {
+        self.shard_table().get(shard as usize).cloned().flatten()
+    }
+
+    /// The replicas of all shards on this node.
+    pub fn shard_replicas(&self) -> Vec<Arc<Group>> {
+        let mut replicas: Vec<_> = self.shard_table().iter().flatten().cloned().collect();
+        replicas.dedup_by_key(|group| group.id());
+        replicas
+    }
+
+    /// The shards with a replica on this node. During a split, two may have the same one.
+    pub fn local_shards(&self) -> Vec<(u32, Arc<Group>)> {
+        let table = self.shard_table();
+        (0..).zip(table.iter()).filter_map(|(shard, group)| Some((shard, group.clone()?))).collect()
+    }
+
+    /// True if `replica` also serves the previous shard, as it does during a split. Totals count
+    /// such a replica only for the previous shard.
+    pub fn shares_replica(&self, shard: u32, replica: &Group) -> bool {
+        shard
+            .checked_sub(1)
+            .and_then(|before| self.shard_replica(before))
+            .is_some_and(|it| it.id() == replica.id())
+    }
+
+    /// Whether this replica believes that it leads, but has had no contact with a majority lately.
+    pub fn has_lost_majority(&self, group: &Group) -> bool {
+        let is_stale = |ms: u64| u128::from(ms) > limits::LEADERLESS_MAX.as_millis();
+        !self.peers.is_alone() && group.is_leader() && group.staleness().ms.is_none_or(is_stale)
+    }
+
+    /// Proposes a command to the meta group and returns its reply.
+    pub async fn propose_meta(&self, command: Command) -> Result<Reply, Status> {
+        propose(self.meta(), command).await
+    }
+
+    /// Proposes a command to the meta group. The command must be one that replies with
+    /// `Reply::Done`.
+    pub async fn change_meta(&self, command: Command) -> Result<(), Status> {
+        match self.propose_meta(command).await? {
+            Reply::Done(status) => errors::check_applied(status),
+            other => Err(errors::internal(format!("unexpected reply: {other:?}"))),
+        }
+    }
+
+    /// Whether an incarnation has ended, so that its sessions are hidden.
+    pub(crate) fn has_ended(&self, gateway_id: u32, incarnation: u64) -> bool {
+        self.read_meta(|meta| meta.has_ended(gateway_id, incarnation))
+    }
+
+    /// The address of a gateway; `None` if this node knows no live incarnation with this number.
+    pub(crate) fn gateway_address(&self, gateway_id: u32, incarnation: u64) -> Option<String> {
+        self.read_meta(|meta| meta.gateway_address(gateway_id, incarnation).map(str::to_owned))
+    }
+
+    /// The format in which the cluster writes, as far as this node knows.
+    pub fn active_format(&self) -> u32 {
+        self.read_meta(MetaState::format)
+    }
+
+    /// True if this cluster is one of several cells.
+    pub fn is_cell(&self) -> bool {
+        self.cell_phase().is_some()
+    }
+
+    /// True if this is the only node of the only cell, so that no request is forwarded.
+    pub(crate) fn is_whole_store(&self) -> bool {
+        self.peers.is_alone() && !self.is_cell()
+    }
+
+    /// The owner of a shard, if that is another cell.
+    pub fn other_cell_of(&self, shard: u32) -> Option<CellId> {
+        self.read_meta(|meta| {
+            let map = meta.cells().filter(|map| map.is_active())?;
+            Some(map.shards.get(shard as usize)?.cell).filter(|cell| *cell != map.own)
+        })
+    }
+
+    /// The phase of this cell; `None` if the cluster is not a cell.
+    pub fn cell_phase(&self) -> Option<CellPhase> {
+        self.read_meta(|meta| meta.cells().map(|map| map.phase))
+    }
+
+    /// Why this cell serves no requests, if it is restored or replaced.
+    pub fn explain_inactive_cell(&self) -> Option<&'static str> {
+        match self.cell_phase()? {
+            CellPhase::Restored => {
+                Some("this restored cell serves nobody until `switchboard cell resume`")
+            }
+            CellPhase::Replaced => {
+                Some("a restored cluster has replaced this cell: stop its nodes")
+            }
+            _ => None,
+        }
+    }
+
+    /// The shards that this cluster serves.
+    pub fn own_shards(&self) -> Vec<u32> {
+        let count = self.shard_table().len() as u32;
+        self.read_meta(|meta| (0..count).filter(|it| meta.serves(*it)).collect())
+    }
+
+    /// Fails if the shard does not exist or belongs to another cell.
+    pub fn check_own_shard(&self, shard: u32) -> Result<(), Status> {
+        self.read_meta(|meta| match shard < meta.shards() {
+            true if meta.serves(shard) => Ok(()),
+            true => Err(errors::shard_of_other_cell(shard)),
+            false => Err(errors::unknown_shard(shard)),
+        })
+    }
+
+    /// True if the replica has heard from its leader recently. A replica that is cut off applies no
+    /// entries, so its watchers would miss events.
+    pub(crate) fn is_up_to_date(&self, replica: &Group) -> bool {
+        let is_recent = |ms: u64| u128::from(ms) <= limits::LEADERLESS_MAX.as_millis();
+        self.peers.is_alone() || replica.staleness().ms.is_some_and(is_recent)
+    }
+
+    /// Whether the disk has only its reserve left, or less.
+    pub fn is_disk_almost_full(&self) -> bool {
+        self.raft.log().space().level != SpaceLevel::Ample
+    }
+
+    /// This node's replica of a group.
+    pub fn local_group(&self, id: GroupId) -> Result<Arc<Group>, Status> {
+        self.raft.group(id).ok_or_else(|| errors::no_replica(self.node_id(), id))
+    }
+
+    /// Fails if the cluster's format predates access lists, budgets and reports.
+    pub(crate) fn check_format_supports_access(&self) -> Result<(), Status> {
+        if self.active_format() >= FORMAT_ACCESS {
+            return Ok(());
+        }
+        Err(errors::format_too_old("using access lists, budgets or reports", FORMAT_ACCESS))
+    }
+
+    /// Fails if the cluster's format predates the public-key commands. Older releases may still
+    /// read the log then, and would not understand these commands.
+    pub(crate) fn check_format_supports_keys(&self) -> Result<(), Status> {
+        if self.active_format() >= FORMAT_DEVICE_KEYS {
+            return Ok(());
+        }
+        Err(errors::format_too_old("publishing keys of devices", FORMAT_DEVICE_KEYS))
+    }
+}
+
+/// Fails if the replica does not serve the user. Call it after a read, because a split may hand the
+/// user over at any moment.
+pub(crate) fn check_owner(group: &Group, user: &[u8]) -> Result<(), Status> {
+    if group.owns(user) { Ok(()) } else { Err(errors::shard_was_split()) }
+}
+
+/// Proposes a command to a group and returns its reply.
+pub(crate) async fn propose(group: &Group, command: Command) -> Result<Reply, Status> {
+    let proposed = group.propose(vec![command]).map_err(errors::overloaded)?;
+    let replies = proposed.await.map_err(|error| errors::from_propose_error(&error))?;
+    replies.into_iter().next().ok_or_else(|| errors::internal("no reply".to_owned()))
+}

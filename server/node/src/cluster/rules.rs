@@ -1,0 +1,72 @@
+//! Applies the configured limits of mailboxes and devices, and the format of the cluster, to the
+//! shards. Both are part of a shard's replicated state.
+//!
+//! The leader of each shard proposes its own configuration if the shard's current limits differ.
+//! While the nodes of a cluster are restarted with a new configuration, the limits of a shard may
+//! change with its leader.
+
+use std::sync::Arc;
+
+use switchboard_engine::{AccessPolicy, Command, FORMAT_ACCESS, MetaState, RaiseFormat};
+use switchboard_raft::{Group, Node, Overloaded, ProposeError};
+use tokio_util::sync::CancellationToken;
+
+use super::replicas::Replicas;
+use crate::limits;
+
+/// Why the limits of a shard were not set.
+#[derive(Debug, thiserror::Error)]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum SetRulesError {
+    #[error("the shard accepts no commands now: {0}")]
+    Overloaded(#[from] Overloaded),
+    #[error("the shard did not apply the command: {0}")]
+    Propose(#[from] ProposeError),
+}
+
+/// Sets the limits of all shards that this node leads, until the shutdown.
+pub(crate) async fn keep_up_to_date(
+    replicas: Arc<Replicas>,
+    default_policy: AccessPolicy,
+    token: CancellationToken,
+) {
+    let mut checks = tokio::time::interval(limits::RULES_CHECK_INTERVAL);
+    checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut must_check_policy = default_policy == AccessPolicy::AllowedOnly;
+    loop {
+        tokio::select! {
+            () = token.cancelled() => return,
+            _ = checks.tick() => {}
+        }
+        for group in replicas.shard_replicas().iter().filter(|group| group.is_leader()) {
+            if std::mem::take(&mut must_check_policy) && replicas.active_format() < FORMAT_ACCESS {
+                tracing::warn!("`access_policy` has no effect until `switchboard cluster upgrade`");
+            }
+            let set = set_rules(replicas.raft(), group);
+            match token.run_until_cancelled(set).await {
+                Some(Ok(())) => {}
+                // The next check tries again.
+                Some(Err(error)) => tracing::debug!(group = group.id(), %error, "limits not set"),
+                None => return,
+            }
+        }
+    }
+}
+
+/// Proposes the configured limits and the format of the cluster if the shard's current values
+/// differ.
+pub async fn set_rules(node: &Node, group: &Group) -> Result<(), SetRulesError> {
+    let (rules, format) = (node.options().rules, node.meta().shard().meta(MetaState::format));
+    let mut commands = Vec::new();
+    if group.shard().rules() != rules {
+        tracing::info!(group = group.id(), ?rules, "setting the configured limits of a shard");
+        commands.push(Command::SetRules(rules));
+    }
+    if group.shard().format() < format {
+        commands.push(Command::RaiseFormat(RaiseFormat { to: format }));
+    }
+    if !commands.is_empty() {
+        group.propose(commands)?.await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,169 @@
+//! Joins the events of several shards into one stream, which ends rather than skips an event.
+//!
+//! The events come from the replicas on this node. For other shards, this node makes the same call
+//! at a node that has a replica. The default value of an event means STARTED.
+
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
+
+use futures::{
+    StreamExt as _,
+    stream::{
+        BoxStream, SelectAll, {self},
+    },
+};
+use switchboard_engine::ShardRange;
+use switchboard_process::Shutdown;
+use switchboard_raft::{Group, NodeId};
+use tokio::{
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
+    time::sleep,
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, Streaming, transport::Channel};
+
+use super::{leaders::Leaders, peers::PeerNodes, replicas::Replicas};
+use crate::{errors, limits, responses::ResponseStream};
+
+/// A request for the events of shards.
+pub(crate) trait ShardWatch: Clone + Send + Sync {
+    type Event: Default + Send + 'static;
+
+    /// The shards to watch. Only other nodes name any; empty means all.
+    fn shards_mut(&mut self) -> &mut Vec<u32>;
+
+    /// Subscribes before it returns. The stream ends if it loses an event.
+    fn follow_replica(&self, replica: &Group) -> Result<BoxStream<'static, Self::Event>, Status>;
+
+    fn follow_node(
+        self,
+        node: Channel,
+    ) -> impl Future<Output = Result<Streaming<Self::Event>, Status>> + Send;
+}
+
+/// `None` marks the end of a source.
+type EventSource<T> = BoxStream<'static, Option<T>>;
+
+/// Bounds the open watch streams of this node, and serves those that follow shards.
+pub struct Watches {
+    replicas: Arc<Replicas>,
+    peers: Arc<PeerNodes>,
+    leaders: Arc<Leaders>,
+    shutdown: Shutdown,
+    permits: Arc<Semaphore>,
+}
+
+impl Watches {
+    pub(crate) fn new(
+        replicas: &Arc<Replicas>,
+        peers: &Arc<PeerNodes>,
+        leaders: &Arc<Leaders>,
+        shutdown: &Shutdown,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            replicas: replicas.clone(),
+            peers: peers.clone(),
+            leaders: leaders.clone(),
+            shutdown: shutdown.clone(),
+            permits: Arc::new(Semaphore::new(limits::WATCHES_MAX)),
+        })
+    }
+
+    /// Streams the events of the shards that `list_shards` returns.
+    pub(crate) async fn watch_shards<W: ShardWatch>(
+        self: &Arc<Self>,
+        mut request: W,
+        list_shards: impl FnOnce() -> Result<Range<u32>, Status>,
+    ) -> Result<ResponseStream<W::Event>, Status> {
+        let permit = self.acquire_watch_permit()?;
+        let table = self.replicas.shard_table();
+        let (count, shards) = (table.len() as u32, list_shards()?);
+        let named = std::mem::take(request.shards_mut());
+        let (mut sources, mut replicas) =
+            (SelectAll::<EventSource<W::Event>>::new(), BTreeMap::new());
+        let mut remote = BTreeMap::<NodeId, W>::new();
+        let end = || stream::once(async { None });
+        for shard in shards.filter(|shard| named.is_empty() || named.contains(shard)) {
+            let replica = table.get(shard as usize).cloned().flatten();
+            if let Some(replica) = replica.as_ref().filter(|it| self.replicas.is_up_to_date(it)) {
+                let (imports, own) = (replica.shard().import_count(), replica.shard().range());
+                if !ShardRange::new(shard, count).is_some_and(|range| own.covers(range)) {
+                    return Err(errors::shard_was_split());
+                }
+                if replicas
+                    .insert(replica.id(), (Arc::downgrade(replica), (imports, own)))
+                    .is_some()
+                {
+                    continue;
+                }
+                sources.push(request.follow_replica(replica)?.map(Some).chain(end()).boxed());
+                continue;
+            }
+            let node = self.leaders.remote_shard_leader(shard, replica.as_deref());
+            let node = if named.is_empty() {
+                node.filter(|_| self.has_same_numbers(shard))
+            } else {
+                // A caller in another cell does not know where the replicas are.
+                self.leaders
+                    .within_cell(node)
+                    .filter(|_| replica.is_none() && self.replicas.is_cell())
+            };
+            let node = node.ok_or_else(|| errors::no_leader(shard))?;
+            remote.entry(node).or_insert_with(|| request.clone()).shards_mut().push(shard);
+        }
+        for (node, request) in remote {
+            let events = request.follow_node(self.peers.open_channel(node).await?.0).await?;
+            sources.push(events.skip(1).map(Result::ok).chain(end()).boxed());
+        }
+        let (responses, receiver) = mpsc::channel(limits::STREAM_RESPONSES_MAX);
+        // Reserves a slot for the final error, in case the client stops reading.
+        let last =
+            responses.clone().try_reserve_owned().map_err(|_| errors::watch_interrupted())?;
+        let this = self.clone();
+        self.shutdown.spawn(async move {
+            let _permit = permit;
+            let pass_on = async {
+                let mut next = Some(W::Event::default());
+                while let Some(event) = next
+                    && responses.send(Ok(event)).await.is_ok()
+                {
+                    next = sources.next().await.flatten();
+                }
+            };
+            let fell_behind = async {
+                while this.replicas.shard_count() == Some(count)
+                    && replicas.values().all(|(replica, at_start)| {
+                        let replica =
+                            replica.upgrade().filter(|it| this.replicas.is_up_to_date(it));
+                        replica.is_some_and(|it| {
+                            (it.shard().import_count(), it.shard().range()) == *at_start
+                        })
+                    })
+                {
+                    sleep(limits::WATCH_CHECK_INTERVAL).await;
+                }
+            };
+            last.send(Err(tokio::select! {
+                biased;
+                () = this.shutdown.triggered() => errors::shutting_down(),
+                () = pass_on => errors::watch_interrupted(),
+                () = fell_behind => errors::watch_interrupted(),
+                () = responses.closed() => return,
+            }));
+        });
+        Ok(ReceiverStream::new(receiver))
+    }
+
+    /// True if the shard's cell has as many shards as this one. The counts differ during a split.
+    fn has_same_numbers(&self, shard: u32) -> bool {
+        let owner = self.replicas.other_cell_of(shard);
+        self.replicas.read_meta(|meta| {
+            meta.cells().zip(owner).is_none_or(|(map, id)| map.cell(id).shards == meta.shards())
+        })
+    }
+
+    /// Reserves one of the `WATCHES_MAX` watch slots until the permit is dropped.
+    pub fn acquire_watch_permit(&self) -> Result<OwnedSemaphorePermit, Status> {
+        let permit = Arc::clone(&self.permits).try_acquire_owned();
+        permit.map_err(|_| errors::too_many_watches(limits::WATCHES_MAX))
+    }
+}

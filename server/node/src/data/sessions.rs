@@ -1,0 +1,17 @@
+//! Sessions: which gateway each device is connected to, and whether its login is still valid.
+//!
+//! ```text
+//!  claims           a gateway claims and releases the session of a device
+//!  locate           where the devices of users are connected
+//!  revocations      ends the sessions of revoked logins and erased users
+//!  events           changes of sessions, for clients that watch them
+//!  gateway_events   new messages and ended sessions, for gateways that ask for them
+//!  notices          what the store sends to gateways unasked
+//! ```
+
+pub(crate) mod claims;
+pub(crate) mod events;
+pub(crate) mod gateway_events;
+pub(crate) mod locate;
+pub(crate) mod notices;
+pub(crate) mod revocations;

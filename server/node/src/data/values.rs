@@ -1,0 +1,147 @@
+//! The key-value store, for gRPC, HTTP and the Redis protocol. Each of them validates its requests.
+//!
+//! ```text
+//!  any node: get_values, write_values, scan_values ── retry.rs: repeats through an election ──┐
+//!  the shard's leader: read.rs, write.rs, scan.rs ◀───────────────────────────────────────────┘
+//! ```
+//! Any replica can serve a watch.
+
+pub(crate) mod read;
+mod retry;
+mod scan;
+mod write;
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use bytes::Bytes;
+use futures::{StreamExt as _, stream::BoxStream};
+use parking_lot::Mutex;
+use switchboard_api::{
+    limits as contract,
+    v1::{
+        value_service_client::ValueServiceClient,
+        watch_values_response::Change,
+        {self},
+    },
+};
+use switchboard_engine::{
+    FORMAT_VALUES, ValueChange, ValueInfo, ValueKey, limits as engine_limits,
+};
+use switchboard_raft::Group;
+use switchboard_transport::RequestIdPool;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, Streaming, transport::Channel};
+
+use crate::{
+    cluster::{forwarding::Forwarder, leaders::Leaders, replicas::Replicas, watches::ShardWatch},
+    errors,
+    limits::VALUE_CHANGES_MAX,
+};
+
+/// Reads, writes and lists values, on this node or through the leaders of their shards.
+pub struct Values {
+    replicas: Arc<Replicas>,
+    leaders: Arc<Leaders>,
+    forwarder: Arc<Forwarder>,
+    /// The limit for all shards together.
+    memory_bytes_max: u64,
+    request_ids: RequestIdPool,
+    /// Shards that have long had no leader. Requests for their values fail at once.
+    lost_shards: Mutex<BTreeSet<u32>>,
+}
+
+impl Values {
+    pub(crate) fn new(
+        replicas: &Arc<Replicas>,
+        leaders: &Arc<Leaders>,
+        forwarder: &Arc<Forwarder>,
+        memory_bytes_max: u64,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            replicas: replicas.clone(),
+            leaders: leaders.clone(),
+            forwarder: forwarder.clone(),
+            memory_bytes_max,
+            request_ids: RequestIdPool::default(),
+            lost_shards: Mutex::default(),
+        })
+    }
+
+    /// The memory that the values of all shards together may take.
+    pub fn memory_bytes_max(&self) -> u64 {
+        self.memory_bytes_max
+    }
+
+    fn check_format_supports_values(&self) -> Result<(), Status> {
+        match self.replicas.active_format() {
+            FORMAT_VALUES.. => Ok(()),
+            _ if self.replicas.shard_count().is_none() => Err(errors::not_initialized()),
+            _ => Err(errors::format_too_old("using values", FORMAT_VALUES)),
+        }
+    }
+}
+
+/// Builds the engine's key from `key` and from the user and namespace of `scope`.
+fn engine_key(scope: &v1::ValueRef, key: &[u8]) -> Result<ValueKey, Status> {
+    ValueKey::new(&scope.user, &scope.namespace, key).map_err(errors::value_limit)
+}
+
+fn is_expired(info: &ValueInfo, now_ms: u64) -> bool {
+    info.expires_at_ms().is_some_and(|at_ms| at_ms <= now_ms)
+}
+
+/// Converts the metadata of a value to a message without key and data.
+fn describe(info: &ValueInfo, now_ms: u64) -> v1::StoredValue {
+    let (version, expires_at_ms) = (info.version(), info.expires_at_ms().unwrap_or(0));
+    let (size, ttl_ms) = (info.size() as u32, expires_at_ms.saturating_sub(now_ms));
+    v1::StoredValue { size, version, expires_at_ms, ttl_ms, ..Default::default() }
+}
+
+fn describe_with_key(info: &ValueInfo, now_ms: u64) -> v1::StoredValue {
+    v1::StoredValue { key: Bytes::copy_from_slice(info.key()), ..describe(info, now_ms) }
+}
+
+const _: () = {
+    assert!(contract::VALUE_BYTES_MAX == engine_limits::VALUE_BYTES_MAX);
+    assert!(contract::VALUE_KEY_BYTES_MAX == engine_limits::VALUE_KEY_BYTES_MAX);
+    assert!(contract::NAMESPACE_BYTES_MAX == engine_limits::NAMESPACE_BYTES_MAX);
+    assert!(contract::VALUE_BYTES_MAX <= crate::limits::VALUE_RESPONSE_BYTES);
+};
+
+impl ShardWatch for v1::WatchValuesRequest {
+    type Event = v1::WatchValuesResponse;
+
+    fn shards_mut(&mut self) -> &mut Vec<u32> {
+        &mut self.shards
+    }
+
+    fn follow_replica(&self, replica: &Group) -> Result<BoxStream<'static, Self::Event>, Status> {
+        let prefix = self.prefix.clone().unwrap_or_default();
+        let (sender, changes) = mpsc::channel(VALUE_CHANGES_MAX);
+        let send = move |change, info| sender.try_send((change, info)).is_ok();
+        let subscription = replica.shard().watch_values(engine_key(&prefix, &prefix.key)?, send);
+        let events = ReceiverStream::new(changes).map(move |(change, info)| {
+            let _lasts_as_long_as_the_stream = &subscription;
+            build_event(change, &info)
+        });
+        Ok(events.boxed())
+    }
+
+    async fn follow_node(self, node: Channel) -> Result<Streaming<Self::Event>, Status> {
+        Ok(ValueServiceClient::new(node).watch(self).await?.into_inner())
+    }
+}
+
+fn build_event(change: ValueChange, info: &ValueInfo) -> v1::WatchValuesResponse {
+    let change = match change {
+        ValueChange::Touched => Change::Touched,
+        ValueChange::Deleted => Change::Deleted,
+        ValueChange::Expired => Change::Expired,
+        _ => Change::Written,
+    };
+    v1::WatchValuesResponse {
+        change: change.into(),
+        value: Some(describe_with_key(info, u64::MAX)),
+    }
+}

@@ -1,0 +1,117 @@
+//! Writes values, each at most once.
+
+use futures::FutureExt as _;
+use switchboard_api::v1::{
+    ItemStatus, ValueWrite, WriteOutcome,
+    value_write::{
+        Condition, Operation, {self},
+    },
+    write_values_response, {self},
+};
+use switchboard_engine::{
+    Command, Expiry, MetaState, Reply, ValueCondition, ValueOperation, ValueOutcome, WriteValue,
+};
+use tonic::Status;
+
+use super::{Values, engine_key};
+use crate::cluster::{
+    forwarding::batches::BatchRequest as _,
+    replicas::proposals::{BatchProposal, ItemReply, status_of},
+};
+
+type WriteResult = write_values_response::Result;
+
+impl Values {
+    pub(crate) async fn write_values(
+        &self,
+        mut writes: Vec<ValueWrite>,
+    ) -> Result<Vec<WriteResult>, Status> {
+        self.check_format_supports_values()?;
+        // A single node has no elections, so it remembers replies only during a split.
+        let request = (!self.replicas.is_whole_store() || self.replicas.active_split().is_some())
+            .then(|| self.request_ids.take());
+        if let Some(request) = &request {
+            let shards = self.replicas.shard_count().unwrap_or(1);
+            ValueWrite::assign_ids(&mut writes, shards, request.id, request.sequence);
+        }
+        let is_temporary = |status| match status {
+            ItemStatus::Unavailable => request.is_some(),
+            ItemStatus::Overloaded => !self.replicas.is_disk_almost_full(),
+            _ => false,
+        };
+        let answer_here = |request| self.write_values_locally(request).map(Ok);
+        self.answer_with_retries(v1::WriteValuesRequest { writes }, is_temporary, answer_here).await
+    }
+
+    pub(crate) async fn write_value(&self, write: ValueWrite) -> Result<WriteResult, Status> {
+        Ok(self.write_values(vec![write]).await?.pop().unwrap_or_default())
+    }
+
+    pub(crate) async fn write_values_locally(
+        &self,
+        request: v1::WriteValuesRequest,
+    ) -> v1::WriteValuesResponse {
+        // During a split, a group still has the values of two shards.
+        let count_groups =
+            |meta: &MetaState| meta.split().map_or(meta.shards(), |it| it.range.shards());
+        let shards = u64::from(self.replicas.read_meta(count_groups).max(1));
+        let build = |write| build_command(write, self.memory_bytes_max / shards);
+        let replies =
+            BatchProposal::propose(&self.replicas, request.writes.into_iter().map(build)).replies();
+        let results = replies.await.into_stream_replies().iter().map(build_result).collect();
+        v1::WriteValuesResponse { results }
+    }
+}
+
+fn build_command(write: ValueWrite, memory_bytes_max: u64) -> Result<Command, ItemStatus> {
+    let key = write.key.as_ref().and_then(|name| engine_key(name, &name.key).ok());
+    let condition = match write.condition() {
+        Condition::Always => ValueCondition::Always,
+        Condition::Exists => ValueCondition::Exists,
+        Condition::Expires => ValueCondition::Expires,
+        Condition::NeverExpires => ValueCondition::NeverExpires,
+        Condition::ExpiresEarlier => ValueCondition::ExpiresEarlier,
+        Condition::ExpiresLater => ValueCondition::ExpiresLater,
+        Condition::LivesLonger => ValueCondition::LivesLonger,
+    };
+    let operation = match write.operation() {
+        Operation::Put => ValueOperation::Put(write.data),
+        Operation::Delete => ValueOperation::Delete,
+        Operation::Touch => ValueOperation::Touch,
+        Operation::Increment => ValueOperation::Increment(write.by),
+        Operation::DeleteAll => ValueOperation::DeleteAll,
+    };
+    let expiry = match write.expiry {
+        Some(value_write::Expiry::TtlMs(ms)) => Expiry::AfterMs(ms),
+        Some(value_write::Expiry::ExpiresAtMs(ms)) => Expiry::AtMs(ms),
+        Some(value_write::Expiry::KeepExpiry(true)) => Expiry::Keep,
+        Some(value_write::Expiry::KeepExpiry(false)) | None => Expiry::Never,
+    };
+    let mut command = WriteValue::new(key.ok_or(ItemStatus::Invalid)?, operation, expiry);
+    (command.if_version, command.condition) = (write.if_version, condition);
+    command.request = write.request_id.first_chunk().map(|id| (*id, write.request_sequence));
+    command.memory_bytes_max = memory_bytes_max;
+    Ok(Command::WriteValue(command))
+}
+
+fn build_result(reply: &ItemReply) -> WriteResult {
+    let Ok(Reply::Value(reply)) = reply else {
+        return v1::WriteValuesRequest::status_only_result(status_of(reply));
+    };
+    let outcome = match reply.outcome {
+        ValueOutcome::Applied => WriteOutcome::Applied,
+        ValueOutcome::NotFound => WriteOutcome::NotFound,
+        ValueOutcome::ConditionFailed => WriteOutcome::ConditionFailed,
+        ValueOutcome::NotAnInteger => WriteOutcome::NotAnInteger,
+        ValueOutcome::Overflow => WriteOutcome::IntegerOverflow,
+        ValueOutcome::MemoryFull => {
+            metrics::counter!("switchboard_store_value_memory_full_total").increment(1);
+            WriteOutcome::MemoryFull
+        }
+        ValueOutcome::UserFull => WriteOutcome::UserFull,
+        ValueOutcome::Superseded => WriteOutcome::Superseded,
+        _ => WriteOutcome::NoOutcome,
+    };
+    let (status, outcome) = (ItemStatus::Ok.into(), outcome.into());
+    WriteResult { status, outcome, version: reply.version, number: reply.number }
+}

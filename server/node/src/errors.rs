@@ -1,0 +1,362 @@
+//! Maps errors to gRPC statuses and to the statuses of items. `switchboard-admin` has the errors
+//! that only operators get.
+//!
+//! Every status carries a `google.rpc.ErrorInfo` (domain `switchboard`, reason in UPPER_SNAKE). It
+//! carries a `google.rpc.RetryInfo` if the request had no effect and a retry may succeed. Items of
+//! a batch have an [`ItemStatus`] instead.
+
+use std::{collections::HashMap, time::Duration};
+
+use switchboard_api::{
+    v1::{ForwardedError, ItemStatus},
+    validate::ValidationError,
+};
+use switchboard_engine::CommandStatus;
+use switchboard_raft::{BarrierError, Overloaded, ProposeError};
+use tonic::{Code, Status};
+use tonic_types::{ErrorDetails, StatusExt as _};
+
+use crate::limits::RETRY_AFTER;
+
+const DOMAIN: &str = "switchboard";
+
+/// Builds a status with a reason. `retry_after` promises that the request had no effect.
+pub fn status(code: Code, reason: &str, message: String, retry_after: Option<Duration>) -> Status {
+    let mut details = ErrorDetails::with_error_info(reason, DOMAIN, HashMap::new());
+    if retry_after.is_some() {
+        details.set_retry_info(retry_after);
+    }
+    Status::with_error_details(code, message, details)
+}
+
+// Requests
+
+/// The request as a whole violates an API limit.
+pub fn invalid_request(fault: &ValidationError) -> Status {
+    status(Code::InvalidArgument, fault.reason(), fault.to_string(), None)
+}
+
+/// Replaces tonic's error for a request that is too large by the error that the API promises.
+pub(crate) fn unreadable_request(error: Status) -> Status {
+    // tonic's decoder refuses messages above its size limit with this code. No handler uses it.
+    if error.code() == Code::OutOfRange { request_too_large() } else { error }
+}
+
+pub(crate) fn request_too_large() -> Status {
+    let message = format!(
+        "the request is too large: the limit is {} bytes",
+        switchboard_api::limits::REQUEST_BYTES_MAX
+    );
+    status(Code::InvalidArgument, "REQUEST_TOO_LARGE", message, None)
+}
+
+/// Another cell has forwarded a request that is not about a user or a shard.
+pub fn stays_in_cell() -> Status {
+    Status::unimplemented("this request does not cross cells")
+}
+
+pub(crate) fn too_many_watches(max: usize) -> Status {
+    let message =
+        format!("this node already has {max} open watches: close some or ask another node");
+    status(Code::ResourceExhausted, "TOO_MANY_WATCHES", message, Some(RETRY_AFTER))
+}
+
+/// `min_position` is higher than any position that the shard has assigned.
+pub(crate) fn unknown_position(position: u64) -> Status {
+    let message = format!("min_position {position} is higher than every position in this shard");
+    status(Code::InvalidArgument, "POSITION_UNKNOWN", message, None)
+}
+
+// The state of this node
+
+/// The node is stopping.
+pub fn shutting_down() -> Status {
+    let message = "the store is shutting down: try again".to_owned();
+    status(Code::Unavailable, "STOPPING", message, Some(RETRY_AFTER))
+}
+
+/// The node does not belong to a cluster.
+pub fn not_initialized() -> Status {
+    let message = "this node does not belong to a cluster yet: create one with `switchboard \
+                   cluster init`, or start the node with --single";
+    status(Code::Unavailable, "NOT_INITIALIZED", message.to_owned(), Some(RETRY_AFTER))
+}
+
+/// A precondition of the request is not met yet, but soon will be.
+pub fn not_yet(condition: &str) -> Status {
+    status(Code::Unavailable, "NOT_YET", format!("{condition}: try again"), Some(RETRY_AFTER))
+}
+
+/// A message cannot be read from the disk.
+pub(crate) fn unreadable_message(error: &dyn std::error::Error) -> Status {
+    tracing::error!(%error, "cannot read a message from the disk");
+    status(Code::DataLoss, "UNREADABLE", format!("cannot read a message: {error}"), None)
+}
+
+/// A bug, such as a task that panicked.
+pub fn internal(message: String) -> Status {
+    tracing::error!(%message, "internal error");
+    status(Code::Internal, "INTERNAL", message, None)
+}
+
+// Proposals and reads
+
+pub(crate) fn overloaded(error: Overloaded) -> Status {
+    let retry_after = Some(error.retry_after);
+    status(Code::ResourceExhausted, "OVERLOADED", error.to_string(), retry_after)
+}
+
+pub(crate) fn from_propose_error(error: &ProposeError) -> Status {
+    let message = error.to_string();
+    match error {
+        ProposeError::NotLeader { .. } => {
+            status(Code::Unavailable, "NOT_LEADER", message, Some(RETRY_AFTER))
+        }
+        // No retry info, because the command may still be applied.
+        ProposeError::OutcomeUnknown => status(Code::Unavailable, "OUTCOME_UNKNOWN", message, None),
+        ProposeError::Stopped => shutting_down(),
+        ProposeError::Refused { status: CommandStatus::TooLarge, .. } => {
+            status(Code::InvalidArgument, "TOO_LARGE", message, None)
+        }
+        ProposeError::Refused { .. } => status(Code::InvalidArgument, "INVALID", message, None),
+    }
+}
+
+/// The read barrier failed, so the read cannot have the requested consistency.
+pub fn from_barrier_error(error: &BarrierError) -> Status {
+    let message = error.to_string();
+    match error {
+        BarrierError::NotLeader { .. } => {
+            status(Code::Unavailable, "NOT_LEADER", message, Some(RETRY_AFTER))
+        }
+        BarrierError::NoQuorum => {
+            status(Code::Unavailable, "NO_QUORUM", message, Some(RETRY_AFTER))
+        }
+        BarrierError::Stopped => shutting_down(),
+    }
+}
+
+/// The cluster writes an old format, which lacks the commands that the call needs.
+pub fn format_too_old(call: &str, needed: u32) -> Status {
+    let message = format!(
+        "{call} needs storage format {needed}: run `switchboard cluster upgrade` once every node has \
+         this release"
+    );
+    status(Code::FailedPrecondition, "FORMAT_TOO_OLD", message, None)
+}
+
+/// Converts the engine's status for a single-command call into an error, if the command was
+/// refused.
+pub fn check_applied(applied: CommandStatus) -> Result<(), Status> {
+    let (code, reason, message) = match applied {
+        CommandStatus::Ok | CommandStatus::Duplicate => return Ok(()),
+        CommandStatus::UnknownGateway => (
+            Code::NotFound,
+            "UNKNOWN_GATEWAY",
+            "no live process has this id and incarnation: register again",
+        ),
+        CommandStatus::Fenced => (
+            Code::FailedPrecondition,
+            "FENCED",
+            "a newer change has replaced the state that this request is for: look at the current \
+             state first",
+        ),
+        CommandStatus::MailboxFull => {
+            (Code::ResourceExhausted, "MAILBOX_FULL", "the mailbox is full")
+        }
+        CommandStatus::TooLarge => {
+            (Code::InvalidArgument, "TOO_LARGE", "the request exceeds a limit")
+        }
+        CommandStatus::Invalid => {
+            (Code::InvalidArgument, "INVALID", "the request is not possible in the current state")
+        }
+        CommandStatus::Overloaded => {
+            (Code::ResourceExhausted, "OVERLOADED", "the store is overloaded: try again later")
+        }
+        CommandStatus::Unavailable => {
+            let message = "the request cannot be carried out now: try again later";
+            return Err(status(
+                Code::Unavailable,
+                "UNAVAILABLE",
+                message.to_owned(),
+                Some(RETRY_AFTER),
+            ));
+        }
+    };
+    Err(status(code, reason, message.to_owned(), None))
+}
+
+// Values and watches
+
+pub(crate) fn value_limit(error: switchboard_engine::ValueLimitError) -> Status {
+    status(Code::InvalidArgument, "TEXT_LENGTH", error.to_string(), None)
+}
+
+pub(crate) fn unreadable_value(error: &dyn std::error::Error) -> Status {
+    tracing::error!(%error, "cannot read a value from the disk");
+    status(Code::DataLoss, "UNREADABLE", format!("cannot read a value: {error}"), None)
+}
+
+pub(crate) fn no_leader_of_value() -> Status {
+    let message = "no leader of the value's shard has answered: see `switchboard cluster status`";
+    status(Code::Unavailable, "UNAVAILABLE", message.to_owned(), Some(RETRY_AFTER))
+}
+
+pub(crate) fn watch_interrupted() -> Status {
+    let message = "the watch or a replica has fallen behind, so events are missing: watch again";
+    status(Code::Unavailable, "WATCH_INTERRUPTED", message.to_owned(), Some(RETRY_AFTER))
+}
+
+// Items of a batch
+
+/// The status of an item whose command was applied.
+pub(crate) fn item_status(applied: CommandStatus) -> ItemStatus {
+    match applied {
+        CommandStatus::Ok => ItemStatus::Ok,
+        CommandStatus::Duplicate => ItemStatus::Duplicate,
+        CommandStatus::Fenced => ItemStatus::Fenced,
+        CommandStatus::MailboxFull => ItemStatus::MailboxFull,
+        CommandStatus::TooLarge => ItemStatus::TooLarge,
+        CommandStatus::Invalid => ItemStatus::Invalid,
+        CommandStatus::UnknownGateway => ItemStatus::UnknownGateway,
+        CommandStatus::Overloaded => ItemStatus::Overloaded,
+        CommandStatus::Unavailable => ItemStatus::Unavailable,
+    }
+}
+
+/// Returns the status for item `index` of a failed proposal. If one item caused the failure, that
+/// item gets the status of its error. All other items get `Unavailable`.
+pub(crate) fn failed_item_status(error: &ProposeError, index: usize) -> ItemStatus {
+    match error {
+        ProposeError::Refused { index: refused, status } if *refused == index => {
+            item_status(*status)
+        }
+        ProposeError::Refused { .. }
+        | ProposeError::NotLeader { .. }
+        | ProposeError::OutcomeUnknown
+        | ProposeError::Stopped => ItemStatus::Unavailable,
+    }
+}
+
+// Other nodes
+
+/// The shard has no known leader, or this node got a request that only the leader can answer.
+pub fn no_leader(shard: u32) -> Status {
+    let message = format!("this node knows no leader of shard {shard}");
+    status(Code::Unavailable, "NOT_LEADER", message, Some(RETRY_AFTER))
+}
+
+/// A request cannot be forwarded. It had no effect.
+pub(crate) fn peer_unreachable(node: u64) -> Status {
+    let message = format!(
+        "node {node}, which must answer this request, is unreachable: see `switchboard cluster \
+         status`"
+    );
+    status(Code::Unavailable, "NODE_UNREACHABLE", message, Some(RETRY_AFTER))
+}
+
+/// A request was forwarded, but no answer arrived. There is no retry info, because the request may
+/// have been carried out.
+pub(crate) fn peer_lost(node: u64) -> Status {
+    let message = format!("node {node} did not answer a forwarded request");
+    status(Code::Unavailable, "OUTCOME_UNKNOWN", message, None)
+}
+
+/// Converts the error that another node returned for a forwarded request.
+pub(crate) fn from_forwarded_error(error: ForwardedError) -> Status {
+    Status::with_details(Code::from_i32(error.code), error.message, error.details)
+}
+
+/// The handshake between two nodes failed. `reason` comes from `HandshakeError::reason`.
+pub fn from_handshake_error(reason: &str, error: &dyn std::error::Error) -> Status {
+    status(Code::FailedPrecondition, reason, error.to_string(), None)
+}
+
+/// A message from another node cannot be used.
+pub fn invalid_peer_message(error: &dyn std::error::Error) -> Status {
+    status(Code::InvalidArgument, "INVALID", error.to_string(), None)
+}
+
+// Placement
+
+/// A change of placement is not possible. The message says why and what to do.
+pub fn placement_refused(reason: &str, message: String) -> Status {
+    status(Code::FailedPrecondition, reason, message, None)
+}
+
+/// The request must wait for the end of a split.
+pub fn split_under_way() -> Status {
+    let message = "shards are being split: try again when `switchboard shard split` has ended";
+    placement_refused("SPLIT_UNDER_WAY", message.to_owned())
+}
+
+/// The shard was split or moved during the request, which had no effect.
+pub(crate) fn shard_was_split() -> Status {
+    not_yet("the shard has just been split or moved")
+}
+
+pub(crate) fn list_refused(error: &switchboard_api::signed_list::ListChangeError) -> Status {
+    status(Code::InvalidArgument, "LIST_REFUSED", error.to_string(), None)
+}
+
+pub(crate) fn no_room_for_revocation() -> Status {
+    let message = "the login of the device was not revoked, because its shard has too many \
+                   revocations: ask the operator to revoke it. It gets no more encrypted messages";
+    status(Code::FailedPrecondition, "TOO_MANY_REVOCATIONS", message.to_owned(), None)
+}
+
+pub(crate) fn forged_report(index: usize) -> Status {
+    let message = format!("wrong proof for `messages[{index}]`: report it exactly as it arrived");
+    status(Code::InvalidArgument, "WRONG_PROOF", message, None)
+}
+
+/// Turns a retryable status of a request with one item into an error for the whole call.
+pub(crate) fn fail_if_retryable(status: ItemStatus) -> Result<ItemStatus, Status> {
+    match status {
+        ItemStatus::Unavailable | ItemStatus::Overloaded => {
+            Err(Status::unavailable("the store cannot answer the request now: repeat it"))
+        }
+        status => Ok(status),
+    }
+}
+
+/// The cluster has no shard with this number.
+pub fn unknown_shard(shard: u32) -> Status {
+    status(Code::NotFound, "UNKNOWN_SHARD", format!("there is no shard {shard}"), None)
+}
+
+// Cells
+
+/// A request cannot be forwarded. It had no effect.
+pub(crate) fn cell_unreachable(name: &str) -> Status {
+    let message = format!(
+        "cell {name}, which must answer this request, is unreachable: see `switchboard cell list`"
+    );
+    status(Code::Unavailable, "CELL_UNREACHABLE", message, Some(RETRY_AFTER))
+}
+
+/// A request was forwarded to another cell, but no answer arrived. It may have been carried out.
+pub(crate) fn cell_lost() -> Status {
+    let message = "another cell did not answer a forwarded request".to_owned();
+    status(Code::Unavailable, "OUTCOME_UNKNOWN", message, None)
+}
+
+pub(crate) fn shard_of_other_cell(shard: u32) -> Status {
+    placement_refused(
+        "OTHER_CELL",
+        format!("this cell does not serve shard {shard}: see `switchboard cell list`"),
+    )
+}
+
+/// The request must wait until a shard has moved between cells.
+pub fn cell_busy() -> Status {
+    let message = "a shard is moving between cells: see `switchboard cell list`";
+    placement_refused("CELL_BUSY", message.to_owned())
+}
+
+// Replicas
+
+pub(crate) fn no_replica(node: u64, group: u32) -> Status {
+    let message = format!("node {node} has no replica of group {group}: ask a node that has one");
+    status(Code::FailedPrecondition, "NO_REPLICA", message, None)
+}
