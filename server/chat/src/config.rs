@@ -1,82 +1,64 @@
 //! The configuration of a chat process.
 
-mod events;
 mod native_push;
 mod push;
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 use switchboard_api::limits as wire;
 use switchboard_process::{
-    config::{Config, Faults, is_host_port, string_list},
+    config::{Config, Faults, string_list},
+    settings,
+    shared_settings::{SharedSettings, loopback},
     telemetry::LogConfig,
     tls::CredentialFiles,
     traces::TracesConfig,
 };
 
 pub use self::{
-    events::EventsConfig,
     native_push::{ApnsConfig, FcmConfig},
-    push::PushConfig,
+    push::{EventsConfig, PushConfig},
 };
 use crate::limits;
 
-/// The configuration of a chat process.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct ChatConfig {
-    /// Addresses of store nodes, `host:port`, at least one. The process gets the addresses of all
-    /// other nodes from these nodes.
-    #[serde(deserialize_with = "string_list")]
-    pub store: Vec<String>,
-    /// The name under which the process registers at the store, 1 to 64 bytes. The default is
-    /// `chat@` followed by the advertised address. If a process restarts with the same name, its
-    /// previous registration ends at once.
-    pub name: Option<String>,
-    /// The gRPC address for gateways.
-    pub listen: SocketAddr,
-    /// The address that gateways connect to, `host:port`. By default, the bound address.
-    pub advertise: Option<String>,
-    /// The HTTP address for health checks and metrics.
-    pub http: SocketAddr,
-    /// Whether plain text is allowed on addresses other than loopback.
-    pub insecure: bool,
-    /// The certificate of this process, for connections with other processes.
-    #[serde(flatten)]
-    pub credentials: CredentialFiles,
-    /// How long a receipt waits to be merged with other receipts for the same message, ms; 0 to 20.
-    pub receipt_merge_ms: u64,
-    /// The latency target of the store, ms; 5 to 5,000. When latency exceeds the target, the
-    /// process keeps fewer messages and receipts in flight to the store.
-    pub store_latency_ms: u64,
-    /// Wake-ups for devices that are not connected.
-    pub push: PushConfig,
-    /// Events for the operator's back end.
-    pub events: EventsConfig,
-    /// Logging.
-    pub log: LogConfig,
-    /// Which messages are traced, and where their spans go.
-    pub traces: TracesConfig,
-}
-
-impl Default for ChatConfig {
-    fn default() -> Self {
-        Self {
-            store: vec!["127.0.0.1:7400".to_owned()],
-            name: None,
-            listen: SocketAddr::from((Ipv4Addr::LOCALHOST, 7420)),
-            advertise: None,
-            http: SocketAddr::from((Ipv4Addr::LOCALHOST, 7421)),
-            insecure: false,
-            credentials: CredentialFiles::default(),
-            receipt_merge_ms: limits::RECEIPT_MERGE_MS,
-            store_latency_ms: limits::STORE_LATENCY_MS,
-            push: PushConfig::default(),
-            events: EventsConfig::default(),
-            log: LogConfig::default(),
-            traces: TracesConfig::default(),
-        }
+settings! {
+    /// The configuration of a chat process.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct ChatConfig {
+        #[shared(SharedSettings)]
+        #[serde(deserialize_with = "string_list")]
+        pub store: Vec<String>,
+        /// Default: chat@ADDRESS.
+        #[shared(SharedSettings)]
+        pub name: Option<String>,
+        /// Gateways connect to it.
+        #[shared(SharedSettings)]
+        pub listen: SocketAddr = loopback(7420),
+        #[shared(SharedSettings)]
+        pub advertise: Option<String>,
+        #[shared(SharedSettings)]
+        pub http: SocketAddr = loopback(7421),
+        #[shared(SharedSettings)]
+        pub insecure: bool,
+        #[shared(SharedSettings)]
+        #[serde(flatten)]
+        pub credentials: CredentialFiles,
+        /// How long a receipt waits to be merged with other receipts for the same message, ms; 0 to
+        /// 20.
+        pub receipt_merge_ms: u64 = limits::RECEIPT_MERGE_MS,
+        /// The latency target of the store, ms; 5 to 5,000. When latency exceeds the target, the
+        /// process keeps fewer messages and receipts in flight to the store.
+        pub store_latency_ms: u64 = limits::STORE_LATENCY_MS,
+        /// Wake-ups for devices that are not connected.
+        pub push: PushConfig,
+        /// Events for the operator's back end.
+        pub events: EventsConfig,
+        #[shared(SharedSettings)]
+        pub log: LogConfig,
+        #[shared(SharedSettings)]
+        pub traces: TracesConfig,
     }
 }
 
@@ -102,35 +84,9 @@ impl ChatConfig {
 
 impl Config for ChatConfig {
     fn validate(&self, faults: &mut Faults) {
-        faults.check(
-            !self.store.is_empty(),
-            "store",
-            "is empty: give the host:port of at least one node",
-        );
-        for address in &self.store {
-            let message = format!("has the invalid address `{address}`: use host:port");
-            faults.check(is_host_port(address), "store", &message);
-        }
-        if let Some(name) = &self.name {
-            faults.check_range("name", name.len(), 1, wire::NAME_BYTES_MAX);
-            let is_printable = !name.contains(char::is_control);
-            faults.check(is_printable, "name", "has control characters");
-        }
-        match &self.advertise {
-            Some(address) => {
-                faults.check(
-                    is_host_port(address),
-                    "advertise",
-                    "is not a valid address: use host:port",
-                );
-                faults.check_range("advertise", address.len(), 1, wire::ADDRESS_BYTES_MAX);
-            }
-            None => faults.check(
-                !self.listen.ip().is_unspecified(),
-                "advertise",
-                "must be set, because `listen` is the address of all interfaces",
-            ),
-        }
+        faults.check_store_addresses(&self.store);
+        faults.check_name(self.name.as_deref(), wire::NAME_BYTES_MAX);
+        faults.check_advertise(self.advertise.as_deref(), self.listen, wire::ADDRESS_BYTES_MAX);
         self.credentials.validate(faults);
         let is_plain_text_allowed = self.insecure || self.credentials.are_set();
         faults.check_plain_text("listen", self.listen, is_plain_text_allowed);

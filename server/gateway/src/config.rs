@@ -4,7 +4,7 @@ mod attachments;
 mod budgets;
 
 use std::{
-    net::{IpAddr, Ipv4Addr, SocketAddr},
+    net::{IpAddr, SocketAddr},
     path::PathBuf,
     time::Duration,
 };
@@ -13,7 +13,9 @@ use ipnet::IpNet;
 use serde::{Deserialize, Deserializer, Serialize, de::Error as _};
 use switchboard_api::limits as wire;
 use switchboard_process::{
-    config::{Config, Faults, is_host_port, string_list, string_or_list},
+    config::{Config, Faults, string_list, string_or_list},
+    settings,
+    shared_settings::{SharedSettings, loopback},
     telemetry::LogConfig,
     tls::CredentialFiles,
     traces::TracesConfig,
@@ -25,203 +27,147 @@ use crate::limits;
 /// Issuers at which anybody can register an application and get the tokens of its users.
 const SHARED_ISSUERS: [&str; 2] = ["https://accounts.google.com", "https://appleid.apple.com"];
 
-/// The configuration of a gateway process.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct GatewayConfig {
-    /// Addresses of store nodes, `host:port`; at least one. A list, or a string with commas. The
-    /// gateway learns the other nodes from them.
-    #[serde(deserialize_with = "string_list")]
-    pub store: Vec<String>,
-    /// The name under which the gateway registers at the store, 1 to 64 bytes. Default: `gateway@`
-    /// followed by the advertised address. If a restarted gateway has the same name, the sessions
-    /// of the old process end at once.
-    pub name: Option<String>,
-    /// Address for chats and other gateways (gRPC).
-    pub listen: SocketAddr,
-    /// The address that chats and other gateways connect to, `host:port`. Default: the bound
-    /// address.
-    pub advertise: Option<String>,
-    /// Address for devices over TCP.
-    ///
-    /// `None` disables the listener.
-    pub listen_tcp: Option<SocketAddr>,
-    /// Address for devices over TLS, which carries frames or a WebSocket. Disabled without a
-    /// certificate.
-    ///
-    /// `None` disables the listener.
-    pub listen_tls: Option<SocketAddr>,
-    /// Address for devices over WebSocket.
-    ///
-    /// `None` disables the listener.
-    pub listen_ws: Option<SocketAddr>,
-    /// Address for devices over QUIC (UDP). Disabled without a certificate.
-    ///
-    /// `None` disables the listener.
-    pub listen_quic: Option<SocketAddr>,
-    /// PEM file with the certificate for TLS and QUIC, and its intermediate certificates.
-    pub tls_cert: Option<PathBuf>,
-    /// PEM file with the private key.
-    pub tls_key: Option<PathBuf>,
-    /// How often the files with certificates and login keys are checked for changes, ms; 100 to
-    /// 86,400,000. SIGHUP reloads them at once.
-    pub tls_reload_ms: u64,
-    /// Public keys that verify login tokens: files with PEM, a JWK or a JWKS, or `https://` URLs
-    /// that serve them. A list, or a string with commas. If `auth_keys`, `auth_secret_file`,
-    /// `auth_url` and `auth_issuer` are all unset, every token is accepted.
-    #[serde(deserialize_with = "string_list")]
-    pub auth_keys: Vec<String>,
-    /// A file with the shared secret that verifies login tokens signed with HS256, HS384 or HS512;
-    /// at least 32 bytes.
-    pub auth_secret_file: Option<PathBuf>,
-    /// URL of a service that checks login tokens. It is asked about tokens that no configured key
-    /// can verify.
-    pub auth_url: Option<String>,
-    /// The `iss` that login tokens must have: a string or a list. Without `auth_keys` and
-    /// `auth_secret_file`, the keys are found at these URLs by OpenID discovery. If unset, tokens
-    /// with any `iss` or without one are accepted.
-    #[serde(deserialize_with = "string_or_list")]
-    pub auth_issuer: Vec<String>,
-    /// The `aud` that login tokens must have: a string or a list. If unset, tokens must have no
-    /// `aud`, because they may be meant for another service; only with discovery, any is accepted.
-    #[serde(deserialize_with = "string_or_list")]
-    pub auth_audience: Vec<String>,
-    /// The claim of login tokens that names the user, instead of `sub`. Dots lead into nested
-    /// objects.
-    pub auth_user_claim: Option<String>,
-    /// A file with a public key that is accepted too, without turning discovery off. Not
-    /// configurable: `dev` sets it.
-    #[serde(skip)]
-    pub additional_auth_key: Option<PathBuf>,
-    /// Address for health and metrics (HTTP).
-    pub http: SocketAddr,
-    /// Allows plain text and unchecked tokens even on addresses that other machines can reach.
-    pub insecure: bool,
-    /// The certificate of this process, for connections with other processes.
-    #[serde(flatten)]
-    pub credentials: CredentialFiles,
-    /// How often a device must send a frame, ms; 1,000 to 3,600,000.
-    pub keepalive_ms: u32,
-    /// How long a device may take from the start of its connection to its Hello, handshakes
-    /// included, ms; 10 to 600,000.
-    pub hello_timeout_ms: u64,
-    /// A device is disconnected if it reads almost nothing for this long while frames are queued
-    /// for it, ms; 100 to 3,600,000.
-    pub write_stall_ms: u64,
-    /// Maximum number of unacknowledged deliveries, if the device does not request a window size; 1
-    /// to 1,024.
-    pub window_default: u32,
-    /// How often the gateway searches for messages whose push was lost, ms; 50 to 25,000.
-    pub reconcile_ms: u64,
-    /// The longest time that acknowledged messages wait to be removed together, ms; 0 to 250.
-    /// If the gateway dies meanwhile, they are delivered again.
-    pub ack_delay_ms: u64,
-    /// Whether a *delivered* receipt goes straight to a sender who is connected. It is then stored
-    /// only if the sender's device does not acknowledge it within 2 s.
-    pub direct_receipts: bool,
-    /// How many sends one device may make per second, averaged over time; at least 1. A multiple of
-    /// the default also multiplies those `budgets` that have their default.
-    pub sends_per_second: u32,
-    /// How many sends one device may make at once; 1 to 512.
-    pub sends_burst: u32,
-    /// Maximum number of connections from one address. 0: no limit. Loopback has no limit by
-    /// default.
-    pub connections_per_address_max: u32,
-    /// Whether `connections_per_address_max` applies to loopback too, for example behind a tunnel
-    /// on the same machine.
-    pub limit_loopback: bool,
-    /// Addresses or networks of the proxies and load balancers in front of the gateway, such as
-    /// `10.0.0.0/24`. A list, or a string with commas. The proxies tell the gateway the address of
-    /// the device, with the PROXY protocol or, on WebSocket, with `X-Forwarded-For`.
-    #[serde(deserialize_with = "network_list")]
-    pub trusted_proxies: Vec<IpNet>,
-    /// Origins of the web pages that may open a WebSocket, such as `https://chat.example.org`. A
-    /// list, or a string with commas. Empty: all.
-    #[serde(deserialize_with = "string_list")]
-    pub allowed_origins: Vec<String>,
-    /// What one user may do in an hour.
-    pub budgets: BudgetsConfig,
-    /// Where attachments and backups of devices are stored.
-    pub attachments: AttachmentsConfig,
-    /// Logging.
-    pub log: LogConfig,
-    /// Which messages are traced, and where their spans go.
-    pub traces: TracesConfig,
-}
-
-impl Default for GatewayConfig {
-    fn default() -> Self {
-        let local = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-        Self {
-            store: vec!["127.0.0.1:7400".to_owned()],
-            name: None,
-            listen: local(7415),
-            advertise: None,
-            listen_tcp: Some(local(7410)),
-            listen_tls: Some(local(7411)),
-            listen_ws: Some(local(7412)),
-            listen_quic: Some(local(7413)),
-            tls_cert: None,
-            tls_key: None,
-            tls_reload_ms: 10_000,
-            auth_keys: Vec::new(),
-            auth_secret_file: None,
-            auth_url: None,
-            auth_issuer: Vec::new(),
-            auth_audience: Vec::new(),
-            auth_user_claim: None,
-            additional_auth_key: None,
-            http: local(7416),
-            insecure: false,
-            credentials: CredentialFiles::default(),
-            keepalive_ms: 30_000,
-            hello_timeout_ms: wire::HELLO_TIMEOUT_MS,
-            write_stall_ms: 60_000,
-            window_default: wire::WINDOW_DEFAULT,
-            reconcile_ms: 20_000,
-            ack_delay_ms: limits::ACK_DELAY_MS_MAX,
-            direct_receipts: true,
-            sends_per_second: wire::SENDS_PER_SECOND,
-            sends_burst: wire::SENDS_BURST,
-            connections_per_address_max: wire::CONNECTIONS_PER_ADDRESS_MAX,
-            limit_loopback: false,
-            trusted_proxies: Vec::new(),
-            allowed_origins: Vec::new(),
-            budgets: BudgetsConfig::default(),
-            attachments: AttachmentsConfig::default(),
-            log: LogConfig::default(),
-            traces: TracesConfig::default(),
-        }
+settings! {
+    /// The configuration of a gateway process. A program disables a listener for devices by setting
+    /// its address to `None`.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct GatewayConfig {
+        #[shared(SharedSettings)]
+        #[serde(deserialize_with = "string_list")]
+        pub store: Vec<String>,
+        /// Default: gateway@ADDRESS.
+        #[shared(SharedSettings)]
+        pub name: Option<String>,
+        /// Chats and other gateways connect to it. With port 0, any other address that you did not
+        /// set gets a free port too, if its default is in use.
+        #[shared(SharedSettings)]
+        pub listen: SocketAddr = loopback(7415),
+        #[shared(SharedSettings)]
+        pub advertise: Option<String>,
+        /// Address for devices over TCP.
+        #[flag]
+        pub listen_tcp: Option<SocketAddr> = Some(loopback(7410)),
+        /// Address for devices over TLS, with or without WebSocket; off without a certificate.
+        #[flag]
+        pub listen_tls: Option<SocketAddr> = Some(loopback(7411)),
+        /// Address for devices over WebSocket.
+        #[flag]
+        pub listen_ws: Option<SocketAddr> = Some(loopback(7412)),
+        /// Address for devices over QUIC (UDP); off without a certificate.
+        #[flag]
+        pub listen_quic: Option<SocketAddr> = Some(loopback(7413)),
+        /// PEM file with the certificate chain for TLS and QUIC, for example from `switchboard cert
+        /// issue`; reloaded when it changes.
+        #[flag]
+        pub tls_cert: Option<PathBuf>,
+        /// PEM file with the private key of `tls_cert`.
+        #[flag]
+        pub tls_key: Option<PathBuf>,
+        /// How often the files with certificates and login keys are checked for changes, ms; 100 to
+        /// 86,400,000. SIGHUP reloads them at once.
+        pub tls_reload_ms: u64 = 10_000,
+        /// Public keys that verify login tokens, as PEM, JWK or JWKS: files, or https:// URLs that
+        /// serve the keys. Without `auth_keys`, `auth_secret_file`, `auth_url` and `auth_issuer`,
+        /// every token is accepted.
+        ///
+        /// A list, or a string with commas.
+        #[serde(deserialize_with = "string_list")]
+        #[flag(value = "FILE|URL")]
+        pub auth_keys: Vec<String>,
+        /// File with the shared secret that verifies login tokens signed with HS256, HS384 or
+        /// HS512; at least 32 bytes.
+        #[flag]
+        pub auth_secret_file: Option<PathBuf>,
+        /// URL of a service that checks the login tokens that no configured key can verify.
+        #[flag(value = "URL")]
+        pub auth_url: Option<String>,
+        /// Issuers (`iss`) that login tokens may have. Without `auth_keys` and `auth_secret_file`,
+        /// their keys are found by OpenID discovery.
+        ///
+        /// A string or a list. If unset, tokens with any issuer or without one are accepted.
+        #[serde(deserialize_with = "string_or_list")]
+        #[flag(value = "ISS")]
+        pub auth_issuer: Vec<String>,
+        /// Audiences (`aud`) that login tokens may have.
+        ///
+        /// A string or a list. If unset, a token with an audience is refused, because it may be
+        /// meant for another service. With discovery, such a token is accepted.
+        #[serde(deserialize_with = "string_or_list")]
+        #[flag(value = "AUD")]
+        pub auth_audience: Vec<String>,
+        /// Claim of login tokens that names the user, instead of `sub`.
+        ///
+        /// Dots lead into nested objects.
+        #[flag(value = "CLAIM")]
+        pub auth_user_claim: Option<String>,
+        /// A file with a public key that is accepted too, without turning discovery off. Not
+        /// configurable: `dev` sets it.
+        #[serde(skip)]
+        pub additional_auth_key: Option<PathBuf>,
+        #[shared(SharedSettings)]
+        pub http: SocketAddr = loopback(7416),
+        /// This applies even if login tokens are not checked.
+        #[shared(SharedSettings)]
+        pub insecure: bool,
+        #[shared(SharedSettings)]
+        #[serde(flatten)]
+        pub credentials: CredentialFiles,
+        /// How often a device must send a frame, ms; 1,000 to 3,600,000.
+        pub keepalive_ms: u32 = 30_000,
+        /// How long a device may take from the start of its connection to its Hello, handshakes
+        /// included, ms; 10 to 600,000.
+        pub hello_timeout_ms: u64 = wire::HELLO_TIMEOUT_MS,
+        /// A device is disconnected if it reads almost nothing for this long while frames are
+        /// queued for it, ms; 100 to 3,600,000.
+        pub write_stall_ms: u64 = 60_000,
+        /// Maximum number of unacknowledged deliveries, if the device does not request a window
+        /// size; 1 to 1,024.
+        pub window_default: u32 = wire::WINDOW_DEFAULT,
+        /// How often the gateway searches for messages whose push was lost, ms; 50 to 25,000.
+        pub reconcile_ms: u64 = 20_000,
+        /// The longest time that acknowledged messages wait to be removed together, ms; 0 to 250.
+        /// If the gateway dies meanwhile, they are delivered again.
+        pub ack_delay_ms: u64 = limits::ACK_DELAY_MS_MAX,
+        /// Whether a *delivered* receipt goes straight to a sender who is connected. It is then
+        /// stored only if the sender's device does not acknowledge it within 2 s.
+        pub direct_receipts: bool = true,
+        /// How many sends one device may make per second, averaged over time; at least 1. A
+        /// multiple of the default also multiplies those `budgets` that have their default.
+        pub sends_per_second: u32 = wire::SENDS_PER_SECOND,
+        /// How many sends one device may make at once; 1 to 512.
+        pub sends_burst: u32 = wire::SENDS_BURST,
+        /// Maximum number of connections from one address. 0: no limit. Loopback has no limit by
+        /// default.
+        pub connections_per_address_max: u32 = wire::CONNECTIONS_PER_ADDRESS_MAX,
+        /// Whether `connections_per_address_max` applies to loopback too, for example behind a
+        /// tunnel on the same machine.
+        pub limit_loopback: bool,
+        /// Addresses or networks of the proxies and load balancers in front of the gateway, such as
+        /// `10.0.0.0/24`. A list, or a string with commas. The proxies tell the gateway the address
+        /// of the device, with the PROXY protocol or, on WebSocket, with `X-Forwarded-For`.
+        #[serde(deserialize_with = "network_list")]
+        pub trusted_proxies: Vec<IpNet>,
+        /// Origins of the web pages that may open a WebSocket, such as `https://chat.example.org`.
+        /// A list, or a string with commas. Empty: all.
+        #[serde(deserialize_with = "string_list")]
+        pub allowed_origins: Vec<String>,
+        /// What one user may do in an hour.
+        pub budgets: BudgetsConfig,
+        /// Where attachments and backups of devices are stored.
+        pub attachments: AttachmentsConfig,
+        #[shared(SharedSettings)]
+        pub log: LogConfig,
+        #[shared(SharedSettings)]
+        pub traces: TracesConfig,
     }
 }
 
 impl Config for GatewayConfig {
     fn validate(&self, faults: &mut Faults) {
-        faults.check(
-            !self.store.is_empty(),
-            "store",
-            "is empty: give the host:port of at least one node",
-        );
-        for address in &self.store {
-            let message = format!("has the invalid address `{address}`: must be host:port");
-            faults.check(is_host_port(address), "store", &message);
-        }
-        if let Some(name) = &self.name {
-            faults.check_range("name", name.len(), 1, wire::NAME_BYTES_MAX);
-            let is_printable = !name.contains(char::is_control);
-            faults.check(is_printable, "name", "has control characters");
-        }
-        match &self.advertise {
-            Some(address) => {
-                faults.check(is_host_port(address), "advertise", "is invalid: must be host:port");
-                faults.check_range("advertise", address.len(), 1, wire::ADDRESS_BYTES_MAX);
-            }
-            None => faults.check(
-                !self.listen.ip().is_unspecified(),
-                "advertise",
-                "is missing: set it when `listen` is the address of all interfaces",
-            ),
-        }
+        faults.check_store_addresses(&self.store);
+        faults.check_name(self.name.as_deref(), wire::NAME_BYTES_MAX);
+        faults.check_advertise(self.advertise.as_deref(), self.listen, wire::ADDRESS_BYTES_MAX);
         self.credentials.validate(faults);
         let is_plain_text_allowed = self.insecure || self.credentials.are_set();
         faults.check_plain_text("listen", self.listen, is_plain_text_allowed);

@@ -1,6 +1,6 @@
 //! Binds listeners. Each error says which configuration key to change.
 
-use std::{io, net::SocketAddr};
+use std::{fmt, io, net::SocketAddr};
 
 use tokio::net::{TcpListener, TcpSocket};
 
@@ -10,10 +10,6 @@ use crate::limits::LISTEN_BACKLOG;
 #[derive(Debug, thiserror::Error)]
 pub enum BindError {
     /// Another process listens on the address.
-    #[error(
-        "address {address} is in use; stop the process that listens there or set `{key}` to \
-         another (port 0 picks a free one)"
-    )]
     InUse {
         /// The configured address.
         address: SocketAddr,
@@ -21,7 +17,6 @@ pub enum BindError {
         key: String,
     },
     /// No interface of this machine has the address.
-    #[error("address {address} does not belong to this machine; set `{key}` to one that does")]
     NotHere {
         /// The configured address.
         address: SocketAddr,
@@ -29,7 +24,6 @@ pub enum BindError {
         key: String,
     },
     /// The process may not use the port; usually a port below 1024.
-    #[error("no permission to listen on {address} (`{key}`); use a port of 1024 or above")]
     Denied {
         /// The configured address.
         address: SocketAddr,
@@ -37,7 +31,6 @@ pub enum BindError {
         key: String,
     },
     /// Any other error of the system.
-    #[error("cannot listen on {address} (`{key}`): {source}")]
     Other {
         /// The configured address.
         address: SocketAddr,
@@ -46,6 +39,46 @@ pub enum BindError {
         /// The error of the system.
         source: io::Error,
     },
+}
+
+impl BindError {
+    /// The configuration key of the address.
+    #[must_use]
+    pub fn key(&self) -> &str {
+        match self {
+            Self::InUse { key, .. }
+            | Self::NotHere { key, .. }
+            | Self::Denied { key, .. }
+            | Self::Other { key, .. } => key,
+        }
+    }
+
+    /// Returns the message of this error with `setting` in place of the key. A command passes the
+    /// flag with which its user changes the address.
+    #[must_use]
+    pub fn describe(&self, setting: &str) -> String {
+        match self {
+            Self::InUse { address, .. } => format!(
+                "address {address} is in use; stop the process that listens there or set {setting} \
+                 to another (port 0 picks a free one)"
+            ),
+            Self::NotHere { address, .. } => format!(
+                "address {address} does not belong to this machine; set {setting} to one that does"
+            ),
+            Self::Denied { address, .. } => format!(
+                "no permission to listen on {address}; set {setting} to a port of 1024 or above"
+            ),
+            Self::Other { address, source, .. } => {
+                format!("cannot listen on {address}, the address of {setting}: {source}")
+            }
+        }
+    }
+}
+
+impl fmt::Display for BindError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.describe(&format!("`{}`", self.key())))
+    }
 }
 
 /// Binds a TCP listener. `key` is the configuration key of the address, for errors.

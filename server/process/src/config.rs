@@ -1,4 +1,5 @@
 //! Loads a configuration from a TOML file, `SWITCHBOARD_*` variables and flags.
+//! [`settings!`](crate::settings) declares its keys.
 //!
 //! Later sources override earlier ones: defaults, file, environment, flags. In the environment, two
 //! underscores separate a section from its key: `SWITCHBOARD_LIMITS__TTL_MS` is `ttl_ms` in
@@ -10,11 +11,10 @@
 //! variables are not errors. They are ignored, because container platforms set some of them. See
 //! [`ConfigSources::ignored_variables`].
 
+mod declaration;
 mod environment;
 mod faults;
 mod schema;
-mod security;
-mod values;
 
 use std::{
     collections::BTreeMap,
@@ -31,8 +31,9 @@ use switchboard_transport::read_text_file;
 
 use crate::url::hide_secrets;
 
-pub use faults::{ConfigFault, Faults};
-pub use values::{is_host_port, string_list, string_or_list};
+pub use declaration::{Field, Flag, SettingType, Settings, ValueKind, string_list, string_or_list};
+pub use environment::variable_name;
+pub use faults::{ConfigFault, Faults, is_host_port};
 
 /// The configuration of a process. Its default is valid, except for keys without a useful default.
 pub trait Config: Serialize + DeserializeOwned + Default {
@@ -160,10 +161,21 @@ impl ConfigSources {
 
     /// Returns the keys to which the file gives another value than the flags, which win.
     pub fn overridden_keys(&self) -> Vec<String> {
-        let file = self.file.as_deref().and_then(|path| read_file(path).ok()).unwrap_or_default();
+        let file = self.file_values();
         let flags = self.flags.iter().flatten();
         let overridden = flags.filter(|(key, value)| file.get(*key).is_some_and(|it| it != *value));
         overridden.map(|(key, _)| key.clone()).collect()
+    }
+
+    /// Whether the file, a variable or a flag sets `key`, which is not in a section.
+    pub fn sets(&self, key: &str) -> bool {
+        self.flags.as_ref().is_some_and(|flags| flags.contains_key(key))
+            || self.environment.contains_key(&variable_name(key))
+            || self.file_values().contains_key(key)
+    }
+
+    fn file_values(&self) -> Dict {
+        self.file.as_deref().and_then(|path| read_file(path).ok()).unwrap_or_default()
     }
 
     /// Returns the `SWITCHBOARD_*` variables that match no setting of `T`, so that the caller can
@@ -218,7 +230,7 @@ fn check_values<T: Config>(layers: &[ConfigLayer], faults: &mut Faults) -> bool 
         let mut alone = Dict::new();
         let path: Vec<String> = key.split('.').map(str::to_owned).collect();
         environment::insert_at_path(&mut alone, &path, value.clone());
-        let message = match (security::find_fault(&key, value), extract::<T>([&alone])) {
+        let message = match (faults::find_security_fault(&key, value), extract::<T>([&alone])) {
             (Some(fault), _) => format!("{source} {fault}"),
             (None, Err(error)) => format!("{source}: {}", error.kind),
             (None, Ok(_)) => continue,

@@ -1,6 +1,7 @@
 //! Building blocks for server processes.
 //!
 //! - [`config`] reads the configuration: a TOML file, `SWITCHBOARD_*` variables and flags.
+//!   [`settings!`] declares its keys, and [`shared_settings`] has those of several processes.
 //! - [`bind`], [`http`] and [`grpc`] listen and serve. [`tls`] issues and loads certificates.
 //! - [`event_loops`] keeps the work of a message on one thread.
 //! - [`http_client`] sends requests to other servers. [`url`] checks their URLs.
@@ -31,6 +32,7 @@ pub mod limits;
 pub mod metrics;
 pub mod open_files;
 mod readiness;
+pub mod shared_settings;
 mod shutdown;
 pub mod telemetry;
 pub mod tls;

@@ -20,7 +20,10 @@ use tracing_subscriber::{
 
 pub use self::log_throttle::LogThrottle;
 use self::{event_writer::EventWriter, log_writer::LogWriter};
-use crate::{config::Faults, limits::LOG_FLUSH_MAX};
+use crate::{
+    config::{Faults, SettingType, ValueKind},
+    limits::LOG_FLUSH_MAX,
+};
 
 /// The writer of the process; set by [`init`].
 static WRITER: OnceLock<LogWriter> = OnceLock::new();
@@ -36,18 +39,18 @@ pub enum LogFormat {
     Json,
 }
 
-/// The section `[log]` of each configuration.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LogConfig {
-    /// A filter in the syntax of `EnvFilter`, for example `info,switchboard_store=debug`.
-    pub filter: String,
-    /// `text` or `json`.
-    pub format: LogFormat,
+impl SettingType for LogFormat {
+    const KIND: ValueKind = ValueKind::Text;
 }
 
-impl Default for LogConfig {
-    fn default() -> Self {
-        Self { filter: "info".to_owned(), format: LogFormat::Text }
+crate::settings! {
+    /// The section `[log]` of each configuration.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    pub struct LogConfig {
+        /// A filter in the syntax of `EnvFilter`, for example `info,switchboard_store=debug`.
+        pub filter: String = "info".to_owned(),
+        /// `text` or `json`.
+        pub format: LogFormat,
     }
 }
 

@@ -6,7 +6,9 @@ use serde::{Deserialize, Serialize};
 use switchboard_api::limits as contract;
 use switchboard_engine::{AccessPolicy, Formats, Rules};
 use switchboard_process::{
-    config::{Config, Faults},
+    config::{Config, Faults, SettingType, ValueKind},
+    settings,
+    shared_settings::{SharedSettings, loopback},
     telemetry::LogConfig,
     tls::CredentialFiles,
     traces::TracesConfig,
@@ -14,67 +16,84 @@ use switchboard_process::{
 
 use crate::limits::LOGINS_PER_CORE_PER_S;
 
-/// The configuration of a store process. The fields are the keys of its TOML file.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct StoreConfig {
-    /// The data directory, which is created if it does not exist. Required.
-    pub data: PathBuf,
-    /// The id of this node, at least 1. It must differ from the ids of all other nodes, including
-    /// removed ones.
-    pub node_id: u64,
-    /// Create a one-node cluster at the first start.
-    pub single: bool,
-    /// The number of shards of a new cluster: a power of two from 1 to 4,096, which
-    /// `shard split` can raise later. In `dev`, 0 means about one for each core, from 4 to 16.
-    pub shards: u32,
-    /// The address of the gRPC server. Port 0 selects a free port.
-    pub listen: SocketAddr,
-    /// The host:port at which other processes reach the gRPC server. Default: the bound address.
-    pub advertise: String,
-    /// The address for health checks, metrics, the console and the HTTP API.
-    pub http: SocketAddr,
-    /// The address for the Redis protocol. Default: none. Clients need an API key with the scope
-    /// `values` if the address is not loopback, or if the cluster has certificates.
-    pub listen_resp: Option<SocketAddr>,
-    /// A PEM file with the certificate chain for `listen_resp`, which then accepts only TLS.
-    pub tls_resp_cert: Option<PathBuf>,
-    /// A PEM file with the private key of `tls_resp_cert`.
-    pub tls_resp_key: Option<PathBuf>,
-    /// Serve unencrypted connections on addresses other than loopback, and let every client make
-    /// operator calls.
-    pub insecure: bool,
-    /// The certificate of this node, for connections with other processes.
-    #[serde(flatten)]
-    pub credentials: CredentialFiles,
-    /// How long a gateway or chat process counts as alive without a renewal, in ms;
-    /// 1,000 to 600,000.
-    pub lease_ms: u64,
-    /// Logins per second that all gateways together may accept. The node that leads the meta group
-    /// divides this budget among the gateways, and reduces it as proposals queue up. 0 means
-    /// up to 10,000 for each core of that node, and fewer while logins delay commits; at most
-    /// 1,000,000.
-    pub logins_per_second: u32,
-    /// Bytes of log that a shard writes between two checkpoints, or the size of its last checkpoint
-    /// if that is more; 1 MiB to 16 GiB.
-    pub checkpoint_bytes: u64,
-    /// If the log grows beyond this size, the shard that still needs the oldest segment writes a
-    /// checkpoint; 16 MiB to 1 TiB.
-    pub log_bytes_max: u64,
-    /// The size of a log segment; 4 MiB to 256 MiB.
-    pub segment_bytes: u64,
-    /// Who may write to users who have no policy of their own: `everybody` or `allowed_only`. Give
-    /// all nodes the same value. Needs format 5.
-    pub access_policy: DefaultPolicy,
-    /// The limits of mailboxes and devices.
-    pub limits: LimitsConfig,
-    /// What the process logs to standard error.
-    pub log: LogConfig,
-    /// Which messages are traced, and where their spans go.
-    pub traces: TracesConfig,
-    /// The formats that the node reads. Not configurable: only tests change them.
-    #[serde(skip)]
-    pub formats: Formats,
+/// openraft logs every election of every group at INFO, so only its errors are logged.
+const LOG_FILTER: &str = "info,openraft=error";
+
+settings! {
+    /// The configuration of a store process. The fields are the keys of its TOML file.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct StoreConfig {
+        /// Data directory; created if missing. Required.
+        #[flag(value = "DIR")]
+        pub data: PathBuf,
+        /// Id of this node, at least 1.
+        ///
+        /// It must differ from the ids of all other nodes, including removed ones.
+        #[flag]
+        pub node_id: u64 = 1,
+        /// Create a cluster that has only this node, when the node starts for the first time.
+        #[flag]
+        pub single: bool,
+        /// Number of shards of a new cluster: a power of two from 1 to 4,096, which `shard split`
+        /// can raise later. In `dev`, 0 means about one for each core, from 4 to 16.
+        #[flag]
+        pub shards: u32 = contract::SHARDS_DEFAULT,
+        #[shared(SharedSettings)]
+        pub listen: SocketAddr = loopback(7400),
+        #[shared(SharedSettings)]
+        pub advertise: String = String::new(),
+        /// It also serves the console and the HTTP API.
+        #[shared(SharedSettings)]
+        pub http: SocketAddr = loopback(7401),
+        /// Address for the Redis protocol, such as 127.0.0.1:6379. Without it, that protocol is
+        /// off.
+        ///
+        /// Clients need an API key with the scope `values` if the address is not loopback, or if
+        /// the cluster has certificates.
+        #[flag]
+        pub listen_resp: Option<SocketAddr>,
+        /// PEM file with the certificate chain for `listen_resp`, which then accepts only TLS.
+        #[flag]
+        pub tls_resp_cert: Option<PathBuf>,
+        /// PEM file with the private key of `tls_resp_cert`.
+        #[flag]
+        pub tls_resp_key: Option<PathBuf>,
+        /// Every client may then make operator calls.
+        #[shared(SharedSettings)]
+        pub insecure: bool,
+        #[shared(SharedSettings)]
+        #[serde(flatten)]
+        pub credentials: CredentialFiles,
+        /// How long a gateway or chat process counts as alive without a renewal, in ms; 1,000 to
+        /// 600,000.
+        pub lease_ms: u64 = contract::LEASE_MS,
+        /// Logins per second that all gateways together may accept. The node that leads the meta
+        /// group divides this budget among the gateways, and reduces it as proposals queue up. 0
+        /// means up to 10,000 for each core of that node, and fewer while logins delay commits; at
+        /// most 1,000,000.
+        pub logins_per_second: u32,
+        /// Bytes of log that a shard writes between two checkpoints, or the size of its last
+        /// checkpoint if that is more; 1 MiB to 16 GiB.
+        pub checkpoint_bytes: u64 = switchboard_raft::limits::CHECKPOINT_BYTES,
+        /// If the log grows beyond this size, the shard that still needs the oldest segment writes
+        /// a checkpoint; 16 MiB to 1 TiB.
+        pub log_bytes_max: u64 = switchboard_raft::limits::LOG_BYTES_MAX,
+        /// The size of a log segment; 4 MiB to 256 MiB.
+        pub segment_bytes: u64 = 64 << 20,
+        /// Who may write to users who have no policy of their own: `everybody` or `allowed_only`.
+        /// Give all nodes the same value. Needs format 5.
+        pub access_policy: DefaultPolicy = DefaultPolicy::Everybody,
+        /// The limits of mailboxes and devices.
+        pub limits: LimitsConfig,
+        #[shared(SharedSettings)]
+        pub log: LogConfig = LogConfig { filter: LOG_FILTER.to_owned(), ..LogConfig::default() },
+        #[shared(SharedSettings)]
+        pub traces: TracesConfig,
+        /// The formats that the node reads. Not configurable: only tests change them.
+        #[serde(skip)]
+        pub formats: Formats = Formats::OF_THIS_BUILD,
+    }
 }
 
 /// Who may write to users who have no policy of their own.
@@ -88,6 +107,10 @@ pub enum DefaultPolicy {
     AllowedOnly,
 }
 
+impl SettingType for DefaultPolicy {
+    const KIND: ValueKind = ValueKind::Text;
+}
+
 impl From<DefaultPolicy> for AccessPolicy {
     fn from(policy: DefaultPolicy) -> Self {
         match policy {
@@ -97,83 +120,39 @@ impl From<DefaultPolicy> for AccessPolicy {
     }
 }
 
-/// Limits of mailboxes, devices, duplicate detection and proposals. The limits on waiting commands
-/// and on memory apply to the shards that this node leads. The other limits are replicated state.
-/// After a restart with changed values, each shard's leader proposes them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct LimitsConfig {
-    /// Maximum number of messages in a mailbox; 10 to 1,000,000.
-    pub mailbox_messages_max: u32,
-    /// Maximum total size of the message bodies in a mailbox; 64 KiB to 16 GiB.
-    pub mailbox_bytes_max: u64,
-    /// Maximum number of devices per user, including the primary one; 1 to 16.
-    pub devices_max: u16,
-    /// The default and longest time to live of a message, in ms; 1 second to 30 days.
-    pub ttl_ms_max: u64,
-    /// How far back a shard detects duplicate message ids, in ms of log time; 1 second to 1 day.
-    pub dedup_horizon_ms: u64,
-    /// How many message ids a shard keeps to detect duplicates; 1,000 to 100,000,000.
-    pub dedup_ids_max: u32,
-    /// Drop the oldest messages of a full mailbox to make room, although they were already reported
-    /// as sent. If false, new messages are refused (MAILBOX_FULL). A user's message drops only
-    /// messages of the same sender.
-    pub mailbox_drop_oldest: bool,
-    /// The memory that all values of the cluster may take, counted once for all replicas; at least
-    /// 1 MiB. Each shard gets an equal part, and refuses to grow beyond it. Give all nodes the same value.
-    pub value_memory_bytes_max: u64,
-    /// Maximum number of queued commands per shard. Further commands are refused (OVERLOADED).
-    pub waiting_items_max: usize,
-    /// Maximum total size of the queued commands per shard. Further commands are refused
-    /// (OVERLOADED).
-    pub waiting_bytes_max: usize,
-}
-
-impl Default for StoreConfig {
-    fn default() -> Self {
-        Self {
-            data: PathBuf::new(),
-            node_id: 1,
-            single: false,
-            shards: contract::SHARDS_DEFAULT,
-            listen: SocketAddr::from(([127, 0, 0, 1], 7400)),
-            advertise: String::new(),
-            http: SocketAddr::from(([127, 0, 0, 1], 7401)),
-            listen_resp: None,
-            tls_resp_cert: None,
-            tls_resp_key: None,
-            insecure: false,
-            credentials: CredentialFiles::default(),
-            lease_ms: contract::LEASE_MS,
-            logins_per_second: 0,
-            checkpoint_bytes: switchboard_raft::limits::CHECKPOINT_BYTES,
-            log_bytes_max: switchboard_raft::limits::LOG_BYTES_MAX,
-            segment_bytes: 64 << 20,
-            access_policy: DefaultPolicy::Everybody,
-            limits: LimitsConfig::default(),
-            // openraft logs every election of every group at INFO, so only its errors are logged.
-            log: LogConfig { filter: "info,openraft=error".to_owned(), ..LogConfig::default() },
-            traces: TracesConfig::default(),
-            formats: Formats::OF_THIS_BUILD,
-        }
-    }
-}
-
-impl Default for LimitsConfig {
-    fn default() -> Self {
-        let rules = Rules::default();
-        Self {
-            mailbox_messages_max: rules.mailbox_messages_max,
-            mailbox_bytes_max: rules.mailbox_bytes_max,
-            devices_max: rules.devices_max,
-            ttl_ms_max: rules.ttl_ms_max,
-            dedup_horizon_ms: rules.dedup_horizon_ms,
-            dedup_ids_max: rules.dedup_ids_max,
-            mailbox_drop_oldest: rules.drop_oldest,
-            value_memory_bytes_max: switchboard_engine::limits::VALUE_MEMORY_BYTES_MAX,
-            waiting_items_max: switchboard_raft::limits::WAITING_ITEMS_MAX,
-            waiting_bytes_max: switchboard_raft::limits::WAITING_BYTES_MAX,
-        }
+settings! {
+    /// Limits of mailboxes, devices, duplicate detection and proposals. The limits on waiting
+    /// commands and on memory apply to the shards that this node leads. The other limits are
+    /// replicated state. After a restart with changed values, each shard's leader proposes them.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct LimitsConfig {
+        /// Maximum number of messages in a mailbox; 10 to 1,000,000.
+        pub mailbox_messages_max: u32 = Rules::default().mailbox_messages_max,
+        /// Maximum total size of the message bodies in a mailbox; 64 KiB to 16 GiB.
+        pub mailbox_bytes_max: u64 = Rules::default().mailbox_bytes_max,
+        /// Maximum number of devices per user, including the primary one; 1 to 16.
+        pub devices_max: u16 = Rules::default().devices_max,
+        /// The default and longest time to live of a message, in ms; 1 second to 30 days.
+        pub ttl_ms_max: u64 = Rules::default().ttl_ms_max,
+        /// How far back a shard detects duplicate message ids, in ms of log time; 1 second to 1
+        /// day.
+        pub dedup_horizon_ms: u64 = Rules::default().dedup_horizon_ms,
+        /// How many message ids a shard keeps to detect duplicates; 1,000 to 100,000,000.
+        pub dedup_ids_max: u32 = Rules::default().dedup_ids_max,
+        /// Drop the oldest messages of a full mailbox to make room, although they were already
+        /// reported as sent. If false, new messages are refused (MAILBOX_FULL). A user's message
+        /// drops only messages of the same sender.
+        pub mailbox_drop_oldest: bool = Rules::default().drop_oldest,
+        /// The memory that all values of the cluster may take, counted once for all replicas; at
+        /// least 1 MiB. Each shard gets an equal part, and refuses to grow beyond it. Give all
+        /// nodes the same value.
+        pub value_memory_bytes_max: u64 = switchboard_engine::limits::VALUE_MEMORY_BYTES_MAX,
+        /// Maximum number of queued commands per shard. Further commands are refused (OVERLOADED).
+        pub waiting_items_max: usize = switchboard_raft::limits::WAITING_ITEMS_MAX,
+        /// Maximum total size of the queued commands per shard. Further commands are refused
+        /// (OVERLOADED).
+        pub waiting_bytes_max: usize = switchboard_raft::limits::WAITING_BYTES_MAX,
     }
 }
 

@@ -3,62 +3,51 @@
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use switchboard_process::config::Faults;
+use switchboard_process::{config::Faults, settings};
 
 /// The length of Apple's key ids and team ids.
 const APPLE_ID_BYTES: usize = 10;
 /// With this many bytes, a payload stays below the limit of 4,096 even if all are escaped.
 const ALERT_BYTES_MAX: usize = 512;
 
-/// The configuration of Apple's push service. It is disabled without `key_file`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct ApnsConfig {
-    /// The `.p8` file with the key from Apple's developer account. Enables APNs.
-    pub key_file: Option<PathBuf>,
-    /// The id of this key, 10 characters.
-    pub key_id: String,
-    /// The id of the developer team, 10 characters.
-    pub team_id: String,
-    /// The bundle id of the app.
-    pub topic: String,
-    /// Use Apple's development environment, for apps that Xcode has installed. Apps from TestFlight
-    /// and the App Store need the production environment.
-    pub sandbox: bool,
-    /// Another server than that of the environment, such as `https://api.push.apple.com:2197`.
-    pub url: Option<String>,
-    /// The text of the notification, also on Apple devices that are reached through FCM; 1 to 512
-    /// bytes.
-    pub alert: String,
-    /// Wake the app in the background instead of showing `alert`. Apple delivers only a few such
-    /// wake-ups an hour.
-    pub background: bool,
+settings! {
+    /// The configuration of Apple's push service. It is disabled without `key_file`.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct ApnsConfig {
+        /// The `.p8` file with the key from Apple's developer account. Enables APNs.
+        pub key_file: Option<PathBuf>,
+        /// The id of this key, 10 characters.
+        pub key_id: String,
+        /// The id of the developer team, 10 characters.
+        pub team_id: String,
+        /// The bundle id of the app.
+        pub topic: String,
+        /// Use Apple's development environment, for apps that Xcode has installed. Apps from
+        /// TestFlight and the App Store need the production environment.
+        pub sandbox: bool,
+        /// Another server than that of the environment, such as `https://api.push.apple.com:2197`.
+        pub url: Option<String>,
+        /// The text of the notification, also on Apple devices that are reached through FCM; 1 to
+        /// 512 bytes.
+        pub alert: String = "New message".to_owned(),
+        /// Wake the app in the background instead of showing `alert`. Apple delivers only a few
+        /// such wake-ups an hour.
+        pub background: bool,
+    }
 }
 
-/// The configuration of Firebase Cloud Messaging. It is disabled without `service_account_file`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct FcmConfig {
-    /// The JSON file with the key of a service account that may send messages. Enables FCM.
-    pub service_account_file: Option<PathBuf>,
-    /// The Firebase project of the app, if it is not that of the service account.
-    pub project_id: Option<String>,
-    /// Another server than `https://fcm.googleapis.com`.
-    pub url: Option<String>,
-}
-
-impl Default for ApnsConfig {
-    fn default() -> Self {
-        Self {
-            key_file: None,
-            key_id: String::new(),
-            team_id: String::new(),
-            topic: String::new(),
-            sandbox: false,
-            url: None,
-            alert: "New message".to_owned(),
-            background: false,
-        }
+settings! {
+    /// The configuration of Firebase Cloud Messaging: off without `service_account_file`.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct FcmConfig {
+        /// The JSON file with the key of a service account that may send messages. Enables FCM.
+        pub service_account_file: Option<PathBuf>,
+        /// The Firebase project of the app, if it is not that of the service account.
+        pub project_id: Option<String>,
+        /// Another server than `https://fcm.googleapis.com`.
+        pub url: Option<String>,
     }
 }
 

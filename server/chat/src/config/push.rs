@@ -1,74 +1,68 @@
-//! The section `[push]`: wake-ups for devices that are not connected.
+//! The sections `[push]` and `[events]`: wake-ups for devices that are not connected, and events
+//! for the operator's back end.
 
 use std::{num::NonZeroU16, path::PathBuf, time::Duration};
 
 use hyper::Uri;
 use serde::{Deserialize, Serialize};
-use switchboard_process::config::{Faults, string_list};
+use switchboard_process::{
+    config::{Faults, string_list},
+    settings,
+};
 
 use super::native_push::{ApnsConfig, FcmConfig};
 use crate::limits;
 
-/// The configuration of wake-ups. Wake-ups are disabled unless a webhook or a push service is set.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct PushConfig {
-    /// The URL of the webhook. `http://` is allowed only for loopback addresses, or with
-    /// `insecure`.
-    pub webhook: Option<String>,
-    /// A file with the secret that signs requests to the webhook, at least 32 bytes. To rotate the
-    /// secret, put a second one on the next line.
-    pub webhook_secret_file: Option<PathBuf>,
-    /// A file with the VAPID key, a P-256 private key (PEM, PKCS#8). Enables Web Push.
-    pub vapid_key_file: Option<PathBuf>,
-    /// The contact address for push services: a `mailto:` or `https:` URL.
-    pub vapid_subject: String,
-    /// The allowed push services, including their subdomains: `host` for port 443, or `host:port`.
-    /// A `*` in the first label of a host name matches any characters except a dot.
-    #[serde(deserialize_with = "string_list")]
-    pub web_push_hosts: Vec<String>,
-    /// A PEM file with certificates to trust in addition to those of the system.
-    pub ca_file: Option<PathBuf>,
-    /// The minimum time between two wake-ups of a device, ms; 100 to 86,400,000.
-    pub interval_ms: u64,
-    /// The maximum number of tracked devices. A device is tracked while it waits for a wake-up, and
-    /// for `interval_ms` after it. Further wake-ups are dropped and counted.
-    pub devices_max: usize,
-    /// The maximum number of attempts for a request to the webhook; 1 to 20. After the last
-    /// attempt, the devices are looked up again, and a new request is sent for the devices that
-    /// still have messages.
-    pub attempts_max: u32,
-    /// The timeout of an attempt, ms; 10 to 60,000.
-    pub timeout_ms: u64,
-    /// The pause after the first failed attempt, ms. Each further pause is twice as long, with
-    /// jitter. Attempts continue as long as the device has a message in its mailbox.
-    pub backoff_ms: u64,
-    /// The longest pause between attempts, ms.
-    pub backoff_max_ms: u64,
-    /// Apple's push service, for push tokens that begin with `apns:`.
-    pub apns: ApnsConfig,
-    /// Firebase Cloud Messaging, for push tokens that begin with `fcm:`.
-    pub fcm: FcmConfig,
-}
-
-impl Default for PushConfig {
-    fn default() -> Self {
-        Self {
-            webhook: None,
-            webhook_secret_file: None,
-            vapid_key_file: None,
-            vapid_subject: String::new(),
-            web_push_hosts: limits::WEB_PUSH_HOSTS.map(str::to_owned).to_vec(),
-            ca_file: None,
-            interval_ms: limits::PUSH_INTERVAL_MS,
-            devices_max: limits::PUSH_DEVICES,
-            attempts_max: limits::PUSH_ATTEMPTS,
-            timeout_ms: limits::PUSH_TIMEOUT_MS,
-            backoff_ms: limits::PUSH_BACKOFF_MS,
-            backoff_max_ms: limits::PUSH_BACKOFF_MAX_MS,
-            apns: ApnsConfig::default(),
-            fcm: FcmConfig::default(),
-        }
+settings! {
+    /// The configuration of wake-ups. They are off unless a webhook or a push service is set.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct PushConfig {
+        /// URL to which wake-ups for offline devices are posted.
+        ///
+        /// `http://` is allowed only for loopback addresses, or with `insecure`.
+        #[flag(value = "URL")]
+        pub webhook: Option<String>,
+        /// File with the secret that signs requests to `push.webhook`; at least 32 bytes.
+        ///
+        /// To rotate the secret, put a second one on the next line.
+        #[flag(long = "push-secret-file")]
+        pub webhook_secret_file: Option<PathBuf>,
+        /// File with the VAPID key, which enables Web Push to browsers: a P-256 private key in PEM
+        /// (PKCS#8).
+        #[flag(long = "vapid-key-file")]
+        pub vapid_key_file: Option<PathBuf>,
+        /// Contact for operators of Web Push services, as a mailto: or https: URL.
+        #[flag(long = "vapid-subject", value = "URL")]
+        pub vapid_subject: String,
+        /// The allowed push services, including their subdomains: `host` for port 443, or
+        /// `host:port`. A `*` in the first label of a host name matches any characters except a
+        /// dot.
+        #[serde(deserialize_with = "string_list")]
+        pub web_push_hosts: Vec<String> = limits::WEB_PUSH_HOSTS.map(str::to_owned).to_vec(),
+        /// A PEM file with certificates to trust in addition to those of the system.
+        pub ca_file: Option<PathBuf>,
+        /// Shortest time between two wake-ups of one device, ms; 100 to 86,400,000.
+        #[flag(value = "MS")]
+        pub interval_ms: u64 = limits::PUSH_INTERVAL_MS,
+        /// The maximum number of tracked devices. A device is tracked while it waits for a wake-up,
+        /// and for `interval_ms` after it. Further wake-ups are dropped and counted.
+        pub devices_max: usize = limits::PUSH_DEVICES,
+        /// The maximum number of attempts for a request to the webhook; 1 to 20. After the last
+        /// attempt, the devices are looked up again, and a new request is sent for the devices that
+        /// still have messages.
+        pub attempts_max: u32 = limits::PUSH_ATTEMPTS,
+        /// The timeout of an attempt, ms; 10 to 60,000.
+        pub timeout_ms: u64 = limits::PUSH_TIMEOUT_MS,
+        /// The pause after the first failed attempt, ms. Each further pause is twice as long, with
+        /// jitter. Attempts continue as long as the device has a message in its mailbox.
+        pub backoff_ms: u64 = limits::PUSH_BACKOFF_MS,
+        /// The longest pause between attempts, ms.
+        pub backoff_max_ms: u64 = limits::PUSH_BACKOFF_MAX_MS,
+        /// Apple's push service, for push tokens that begin with `apns:`.
+        pub apns: ApnsConfig,
+        /// Firebase Cloud Messaging, for push tokens that begin with `fcm:`.
+        pub fcm: FcmConfig,
     }
 }
 
@@ -127,6 +121,32 @@ impl PushConfig {
     }
 }
 
+settings! {
+    /// The configuration of events. Events are disabled if no webhook is set. Timeouts, retries and
+    /// trusted certificates are configured in [`PushConfig`].
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    pub struct EventsConfig {
+        /// URL to which events are posted: a device connects or disconnects, or a message is stored
+        /// for an offline device.
+        ///
+        /// `http://` is allowed only for loopback addresses, or with `insecure`.
+        #[flag(value = "URL")]
+        pub webhook: Option<String>,
+        /// File with the secret that signs requests to `events.webhook`; at least 32 bytes.
+        ///
+        /// It has the format of `push.webhook_secret_file`.
+        #[flag(long = "events-secret-file")]
+        pub webhook_secret_file: Option<PathBuf>,
+    }
+}
+
+impl EventsConfig {
+    pub(super) fn validate(&self, insecure: bool, faults: &mut Faults) {
+        check_webhook("events", &self.webhook, &self.webhook_secret_file, insecure, faults);
+    }
+}
+
 /// Whether `subject` is a `mailto:` or `https:` URI (RFC 8292). Apple refuses spaces and angle
 /// brackets.
 fn is_contact(subject: &str) -> bool {
@@ -144,7 +164,7 @@ fn is_contact(subject: &str) -> bool {
 }
 
 /// Checks the URL and the secret of a webhook.
-pub(super) fn check_webhook(
+fn check_webhook(
     section: &str,
     url: &Option<String>,
     secret_file: &Option<PathBuf>,

@@ -3,52 +3,37 @@
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use switchboard_process::config::Faults;
+use switchboard_process::{config::Faults, settings};
 
-/// All gateways of a cluster need the same directory or bucket, and no other cluster may use it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-#[non_exhaustive]
-pub struct AttachmentsConfig {
-    /// The directory, if `s3_url` is unset. Default: `attachments` in the data directory of `dev`,
-    /// in systemd's `STATE_DIRECTORY`, or else in the working directory.
-    pub directory: Option<PathBuf>,
-    /// Uploads into the directory leave this much of its disk free.
-    pub reserve_bytes: u64,
-    /// The address of an S3-compatible service, without the bucket.
-    pub s3_url: Option<String>,
-    /// The bucket, which must exist.
-    pub s3_bucket: String,
-    /// The region that requests are signed for.
-    pub s3_region: String,
-    /// The id of the access key. Credentials are never looked up anywhere else.
-    pub s3_access_key_id: String,
-    /// A file with the secret of the access key.
-    pub s3_secret_file: Option<PathBuf>,
-    /// The attachments that one user may have stored. 0 refuses attachments and backups.
-    pub quota_bytes: u64,
-    /// How long an attachment is kept, days; 31 to 3,650. A message waits for 30 days, and is then
-    /// repeated once.
-    pub retention_days: u32,
-    /// How often files that have expired or whose user was erased are deleted, ms; 100 to
-    /// 604,800,000. They cannot be read meanwhile.
-    pub sweep_ms: u64,
-}
-
-impl Default for AttachmentsConfig {
-    fn default() -> Self {
-        Self {
-            directory: None,
-            reserve_bytes: 1 << 30,
-            s3_url: None,
-            s3_bucket: String::new(),
-            s3_region: "us-east-1".to_owned(),
-            s3_access_key_id: String::new(),
-            s3_secret_file: None,
-            quota_bytes: 10 << 30,
-            retention_days: 62,
-            sweep_ms: 3_600_000,
-        }
+settings! {
+    /// All gateways of a cluster need the same directory or bucket. No other cluster may use it.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default)]
+    #[non_exhaustive]
+    pub struct AttachmentsConfig {
+        /// The directory, if `s3_url` is unset. Default: `attachments` in the data directory of
+        /// `dev`, in systemd's `STATE_DIRECTORY`, or else in the working directory.
+        pub directory: Option<PathBuf>,
+        /// Uploads into the directory leave this much of its disk free.
+        pub reserve_bytes: u64 = 1 << 30,
+        /// The address of an S3-compatible service, without the bucket.
+        pub s3_url: Option<String>,
+        /// The bucket, which must exist.
+        pub s3_bucket: String,
+        /// The region that requests are signed for.
+        pub s3_region: String = "us-east-1".to_owned(),
+        /// The id of the access key. Credentials are never looked up anywhere else.
+        pub s3_access_key_id: String,
+        /// A file with the secret of the access key.
+        pub s3_secret_file: Option<PathBuf>,
+        /// The attachments that one user may have stored. 0 refuses attachments and backups.
+        pub quota_bytes: u64 = 10 << 30,
+        /// How long an attachment is kept, days; 31 to 3,650. A message waits for 30 days, and is
+        /// then repeated once.
+        pub retention_days: u32 = 62,
+        /// How often files that have expired or whose user was erased are deleted, ms; 100 to
+        /// 604,800,000. They cannot be read meanwhile.
+        pub sweep_ms: u64 = 3_600_000,
     }
 }
 

@@ -1,9 +1,9 @@
 //! The sockets on which devices connect.
 
-use std::{net::SocketAddr, sync::Arc};
+use std::{io, net::SocketAddr, sync::Arc};
 
 use rustls::ServerConfig;
-use switchboard_process::{bind, tls::Identity};
+use switchboard_process::{BindError, bind, tls::Identity};
 use tokio::net::TcpListener;
 
 use super::quic;
@@ -64,7 +64,12 @@ impl Listeners {
                 let tls = identity.server_config(&[ALPN_FRAMES])?;
                 let endpoint = quic::StatelessResetKey::of_gateway(config)
                     .and_then(|reset_key| quic::bind(tls, reset_key, address, config.keepalive()));
-                let error = |source| GatewayStartError::Quic { address, source };
+                let error = |source: io::Error| match source.kind() {
+                    io::ErrorKind::AddrInUse => {
+                        BindError::InUse { address, key: "listen_quic".to_owned() }.into()
+                    }
+                    _ => GatewayStartError::Quic { address, source },
+                };
                 quic = Some(endpoint.map_err(error)?);
             }
         }
@@ -72,7 +77,7 @@ impl Listeners {
     }
 
     /// The bound addresses, by name.
-    pub(crate) fn addresses(&self) -> std::io::Result<Vec<(&'static str, SocketAddr)>> {
+    pub(crate) fn addresses(&self) -> io::Result<Vec<(&'static str, SocketAddr)>> {
         let mut addresses = Vec::new();
         for listener in &self.tcp {
             addresses.push((listener.name, listener.socket.local_addr()?));

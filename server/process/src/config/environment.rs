@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use figment::value::{Dict, Tag, Value};
 
-use super::{schema, security, values::split_list};
+use super::{declaration::split_list, faults::is_left_empty, schema};
 
 const PREFIX: &str = "SWITCHBOARD_";
 
@@ -58,7 +58,7 @@ pub(super) fn read(variables: &BTreeMap<String, String>, valid_keys: &Dict) -> E
                 read.ignored.push(format!("{name} (`{text}` is the address of a Service)"));
             }
             // This stays a string, because an empty list would not be refused.
-            Some(_) if security::is_left_empty(&path.join("."), text) => {
+            Some(_) if is_left_empty(&path.join("."), text) => {
                 insert_at_path(&mut read.values, &path, Value::from(text.as_str()));
             }
             Some(default) => insert_at_path(&mut read.values, &path, parse(text, default)),
@@ -83,7 +83,9 @@ fn describe_unknown(name: &str, path: &[String], valid_keys: &Dict) -> String {
     }
 }
 
-fn variable_name(key: &str) -> String {
+/// Returns the name of the environment variable that sets `key`, such as `limits.ttl_ms_max`.
+#[must_use]
+pub fn variable_name(key: &str) -> String {
     format!("{PREFIX}{}", key.replace('.', SECTION_SEPARATOR).to_uppercase())
 }
 

@@ -1,6 +1,8 @@
-//! Collects the faults of a configuration, so that all of them are reported at once.
+//! Checks the values of a configuration, and collects the faults to report all of them at once.
 
 use std::{fmt, net::SocketAddr};
+
+use figment::value::Value;
 
 use crate::url::{hide_secrets, parse_protected};
 
@@ -63,6 +65,38 @@ impl Faults {
         }
     }
 
+    /// Checks the setting `store`.
+    pub fn check_store_addresses(&mut self, addresses: &[String]) {
+        let message = "is empty: give the host:port of at least one node";
+        self.check(!addresses.is_empty(), "store", message);
+        for address in addresses {
+            let message = format!("has the invalid address `{address}`: must be host:port");
+            self.check(is_host_port(address), "store", &message);
+        }
+    }
+
+    /// Checks the setting `name`.
+    pub fn check_name(&mut self, name: Option<&str>, bytes_max: usize) {
+        let Some(name) = name else { return };
+        self.check_range("name", name.len(), 1, bytes_max);
+        self.check(!name.contains(char::is_control), "name", "has control characters");
+    }
+
+    /// Checks that other processes can connect to `advertise`, or to `listen` if that is unset.
+    pub fn check_advertise(
+        &mut self,
+        advertise: Option<&str>,
+        listen: SocketAddr,
+        bytes_max: usize,
+    ) {
+        let Some(address) = advertise else {
+            let message = "is missing: set it when `listen` is the address of all interfaces";
+            return self.check(!listen.ip().is_unspecified(), "advertise", message);
+        };
+        self.check(is_host_port(address), "advertise", "is invalid: must be host:port");
+        self.check_range("advertise", address.len(), 1, bytes_max);
+    }
+
     pub(crate) fn add_unknown(&mut self, key: &str, nearest: Option<&str>) {
         let message = match nearest {
             Some(nearest) => format!("is unknown; did you mean `{nearest}`?"),
@@ -92,4 +126,42 @@ impl fmt::Display for Faults {
         }
         Ok(())
     }
+}
+
+/// Whether `address` has the form `host:port`, without other parts of a URL.
+#[must_use]
+pub fn is_host_port(address: &str) -> bool {
+    address.rsplit_once(':').is_some_and(|(host, port)| {
+        !host.is_empty() && !host.contains(['/', '@', '?', '#']) && port.parse::<u16>().is_ok()
+    })
+}
+
+fn is_security_setting(key: &str) -> bool {
+    ["auth_", "cluster_", "tls_"].iter().any(|prefix| key.starts_with(prefix))
+        || ["_file", ".webhook", "allowed_origins"].iter().any(|suffix| key.ends_with(suffix))
+}
+
+/// Whether `key` is a security setting and `text` has no value.
+pub(super) fn is_left_empty(key: &str, text: &str) -> bool {
+    is_security_setting(key) && text.chars().all(|c| c.is_whitespace() || ",\"'".contains(c))
+}
+
+/// Returns what is wrong with the value of a setting that protects a server. A template that was
+/// not filled in must not turn protection off. A private key that was given in place of its path
+/// must not appear in an error.
+pub(super) fn find_security_fault(key: &str, value: &Value) -> Option<&'static str> {
+    match value {
+        Value::Array(_, items) => items.iter().find_map(|item| find_security_fault(key, item)),
+        Value::String(_, text) if is_left_empty(key, text) => {
+            Some("is empty: give it a value, or leave it out")
+        }
+        Value::String(_, text) if is_security_setting(key) && is_file_content(text) => {
+            Some("has the content of a file: save it, and give the path of the file")
+        }
+        _ => None,
+    }
+}
+
+fn is_file_content(text: &str) -> bool {
+    text.contains("-----BEGIN") || text.starts_with('{') || text.starts_with("whsec_")
 }

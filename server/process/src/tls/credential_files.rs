@@ -7,20 +7,30 @@ use switchboard_transport::{CertificateFileError, Credentials};
 
 use crate::config::Faults;
 
-/// The files with which a process proves its identity to other processes. Either all of them are
-/// set, or none.
-///
-/// Each server's configuration embeds this struct with `#[serde(flatten)]`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct CredentialFiles {
-    /// PEM file with the CA certificates of the cluster. If it is not set, processes use plain
-    /// text.
-    pub cluster_ca: Option<PathBuf>,
-    /// PEM file with the certificate of this process, for both incoming and outgoing connections.
-    pub cluster_cert: Option<PathBuf>,
-    /// PEM file with the private key of `cluster_cert`.
-    pub cluster_key: Option<PathBuf>,
+const HEADING: &str = "Certificates between processes";
+
+crate::settings! {
+    /// The files with which a process proves its identity to other processes. Either all of them
+    /// are set, or none.
+    ///
+    /// Each server's configuration embeds this struct with `#[serde(flatten)]`.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+    #[serde(default)]
+    pub struct CredentialFiles {
+        /// PEM file with the certificates of the CAs of the cluster. Without it, connections
+        /// between processes are not encrypted.
+        #[flag(heading = HEADING)]
+        pub cluster_ca: Option<PathBuf>,
+        /// PEM file with the certificate of this process, for example from `switchboard cert
+        /// issue`; reloaded when it changes.
+        ///
+        /// The process uses it for both incoming and outgoing connections.
+        #[flag(heading = HEADING)]
+        pub cluster_cert: Option<PathBuf>,
+        /// PEM file with the private key of `cluster_cert`.
+        #[flag(heading = HEADING)]
+        pub cluster_key: Option<PathBuf>,
+    }
 }
 
 /// Why credentials cannot be loaded.
