@@ -1,6 +1,5 @@
 //! One module for each command: its options, and what it does.
 
-mod auth_flags;
 pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod cell;
@@ -20,6 +19,7 @@ pub(crate) mod node;
 pub(crate) mod push;
 mod server;
 pub(crate) mod session;
+pub(crate) mod settings;
 pub(crate) mod shard;
 pub(crate) mod store;
 mod store_client;

@@ -1,42 +1,52 @@
 //! Flags for certificates, which servers and operator commands have in common.
 
-use std::path::PathBuf;
-
-use clap::Args;
-use serde::Serialize;
+use clap::{ArgMatches, Args, Command, FromArgMatches, error::ErrorKind};
 use switchboard_output::CommandError;
+use switchboard_process::config::variable_name;
 use switchboard_process::tls::{CertificateRole, CredentialFiles, ProcessCertificate};
 use switchboard_sdk::Credentials;
 
-const HEADING: &str = "Certificates between processes";
+use super::settings::{SettingFlags, leak, list_settings};
 
-/// The names of the fields are configuration keys.
-#[derive(Debug, Clone, Default, Args, Serialize)]
-pub(crate) struct CredentialArgs {
-    /// Certificate of the CA that has issued the certificates of the cluster. Without this flag,
-    /// connections are not encrypted
-    #[arg(long, value_name = "FILE", help_heading = HEADING, env = "SWITCHBOARD_CLUSTER_CA")]
-    cluster_ca: Option<PathBuf>,
-    /// Certificate of this process, for example from `switchboard cert issue`; reloaded when it
-    /// changes
-    #[arg(long, value_name = "FILE", help_heading = HEADING, env = "SWITCHBOARD_CLUSTER_CERT")]
-    cluster_cert: Option<PathBuf>,
-    /// Private key of the certificate in --cluster-cert
-    #[arg(long, value_name = "FILE", help_heading = HEADING, env = "SWITCHBOARD_CLUSTER_KEY")]
-    cluster_key: Option<PathBuf>,
+/// The flags of [`CredentialFiles`], for commands that have no configuration file.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct CredentialArgs(pub(super) CredentialFiles);
+
+impl Args for CredentialArgs {
+    fn augment_args(command: Command) -> Command {
+        let settings = list_settings::<CredentialFiles>();
+        command.args(settings.iter().filter_map(|setting| {
+            let flag = setting.flag()?.help(setting.help(&settings));
+            Some(flag.env(leak(variable_name(&setting.key))))
+        }))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+impl FromArgMatches for CredentialArgs {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let values = SettingFlags::<CredentialFiles>::from_arg_matches(matches)?.values;
+        let files = serde_json::from_value(values);
+        files.map(Self).map_err(|error| clap::Error::raw(ErrorKind::InvalidValue, error))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        Self::from_arg_matches(matches).map(|args| *self = args)
+    }
 }
 
 impl CredentialArgs {
     /// Loads the certificate and key files, if any are given.
     pub(crate) fn load(&self) -> Result<Credentials, CommandError> {
-        let CredentialArgs { cluster_ca, cluster_cert, cluster_key } = self.clone();
-        let files = CredentialFiles { cluster_ca, cluster_cert, cluster_key };
-        files.load().map_err(|error| CommandError::usage(error.to_string()))
+        self.0.load().map_err(|error| CommandError::usage(error.to_string()))
     }
 
     /// Converts these options back to command-line flags, for a child process.
     pub(crate) fn arguments(&self) -> Vec<String> {
-        let CredentialArgs { cluster_ca, cluster_cert, cluster_key } = self;
+        let CredentialFiles { cluster_ca, cluster_cert, cluster_key } = &self.0;
         let flags = [
             ("--cluster-ca", cluster_ca),
             ("--cluster-cert", cluster_cert),

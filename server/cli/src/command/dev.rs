@@ -1,16 +1,12 @@
-//! `dev`: the whole messenger in one process.
+//! `dev`: the store and the messenger in one process.
 //!
 //! The servers start in the order store, chat, gateway, and stop in the reverse order, so that the
 //! gateway can still store the last acknowledgements of its devices.
 
 mod config;
-mod flags;
-mod gateway_keys;
 mod instructions;
-mod server_settings;
-mod vapid_key;
+mod keys;
 mod web_chat;
-mod websocket_relay;
 
 use std::path::Path;
 
@@ -18,21 +14,25 @@ use clap::Args;
 use switchboard_chat::{ChatConfig, PushConfig};
 use switchboard_gateway::GatewayConfig;
 use switchboard_process::addresses;
+use switchboard_process::config::ValueKind;
 use switchboard_process::ready;
+use switchboard_process::shared_settings::loopback;
 use switchboard_sdk::{Client, ClientOptions};
 use switchboard_store::{Environment, StoreConfig};
 
 pub(crate) use self::config::DevConfig;
 use self::config::SERVER_ROLES;
-use self::flags::DevFlags;
-use self::gateway_keys::{issue_certificate, prepare_token_key};
 use self::instructions::print_instructions;
+use self::keys::{ensure_vapid_key, issue_certificate, prepare_token_key, read_vapid_public_key};
 use super::block_on_servers;
+use super::chat::start_chat;
 use super::credentials::require_roles;
+use super::gateway::gateway_error;
 use super::server::{
-    ConfigArgs, RunningServer, address_of, announce_addresses, shutdown_on_signals, start_error,
+    ConfigArgs, RunningServer, ServerLayout, address_of, announce_addresses, shutdown_on_signals,
     start_traces,
 };
+use super::settings::{SettingFlags, list_settings};
 use super::store::{start_store, write_addresses};
 use switchboard_output::{CommandError, ErrorContext};
 
@@ -54,11 +54,12 @@ const API_KEY_FILE: &str = "api-key";
   switchboard dev --cluster-ca certs/ca.pem --cluster-cert certs/all.pem \\
       --cluster-key certs/all.key
   switchboard dev --free-ports --data ./my-data      then read ./my-data/addresses.json")]
+#[command(mut_arg("data", |data| data.conflicts_with("ephemeral")))]
 pub(crate) struct DevCommand {
     #[command(flatten)]
     config: ConfigArgs,
     #[command(flatten)]
-    flags: DevFlags,
+    flags: SettingFlags<DevConfig>,
     /// Let the system choose the ports for all addresses that you do not set
     #[arg(long)]
     free_ports: bool,
@@ -67,9 +68,10 @@ pub(crate) struct DevCommand {
 impl DevCommand {
     pub(crate) fn run(mut self) -> Result<(), CommandError> {
         if self.free_ports {
-            self.flags.use_free_ports();
+            self.use_free_ports();
         }
-        let Some(mut config) = self.config.load(&self.flags, |config: &DevConfig| &config.log)?
+        let Some(mut config) =
+            self.config.load(&self.flags.values, |config: &DevConfig| &config.log)?
         else {
             return Ok(());
         };
@@ -85,6 +87,17 @@ impl DevCommand {
         let data = ephemeral.as_ref().map_or(config.data.clone(), |dir| dir.path().to_owned());
         block_on_servers(serve(&config, &data))
     }
+
+    /// Gives port 0 to each listener that is on by default and has no flag on the command line.
+    fn use_free_ports(&mut self) {
+        for setting in list_settings::<DevConfig>() {
+            let is_address = matches!(setting.declaration.kind, ValueKind::Address);
+            if is_address && !setting.default.is_null() && self.flags.values[&setting.key].is_null()
+            {
+                self.flags.values[&setting.key] = loopback(0).to_string().into();
+            }
+        }
+    }
 }
 
 async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
@@ -96,12 +109,12 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
     let mut environment = Environment::default();
     environment.pages = web_chat::router(&web_chat_servers);
     let local = environment.local.clone();
-    let mut store = start_store(store_config, environment).await?;
+    let mut store = start_store(store_config, environment, ServerLayout::Dev).await?;
     let store_address = address_of(store.addresses(), "store-grpc")
         .ok_or_else(|| CommandError::new("the store has no gRPC listener"))?;
     let store_addresses = vec![store_address.to_string()];
     let vapid_key_file =
-        config.push.vapid_key_file.clone().map_or_else(|| vapid_key::ensure_file(data), Ok)?;
+        config.push.vapid_key_file.clone().map_or_else(|| ensure_vapid_key(data), Ok)?;
     let chat_config = ChatConfig {
         store: store_addresses.clone(),
         listen: config.listen_chat,
@@ -109,9 +122,7 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
         push: PushConfig { vapid_key_file: Some(vapid_key_file.clone()), ..config.push.clone() },
         ..config.chat()
     };
-    let mut chat = switchboard_chat::start_in(chat_config, local.clone())
-        .await
-        .map_err(|error| start_error("chat", &error, error.is_configuration_error()))?;
+    let mut chat = start_chat(chat_config, local.clone(), ServerLayout::Dev).await?;
     let mut gateway_config = config.gateway();
     gateway_config.attachments.directory.get_or_insert_with(|| data.join("attachments"));
     let (certificate, key) = match gateway_config.tls_cert.take().zip(gateway_config.tls_key.take())
@@ -123,10 +134,10 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
     let gateway_config = GatewayConfig {
         store: store_addresses.clone(),
         listen: config.listen_gateway,
-        listen_tcp: Some(config.listen_tcp),
-        listen_tls: Some(config.listen_tls),
-        listen_ws: Some(config.listen_ws),
-        listen_quic: Some(config.listen_quic),
+        listen_tcp: config.listen_tcp,
+        listen_tls: config.listen_tls,
+        listen_ws: config.listen_ws,
+        listen_quic: config.listen_quic,
         tls_cert: Some(certificate),
         tls_key: Some(key),
         http: config.http_gateway,
@@ -134,13 +145,13 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
     };
     let mut gateway = switchboard_gateway::start_in(gateway_config, local)
         .await
-        .map_err(|error| start_error("gateway", &error, error.is_configuration_error()))?;
+        .map_err(|error| gateway_error(&error, ServerLayout::Dev))?;
 
     if let Some(websocket) = address_of(&gateway.addresses(), "gateway-ws") {
         let credentials = config.credentials.load().context("cannot read the certificate")?;
         let options = ClientOptions::default().with_credentials(credentials);
         let store = Client::connect(&store_addresses, options).context("cannot call the store")?;
-        let push_key = vapid_key::read_public_key(&vapid_key_file)?;
+        let push_key = read_vapid_public_key(&vapid_key_file)?;
         let _ = web_chat_servers.set(web_chat::Servers { websocket, store, push_key });
     }
     announce_addresses(&store);

@@ -3,22 +3,22 @@
 mod with_chat;
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 
 use clap::Args;
-use serde::Serialize;
-use switchboard_gateway::GatewayConfig;
+use switchboard_gateway::{GatewayConfig, GatewayServer, GatewayStartError};
 use switchboard_output::CommandError;
+use switchboard_process::{BindError, config::ConfigSources};
+use switchboard_transport::InProcessNetwork;
 
 use self::with_chat::{EmbeddedChatArgs, GatewayWithChat};
-use super::auth_flags::AuthFlags;
 use super::block_on_servers;
-use super::credentials::CredentialArgs;
-use super::server::{ConfigArgs, is_unset, run_server, start_error, start_traces};
+use super::server::{ConfigArgs, ServerLayout, run_server, start_error, start_traces};
+use super::settings::SettingFlags;
 
 /// Run a gateway, which devices connect to over TCP, WebSocket, TLS and QUIC
 ///
-/// Any number of gateways can run, each with its own name.
+/// Any number of gateways can run, each with its own name. For a second one on the same machine,
+/// add --listen 127.0.0.1:0.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard gateway --store 127.0.0.1:7400 --name gateway-1
@@ -28,87 +28,117 @@ use super::server::{ConfigArgs, is_unset, run_server, start_error, start_traces}
   switchboard gateway --name gateway-3 --tls-cert certs/gateway-3.pem \\
       --tls-key certs/gateway-3.key --auth-keys login-key.pub
   switchboard gateway --name gateway-1 --with-chat
+  switchboard gateway --name gateway-2 --with-chat --listen 127.0.0.1:0
   switchboard gateway --name gateway-1 --print-config")]
 pub(crate) struct GatewayCommand {
     #[command(flatten)]
     config: ConfigArgs,
     #[command(flatten)]
-    flags: GatewayFlags,
+    flags: SettingFlags<GatewayConfig>,
     #[command(flatten)]
     chat: EmbeddedChatArgs,
 }
 
-/// Flags that override the configuration. Field names are configuration keys.
-#[derive(Debug, Args, Serialize)]
-#[allow(rustdoc::broken_intra_doc_links, reason = "brackets of help texts are not links")]
-struct GatewayFlags {
-    /// Store nodes, as host:port [default: 127.0.0.1:7400; env: SWITCHBOARD_STORE]
-    #[arg(long, value_name = "A[,A]", value_delimiter = ',')]
-    store: Option<Vec<String>>,
-    /// Name in the store's registry. Keep the name when you restart: the new process then replaces
-    /// the old process at once [default: gateway@ADDRESS]
-    #[arg(long)]
-    name: Option<String>,
-    /// Address for gRPC, where chats connect [default: 127.0.0.1:7415]
-    #[arg(long, value_name = "A")]
-    listen: Option<SocketAddr>,
-    /// Address that chats connect to, as host:port, if it differs from --listen
-    #[arg(long, value_name = "A")]
-    advertise: Option<String>,
-    /// Address for devices over TCP [default: 127.0.0.1:7410]
-    #[arg(long, value_name = "A")]
-    listen_tcp: Option<SocketAddr>,
-    /// Address for devices over TLS, with or without WebSocket; needs a certificate [default:
-    /// 127.0.0.1:7411]
-    #[arg(long, value_name = "A")]
-    listen_tls: Option<SocketAddr>,
-    /// Address for devices over WebSocket [default: 127.0.0.1:7412]
-    #[arg(long, value_name = "A")]
-    listen_ws: Option<SocketAddr>,
-    /// Address for devices over QUIC; needs a certificate [default: 127.0.0.1:7413]
-    #[arg(long, value_name = "A")]
-    listen_quic: Option<SocketAddr>,
-    /// Certificate for TLS and QUIC, for example from `switchboard cert issue`; reloaded when it
-    /// changes
-    #[arg(long, value_name = "FILE")]
-    tls_cert: Option<PathBuf>,
-    /// Private key of the certificate in --tls-cert
-    #[arg(long, value_name = "FILE")]
-    tls_key: Option<PathBuf>,
-    #[command(flatten)]
-    #[serde(flatten)]
-    auth: AuthFlags,
-    /// Address for health checks and metrics [default: 127.0.0.1:7416]
-    #[arg(long, value_name = "A")]
-    http: Option<SocketAddr>,
-    /// Allow unencrypted connections from other machines, even if login tokens are not checked
-    #[arg(long)]
-    #[serde(skip_serializing_if = "is_unset")]
-    insecure: bool,
-    #[command(flatten)]
-    #[serde(flatten)]
-    credentials: CredentialArgs,
-}
-
 impl GatewayCommand {
     pub(crate) fn run(self) -> Result<(), CommandError> {
-        let Some(config) = self.config.load(&self.flags, |config: &GatewayConfig| &config.log)?
+        let Some(config) =
+            self.config.load(&self.flags.values, |config: &GatewayConfig| &config.log)?
         else {
             return Ok(());
         };
         let name = config.name.as_ref().or(config.advertise.as_ref());
         start_traces(&config.traces, name.map_or(config.listen.to_string(), String::clone))?;
-        if let Some(chat) = self.chat.load(&config)? {
-            let start = GatewayWithChat::start(config, chat);
-            return block_on_servers(run_server(start, |_| {}));
+        let sources = self.config.sources(&self.flags.values)?;
+        match self.chat.load(&config)? {
+            Some(chat) => {
+                let start = GatewayWithChat::start(config, chat, &sources);
+                block_on_servers(run_server(start, |_| {}))
+            }
+            None => {
+                let start = start_gateway(config, InProcessNetwork::default(), &sources);
+                block_on_servers(run_server(start, |_| {}))
+            }
         }
-        block_on_servers(async {
-            let start = async {
-                switchboard_gateway::start(config)
-                    .await
-                    .map_err(|error| start_error("gateway", &error, error.is_configuration_error()))
-            };
-            run_server(start, |_| {}).await
-        })
+    }
+}
+
+/// Starts a gateway. If `listen` has port 0, a listener that `sources` do not set gets a free port
+/// when its default is in use. The default is tried first, because devices look for it there.
+async fn start_gateway(
+    mut config: GatewayConfig,
+    local: InProcessNetwork,
+    sources: &ConfigSources,
+) -> Result<GatewayServer, CommandError> {
+    loop {
+        let error = match switchboard_gateway::start_in(config.clone(), local.clone()).await {
+            Ok(gateway) => return Ok(gateway),
+            Err(error) => error,
+        };
+        if let GatewayStartError::Bind(BindError::InUse { address, key }) = &error
+            && config.listen.port() == 0
+            && address.port() != 0
+            && !sources.sets(key)
+            && let Some(listener) = find_listener(&mut config, key)
+        {
+            tracing::warn!("{address} is in use, so `{key}` gets a free port");
+            listener.set_port(0);
+        } else {
+            return Err(gateway_error(&error, ServerLayout::Separate));
+        }
+    }
+}
+
+fn find_listener<'a>(config: &'a mut GatewayConfig, key: &str) -> Option<&'a mut SocketAddr> {
+    match key {
+        "listen_tcp" => config.listen_tcp.as_mut(),
+        "listen_tls" => config.listen_tls.as_mut(),
+        "listen_ws" => config.listen_ws.as_mut(),
+        "listen_quic" => config.listen_quic.as_mut(),
+        "http" => Some(&mut config.http),
+        _ => None,
+    }
+}
+
+pub(super) fn gateway_error(error: &GatewayStartError, layout: ServerLayout) -> CommandError {
+    match error {
+        GatewayStartError::Bind(error) => layout.bind_error("gateway", error),
+        _ => start_error("gateway", error, error.is_configuration_error()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::TcpListener;
+
+    use switchboard_process::shared_settings::loopback;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn with_port_0_in_listen_only_a_default_address_that_is_in_use_is_replaced() {
+        let other_process = TcpListener::bind(loopback(0)).unwrap();
+        let (taken, dir) = (other_process.local_addr().unwrap(), tempfile::tempdir().unwrap());
+        // `taken` stands for the defaults, because no source sets these addresses.
+        let mut config = GatewayConfig {
+            store: vec![taken.to_string()],
+            listen: loopback(0),
+            listen_tcp: Some(taken),
+            listen_ws: Some(taken),
+            http: taken,
+            ..GatewayConfig::default()
+        };
+        config.attachments.directory = Some(dir.path().to_owned());
+        let start = async |config: &GatewayConfig, sources: ConfigSources| {
+            start_gateway(config.clone(), InProcessNetwork::default(), &sources).await
+        };
+        let gateway = start(&config, ConfigSources::new()).await.unwrap();
+        assert!(gateway.addresses().iter().all(|(_, address)| *address != taken));
+
+        let variable = ("SWITCHBOARD_LISTEN_WS".to_owned(), taken.to_string());
+        let error = start(&config, ConfigSources::new().environment([variable])).await.err();
+        assert!(error.unwrap().message().contains("--listen-ws"));
+        config.listen = taken;
+        let error = start(&config, ConfigSources::new()).await.err();
+        assert!(error.unwrap().message().contains("--listen-tcp"));
     }
 }

@@ -1,11 +1,13 @@
 //! `push test`: sends one wake-up and explains the answer.
 
 use clap::{Args, Subcommand};
-use switchboard_chat::{ChatConfig, try_wake_up};
+use serde::Serialize;
+use switchboard_chat::{ChatConfig, EventsConfig, PushConfig, try_wake_up};
 use switchboard_output::{CommandError, OutputFormat};
+use switchboard_process::settings;
 
-use super::chat::NotifierFlags;
 use super::server::ConfigArgs;
+use super::settings::SettingFlags;
 
 /// Try the settings for wake-ups
 #[derive(Debug, Subcommand)]
@@ -30,13 +32,24 @@ pub(crate) struct PushTestArgs {
     #[command(flatten)]
     config: ConfigArgs,
     #[command(flatten)]
-    flags: NotifierFlags,
+    flags: SettingFlags<NotifierSettings>,
+}
+
+settings! {
+    /// The sections of a chat's configuration whose flags `push test` accepts.
+    #[derive(Debug, Serialize)]
+    pub(crate) struct NotifierSettings {
+        #[shared(ChatConfig)]
+        push: PushConfig,
+        #[shared(ChatConfig)]
+        events: EventsConfig,
+    }
 }
 
 impl PushCommand {
     pub(crate) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let PushCommand::Test(PushTestArgs { push_token, config, flags }) = self;
-        let Some(config) = config.load(&flags, |config: &ChatConfig| &config.log)? else {
+        let Some(config) = config.load(&flags.values, |config: &ChatConfig| &config.log)? else {
             return Ok(());
         };
         let trial = try_wake_up(&config.push, &push_token).await.map_err(CommandError::usage)?;

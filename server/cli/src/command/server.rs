@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
-use serde::Serialize;
+use serde_json::Value;
 use switchboard_output::{CommandError, ErrorContext, print_line};
 use switchboard_process::config::{self, Config, ConfigError, ConfigSources};
 use switchboard_process::traces::{self, TracesConfig};
-use switchboard_process::{Shutdown, announce, open_files, ready, telemetry};
+use switchboard_process::{BindError, Shutdown, announce, open_files, ready, telemetry};
 
 /// Options of every server.
 #[derive(Debug, Args)]
@@ -23,14 +23,19 @@ pub(crate) struct ConfigArgs {
 }
 
 impl ConfigArgs {
+    /// The file, the variables of this process, and `flags`.
+    pub(super) fn sources(&self, flags: &Value) -> Result<ConfigSources, CommandError> {
+        let sources = ConfigSources::new().file(self.config.as_deref()).process_environment();
+        sources.flags(flags).map_err(|error| config_error(&error))
+    }
+
     /// Loads the configuration and sets up logging; `None` if the configuration was only printed.
     pub(crate) fn load<C: Config>(
         &self,
-        flags: &impl Serialize,
+        flags: &Value,
         log: impl FnOnce(&C) -> &telemetry::LogConfig,
     ) -> Result<Option<C>, CommandError> {
-        let sources = ConfigSources::new().file(self.config.as_deref()).process_environment();
-        let sources = sources.flags(flags).map_err(|error| config_error(&error))?;
+        let sources = self.sources(flags)?;
         let config: C = sources.load().map_err(|error| config_error(&error))?;
         telemetry::init(log(&config)).context("cannot set up logging")?;
         let ignored = sources.ignored_variables::<C>();
@@ -74,6 +79,36 @@ pub(super) fn start_error(
     match is_configuration_error {
         true => CommandError::usage(message),
         false => CommandError::new(message),
+    }
+}
+
+/// Which servers a command runs. This decides which flag sets the address of a listener.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ServerLayout {
+    /// Flags and keys have the names that the server uses.
+    Separate,
+    /// A chat in a gateway. It listens on the host of `--listen`, at `--chat-port`.
+    EmbeddedChat,
+    /// `dev`, which appends the server's name to `listen` and `http`.
+    Dev,
+}
+
+impl ServerLayout {
+    /// Builds the error for a listener of `server`, with the flag that changes its address.
+    pub(super) fn bind_error(self, server: &str, error: &BindError) -> CommandError {
+        let flag_and_key = |key: &str| format!("--{} (`{key}`)", key.replace('_', "-"));
+        let is_wrong_host = matches!(error, BindError::NotHere { .. });
+        let setting = match (self, error.key()) {
+            (Self::EmbeddedChat, _) if !is_wrong_host => "--chat-port".to_owned(),
+            (Self::Dev, key @ ("listen" | "http")) => flag_and_key(&format!("{key}_{server}")),
+            (_, key) => flag_and_key(key),
+        };
+        let command_error = start_error(server, error.describe(&setting), false);
+        match (self, error) {
+            (Self::Dev, BindError::InUse { .. }) => command_error
+                .with_help("with --free-ports, the system chooses the ports that you do not set"),
+            _ => command_error,
+        }
     }
 }
 
@@ -155,12 +190,6 @@ impl RunningServer for switchboard_gateway::GatewayServer {
     async fn shutdown(self) {
         self.shutdown().await;
     }
-}
-
-/// For `skip_serializing_if`: a flag that is not given must not override the environment and the
-/// configuration file.
-pub(crate) fn is_unset(flag: &bool) -> bool {
-    !flag
 }
 
 /// Finds the address of a listener by its name, such as `store-grpc`.

@@ -8,7 +8,7 @@ use switchboard_api::v1::cluster_service_client::ClusterServiceClient;
 use switchboard_api::v1::{ItemStatus, ShardMapRequest};
 use switchboard_output::CommandError;
 use switchboard_output::format::format_with_causes;
-use switchboard_process::telemetry;
+use switchboard_process::{shared_settings::STORE_ADDRESS, telemetry};
 use switchboard_sdk::{Client, ClientOptions, Credentials};
 use switchboard_transport::{Endpoint, KeepAlive};
 use tonic::{Code, transport::Channel};
@@ -27,7 +27,7 @@ pub(crate) struct StoreArgs {
         value_name = "A[,A]",
         value_delimiter = ',',
         env = "SWITCHBOARD_STORE",
-        default_value = "127.0.0.1:7400"
+        default_value = STORE_ADDRESS
     )]
     store: Vec<String>,
     #[command(flatten)]

@@ -423,3 +423,16 @@ fn the_printed_commands_log_in_where_tokens_are_checked() {
     let output = output.output().unwrap();
     assert!(output.status.success(), "{printed}: {}", text(&output.stderr));
 }
+
+#[test]
+fn the_printed_commands_put_and_get_a_value() {
+    let data = tempfile::tempdir().unwrap();
+    let dev = DevServer::start(data.path());
+    let run_printed = |label| {
+        let printed = dev.process.wait_for_message(label);
+        assert!(printed.contains(&dev.address("store-grpc")), "{printed}");
+        run_successfully(printed.strip_prefix("switchboard ").unwrap().split(' '))
+    };
+    run_printed("Put a value:");
+    assert_eq!(run_printed("and get it:"), "hello");
+}

@@ -1,6 +1,8 @@
 //! Invalid arguments, configuration, completions and certificates.
 
-use crate::support::{command, run, run_successfully, text};
+use std::net::{TcpListener, UdpSocket};
+
+use crate::support::{TestProcess, command, run, run_successfully, text};
 
 #[test]
 fn invalid_arguments_exit_with_2_and_an_error() {
@@ -42,6 +44,46 @@ fn a_server_exits_with_1_if_a_key_file_is_missing_and_with_2_if_its_content_is_w
             let errors = text(&output.stderr);
             assert_eq!(output.status.code(), Some(exit_code), "{args:?}: {errors}");
             assert!(errors.contains(file), "{errors}");
+        }
+    }
+}
+
+#[test]
+fn the_error_for_an_address_in_use_names_the_flag_that_changes_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    run_successfully(["cert", "init", "--dir", &path("")]);
+    run_successfully(["cert", "issue", "gateway-1", "--dir", &path("")]);
+    let (tcp, udp) = (TcpListener::bind("127.0.0.1:0"), UdpSocket::bind("127.0.0.1:0"));
+    let (tcp, udp) = (tcp.unwrap(), udp.unwrap());
+    let (tcp_address, udp_address) = (tcp.local_addr().unwrap(), udp.local_addr().unwrap());
+    let gateway =
+        format!("gateway --store {tcp_address} --tls-cert gateway-1.pem --tls-key gateway-1.key");
+    let devices = "listen-tcp listen-ws listen-tls listen-quic";
+    let servers = "listen-store http-store listen-chat http-chat listen-gateway http-gateway";
+    for (line, flags) in [
+        ("store --single --data store".to_owned(), "listen http listen-resp".to_owned()),
+        (format!("chat --store {tcp_address}"), "listen http".to_owned()),
+        (gateway.clone(), format!("listen http {devices}")),
+        (format!("{gateway} --with-chat"), format!("listen http {devices} chat-port")),
+        ("dev --ephemeral".to_owned(), format!("{servers} {devices} listen-resp")),
+    ] {
+        for taken in flags.split(' ') {
+            let mut server = command(line.split(' '));
+            server.args(flags.split(' ').map(|flag| match (flag, flag == taken) {
+                ("chat-port", true) => format!("--{flag}={}", tcp_address.port()),
+                ("chat-port", false) => format!("--{flag}=0"),
+                ("listen-quic", true) => format!("--{flag}={udp_address}"),
+                (_, true) => format!("--{flag}={tcp_address}"),
+                (_, false) => format!("--{flag}=127.0.0.1:0"),
+            }));
+            let mut server = TestProcess::spawn(server.current_dir(&dir), None);
+            let (status, errors) = (server.wait(), server.stderr());
+            let key = format!("(`{}`)", taken.replace('-', "_"));
+            let advice =
+                format!("set --{taken} {}", if taken == "chat-port" { "to" } else { &key });
+            assert!(errors.contains("is in use") && errors.contains(&advice), "{line}: {errors}");
+            assert_eq!(status.code(), Some(1), "{line}: {errors}");
         }
     }
 }

@@ -1,18 +1,22 @@
 //! The configuration of `dev`, with its defaults and checks.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use serde::{Deserialize, Serialize};
+use serde::ser::Error as _;
+use serde::{Deserialize, Serialize, Serializer};
+use serde_json::Value;
 use switchboard_chat::{ChatConfig, EventsConfig, PushConfig};
 use switchboard_gateway::GatewayConfig;
-use switchboard_process::config::{Config, Faults};
+use switchboard_process::config::{Config, Faults, Settings as _};
+use switchboard_process::settings;
+use switchboard_process::shared_settings::SharedSettings;
 use switchboard_process::telemetry::LogConfig;
 use switchboard_process::tls::{CertificateRole, CredentialFiles};
 use switchboard_process::traces::TracesConfig;
 use switchboard_store::StoreConfig;
 
-use super::server_settings::ServerSettings;
 use crate::command::credentials::require_roles;
 
 /// Store, chat and gateway share one certificate, so it needs all these roles.
@@ -21,81 +25,77 @@ pub(super) const SERVER_ROLES: [CertificateRole; 3] =
 
 /// Push services require a contact address.
 const VAPID_SUBJECT: &str = "mailto:switchboard-dev@example.org";
+const LOG_FILTER: &str = "warn,openraft=error,traces=info";
 
-/// The configuration of `dev`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct DevConfig {
-    /// The data directory. If `XDG_DATA_HOME` is set, it replaces `~/.local/share` in the default.
-    pub(crate) data: PathBuf,
-    /// Use a temporary data directory, which is removed at the end.
-    pub(super) ephemeral: bool,
-    /// Address for devices over TCP.
-    pub(super) listen_tcp: SocketAddr,
-    /// Address for devices over TLS.
-    pub(super) listen_tls: SocketAddr,
-    /// Address for devices over WebSocket.
-    pub(super) listen_ws: SocketAddr,
-    /// Address for devices over QUIC.
-    pub(super) listen_quic: SocketAddr,
-    /// Address for gRPC of the store.
-    pub(super) listen_store: SocketAddr,
-    /// Address for gRPC of the gateway.
-    pub(super) listen_gateway: SocketAddr,
-    /// Address for gRPC of the chat.
-    pub(super) listen_chat: SocketAddr,
-    /// Address for the web chat, the console, the HTTP API, and health and metrics of the store.
-    pub(super) http_store: SocketAddr,
-    /// Address for health and metrics of the gateway.
-    pub(super) http_gateway: SocketAddr,
-    /// Address for health and metrics of the chat.
-    pub(super) http_chat: SocketAddr,
-    /// Allows plain text and unchecked tokens even on addresses that other machines can reach.
-    pub(super) insecure: bool,
-    /// Store, chat and gateway share the certificate.
-    #[serde(flatten)]
-    pub(super) credentials: CredentialFiles,
-    #[serde(flatten)]
-    pub(super) servers: ServerSettings,
-    /// Wake-ups for devices that are not connected. Without `vapid_key_file`, `dev`
-    /// keeps a key in the data directory.
-    pub(super) push: PushConfig,
-    /// Events for the operator's back end.
-    pub(super) events: EventsConfig,
-    /// Logging.
-    pub(super) log: LogConfig,
-    /// Which messages are traced, and where their spans go.
-    pub(super) traces: TracesConfig,
-}
+/// The value of `shards` that stands for [`shards_for_cores`].
+const SHARDS_BY_CORES: u32 = 0;
 
-impl Default for DevConfig {
-    fn default() -> Self {
-        let port = |port| SocketAddr::from(([127, 0, 0, 1], port));
-        DevConfig {
-            data: default_data_dir(),
-            ephemeral: false,
-            listen_tcp: port(7410),
-            listen_tls: port(7411),
-            listen_ws: port(7412),
-            listen_quic: port(7413),
-            listen_store: port(7400),
-            listen_gateway: port(7415),
-            listen_chat: port(7420),
-            http_store: port(7401),
-            http_gateway: port(7416),
-            http_chat: port(7421),
-            insecure: false,
-            credentials: CredentialFiles::default(),
-            servers: ServerSettings::default(),
-            events: EventsConfig::default(),
-            push: PushConfig { vapid_subject: VAPID_SUBJECT.to_owned(), ..PushConfig::default() },
-            log: LogConfig {
-                filter: "warn,openraft=error,traces=info".to_owned(),
-                ..LogConfig::default()
-            },
-            // Only messages that ask for it are traced, so that the terminal stays quiet.
-            traces: TracesConfig { one_in: u32::MAX, ..TracesConfig::default() },
-        }
+/// The keys that say how separate processes find each other.
+const WIRING_KEYS: &[&str] = &["store", "name", "listen", "advertise", "http", "node_id", "single"];
+
+settings! {
+    /// The configuration of `dev`.
+    #[derive(Debug, Clone, Serialize, Deserialize)]
+    #[serde(default)]
+    pub(crate) struct DevConfig {
+        /// Data directory; created if missing.
+        ///
+        /// If `XDG_DATA_HOME` is set, it replaces `~/.local/share` in the default.
+        #[flag(value = "DIR")]
+        pub(crate) data: PathBuf = default_data_dir(),
+        /// Use a temporary data directory, which is removed at the end.
+        #[flag]
+        pub(super) ephemeral: bool,
+        #[shared(GatewayConfig)]
+        pub(super) listen_tcp: Option<SocketAddr>,
+        /// `dev` creates a certificate unless `tls_cert` is set.
+        #[shared(GatewayConfig)]
+        pub(super) listen_tls: Option<SocketAddr>,
+        #[shared(GatewayConfig)]
+        pub(super) listen_ws: Option<SocketAddr>,
+        /// `dev` creates a certificate unless `tls_cert` is set.
+        #[shared(GatewayConfig)]
+        pub(super) listen_quic: Option<SocketAddr>,
+        /// Address for gRPC of the store.
+        #[flag(alias = "listen")]
+        pub(super) listen_store: SocketAddr = StoreConfig::default().listen,
+        /// Address for gRPC of the gateway.
+        #[flag]
+        pub(super) listen_gateway: SocketAddr = GatewayConfig::default().listen,
+        /// Address for gRPC of the chat.
+        #[flag]
+        pub(super) listen_chat: SocketAddr = ChatConfig::default().listen,
+        /// Address for the web chat, the console, the HTTP API, and health and metrics of the
+        /// store.
+        #[flag(alias = "http")]
+        pub(super) http_store: SocketAddr = StoreConfig::default().http,
+        /// Address for health and metrics of the gateway.
+        #[flag]
+        pub(super) http_gateway: SocketAddr = GatewayConfig::default().http,
+        /// Address for health and metrics of the chat.
+        #[flag]
+        pub(super) http_chat: SocketAddr = ChatConfig::default().http,
+        /// This applies even if login tokens are not checked.
+        #[shared(SharedSettings)]
+        pub(super) insecure: bool,
+        #[shared(SharedSettings)]
+        #[serde(flatten)]
+        pub(super) credentials: CredentialFiles,
+        #[serde(flatten)]
+        pub(super) servers: ServerSettings,
+        /// Without `vapid_key_file`, `dev` keeps a key in the data directory.
+        #[shared(ChatConfig)]
+        pub(super) push: PushConfig =
+            PushConfig { vapid_subject: VAPID_SUBJECT.to_owned(), ..PushConfig::default() },
+        #[shared(ChatConfig)]
+        pub(super) events: EventsConfig,
+        #[shared(SharedSettings)]
+        pub(super) log: LogConfig =
+            LogConfig { filter: LOG_FILTER.to_owned(), ..LogConfig::default() },
+        /// By default, only messages that ask for it are traced, so that the terminal stays quiet.
+        #[shared(SharedSettings)]
+        pub(super) traces: TracesConfig =
+            TracesConfig { one_in: u32::MAX, ..TracesConfig::default() },
     }
 }
 
@@ -114,11 +114,13 @@ impl Config for DevConfig {
             ("listen_tls", self.listen_tls),
             ("listen_ws", self.listen_ws),
             ("listen_quic", self.listen_quic),
-            ("http_store", self.http_store),
-            ("http_gateway", self.http_gateway),
-            ("http_chat", self.http_chat),
+            ("http_store", Some(self.http_store)),
+            ("http_gateway", Some(self.http_gateway)),
+            ("http_chat", Some(self.http_chat)),
         ] {
-            faults.check_plain_text(key, address, self.insecure);
+            if let Some(address) = address {
+                faults.check_plain_text(key, address, self.insecure);
+            }
         }
         self.store(&self.data).validate(faults);
         self.chat().validate(faults);
@@ -197,4 +199,103 @@ fn default_data_dir() -> PathBuf {
             || PathBuf::from("switchboard-data"),
             |dir| dir.join("switchboard").join("dev"),
         )
+}
+
+settings! {
+    /// The settings that `dev` takes under the servers' own names. A setting that is added to a
+    /// server is a setting of `dev` too.
+    #[derive(Debug, Clone, Deserialize)]
+    pub(crate) struct ServerSettings {
+        #[serde(flatten)]
+        pub(super) gateway: GatewayConfig,
+        #[serde(flatten)]
+        pub(super) chat: ChatConfig,
+        #[serde(flatten)]
+        pub(super) store: StoreConfig =
+            StoreConfig { shards: SHARDS_BY_CORES, ..StoreConfig::default() },
+    }
+}
+
+impl ServerSettings {
+    pub(super) fn shards(&self) -> u32 {
+        match self.store.shards {
+            SHARDS_BY_CORES => {
+                shards_for_cores(std::thread::available_parallelism().map_or(1, usize::from))
+            }
+            shards => shards,
+        }
+    }
+}
+
+/// A shard can use one core. With more shards than cores, each shard only batches less.
+fn shards_for_cores(cores: usize) -> u32 {
+    cores.clamp(4, 16).next_power_of_two() as u32
+}
+
+/// An unset key must become `None` at any depth, because TOML has no `null`.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum SettingValue {
+    Section(BTreeMap<String, Option<SettingValue>>),
+    Plain(Value),
+}
+
+impl Serialize for ServerSettings {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let servers = serde_json::to_value((&self.gateway, &self.chat, &self.store));
+        let servers: Vec<BTreeMap<String, Option<SettingValue>>> =
+            servers.and_then(serde_json::from_value).map_err(S::Error::custom)?;
+        // `DevConfig` serializes these keys itself, with one value for all servers.
+        let dev_fields = || DevConfig::FIELDS.iter().chain(CredentialFiles::FIELDS);
+        let is_offered =
+            |key: &str| !WIRING_KEYS.contains(&key) && dev_fields().all(|field| field.name != key);
+        serializer.collect_map(servers.iter().flatten().filter(|(key, _)| is_offered(key)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use switchboard_process::config::ConfigSources;
+
+    use super::*;
+
+    fn keys<C: Config>() -> Vec<String> {
+        let defaults = serde_json::to_value(C::default()).unwrap();
+        defaults.as_object().unwrap().keys().cloned().collect()
+    }
+
+    #[test]
+    fn dev_takes_every_setting_of_the_servers() {
+        let servers = [keys::<GatewayConfig>(), keys::<ChatConfig>(), keys::<StoreConfig>()];
+        for key in servers.concat() {
+            assert_ne!(keys::<DevConfig>().contains(&key), WIRING_KEYS.contains(&&*key), "{key}");
+        }
+    }
+
+    #[test]
+    fn each_server_gets_its_settings_and_checks_them() {
+        let load = |variables: &[(&str, &str)]| {
+            let variable = |it: &(&str, &str)| (format!("SWITCHBOARD_{}", it.0), it.1.to_owned());
+            ConfigSources::new().environment(variables.iter().map(variable)).load::<DevConfig>()
+        };
+        let config = load(&[
+            ("SENDS_BURST", "7"),
+            ("RECEIPT_MERGE_MS", "8"),
+            ("LIMITS__DEVICES_MAX", "9"),
+            ("EVENTS__WEBHOOK", "http://localhost/"),
+            ("EVENTS__WEBHOOK_SECRET_FILE", "secret"),
+        ])
+        .unwrap();
+        let (chat, store) = (config.chat(), config.store("data".as_ref()));
+        assert_eq!((config.gateway().sends_burst, chat.receipt_merge_ms), (7, 8));
+        assert_eq!(store.limits.devices_max, 9);
+        assert!([4, 8, 16].contains(&store.shards));
+        assert_eq!([1, 4, 6, 96].map(shards_for_cores), [4, 4, 8, 16]);
+        assert_eq!(chat.events.webhook.as_deref(), Some("http://localhost/"));
+        for (name, value, key) in [("SHARDS", "3", "`shards`"), ("LEASE_MS", "long", "`lease_ms`")]
+        {
+            let error = load(&[(name, value)]).unwrap_err().to_string();
+            assert!(error.contains(key), "{error}");
+        }
+    }
 }

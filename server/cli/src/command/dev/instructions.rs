@@ -1,5 +1,6 @@
 //! The commands and addresses that `dev` prints when it is ready.
 
+use std::env;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::Path;
 
@@ -7,7 +8,8 @@ use switchboard_output::format::quote_argument;
 use switchboard_process::telemetry;
 
 use super::config::DevConfig;
-use super::gateway_keys::TLS_DIR;
+use super::keys::TLS_DIR;
+use crate::command::credentials::CredentialArgs;
 use crate::command::server::address_of;
 
 /// Prints instructions for getting started. `token_key` is the path of the token signing key, or
@@ -19,23 +21,23 @@ pub(super) fn print_instructions(
     token_key: Option<&Path>,
 ) {
     let default = DevConfig::default().listen_tcp;
-    let gateway = address_of(listeners, "gateway-tcp").filter(|address| *address != default);
+    let gateway = address_of(listeners, "gateway-tcp").filter(|address| Some(*address) != default);
     let gateway = gateway.map_or_else(String::new, |address| format!(" --gateway {address}"));
     let quic =
         address_of(listeners, "gateway-quic").map_or_else(String::new, |quic| quic.to_string());
     let token = |user| token_key.map_or_else(String::new, |key| token_flag(config, user, key));
     let (alice, bob) = (token("alice"), token("bob"));
-    let mut pages = address_of(listeners, "store-http").unwrap_or(config.http_store);
-    if pages.ip().is_unspecified() {
-        pages.set_ip(Ipv4Addr::LOCALHOST.into());
-    }
+    let pages = reachable(address_of(listeners, "store-http").unwrap_or(config.http_store));
+    let store = store_flags(config, listeners);
     let ca = match config.servers.gateway.tls_cert {
         Some(_) => String::new(),
         None => format!(" --ca {}", data.join(TLS_DIR).join("ca.pem").display()),
     };
     let removed = if config.ephemeral { " (temporary)" } else { "" };
     telemetry::print(&format!(
-        "\nIn two browser tabs:  open http://{pages}/chat/\n\n\
+        "\nPut a value:          switchboard value put greeting hello --ttl 1h{store}\n\
+         and get it:           switchboard value get greeting{store}\n\n\
+         In two browser tabs:  open http://{pages}/chat/\n\n\
          In another terminal:  switchboard device --as alice{gateway}{alice} chat bob\n\
          and in a third one:   switchboard device --as bob{gateway}{bob} chat alice\n\n\
          The console:          http://{pages}/\n\
@@ -43,6 +45,25 @@ pub(super) fn print_instructions(
          Data directory{removed}: {}\nPress Ctrl-C to stop.",
         data.display()
     ));
+}
+
+/// Replaces the address of all interfaces with loopback.
+fn reachable(mut address: SocketAddr) -> SocketAddr {
+    if address.ip().is_unspecified() {
+        address.set_ip(Ipv4Addr::LOCALHOST.into());
+    }
+    address
+}
+
+/// Formats the flags with which a printed command reaches the store of this process.
+fn store_flags(config: &DevConfig, listeners: &[(&'static str, SocketAddr)]) -> String {
+    let store = reachable(address_of(listeners, "store-grpc").unwrap_or(config.listen_store));
+    let mut flags = CredentialArgs(config.credentials.clone()).arguments();
+    // Without the flag, the variable would lead the command to another store.
+    if store != DevConfig::default().listen_store || env::var_os("SWITCHBOARD_STORE").is_some() {
+        flags.splice(..0, ["--store".to_owned(), store.to_string()]);
+    }
+    flags.iter().map(|flag| format!(" {}", quote_argument(flag))).collect()
 }
 
 /// Formats the `--token` flag for a printed `switchboard device` command. The value is a shell

@@ -3,7 +3,7 @@
 //! The two exchange messages in memory. The chat also registers at the store and listens for gRPC,
 //! because other gateways and the HTTP API use it like any other chat.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -12,11 +12,14 @@ use switchboard_chat::{ChatConfig, ChatServer};
 use switchboard_gateway::{GatewayConfig, GatewayServer};
 use switchboard_output::CommandError;
 use switchboard_process::config::ConfigSources;
+use switchboard_process::shared_settings::loopback;
 use switchboard_process::tls::{CertificateRole, CredentialFiles};
 use switchboard_transport::InProcessNetwork;
 
+use super::start_gateway;
+use crate::command::chat::start_chat;
 use crate::command::credentials::require_roles;
-use crate::command::server::{RunningServer, config_error, start_error};
+use crate::command::server::{RunningServer, ServerLayout, config_error};
 
 /// Options for the chat in a gateway's process.
 #[derive(Debug, Args)]
@@ -26,9 +29,10 @@ pub(super) struct EmbeddedChatArgs {
     /// certificate of the gateway; the certificate needs the roles gateway and chat
     #[arg(long)]
     with_chat: bool,
-    /// Port for gRPC of the chat, on the address of --listen; other gateways connect to it
-    #[arg(long, value_name = "PORT", default_value_t = 7420, requires = "with_chat")]
-    chat_port: u16,
+    /// Port for gRPC of the chat, on the address of --listen; other gateways connect to it [default:
+    /// 7420, or a free port if --listen has port 0]
+    #[arg(long, value_name = "PORT", requires = "with_chat")]
+    chat_port: Option<u16>,
     /// TOML file with further settings of the chat, such as push and events
     #[arg(long, value_name = "FILE", requires = "with_chat")]
     chat_config: Option<PathBuf>,
@@ -54,16 +58,21 @@ impl EmbeddedChatArgs {
             return Ok(None);
         }
         let advertised_host = gateway.advertise.as_deref().and_then(|it| it.rsplit_once(':'));
-        if advertised_host.is_some() && self.chat_port == 0 {
+        let port = match self.chat_port {
+            Some(port) => port,
+            None if gateway.listen.port() == 0 && advertised_host.is_none() => 0,
+            None => ChatConfig::default().listen.port(),
+        };
+        if advertised_host.is_some() && port == 0 {
             return Err(CommandError::usage("--chat-port 0 cannot be advertised: choose a port"));
         }
         let inherited = InheritedSettings {
             store: &gateway.store,
             name: gateway.name.as_deref(),
-            listen: SocketAddr::new(gateway.listen.ip(), self.chat_port),
-            advertise: advertised_host.map(|(host, _)| format!("{host}:{}", self.chat_port)),
+            listen: SocketAddr::new(gateway.listen.ip(), port),
+            advertise: advertised_host.map(|(host, _)| format!("{host}:{port}")),
             // The gateway's HTTP address serves the metrics of both.
-            http: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
+            http: loopback(0),
             insecure: gateway.insecure,
             credentials: &gateway.credentials,
         };
@@ -86,17 +95,16 @@ impl GatewayWithChat {
     pub(super) async fn start(
         gateway: GatewayConfig,
         chat: ChatConfig,
+        sources: &ConfigSources,
     ) -> Result<Self, CommandError> {
         require_roles(&gateway.credentials, &[CertificateRole::Gateway, CertificateRole::Chat])?;
         let local = InProcessNetwork::default();
-        let chat = switchboard_chat::start_in(chat, local.clone())
-            .await
-            .map_err(|error| start_error("chat", &error, error.is_configuration_error()))?;
-        match switchboard_gateway::start_in(gateway, local).await {
+        let chat = start_chat(chat, local.clone(), ServerLayout::EmbeddedChat).await?;
+        match start_gateway(gateway, local, sources).await {
             Ok(gateway) => Ok(Self { gateway, chat }),
             Err(error) => {
                 chat.shutdown().await;
-                Err(start_error("gateway", &error, error.is_configuration_error()))
+                Err(error)
             }
         }
     }

@@ -1,13 +1,20 @@
-//! What `dev` creates for its gateway: a key for login tokens, and a certificate for TLS and QUIC.
+//! The keys that `dev` keeps in its data directory: for login tokens, for TLS and QUIC, and for Web
+//! Push.
 
 use std::fs;
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use rcgen::{KeyPair, PKCS_ECDSA_P256_SHA256};
 use switchboard_gateway::{GatewayConfig, SigningKey};
-use switchboard_output::CommandError;
+use switchboard_output::{CommandError, ErrorContext};
 use switchboard_process::tls::{
     CertificateAuthority, CertificateError, CertificateRequest, CertificateRole,
 };
+use switchboard_transport::read_pem_file;
+use tempfile::NamedTempFile;
 
 use super::config::DevConfig;
 
@@ -51,7 +58,7 @@ pub(super) fn issue_certificate(
         opened => opened?,
     };
     let mut hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).to_vec();
-    for address in [config.listen_tls, config.listen_quic] {
+    for address in [config.listen_tls, config.listen_quic].into_iter().flatten() {
         let host = address.ip().to_string();
         if !address.ip().is_unspecified() && !hosts.contains(&host) {
             hosts.push(host);
@@ -65,4 +72,29 @@ pub(super) fn issue_certificate(
         days: CERTIFICATE_DAYS,
     };
     authority.issue(&request)?.replace(&dir, "gateway")
+}
+
+/// Returns the path of the key that signs Web Push requests, and creates it at the first start. The
+/// key must stay the same, because the subscriptions of browsers are bound to it.
+pub(super) fn ensure_vapid_key(data: &Path) -> Result<PathBuf, CommandError> {
+    let path = data.join("vapid.pem");
+    if !path.exists() {
+        let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
+            .context("cannot create a key for Web Push")?;
+        // A temporary file is readable only by its owner, as a private key requires.
+        let written = NamedTempFile::new_in(data).and_then(|mut file| {
+            file.write_all(key.serialize_pem().as_bytes())?;
+            file.as_file().sync_all()?;
+            Ok(file.persist(&path)?)
+        });
+        written.context("cannot write vapid.pem in the data directory")?;
+    }
+    Ok(path)
+}
+
+/// Returns the value that browsers pass to `subscribe` as `applicationServerKey`.
+pub(super) fn read_vapid_public_key(path: &Path) -> Result<String, CommandError> {
+    let pem = read_pem_file(path).context("cannot read `push.vapid_key_file`")?;
+    let key = KeyPair::from_pem(&pem).context("invalid key in `push.vapid_key_file`")?;
+    Ok(URL_SAFE_NO_PAD.encode(key.public_key_raw()))
 }
