@@ -43,19 +43,24 @@ pub fn run(build: BuildInfo) -> ExitCode {
     exit_code
 }
 
-/// The back end of a messenger: a store with durable mailboxes and a session directory, gateways
-/// for devices, chats that route messages between them, and tools to operate them
+const ABOUT: &str = "Switchboard is a session store: keys and values that expire, embedded in a \
+    Rust program or replicated by Raft and reached by gRPC and the Redis protocol. An end-to-end \
+    encrypted messenger runs on it.";
+
 #[derive(Debug, Parser)]
 #[command(
     name = "switchboard",
+    about = ABOUT,
     version,
     max_term_width = 100,
     disable_help_subcommand = true,
     after_help = "Examples:
-  switchboard dev                            the whole messenger in one process
-  switchboard device --as alice chat bob     chat as alice
-  switchboard device --as bob chat alice     … and as bob, in another terminal
-  switchboard session locate alice           where alice is connected
+  switchboard dev                                 all servers in one process
+  switchboard value put greeting hello --ttl 1h   store a value for an hour
+  switchboard value get greeting                  read it
+  switchboard device --as alice chat bob          chat as alice
+  switchboard device --as bob chat alice          and as bob, in a new terminal
+  switchboard session locate alice                where alice is connected
 
 Exit codes: 0 success, 1 failure, 2 invalid arguments or configuration."
 )]
@@ -67,13 +72,13 @@ struct Cli {
     command: TopLevelCommand,
 }
 
+// `--help` has this order: the commands of the store, then those of the messenger, then the rest.
 #[derive(Debug, Subcommand)]
 enum TopLevelCommand {
     Dev(command::dev::DevCommand),
     Store(command::store::StoreCommand),
-    Gateway(command::gateway::GatewayCommand),
-    Chat(command::chat::ChatCommand),
-    Device(switchboard_terminal::DeviceCommand),
+    #[command(subcommand)]
+    Value(command::value::ValueCommand),
     #[command(subcommand)]
     Cluster(command::cluster::ClusterCommand),
     #[command(subcommand)]
@@ -82,6 +87,18 @@ enum TopLevelCommand {
     Shard(command::shard::ShardCommand),
     #[command(subcommand)]
     Cell(command::cell::CellCommand),
+    Top(command::top::TopCommand),
+    #[command(subcommand)]
+    Backup(command::backup::BackupCommand),
+    #[command(subcommand)]
+    Log(command::log::LogCommand),
+    #[command(subcommand)]
+    Cert(command::cert::CertCommand),
+    #[command(subcommand)]
+    Key(command::key::KeyCommand),
+    Gateway(command::gateway::GatewayCommand),
+    Chat(command::chat::ChatCommand),
+    Device(switchboard_terminal::DeviceCommand),
     #[command(subcommand)]
     Session(command::session::SessionCommand),
     #[command(subcommand)]
@@ -89,24 +106,13 @@ enum TopLevelCommand {
     #[command(subcommand)]
     User(command::user::UserCommand),
     #[command(subcommand)]
-    Value(command::value::ValueCommand),
-    #[command(subcommand)]
     GatewayCtl(command::gateway_ctl::GatewayCtlCommand),
-    Top(command::top::TopCommand),
-    #[command(subcommand)]
-    Backup(command::backup::BackupCommand),
-    #[command(subcommand)]
-    Log(command::log::LogCommand),
-    #[command(subcommand)]
-    Bench(command::bench::BenchCommand),
-    #[command(subcommand)]
-    Cert(command::cert::CertCommand),
-    #[command(subcommand)]
-    Key(command::key::KeyCommand),
     #[command(subcommand)]
     Token(command::token::TokenCommand),
     #[command(subcommand)]
     Push(command::push::PushCommand),
+    #[command(subcommand)]
+    Bench(command::bench::BenchCommand),
     Completions(command::completions::CompletionsCommand),
 }
 
