@@ -1,27 +1,33 @@
 //! The page of commands, from clap's definitions.
+//!
+//! An option that several commands have is described once: under their closest common parent, or
+//! under "Common options". The flags of settings are on the pages of settings.
 
 use clap::{Arg, Command};
 
-use super::markdown::{help_text, paragraph, table};
-
-/// An option that this many commands have is described only once.
-const SHARED_BY_MIN: usize = 10;
+use super::settings::Configuration;
+use super::{help_text, paragraph, table};
 
 /// An argument and its description.
 type ArgumentRow = [String; 2];
 
-pub(super) fn page(mut root: Command) -> String {
+/// An option that several commands have.
+struct SharedOption {
+    row: ArgumentRow,
+    /// The full name of the command under which it is described. Empty for "Common options".
+    parent: String,
+}
+
+pub(super) fn page(mut root: Command, configurations: &[Configuration]) -> String {
     root.build();
-    let commands = descendants(&root);
-    let all_rows: Vec<_> = commands.iter().flat_map(|command| argument_rows(command)).collect();
-    let mut shared: Vec<_> =
+    let commands: Vec<_> = descendants(&root)
+        .into_iter()
+        .map(|command| (command, argument_rows(command, configurations)))
+        .collect();
+    let shared = find_shared_options(&commands);
+    let mut common: Vec<_> =
         root.get_arguments().filter(|arg| arg.is_global_set()).map(row).collect();
-    for row in all_rows.iter().filter(|row| row[0].starts_with("`--")) {
-        let count = all_rows.iter().filter(|other| *other == row).count();
-        if count >= SHARED_BY_MIN && !shared.contains(row) {
-            shared.push(row.clone());
-        }
-    }
+    common.extend(options_under("", &shared));
 
     let mut page = "# Commands\n\n`--help` prints the same texts, and `switchboard --version` the \
                     release.\n"
@@ -30,9 +36,52 @@ pub(super) fn page(mut root: Command) -> String {
     page += &help_text(&root.get_after_help().unwrap().to_string());
     page += "\n## Common options\n\nAll commands accept `--output`. Each command names the others \
              that it accepts.\n";
-    page += &table(["option", "meaning"], &shared);
-    page.extend(commands.iter().map(|command| section(command, &shared)));
+    page += &table(["option", "meaning"], &common);
+    page.extend(commands.iter().map(|(command, rows)| section(command, rows, &shared)));
     page
+}
+
+fn find_shared_options(commands: &[(&Command, Vec<ArgumentRow>)]) -> Vec<SharedOption> {
+    let mut shared: Vec<SharedOption> = Vec::new();
+    let rows = commands.iter().flat_map(|(_, rows)| rows);
+    for row in rows.filter(|row| row[0].starts_with("`--")) {
+        let users = commands.iter().filter(|(_, rows)| rows.contains(row));
+        let names: Vec<_> = users.map(|(command, _)| full_name(command)).collect();
+        let parent = common_parent(&names);
+        // A table has each flag only once, even if some commands give it another meaning.
+        let is_taken = shared.iter().any(|it| it.parent == parent && flag(&it.row) == flag(row));
+        if names.len() > 1 && !is_taken {
+            shared.push(SharedOption { row: row.clone(), parent });
+        }
+    }
+    shared
+}
+
+/// The words with which all `names` begin.
+fn common_parent(names: &[&str]) -> String {
+    let is_common = |(index, word): &(usize, &str)| {
+        names.iter().all(|name| name.split(' ').nth(*index) == Some(word))
+    };
+    let words = names[0].split(' ').enumerate().take_while(is_common);
+    words.map(|(_, word)| word).collect::<Vec<_>>().join(" ")
+}
+
+fn options_under(parent: &str, shared: &[SharedOption]) -> Vec<ArgumentRow> {
+    shared.iter().filter(|it| it.parent == parent).map(|it| it.row.clone()).collect()
+}
+
+/// The long name of the option in `row`, such as `--store`.
+fn flag(row: &ArgumentRow) -> &str {
+    row[0].split(['`', ' ']).nth(1).unwrap()
+}
+
+/// The command whose settings the command `name` loads.
+fn settings_page(name: &str) -> Option<&str> {
+    match name {
+        "store" | "gateway" | "chat" | "dev" => Some(name),
+        "push test" => Some("chat"),
+        _ => None,
+    }
 }
 
 fn subcommands(command: &Command) -> impl Iterator<Item = &Command> {
@@ -56,28 +105,52 @@ fn subcommand_table(command: &Command) -> String {
     table(["command", "does"], &subcommands(command).map(row).collect::<Vec<_>>())
 }
 
-fn section(command: &Command, shared: &[ArgumentRow]) -> String {
+fn section(command: &Command, rows: &[ArgumentRow], shared: &[SharedOption]) -> String {
     let name = full_name(command);
     let level = if name.contains(' ') { "###" } else { "##" };
-    let usage = command.clone().render_usage().to_string();
     let about = command.get_long_about().or(command.get_about()).unwrap().to_string();
-    let (common, own): (Vec<_>, Vec<_>) =
-        argument_rows(command).into_iter().partition(|row| shared.contains(row));
+    let usage = command.clone().render_usage();
+    let after_help = command.get_after_help().unwrap().to_string();
+    let mut own = rows.to_vec();
+    own.retain(|row| shared.iter().all(|it| it.row != *row));
 
     let mut section = format!("\n{level} `{name}`\n{}", help_text(&about));
-    section += &format!("\n```text\n{usage}\n```\n");
+    section += &match after_help.starts_with("Examples:") {
+        true => help_text(&format!("{usage}\n{after_help}")),
+        false => format!("\n```text\n{usage}\n```\n{}", help_text(&after_help)),
+    };
     section += &subcommand_table(command);
     section += &table(["argument", "meaning"], &own);
-    if !common.is_empty() {
-        let names: Vec<_> = common.into_iter().map(|[name, _]| name).collect();
-        section += &format!("\n[Common options](#common-options): {}.\n", names.join(", "));
-    }
-    section + &help_text(&command.get_after_help().unwrap().to_string())
+    section += &table(["option of several subcommands", "meaning"], &options_under(name, shared));
+    section + &links(name, rows, shared)
 }
 
-fn argument_rows(command: &Command) -> Vec<ArgumentRow> {
-    let is_listed =
-        |arg: &&Arg| !arg.is_hide_set() && arg.get_id() != "help" && arg.get_id() != "output";
+/// Names the options of a command that are described elsewhere, with links.
+fn links(name: &str, rows: &[ArgumentRow], shared: &[SharedOption]) -> String {
+    let mut options: Vec<_> = shared.iter().filter(|it| rows.contains(&it.row)).collect();
+    options.sort_by_key(|it| std::cmp::Reverse(it.parent.len()));
+    let link = |options: &[&SharedOption]| {
+        let flags = options.iter().map(|it| flag(&it.row)).collect::<Vec<_>>().join("`, `");
+        match options[0].parent.as_str() {
+            "" => format!("[Common options](#common-options): `{flags}`."),
+            parent => format!("[Options of `{parent}`](#{}): `{flags}`.", parent.replace(' ', "-")),
+        }
+    };
+    let mut links: Vec<_> = options.chunk_by(|a, b| a.parent == b.parent).map(link).collect();
+    links.extend(settings_page(name).map(|page| match page == name {
+        true => format!("The other flags are in the [settings of `{page}`]({page}.md)."),
+        false => format!("The other flags are those of [`[push]` and `[events]`]({page}.md#push)."),
+    }));
+    if links.is_empty() { String::new() } else { format!("\n{}\n", links.join(" ")) }
+}
+
+/// The arguments of `command`, without the flags of its settings.
+fn argument_rows(command: &Command, configurations: &[Configuration]) -> Vec<ArgumentRow> {
+    let page = settings_page(full_name(command));
+    let configuration = configurations.iter().filter(|it| Some(it.name) == page);
+    let mut omitted = vec!["help", "output"];
+    omitted.extend(configuration.flat_map(|it| &it.settings).map(|setting| setting.key.as_str()));
+    let is_listed = |arg: &&Arg| !arg.is_hide_set() && !omitted.contains(&arg.get_id().as_str());
     command.get_arguments().filter(is_listed).map(row).collect()
 }
 

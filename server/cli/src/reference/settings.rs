@@ -1,143 +1,172 @@
-//! The page of a server's settings. Keys and defaults come from its serialized configuration,
-//! descriptions from the first paragraph of each field's doc comment.
-
-use std::collections::{BTreeMap, BTreeSet};
+//! The pages of settings. Each setting is described on one page, and the others link to it.
 
 use serde_json::Value;
-use switchboard_process::config::{Config, ConfigSources};
-use syn::{Expr, ExprLit, Field, Item, Lit, Type};
+use switchboard_process::config::{Config, ConfigSources, Settings, ValueKind, variable_name};
+use switchboard_process::shared_settings::SharedSettings;
 
-use super::markdown::{paragraph, table};
-use super::repository_root;
+use super::{paragraph, table};
+use crate::command::settings::{Setting, list_settings};
 
-/// The files that define the configurations and their sections.
-const SOURCES: &[&str] = &[
-    "server/chat/src/config.rs",
-    "server/chat/src/config/events.rs",
-    "server/chat/src/config/native_push.rs",
-    "server/chat/src/config/push.rs",
-    "server/gateway/src/config.rs",
-    "server/gateway/src/config/attachments.rs",
-    "server/gateway/src/config/budgets.rs",
-    "server/process/src/telemetry.rs",
-    "server/process/src/tls/credential_files.rs",
-    "server/process/src/traces/config.rs",
-    "server/store/src/config.rs",
-    "server/cli/src/command/dev/config.rs",
-    "server/cli/src/command/dev/server_settings.rs",
-];
+/// The name of the page of [`SharedSettings`].
+const SHARED: &str = "shared";
 
 const BYTE_UNITS: &[(u64, &str)] = &[(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
 const MS_UNITS: &[(u64, &str)] = &[(86_400_000, "days"), (60_000, "min"), (1_000, "s")];
 
-/// The fields of each struct, by its name.
-type StructFields = BTreeMap<String, Vec<Field>>;
-
-pub(super) fn page<C: Config>(command: &str, defaults: &C) -> String {
-    let name = std::any::type_name::<C>().rsplit("::").next().unwrap();
-    let defaults = serde_json::to_value(defaults).unwrap();
-    let introduction = format!(
-        "# Settings of `{command}`\n\n\
-         Each setting is a key in the TOML file of `--config`, and an environment variable. Some \
-         also have a\n[flag](commands.md#{command}). \
-         [Configuration](../operations/configure.md) says which source wins.\n"
-    );
-    introduction + &section::<C>(&parse_structs(), name, &defaults, "")
+/// The settings of a command, or the shared ones.
+pub(super) struct Configuration {
+    /// The name of the command, and of its page.
+    pub(super) name: &'static str,
+    pub(super) settings: Vec<Setting>,
 }
 
-fn parse_structs() -> StructFields {
-    let parse = |file: &&str| {
-        let source = std::fs::read_to_string(repository_root().join(file)).unwrap();
-        syn::parse_file(&source).unwrap().items
-    };
-    let struct_fields = |item| match item {
-        Item::Struct(item) => Some((item.ident.to_string(), item.fields.into_iter().collect())),
-        _ => None,
-    };
-    SOURCES.iter().flat_map(parse).filter_map(struct_fields).collect()
-}
+impl Configuration {
+    pub(super) fn shared() -> Self {
+        Self { name: SHARED, settings: list_settings::<SharedSettings>() }
+    }
 
-/// Describes the keys of the struct `name`, and then its sections. `prefix` is the path of its keys,
-/// such as `push.`.
-fn section<C: Config>(
-    structs: &StructFields,
-    name: &str,
-    defaults: &Value,
-    prefix: &str,
-) -> String {
-    let defaults = defaults.as_object().unwrap();
-    let fields = flattened_fields(structs, name);
-    let is_serialized = |field: &&Field| defaults.contains_key(&field_name(field));
-    let mut fields: Vec<_> = fields.into_iter().filter(is_serialized).collect();
-    // A field of the struct itself hides those of the same name that are flattened into it.
-    let is_own = |field: &Field| structs[name].iter().any(|own| std::ptr::eq(own, field));
-    let own_names: Vec<_> = structs[name].iter().map(field_name).collect();
-    let mut names = BTreeSet::new();
-    fields.retain(|field| {
-        is_own(field)
-            || (!own_names.contains(&field_name(field)) && names.insert(field_name(field)))
-    });
-    assert_eq!(fields.len(), defaults.len(), "each key of {name} needs a field of the same name");
+    /// Also checks that every key has a declaration, and that the command reads its variable.
+    pub(super) fn of_command<C: Config + Settings>(name: &'static str) -> Self {
+        let settings = list_settings::<C>();
+        for key in serde_json::to_value(C::default()).unwrap().as_object().unwrap().keys() {
+            assert!(settings.iter().any(|it| it.key == *key), "{name} does not declare {key}");
+        }
+        let keys = settings.iter().filter(|setting| !is_section(setting));
+        let variables = keys.map(|setting| (variable_name(&setting.key), "1".to_owned()));
+        assert_eq!(ConfigSources::new().environment(variables).ignored_variables::<C>(), [""; 0]);
+        Self { name, settings }
+    }
 
-    let (mut rows, mut sections) = (Vec::new(), String::new());
-    for field in fields {
-        let key = field_name(field);
-        let (path, default) = (format!("{prefix}{key}"), &defaults[&key]);
-        if default.is_object() {
-            sections += &format!("\n## `[{path}]`\n\n{}\n", description(field));
-            sections += &section::<C>(structs, &type_name(field), default, &format!("{path}."));
-        } else {
-            let names = format!("**`{key}`**<br>`{}`", variable::<C>(&path));
-            rows.push([names, format_default(&key, default), description(field)]);
+    /// Finds the setting that has the same declaration as `other`.
+    fn find(&self, other: &Setting) -> Option<&Setting> {
+        let is_same = |it: &&Setting| it.declaration.owner == other.declaration.owner;
+        self.settings.iter().filter(is_same).find(|it| it.key == other.key)
+    }
+
+    fn title(&self) -> String {
+        match self.name {
+            SHARED => "shared settings".to_owned(),
+            name => format!("settings of `{name}`"),
         }
     }
-    table(["key and variable", "default", "meaning"], &rows) + &sections
 }
 
-/// Lists the fields of a struct, with those of a `#[serde(flatten)]` field in its place.
-fn flattened_fields<'a>(structs: &'a StructFields, name: &str) -> Vec<&'a Field> {
-    let fields = structs.get(name).unwrap_or_else(|| panic!("add the file of {name} to SOURCES"));
-    let expand = |field: &'a Field| {
-        let mut options = field.attrs.iter().flat_map(|it| it.parse_args::<syn::Ident>());
-        match options.any(|option| option == "flatten") {
-            true => flattened_fields(structs, &type_name(field)),
-            false => vec![field],
+fn is_section(setting: &Setting) -> bool {
+    matches!(setting.declaration.kind, ValueKind::Section(_))
+}
+
+/// Splits a key into its section, which is empty at the top level, and its name.
+fn split_key(setting: &Setting) -> (&str, &str) {
+    setting.key.rsplit_once('.').unwrap_or(("", &setting.key))
+}
+
+/// Returns the settings that the page of `configuration` describes: those that no configuration
+/// before it in `all` has.
+fn described<'a>(configuration: &'a Configuration, all: &[Configuration]) -> Vec<&'a Setting> {
+    let earlier = || all.iter().take_while(|it| it.name != configuration.name);
+    let is_new = |setting: &&Setting| earlier().all(|it| it.find(setting).is_none());
+    configuration.settings.iter().filter(is_new).collect()
+}
+
+pub(super) fn page(configuration: &Configuration, all: &[Configuration]) -> String {
+    let mut page = format!(
+        "# S{}\n\nEach setting is a key in the TOML file of `--config`, and an environment \
+         variable. Some also have a flag.\n[Configuration](../operations/configure.md) says which \
+         source wins.\n",
+        &configuration.title()[1..]
+    );
+    page += &links(configuration, all);
+    let settings = described(configuration, all);
+    let section_table = |section: &str| {
+        let keys = settings.iter().filter(|it| !is_section(it) && split_key(it).0 == section);
+        let rows: Vec<_> = keys.map(|setting| row(setting, all)).collect();
+        table(["key, flag and variable", "default", "meaning"], &rows)
+    };
+    page += &section_table("");
+    for section in settings.iter().filter(|setting| is_section(setting)) {
+        page += &format!("\n## `[{}]`\n\n{}\n", section.key, description(section, all));
+        page += &section_table(&section.key);
+    }
+    page
+}
+
+/// Links to the other pages that apply to a command. The shared page links to the commands.
+fn links(configuration: &Configuration, all: &[Configuration]) -> String {
+    let exceptions = |command: &Configuration, page: &Configuration| {
+        let settings = described(page, all);
+        let is_missing = |key: &str| command.settings.iter().all(|it| it.key != key);
+        let missing = settings.iter().map(|it| it.key.as_str()).filter(|key| is_missing(key));
+        match missing.collect::<Vec<_>>().join("`, `") {
+            missing if missing.is_empty() => missing,
+            missing => format!(", except `{missing}`"),
         }
     };
-    fields.iter().flat_map(expand).collect()
+    let others = all.iter().filter(|other| other.name != configuration.name);
+    if configuration.name == SHARED {
+        let item = |it: &Configuration| {
+            format!("- [`{0}`]({0}.md){1}\n", it.name, exceptions(it, configuration))
+        };
+        return format!("\nThese commands have them:\n\n{}", others.map(item).collect::<String>());
+    }
+    let applies = |page: &&Configuration| {
+        described(page, all).iter().any(|setting| configuration.find(setting).is_some())
+    };
+    let item = |page: &Configuration| {
+        format!("- the [{}]({}.md){}\n", page.title(), page.name, exceptions(configuration, page))
+    };
+    let items: String = others.filter(applies).map(item).collect();
+    format!(
+        "\n[`{0}`](commands.md#{0}) has the settings below, and:\n\n{items}",
+        configuration.name
+    )
 }
 
-fn field_name(field: &Field) -> String {
-    field.ident.as_ref().unwrap().to_string()
+fn row(setting: &Setting, all: &[Configuration]) -> [String; 3] {
+    let mut names = format!("**`{}`**", split_key(setting).1);
+    if let Some(flag) = setting.flag() {
+        let aliases = flag.get_visible_aliases().unwrap_or_default();
+        let value = flag.get_value_names().map(|names| format!(" <{}>", names[0]));
+        for long in flag.get_long().into_iter().chain(aliases) {
+            names += &format!("<br>`--{long}{}`", value.as_deref().unwrap_or_default());
+        }
+    }
+    names += &format!("<br>`{}`", variable_name(&setting.key));
+    let defaults = group_by_command(setting, all, |it| format_default(&it.key, &it.default));
+    let default = match &defaults[..] {
+        [(default, _)] => default.clone(),
+        _ => defaults.iter().map(label_with_commands).collect::<Vec<_>>().join("<br>"),
+    };
+    [names, default, description(setting, all)]
 }
 
-fn type_name(field: &Field) -> String {
-    let Type::Path(path) = &field.ty else { panic!("{} is not a struct", field_name(field)) };
-    path.path.segments.last().unwrap().ident.to_string()
+/// The doc comment of a setting, followed by what single commands add to it.
+fn description(setting: &Setting, all: &[Configuration]) -> String {
+    let doc = setting.declaration.doc;
+    assert!(!doc.is_empty(), "the setting {} needs a doc comment", setting.key);
+    let notes = group_by_command(setting, all, |it| paragraph(it.note));
+    let notes = notes.iter().filter(|(note, _)| !note.is_empty());
+    notes.fold(paragraph(doc), |text, note| format!("{text}<br>{}", label_with_commands(note)))
 }
 
-fn description(field: &Field) -> String {
-    let lines =
-        field.attrs.iter().filter(|it| it.path().is_ident("doc")).map(|attribute| match &attribute
-            .meta
-            .require_name_value()
-            .unwrap()
-            .value
-        {
-            Expr::Lit(ExprLit { lit: Lit::Str(line), .. }) => line.value(),
-            _ => String::new(),
-        });
-    let text: String = lines.take_while(|line| !line.is_empty()).collect();
-    assert!(!text.is_empty(), "the setting {} needs a doc comment", field_name(field));
-    paragraph(&text)
+/// Describes `setting` for each command that has it. Returns each distinct text with its commands.
+fn group_by_command(
+    setting: &Setting,
+    all: &[Configuration],
+    describe: fn(&Setting) -> String,
+) -> Vec<(String, Vec<&'static str>)> {
+    let mut groups: Vec<(String, Vec<_>)> = Vec::new();
+    for command in all.iter().filter(|it| it.name != SHARED) {
+        let Some(text) = command.find(setting).map(describe) else { continue };
+        match groups.iter_mut().find(|(known, _)| *known == text) {
+            Some((_, commands)) => commands.push(command.name),
+            None => groups.push((text, vec![command.name])),
+        }
+    }
+    groups
 }
 
-/// Returns the environment variable of a key, and checks that the server reads it.
-fn variable<C: Config>(path: &str) -> String {
-    let name = format!("SWITCHBOARD_{}", path.replace('.', "__").to_uppercase());
-    let sources = ConfigSources::new().environment([(name.clone(), "1".to_owned())]);
-    assert_eq!(sources.ignored_variables::<C>(), [""; 0]);
-    name
+fn label_with_commands((text, commands): &(String, Vec<&str>)) -> String {
+    format!("*{}:* {text}", commands.join(", "))
 }
 
 /// Writes a value as in TOML. A size or a duration is also given in its largest whole unit.
@@ -145,7 +174,7 @@ fn format_default(key: &str, value: &Value) -> String {
     if value.is_null() || value == "" || value.as_array().is_some_and(Vec::is_empty) {
         return "none".to_owned();
     }
-    let units = key.split('_').find_map(|word| match word {
+    let units = key.split(['.', '_']).find_map(|word| match word {
         "bytes" => Some(BYTE_UNITS),
         "ms" => Some(MS_UNITS),
         _ => None,
