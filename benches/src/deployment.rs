@@ -1,30 +1,27 @@
 //! Starts the processes of Switchboard on this machine, and runs its load generator.
 
 pub(crate) mod bench_users;
-mod dev;
 mod full;
-mod security;
+pub(crate) mod security;
 mod store_cluster;
 
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::process::Stdio;
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 use serde_json::Value;
-use switchboard_loadgen::process::SwitchboardProcess;
+use switchboard_harness::{TestBinary, TestProcess, dev_args};
+use tempfile::TempDir;
 
+use crate::chat_client::ChatServers;
 use crate::measure::Throughput;
+use crate::run::BenchRun;
 
-pub(crate) use dev::DevDeployment;
 pub use full::FullDeployment;
 pub use security::DeploymentSecurity;
 pub use store_cluster::StoreCluster;
 
-/// How long to wait for a server to become ready.
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// An address with a port chosen by the system.
 const ANY_PORT: &str = "127.0.0.1:0";
 /// Like the peers, servers log only trouble. More would bury the progress of the report.
@@ -76,54 +73,47 @@ pub fn binary() -> Result<PathBuf> {
 
 /// Prints a warning if the version of a Switchboard binary says that it is unoptimized.
 pub(crate) fn warn_if_unoptimized(binary: &Path) {
-    let version = Command::new(binary).arg("--version").output();
-    if version.is_ok_and(|output| String::from_utf8_lossy(&output.stdout).contains("unoptimized")) {
+    let version = TestBinary::new(binary).run(["--version"]);
+    if version.is_ok_and(|version| version.contains("unoptimized")) {
         eprintln!("warning: {} is unoptimized: build it with --profile dist", binary.display());
     }
 }
 
-/// Starts a server. Its errors go to standard error.
-fn start_server(arguments: &[&str], settings: &[(&str, &str)]) -> Result<SwitchboardProcess> {
-    let mut command = Command::new(binary()?);
-    command.args(arguments).envs([QUIET_LOG]).envs(settings.iter().copied()).stdin(Stdio::null());
-    SwitchboardProcess::spawn(&mut command).with_context(|| format!("cannot start {command:?}"))
+/// The binary for servers and operator commands, with these environment variables.
+fn quiet_binary(settings: &[(&str, &str)]) -> Result<TestBinary> {
+    let binary = TestBinary::new(binary()?).with_variables([QUIET_LOG]);
+    Ok(binary.with_variables(settings.iter().copied()))
 }
 
-fn start_ready_server(arguments: &[&str], settings: &[(&str, &str)]) -> Result<SwitchboardProcess> {
-    let mut server = start_server(arguments, settings)?;
-    server.wait_ready(READY_TIMEOUT)?;
-    Ok(server)
+/// A running `switchboard dev`: store, chat and gateway in one process.
+pub(crate) struct DevDeployment {
+    // Fields are dropped in declaration order: the process must exit before its data is deleted.
+    server: TestProcess,
+    _data: TempDir,
 }
 
-fn listener_address(server: &SwitchboardProcess, listener: &str) -> Result<SocketAddr> {
-    server.addresses().get(listener).copied().with_context(|| format!("a server has no {listener}"))
-}
+impl DevDeployment {
+    /// Starts the process and waits until it is ready.
+    pub(crate) fn start(run: &BenchRun) -> Result<Self> {
+        let data = run.scratch_dir()?;
+        Ok(Self { server: quiet_binary(&[])?.start_ready(dev_args(data.path()))?, _data: data })
+    }
 
-/// Runs an operator command.
-fn run_operator_command(arguments: &[&str]) -> Result<()> {
-    let mut command = Command::new(binary()?);
-    let output = command.args(arguments).stdin(Stdio::null()).output()?;
-    let errors = String::from_utf8_lossy(&output.stderr);
-    match output.status.success() {
-        true => Ok(()),
-        false => Err(anyhow!("{command:?} failed: {}", errors.trim())),
+    pub(crate) fn chat_servers(&self) -> Result<ChatServers> {
+        let addresses = vec![self.server.address("gateway-tcp")?];
+        Ok(ChatServers { addresses, pids: vec![self.server.pid()] })
     }
 }
 
 /// Runs `switchboard bench` and returns its report. If the run had faults, the command exits with
 /// an error but still prints the report.
 fn bench(arguments: &[&str], settings: &[(&str, &str)]) -> Result<BenchReport> {
-    let mut command = Command::new(binary()?);
-    command
-        .envs(settings.iter().copied())
-        .arg("bench")
-        .args(arguments)
-        .args(["--output", "json"])
-        .stdin(Stdio::null());
-    let output = command.output()?;
+    let binary = TestBinary::new(binary()?).with_variables(settings.iter().copied());
+    let arguments = [&["bench"], arguments, &["--output", "json"]].concat();
+    let output = binary.command(&arguments).stdin(Stdio::null()).output()?;
     serde_json::from_slice(&output.stdout).with_context(|| {
         let errors = String::from_utf8_lossy(&output.stderr);
-        format!("{command:?} printed no report: {}", errors.trim())
+        format!("`switchboard {}` printed no report: {}", arguments.join(" "), errors.trim())
     })
 }
 

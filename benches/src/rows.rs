@@ -4,7 +4,6 @@
 mod claim_three;
 mod connections;
 mod dead_gateway;
-mod depth;
 mod drain;
 mod end_to_end;
 mod enqueue_one;
@@ -17,7 +16,6 @@ mod mailbox_memory;
 mod misbehaving_clients;
 mod rebalance;
 mod recovery;
-mod security;
 mod session_map;
 mod values_embedded;
 mod values_redis;
@@ -25,9 +23,12 @@ mod values_three;
 mod write_amplification;
 
 use anyhow::{Result, anyhow};
-use serde::{Serialize, de::DeserializeOwned};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
-use crate::{compare, entry::ReportEntry, run::BenchRun};
+use crate::compare;
+use crate::entry::ReportEntry;
+use crate::run::BenchRun;
 
 /// A group of figures about one property.
 #[derive(Clone, Copy, Debug)]
@@ -88,4 +89,43 @@ fn print_figures<A: DeserializeOwned, F: Serialize>(
     let figures = measure(&serde_json::from_str(arguments)?)?;
     println!("{}", serde_json::to_string(&figures)?);
     Ok(())
+}
+
+/// The number and size of the batches in flight in a row that calls the store. Peers get the same
+/// number of items. More items raise the rate of some systems and lower that of others, so the rows
+/// that write run at two depths.
+#[derive(Clone, Copy)]
+struct LoadDepth {
+    batches: usize,
+    batch_items: usize,
+}
+
+const DEEP: LoadDepth = LoadDepth { batches: 32, batch_items: 64 };
+const SHALLOW: LoadDepth = LoadDepth { batches: 16, batch_items: 16 };
+
+/// Connections of `switchboard bench` to each node.
+const CONNECTIONS: usize = 2;
+
+impl LoadDepth {
+    fn items(self) -> usize {
+        self.batches * self.batch_items
+    }
+
+    /// The arguments of `switchboard bench` for a run at this depth.
+    fn arguments(self, command: &str, warm_up: u64, seconds: u64) -> Vec<String> {
+        let connections = CONNECTIONS.min(self.batches);
+        vec![
+            command.to_owned(),
+            format!("--connections={connections}"),
+            format!("--in-flight={}", self.batches / connections),
+            format!("--batch={}", self.batch_items),
+            format!("--warmup={warm_up}"),
+            format!("--seconds={seconds}"),
+        ]
+    }
+
+    /// The description of an entry that was measured at this depth.
+    fn describe(self, work: &str) -> String {
+        format!("{work}, {} in flight", self.items())
+    }
 }

@@ -1,7 +1,7 @@
 //! Plots values over time, in vertically stacked panels.
 
 use super::svg::{PEER_COLOR, SWITCHBOARD_COLOR, Svg, TARGET_COLOR, TextAnchor};
-use crate::number::format_number;
+use crate::format_number;
 
 pub(super) const WIDTH: f64 = 860.0;
 const PANEL_HEIGHT: f64 = 150.0;

@@ -1,12 +1,10 @@
 //! A complete deployment: a store node, a chat process and gateways.
 
 use anyhow::Result;
-use switchboard_loadgen::process::SwitchboardProcess;
+use switchboard_harness::TestProcess;
 
 use super::security::{DeploymentSecurity, SecurityFiles};
-use super::{
-    ANY_PORT, BenchReport, StoreCluster, bench, listener_address, pid_list, start_ready_server,
-};
+use super::{ANY_PORT, BenchReport, StoreCluster, bench, pid_list, quiet_binary};
 use crate::chat_client::ChatServers;
 use crate::run::BenchRun;
 
@@ -26,9 +24,9 @@ const UNLIMITED_LOGINS: (&str, &str) = ("SWITCHBOARD_LOGINS_PER_SECOND", "100000
 /// Running processes of a complete system.
 pub struct FullDeployment {
     // Fields are dropped in declaration order, so the store stops last.
-    gateways: Vec<SwitchboardProcess>,
+    gateways: Vec<TestProcess>,
     /// `None` if each gateway runs its own chat.
-    chat: Option<SwitchboardProcess>,
+    chat: Option<TestProcess>,
     store: StoreCluster,
     files: SecurityFiles,
     security: DeploymentSecurity,
@@ -64,8 +62,10 @@ impl FullDeployment {
         let addresses = store.addresses();
         let any_port = ["--listen", ANY_PORT, "--http", ANY_PORT];
         let chat = ["chat", "--name", "chat", "--store", &addresses];
-        let start_chat = || start_ready_server(&[&chat[..], &any_port].concat(), &environment);
+        let binary = quiet_binary(&environment)?;
+        let start_chat = || binary.start_ready([&chat[..], &any_port].concat());
         let chat = (!is_chat_in_gateway).then(start_chat).transpose()?;
+        let binary = binary.with_variables([KEEPALIVE]);
         let start_gateway = |number: usize| {
             let name = format!("gateway-{number}");
             let mut arguments = vec!["gateway", "--name", &name, "--store", &addresses];
@@ -75,7 +75,7 @@ impl FullDeployment {
             if is_chat_in_gateway {
                 arguments.extend(["--with-chat", "--chat-port", "0"]);
             }
-            start_ready_server(&arguments, &[&[KEEPALIVE], &environment[..]].concat())
+            binary.start_ready(arguments)
         };
         let gateways = (0..gateways).map(start_gateway).collect::<Result<_>>()?;
         Ok(Self { gateways, chat, store, files, security })
@@ -91,13 +91,13 @@ impl FullDeployment {
     }
 
     fn gateway_urls(&self, listener: &str, scheme: &str) -> Result<String> {
-        let url = |gateway| Ok(format!("{scheme}://{}", listener_address(gateway, listener)?));
+        let url = |gateway: &TestProcess| Ok(format!("{scheme}://{}", gateway.address(listener)?));
         Ok(self.gateways.iter().map(url).collect::<Result<Vec<_>>>()?.join(","))
     }
 
     /// The gateways' addresses for plain TCP, and all processes.
     pub(crate) fn chat_servers(&self) -> Result<ChatServers> {
-        let addresses = self.gateways.iter().map(|server| listener_address(server, "gateway-tcp"));
+        let addresses = self.gateways.iter().map(|server| server.address("gateway-tcp"));
         Ok(ChatServers { addresses: addresses.collect::<Result<_>>()?, pids: self.pids() })
     }
 
@@ -108,13 +108,13 @@ impl FullDeployment {
 
     /// The process ids of the gateways.
     pub fn gateway_pids(&self) -> Vec<u32> {
-        self.gateways.iter().map(|gateway| gateway.process().pid()).collect()
+        self.gateways.iter().map(TestProcess::pid).collect()
     }
 
     /// The process ids of all servers.
     pub fn pids(&self) -> Vec<u32> {
         let mut pids = self.gateway_pids();
-        pids.extend(self.chat.iter().map(|chat| chat.process().pid()));
+        pids.extend(self.chat.iter().map(TestProcess::pid));
         pids.extend(self.store.pids());
         pids
     }

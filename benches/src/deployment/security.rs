@@ -1,9 +1,10 @@
-//! The security checks of a deployment, and the keys and certificates for these checks.
+//! The security checks of a deployment, their keys and certificates, and what they cost.
 
 use anyhow::Result;
 use tempfile::TempDir;
 
-use super::{ANY_PORT, run_operator_command};
+use super::{ANY_PORT, quiet_binary};
+use crate::measure::median;
 use crate::run::BenchRun;
 
 /// The security checks of gateways and other servers.
@@ -33,9 +34,10 @@ impl SecurityFiles {
         let dir = run.scratch_dir()?;
         let dir_path = dir.path().display().to_string();
         let path = |name: &str| format!("{dir_path}/{name}");
+        let binary = quiet_binary(&[])?;
         let issue = |arguments: &[&str]| {
-            run_operator_command(&["cert", "init", "--dir", &dir_path])?;
-            run_operator_command(&[&["cert", "issue", "--dir", &dir_path], arguments].concat())
+            binary.run(["cert", "init", "--dir", &dir_path])?;
+            binary.run([&["cert", "issue", "--dir", &dir_path], arguments].concat())
         };
         let (mut environment, mut gateway_arguments, mut bench_arguments) = Default::default();
         match security {
@@ -52,7 +54,7 @@ impl SecurityFiles {
             }
             DeploymentSecurity::TokensAndRoles => {
                 issue(&["all", "--role", "node,gateway,chat,operator"])?;
-                run_operator_command(&["token", "key", &path("login-key")])?;
+                binary.run(["token", "key", &path("login-key")])?;
                 environment = vec![
                     ("SWITCHBOARD_CLUSTER_CA", path("ca.pem")),
                     ("SWITCHBOARD_CLUSTER_CERT", path("all.pem")),
@@ -76,5 +78,41 @@ impl SecurityFiles {
 
     pub(super) fn bench_arguments(&self) -> Vec<&str> {
         self.bench_arguments.iter().map(String::as_str).collect()
+    }
+}
+
+/// The label in the report's peer column for the run without security.
+pub(crate) const WITHOUT_SECURITY: &str = "without them";
+/// Number of rounds. Each round runs the load once without and once with security.
+const ROUNDS: usize = 3;
+
+/// The cost of security: the median of a figure for the same load without and with it.
+pub(crate) struct SecurityComparison {
+    pub(crate) open: f64,
+    pub(crate) secured: f64,
+}
+
+impl SecurityComparison {
+    /// Calls `measure` without and with security in each round. The order alternates, so that drift
+    /// in the machine's speed affects both figures equally.
+    pub(crate) fn measure(
+        run: &BenchRun,
+        measure: impl Fn(DeploymentSecurity) -> Result<f64>,
+    ) -> Result<Self> {
+        let (mut open, mut secured) = (Vec::new(), Vec::new());
+        let rounds = if run.is_quick() { 1 } else { ROUNDS };
+        for round in 0..rounds {
+            let mut runs = [
+                (DeploymentSecurity::Open, &mut open),
+                (DeploymentSecurity::TokensAndRoles, &mut secured),
+            ];
+            if round % 2 == 1 {
+                runs.reverse();
+            }
+            for (security, figures) in runs {
+                figures.push(measure(security)?);
+            }
+        }
+        Ok(Self { open: median(&mut open), secured: median(&mut secured) })
     }
 }

@@ -11,8 +11,7 @@ use bytes::{Buf as _, BufMut, BytesMut};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use super::messenger::PeerMessenger;
-use super::server::{PeerProcess, free_addresses};
+use super::server::{PeerMessenger, PeerProcess, free_addresses};
 use crate::chat_client::{ChatPacket, ChatProtocol, connect, user_of};
 
 const KEEP_ALIVE_SECONDS: u16 = 600;

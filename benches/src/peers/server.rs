@@ -7,9 +7,11 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use switchboard_loadgen::process::ChildProcess;
+use switchboard_harness::ChildProcess;
 
 use super::NotInstalled;
+use crate::chat_client::{ChatProtocol, ChatServers};
+use crate::run::BenchRun;
 
 /// How long to wait for a server to start listening.
 const LISTEN_TIMEOUT: Duration = Duration::from_secs(60);
@@ -80,8 +82,24 @@ impl Drop for PeerProcess {
 
 /// Returns `N` loopback addresses with unused ports.
 pub(super) fn free_addresses<const N: usize>() -> Result<[SocketAddr; N]> {
-    let addresses = switchboard_loadgen::process::free_addresses(N)?;
+    let addresses = switchboard_harness::free_addresses(N)?;
     addresses.try_into().ok().context("the number of addresses is N")
+}
+
+/// A messenger server of another project, which could replace gateways and chat.
+pub(crate) trait PeerMessenger: ChatProtocol {
+    /// The server and its guarantee, as the report shows them.
+    const NAME: &'static str;
+
+    /// Starts a server with its files in `dir`, and waits until it listens.
+    fn start(dir: &Path) -> Result<(PeerProcess, SocketAddr)>;
+
+    /// Runs `measure` on a new server.
+    fn with_servers<T>(run: &BenchRun, measure: impl Fn(&ChatServers) -> Result<T>) -> Result<T> {
+        let scratch = run.scratch_dir()?;
+        let (server, address) = Self::start(scratch.path())?;
+        measure(&ChatServers { addresses: vec![address], pids: vec![server.pid()] })
+    }
 }
 
 #[cfg(test)]

@@ -15,8 +15,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::NotInstalled;
-use super::messenger::PeerMessenger;
-use super::server::{PeerProcess, free_addresses};
+use super::server::{PeerMessenger, PeerProcess, free_addresses};
 use crate::chat_client::{ChatPacket, ChatProtocol, connect};
 
 /// The directory of ejabberd's libraries on Debian.

@@ -11,8 +11,8 @@ use anyhow::Result;
 use crate::deployment::{BenchReport, DeploymentSecurity, FullDeployment, pid_list};
 use crate::entry::{ReportEntry, cost, count};
 use crate::peers::PeerOutcome;
-use crate::peers::messenger::PeerMessenger;
 use crate::peers::mqtt::Mosquitto;
+use crate::peers::server::PeerMessenger;
 use crate::peers::xmpp::Ejabberd;
 use crate::run::BenchRun;
 

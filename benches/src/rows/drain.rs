@@ -9,11 +9,12 @@
 
 #[cfg(feature = "peers")]
 mod embedded_queues;
-mod redis;
 
-use std::{ops::Range, path::PathBuf, time::Instant};
+use std::ops::Range;
+use std::path::PathBuf;
+use std::time::Instant;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use switchboard_engine::{Ack, CommandStatus, Options, Store};
@@ -21,6 +22,7 @@ use switchboard_engine::{Ack, CommandStatus, Options, Store};
 use crate::entry::{ReportEntry, cost, load};
 use crate::measure::Throughput;
 use crate::peers::PeerOutcome;
+use crate::peers::redis::{DURABLE, RedisClient, RedisServer, RedisValue, stream_of};
 use crate::probe;
 use crate::run::{BenchRun, create_scratch_dir};
 use crate::workload::{BODY_BYTES, device, message};
@@ -49,7 +51,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     };
     let results = [drain(recipients / 4)?, drain(recipients)?, drain(recipients * 4)?];
     run.print_progress("C9: Redis");
-    let redis = PeerOutcome::new("Redis over TCP, synced", redis::measure_drain(run, recipients));
+    let redis = PeerOutcome::new("Redis over TCP, synced", measure_redis_drain(run, recipients));
     let throughput = results[1];
     let costs = results.map(|result| 1e6 / result.per_second);
     let [small, base, large] = costs;
@@ -139,4 +141,47 @@ fn measure_batches(
         ensure!(drained == expected, "only {drained} of {expected} messages were drained");
         Ok(drained)
     })
+}
+
+/// Drains mailboxes that are streams in Redis.
+fn measure_redis_drain(run: &BenchRun, recipients: u64) -> Result<Throughput> {
+    let scratch = run.scratch_dir()?;
+    let server = RedisServer::start(scratch.path(), DURABLE)?;
+    let mut client = server.connect()?;
+    let messages = recipients * MESSAGES_PER_RECIPIENT;
+    client.run_batches(messages, |client, n| client.push_message(n % recipients))?;
+    measure_batches(server.pid(), recipients, |batch| {
+        drain_streams(&mut client, &batch.map(stream_of).collect::<Vec<_>>())
+    })
+}
+
+/// Reads the messages of streams in one pipeline, and deletes them in another, with one sync.
+fn drain_streams(client: &mut RedisClient, streams: &[Vec<u8>]) -> Result<u64> {
+    for stream in streams {
+        client.push(&[b"XRANGE", stream, b"-", b"+", b"COUNT", b"100"])?;
+    }
+    client.flush()?;
+    let mut messages = 0;
+    for stream in streams {
+        let ids = parse_entry_ids(client.read_answer()?)?;
+        let mut command: Vec<&[u8]> = vec![b"XDEL", stream];
+        command.extend(ids.iter().map(Vec::as_slice));
+        client.push(&command)?;
+        messages += ids.len() as u64;
+    }
+    client.complete()?;
+    Ok(messages)
+}
+
+/// The ids in an answer to `XRANGE`.
+fn parse_entry_ids(answer: RedisValue) -> Result<Vec<Vec<u8>>> {
+    let RedisValue::List(entries) = answer else { bail!("the answer to XRANGE is not a list") };
+    let id = |entry| match entry {
+        RedisValue::List(parts) => match parts.into_iter().next() {
+            Some(RedisValue::Bytes(id)) => Ok(id),
+            _ => Err(anyhow!("an entry in the answer to XRANGE has no id")),
+        },
+        _ => Err(anyhow!("an entry in the answer to XRANGE is not a list")),
+    };
+    entries.into_iter().map(id).collect()
 }

@@ -18,12 +18,12 @@ use anyhow::Result;
 
 use self::figures::{IN_FLIGHT_MAX, LOADS, Layout, LoadRuns, RowLoad};
 use super::misbehaving_clients;
-use super::security::{SecurityComparison, WITHOUT_SECURITY};
 use crate::chat_client::{DeviceProtocol, ExchangeFigures, MessageLoad, MessagePlan};
+use crate::deployment::security::{SecurityComparison, WITHOUT_SECURITY};
 use crate::deployment::{DeploymentSecurity, DevDeployment, FullDeployment};
 use crate::entry::{ReportEntry, cost};
 use crate::measure::Throughput;
-use crate::peers::messenger::PeerMessenger;
+use crate::peers::server::PeerMessenger;
 use crate::peers::{mqtt::Mosquitto, xmpp::Ejabberd};
 use crate::run::BenchRun;
 

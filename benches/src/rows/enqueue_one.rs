@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 
-use super::depth::{DEEP, LoadDepth, SHALLOW};
+use super::{DEEP, LoadDepth, SHALLOW};
 use crate::deployment::StoreCluster;
 use crate::entry::{ReportEntry, cost, load};
 use crate::measure::{Throughput, percentile};

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::depth::{DEEP, LoadDepth, SHALLOW};
+use super::{DEEP, LoadDepth, SHALLOW};
 use crate::deployment::StoreCluster;
 use crate::entry::{ReportEntry, cost, load};
 use crate::measure::Throughput;

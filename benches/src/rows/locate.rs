@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::depth::DEEP;
+use super::DEEP;
 use crate::deployment::{StoreCluster, bench_users::add_keys_and_second_devices};
 use crate::entry::{ReportEntry, cost, load};
 use crate::measure::Throughput;

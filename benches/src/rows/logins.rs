@@ -11,14 +11,14 @@
 use anyhow::Result;
 
 use super::connections::open_connections;
-use super::security::{SecurityComparison, WITHOUT_SECURITY};
 use crate::chat_client::{DeviceProtocol, FEW_LOGINS};
+use crate::deployment::security::{SecurityComparison, WITHOUT_SECURITY};
 use crate::deployment::{BenchReport, DeploymentSecurity, FullDeployment};
 use crate::entry::{ReportEntry, cost, load, rate};
 use crate::measure::Throughput;
 use crate::peers::PeerOutcome;
-use crate::peers::messenger::PeerMessenger;
 use crate::peers::mqtt::Mosquitto;
+use crate::peers::server::PeerMessenger;
 use crate::peers::xmpp::Ejabberd;
 use crate::run::BenchRun;
 

@@ -3,11 +3,9 @@
 mod backup;
 mod cell_moves;
 mod checkpoint_cut;
-mod commands;
 mod dead_gateway;
 mod disks;
 mod flipped_bit;
-mod injector;
 mod network;
 mod operations;
 mod partition;
@@ -15,20 +13,25 @@ mod placement;
 mod processes;
 mod upgrade;
 
+use std::ops::Range;
+use std::time::Duration;
+
 use anyhow::{Result, bail};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
-pub(super) use injector::ServerFaultInjector;
-use injector::{choose, sleep_within};
-pub(super) use network::inject_network_fault;
+use crate::clients::{DeviceLogins, DeviceTraffic};
+use crate::fault_kind::{FaultKind, FaultTarget};
+use crate::limits::WRONG_CLOCK_MS;
+use crate::results::{Guarantee, SeedJournal};
+use crate::testbed::{ClusterOperator, HostClocks, ServerSet, TestHost};
 
-use super::fault_kind::FaultKind;
-use super::limits::WRONG_CLOCK_MS;
-use super::testbed::HostClocks;
+pub(super) use network::inject_network_fault;
 
 /// The sizes of clock steps, in seconds.
 const CLOCK_STEPS: [i64; 4] = [2, 60, 3_600, 86_400];
+/// The words with which a command reports that the cluster has refused it.
+const REFUSAL: &str = "the store refused the request";
 
 pub(super) fn step_clock(clocks: &HostClocks, random: &mut StdRng) -> Result<String> {
     let [store, chat, gateway] = clocks.hosts;
@@ -38,6 +41,17 @@ pub(super) fn step_clock(clocks: &HostClocks, random: &mut StdRng) -> Result<Str
     sleep_within(WRONG_CLOCK_MS, random);
     clocks.set_offset(host, 0)?;
     Ok(format!("the clock of {host} steps by {seconds:+} s"))
+}
+
+/// Injects one fault into processes, disks or the membership.
+pub(crate) struct ServerFaultInjector<'a> {
+    pub(crate) servers: &'a mut ServerSet,
+    pub(crate) operator: &'a ClusterOperator,
+    pub(crate) traffic: &'a DeviceTraffic,
+    pub(crate) logins: &'a DeviceLogins,
+    pub(crate) journal: &'a SeedJournal,
+    pub(crate) target: FaultTarget,
+    pub(crate) random: &'a mut StdRng,
 }
 
 impl ServerFaultInjector<'_> {
@@ -69,4 +83,60 @@ impl ServerFaultInjector<'_> {
             _ => bail!("{kind:?} needs more than the servers"),
         }
     }
+
+    fn choose_store(&mut self) -> TestHost {
+        choose(&self.servers.stores(), self.random)
+    }
+
+    /// Chooses a server of the target. If that is any, stores are chosen twice as often as others.
+    fn choose_server(&mut self) -> TestHost {
+        let hosts = match self.target {
+            FaultTarget::Any => [self.servers.hosts(), self.servers.stores()].concat(),
+            FaultTarget::Stores => self.servers.stores(),
+            FaultTarget::Chats => TestHost::CHATS.into(),
+            FaultTarget::Gateways => TestHost::GATEWAYS.into(),
+        };
+        choose(&hosts, self.random)
+    }
+
+    /// Repeats a command until it succeeds, and returns its output. Fails at once if the cluster
+    /// refuses the first attempt. A later refusal gives an empty output, because an attempt without
+    /// an answer may have succeeded; so the caller has to check the effect.
+    fn run_command(&self, arguments: &str) -> Result<String> {
+        let mut attempts = 0;
+        self.operator.repeat(&format!("run `{arguments}`"), async |_| {
+            attempts += 1;
+            match self.servers.run_on_cluster(arguments) {
+                Ok(output) => Ok(Ok(output)),
+                Err(error) if !error.to_string().contains(REFUSAL) => Err(error),
+                Err(refusal) if attempts == 1 => Ok(Err(refusal)),
+                Err(_) => Ok(Ok(String::new())),
+            }
+        })?
+    }
+
+    /// Makes an operator's mistake, which the cluster has to refuse with this reason.
+    fn check_refusal(&self, arguments: &str, reason: &str) -> Result<()> {
+        let goal = format!("get the answer {reason} to `{arguments}`");
+        let is_refused = self.operator.repeat(&goal, async |_| {
+            match self.servers.run_on_cluster(arguments) {
+                Ok(_) => Ok(false),
+                Err(error) if error.to_string().contains(reason) => Ok(true),
+                Err(error) => Err(error),
+            }
+        })?;
+        self.journal.check(Guarantee::MistakesRefused, is_refused, || {
+            format!("`{arguments}` has succeeded, but should be refused with {reason}")
+        });
+        Ok(())
+    }
+}
+
+/// Chooses one of the items. There must be at least one.
+fn choose<T: Copy>(items: &[T], random: &mut StdRng) -> T {
+    items[random.random_range(0..items.len())]
+}
+
+fn sleep_within(range_ms: Range<u64>, random: &mut StdRng) {
+    std::thread::sleep(Duration::from_millis(random.random_range(range_ms)));
 }

@@ -8,7 +8,7 @@ use std::io::Read as _;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use switchboard_loadgen::process::ChildProcess;
+use switchboard_harness::ChildProcess;
 
 use super::limits::STOP_TIMEOUT;
 use super::plan::SeedPlan;

@@ -13,7 +13,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use switchboard_api::shard_of;
 use switchboard_device::{Device, DeviceOptions, Event, GatewayAddress, Outgoing, new_message_id};
-use switchboard_loadgen::replay::checker::{ExpectedMessage, MessageChecker, body_hash};
+use switchboard_harness::checker::{ExpectedMessage, MessageChecker, body_hash};
 
 use crate::limits::{SHARD_TRAFFIC_DRAIN_TIMEOUT, SHARD_TRAFFIC_RATE_MAX, SHARDS};
 
@@ -128,8 +128,8 @@ impl ShardTraffic {
         let from = (to + self.random.random_range(1..USERS)) % USERS;
         let expected =
             ExpectedMessage { from, to, body_hash: body_hash(BODY), is_marked_as_read: false };
-        let (message, message_id) = (self.checker.expect(expected), new_message_id());
-        self.checker.on_submitted(message, message_id, (due - self.began).as_micros() as u64);
+        let message_id = new_message_id();
+        self.checker.submit(expected, message_id, (due - self.began).as_micros() as u64);
         let written = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
         self.messages.push(TimedMessage { from, to, written, latency_us: None });
         let (to_user, body) = (self.names[to].clone(), BODY.into());

@@ -9,7 +9,12 @@ mod logs;
 mod network;
 mod operator;
 mod servers;
-mod tool;
+
+use std::path::Path;
+use std::process::Command;
+
+use anyhow::Result;
+use switchboard_harness::{TestBinary, run_command};
 
 pub(super) use clocks::{HostClocks, find_libfaketime};
 pub(super) use disk::StoreDisk;
@@ -17,4 +22,23 @@ pub(super) use host::{TestCell, TestHost};
 pub(super) use network::{DirectedLink, HostNetwork};
 pub(super) use operator::ClusterOperator;
 pub(super) use servers::{CA_FILE, LOGIN_KEY_FILE, RecoveryFailure, ServerRelease, ServerSet};
-pub(super) use tool::run_tool;
+
+use crate::limits::RECOVERY_TIMEOUT;
+
+/// The binary at `path`. The settings in the caller's environment do not reach it.
+pub(super) fn isolated_binary(path: &Path) -> TestBinary {
+    TestBinary::new(path).retain_variables(|name| name == "PATH").with_timeout(RECOVERY_TIMEOUT)
+}
+
+/// Splits a command line at white space. No shell reads it.
+fn tool_command(line: &str) -> Command {
+    let mut words = line.split_whitespace();
+    let mut command = Command::new(words.next().unwrap_or_default());
+    command.args(words);
+    command
+}
+
+/// Runs a command line to its end, and returns its standard output.
+pub(super) fn run_tool(line: &str) -> Result<String> {
+    run_command(&mut tool_command(line))
+}

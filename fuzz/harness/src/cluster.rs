@@ -75,7 +75,8 @@ impl TestBinary {
 
 /// The arguments of the command that makes a cluster of these stores.
 pub fn cluster_init_args(stores: &[&TestProcess], shards: u32) -> Vec<String> {
-    let peer = |store: &&TestProcess| format!("{}={}", store.arg("--node-id"), store.arg("--listen"));
+    let peer =
+        |store: &&TestProcess| format!("{}={}", store.arg("--node-id"), store.arg("--listen"));
     let peers = stores.iter().map(peer).collect::<Vec<_>>().join(",");
     let (first, shards) = (stores[0].arg("--listen"), shards.to_string());
     let init = ["cluster", "init", "--store", &first, "--peers", &peers, "--shards", &shards];

@@ -125,7 +125,8 @@ impl ShardWriter {
         let (mut after_seq, mut mailbox) = (0, Vec::new());
         loop {
             let device = first_device(&self.user);
-            let page = client.fetch(FetchRequest { device, after_seq, ..Default::default() }).await?;
+            let page =
+                client.fetch(FetchRequest { device, after_seq, ..Default::default() }).await?;
             for stored in page.messages {
                 mailbox.push(message(u128::from_be_bytes(stored.message_id[..].try_into()?)));
                 after_seq = stored.seq;

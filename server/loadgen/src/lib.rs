@@ -10,14 +10,15 @@
 //! | [`replay`] | whether recorded conversations arrive whole, once and in order |
 //! | [`storm`] | how devices reconnect after their gateways were killed |
 //!
-//! [`load`] schedules calls and sums up their results, [`usage`] reads CPU time and memory from
-//! `/proc`, and [`process`] starts and stops binaries, also for the tests and benchmarks of the
-//! workspace.
+//! [`load`] schedules calls and sums up their results, [`checker`] compares deliveries with the
+//! messages sent, [`usage`] reads CPU time and memory from `/proc`, and [`process`] starts gateways
+//! and workers.
 
 #![forbid(unsafe_code)]
 
 pub mod abuse;
 pub mod bench;
+pub mod checker;
 pub mod cluster_check;
 pub mod connections;
 mod error;

@@ -8,11 +8,8 @@
 //!                                                      │ events
 //!                                   ReplayRecord ◀─────┘ ──▶ ReplayReport
 //! ```
-//! `corpus`, `file`, `plan`, `checker` and `record` do no network I/O and read no clock; `run`
-//! does. The checker knows messages by their ids, and sees what an application sees: the device
-//! library has already dropped repeated deliveries.
+//! `corpus`, `file`, `plan` and `record` do no network I/O and read no clock; `run` does.
 
-pub mod checker;
 mod chitchat;
 mod conversation;
 mod corpus;
@@ -24,6 +21,7 @@ mod run;
 mod state;
 mod user;
 
+pub use crate::checker;
 pub use corpus::{Corpus, CorpusError};
 pub use file::{read_corpus, write_corpus};
 pub use plan::PlanOptions;

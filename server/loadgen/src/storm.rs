@@ -16,7 +16,6 @@ mod crowd;
 mod crowd_worker;
 mod gateways;
 mod report;
-mod stale_sessions;
 
 use std::collections::HashSet;
 use std::convert::Infallible;
@@ -36,9 +35,8 @@ use crate::worker::unix_time;
 use crate::{LoadError, LoginTokens};
 use bystanders::{BystanderCall, Bystanders, PeriodicCalls};
 use crowd::{Crowd, CrowdStatus};
-use gateways::StormGateway;
+use gateways::{KilledGateways, StormGateway};
 use report::{LatencyComparison, StaleSessionSample};
-use stale_sessions::KilledGateways;
 
 pub use crowd_worker::{CrowdOptions, run_worker};
 pub use report::StormReport;

@@ -7,7 +7,7 @@ use self::TimesPeer::{Cpu, CpuAndMedian, Rate, Unset};
 use crate::chat_client::MessageLoad;
 use crate::entry::{ReportEntry, cost, load};
 use crate::measure::Throughput;
-use crate::peers::messenger::PeerMessenger as _;
+use crate::peers::server::PeerMessenger as _;
 use crate::peers::{PeerOutcome, mqtt::Mosquitto, xmpp::Ejabberd};
 
 /// Messages in flight per device at the highest load.

@@ -10,8 +10,8 @@ use switchboard_sdk::Client;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::first_device;
 use super::logins::DeviceLogins;
-use super::store_calls::first_device;
 use crate::limits::POLL_INTERVAL;
 
 pub(crate) struct AccidentRun<'a> {

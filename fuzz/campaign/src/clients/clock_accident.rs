@@ -2,16 +2,16 @@
 //! the devices run as `switchboard device` for a while.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use anyhow::{Result, ensure};
-use switchboard_loadgen::process::ChildProcess;
+use switchboard_harness::ChildProcess;
 use switchboard_messenger::{MessageState, Messenger};
 use tokio::time::sleep;
 
 use super::accident_run::{AccidentRun, data_dir};
 use crate::limits::{POLL_INTERVAL, WRONG_CLOCK_DAYS};
-use crate::testbed::{TestHost, find_libfaketime};
+use crate::testbed::{TestHost, find_libfaketime, isolated_binary};
 
 impl AccidentRun<'_> {
     /// The writer writes `after` with a wrong clock, and the text is purged. The reader, whose clock
@@ -60,12 +60,13 @@ impl AccidentRun<'_> {
         days_ahead: i64,
         arguments: &[&str],
     ) -> Result<ChildProcess> {
-        let mut command = Command::new(binary);
-        command.env_clear().env("LD_PRELOAD", find_libfaketime()?);
+        let token = self.logins.mint(user)?;
+        let mut command =
+            isolated_binary(binary).command(["device", "--as", user, "--token", &token]);
         command
+            .env("LD_PRELOAD", find_libfaketime()?)
             .env("FAKETIME", format!("{days_ahead:+}d"))
             .env("FAKETIME_DONT_FAKE_MONOTONIC", "1");
-        command.args(["device", "--as", user, "--token", &self.logins.mint(user)?]);
         for [(_, tcp), ..] in TestHost::GATEWAYS.map(TestHost::device_listeners) {
             command.args(["--gateway", &tcp]);
         }

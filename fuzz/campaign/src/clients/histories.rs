@@ -16,7 +16,7 @@ use switchboard_histories::{
 };
 use switchboard_sdk::{Client, Lease, Load, Registration};
 
-use super::store_calls::list_node_addresses;
+use super::list_node_addresses;
 use crate::limits::{HISTORY_CLIENTS, HISTORY_LENGTH, POLL_INTERVAL, RECOVERY_TIMEOUT};
 use crate::plan::SeedPlan;
 use crate::results::{Guarantee, SeedJournal, SeedRecord};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use switchboard_device::ReceiptState;
-use switchboard_loadgen::replay::checker::{ExpectedMessage, MessageChecker, MessageFault};
+use switchboard_harness::checker::{ExpectedMessage, MessageChecker, MessageFault};
 
 use crate::limits::DELIVERY_TIMEOUT;
 use crate::results::{Guarantee, SeedJournal};
@@ -49,8 +49,7 @@ impl MessageLedger {
 
     pub(super) fn on_written(&mut self, id: [u8; 16], expected: ExpectedMessage, written: Instant) {
         // The ledger measures latencies itself, so the checker gets no times.
-        let index = self.checker.expect(expected);
-        self.checker.on_submitted(index, id, 0);
+        self.checker.submit(expected, id, 0);
         let message = OpenMessage {
             expected,
             written,
@@ -196,7 +195,7 @@ fn classify(fault: MessageFault) -> (Guarantee, bool) {
 
 #[cfg(test)]
 mod tests {
-    use switchboard_loadgen::replay::checker::body_hash;
+    use switchboard_harness::checker::body_hash;
 
     use super::*;
     use crate::results::SeedRecord;

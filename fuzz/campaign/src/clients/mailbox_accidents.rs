@@ -1,26 +1,26 @@
 //! The steps of accidents in which a message finds no room in a mailbox, or expires in it.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
 use switchboard_api::limits::{ITEMS_PER_BATCH_MAX, TTL_MS_MAX};
 use switchboard_api::v1::{FetchRequest, ItemStatus, ack_request, enqueue_request};
-use switchboard_loadgen::process::SwitchboardProcess;
+use switchboard_harness::{ErrorOutput, TestProcess, dev_args};
 use switchboard_messenger::{MessageState, Messenger};
 use switchboard_sdk::{Client, ClientOptions};
 use tokio::time::sleep;
 
 use super::accident_run::AccidentRun;
-use super::store_calls::{first_device, store_message};
-use crate::limits::{POLL_INTERVAL, RECOVERY_TIMEOUT, SHORT_TTL};
+use super::{first_device, store_message};
+use crate::limits::{POLL_INTERVAL, SHORT_TTL};
+use crate::testbed::isolated_binary;
 
 const SERVER_DIR: &str = "short-ttl";
 
 /// A server beside the cluster. Encrypted messages have the longest ttl, and lowering that in the
 /// cluster would expire the messages of the other checks.
 pub(super) struct ShortTtlServer {
-    _process: SwitchboardProcess,
+    _process: TestProcess,
     client: Client,
 }
 
@@ -73,19 +73,14 @@ impl AccidentRun<'_> {
         if Path::new(SERVER_DIR).exists() {
             std::fs::remove_dir_all(SERVER_DIR)?;
         }
-        let mut dev = Command::new(binary);
-        dev.args(["dev", "--free-ports", "--data", SERVER_DIR]).env_clear();
-        dev.env("SWITCHBOARD_LIMITS__TTL_MS_MAX", SHORT_TTL.as_millis().to_string());
-        let mut process =
-            SwitchboardProcess::spawn(dev.stdin(Stdio::null()).stderr(Stdio::null()))?;
-        let wait = move || process.wait_ready(RECOVERY_TIMEOUT).map(|()| process);
-        let process = tokio::task::spawn_blocking(wait).await?.context("`dev` does not start")?;
-        let address = |listener: &str| {
-            let address = process.addresses().get(listener).map(ToString::to_string);
-            address.with_context(|| format!("`dev` has no {listener}"))
-        };
-        self.other_gateway = Some(address("gateway-tcp")?);
-        let client = Client::connect(&[address("store-grpc")?], ClientOptions::default())?;
+        let ttl = ("SWITCHBOARD_LIMITS__TTL_MS_MAX", SHORT_TTL.as_millis().to_string());
+        let binary = isolated_binary(binary).with_variables([ttl]);
+        let binary = binary.with_errors(ErrorOutput::Temporary);
+        let start = move || binary.start_ready(dev_args(Path::new(SERVER_DIR)));
+        let process = tokio::task::spawn_blocking(start).await?.context("`dev` does not start")?;
+        self.other_gateway = Some(process.address("gateway-tcp")?.to_string());
+        let store = process.address("store-grpc")?.to_string();
+        let client = Client::connect(&[store], ClientOptions::default())?;
         Ok(ShortTtlServer { _process: process, client })
     }
 

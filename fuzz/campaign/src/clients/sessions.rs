@@ -7,7 +7,7 @@ use switchboard_api::v1::{FetchRequest, ItemStatus};
 use switchboard_sdk::Client;
 
 use super::logins::{DeviceLogins, TokenRefused, unix_ms};
-use super::store_calls::{first_device, locate_sessions, store_message};
+use super::{first_device, locate_sessions, store_message};
 use crate::results::{Guarantee, SeedJournal};
 use crate::testbed::TestHost;
 

@@ -11,7 +11,7 @@ use rand::rngs::StdRng;
 use rand::seq::IteratorRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use switchboard_device::Offline;
-use switchboard_loadgen::replay::checker::{ExpectedMessage, body_hash};
+use switchboard_harness::checker::{ExpectedMessage, body_hash};
 use tokio::sync::Mutex;
 
 use super::ledger::MessageLedger;

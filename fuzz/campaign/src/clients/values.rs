@@ -10,7 +10,7 @@ use switchboard_histories::values::{KEYS, TimeTolerance, grpc_client::ValueRound
 use switchboard_sdk::Client;
 use tokio::time::{sleep, timeout};
 
-use super::store_calls::list_node_addresses;
+use super::list_node_addresses;
 use crate::limits::{
     CLOCK_STEP_EFFECT, HISTORY_CLIENTS, HISTORY_LENGTH, LOG_TIME_AHEAD_MS_MAX,
     LOG_TIME_BEHIND_MS_MAX, POLL_INTERVAL, RECOVERY_TIMEOUT,

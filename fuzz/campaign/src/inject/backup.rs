@@ -1,15 +1,15 @@
 //! Backs the cluster up under traffic, and restores the backup as a messenger on loopback.
 
-use std::process::Stdio;
+use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 use rand::RngExt as _;
 use serde_json::json;
 use switchboard_api::v1::ItemStatus;
-use switchboard_loadgen::process::SwitchboardProcess;
+use switchboard_harness::{ErrorOutput, dev_args};
 use switchboard_sdk::{Client, ClientOptions};
 
-use super::injector::ServerFaultInjector;
+use super::ServerFaultInjector;
 use crate::clients::{AccidentRun, store_message, user_name};
 use crate::limits::{RECOVERY_TIMEOUT, STOP_TIMEOUT};
 use crate::results::Guarantee;
@@ -97,16 +97,12 @@ impl ServerFaultInjector<'_> {
         last_seq: u64,
         mut accident: AccidentRun<'_>,
     ) -> Result<()> {
-        let dev = format!("dev --data {RESTORED_DIR} --free-ports");
-        let mut dev = self.servers.command(self.servers.operator_release(), &dev);
-        dev.stdin(Stdio::null()).stderr(self.servers.logs.open("restored")?);
-        let mut dev = SwitchboardProcess::spawn(&mut dev)?;
-        dev.wait_ready(RECOVERY_TIMEOUT).context("the restored messenger does not start")?;
-        let address = |listener: &str| {
-            let address = dev.addresses().get(listener).map(ToString::to_string);
-            address.with_context(|| format!("the restored messenger has no {listener}"))
-        };
-        let (store, gateway) = (address("store-grpc")?, address("gateway-tcp")?);
+        let binary = self.servers.binary(self.servers.operator_release());
+        let binary = binary.with_errors(ErrorOutput::File(self.servers.logs.path("restored")));
+        let dev = binary.start_ready(dev_args(Path::new(RESTORED_DIR)));
+        let mut dev = dev.context("the restored messenger does not start")?;
+        let store = dev.address("store-grpc")?.to_string();
+        let gateway = dev.address("gateway-tcp")?.to_string();
 
         for (user, saved) in users.iter().zip(saved) {
             let restored = self.run_offline(&format!("{} --store {store}", peek_command(user)))?;
@@ -130,7 +126,7 @@ impl ServerFaultInjector<'_> {
         self.journal.check(Guarantee::TicksAreTrue, repair.is_ok(), || {
             format!("after a restore, this step fails: {}: {repair:?}", accident.awaited)
         });
-        let status = dev.process_mut().terminate(STOP_TIMEOUT)?;
+        let status = dev.child().terminate(STOP_TIMEOUT)?;
         ensure!(status.success(), "the restored messenger did not stop cleanly ({status})");
         Ok(())
     }

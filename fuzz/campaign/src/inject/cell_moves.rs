@@ -8,9 +8,9 @@ use anyhow::{Result, ensure};
 use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 use switchboard_api::shard_of;
-use switchboard_loadgen::process::ChildProcess;
+use switchboard_harness::ChildProcess;
 
-use super::injector::{ServerFaultInjector, choose};
+use super::{ServerFaultInjector, choose};
 use crate::clients::{USERS_PER_GROUP, user_name};
 use crate::limits::{ABORTED_MOVE_ONE_IN, HISTORY_LENGTH};
 use crate::testbed::{ServerRelease, TestCell, TestHost};

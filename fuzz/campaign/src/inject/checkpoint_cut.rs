@@ -11,7 +11,7 @@ use switchboard_api::shard_of;
 use switchboard_api::v1::{FetchRequest, ItemStatus, enqueue_request};
 use switchboard_sdk::Error;
 
-use super::injector::{ServerFaultInjector, sleep_within};
+use super::{ServerFaultInjector, sleep_within};
 use crate::clients::{first_device, store_message};
 use crate::limits::{MAJORITY_OUTAGE_MS, RECOVERY_TIMEOUT};
 use crate::results::Guarantee;

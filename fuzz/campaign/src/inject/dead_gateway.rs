@@ -5,11 +5,11 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use rand::RngExt as _;
 use switchboard_api::v1::{SessionInfo, register_request::Kind};
-use switchboard_loadgen::process::Signal;
+use switchboard_harness::Signal;
 use switchboard_sdk::Client;
 
-use super::injector::{ServerFaultInjector, choose};
 use super::partition::links_between;
+use super::{ServerFaultInjector, choose};
 use crate::clients::locate_sessions;
 use crate::limits::{HIDING_TIMEOUT, POLL_INTERVAL};
 use crate::results::Guarantee;

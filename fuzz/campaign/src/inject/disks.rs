@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use anyhow::{Result, ensure};
-use switchboard_loadgen::process::{ChildProcess, Signal};
+use switchboard_harness::{ChildProcess, Signal};
 
-use super::injector::{ServerFaultInjector, choose, sleep_within};
+use super::{ServerFaultInjector, choose, sleep_within};
 use crate::limits::{MAJORITY_OUTAGE_MS, OUTAGE_MS, STOP_TIMEOUT};
 use crate::testbed::{StoreDisk, TestHost};
 

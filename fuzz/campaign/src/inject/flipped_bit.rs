@@ -10,7 +10,7 @@ use rand::seq::IndexedRandom as _;
 use serde::Deserialize;
 use switchboard_api::limits::BODY_BYTES_MAX;
 
-use super::injector::ServerFaultInjector;
+use super::ServerFaultInjector;
 use crate::clients::first_device;
 use crate::results::Guarantee;
 use crate::testbed::{StoreDisk, TestHost};

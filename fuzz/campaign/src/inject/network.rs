@@ -6,8 +6,8 @@ use anyhow::{Result, bail};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
-use super::injector::{choose, sleep_within};
 use super::partition::{all_hosts, choose_partition, links_between};
+use super::{choose, sleep_within};
 use crate::fault_kind::FaultKind;
 use crate::limits::OUTAGE_MS;
 use crate::testbed::{HostNetwork, TestHost};

@@ -6,7 +6,7 @@ use switchboard_api::limits::{ITEMS_PER_BATCH_MAX, MAILBOX_MESSAGES_MAX};
 use switchboard_api::v1::{ItemStatus, NodeInfo, enqueue_request, stat_request};
 use switchboard_sdk::Client;
 
-use super::injector::{ServerFaultInjector, choose, sleep_within};
+use super::{ServerFaultInjector, choose, sleep_within};
 use crate::clients::{first_device, store_message};
 use crate::limits::MAJORITY_OUTAGE_MS;
 use crate::results::Guarantee;

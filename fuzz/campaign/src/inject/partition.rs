@@ -4,7 +4,7 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 
-use super::injector::choose;
+use super::choose;
 use crate::testbed::{DirectedLink, TestHost};
 
 /// Ten shapes, of which one has three chances.

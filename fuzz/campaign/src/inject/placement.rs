@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use rand::RngExt as _;
 use switchboard_api::v1::BeginSplitRequest;
 
-use super::injector::{ServerFaultInjector, sleep_within};
+use super::{ServerFaultInjector, sleep_within};
 use crate::limits::{SHARDS, SPLIT_KILL_PAUSE_MS};
 use crate::testbed::TestHost;
 

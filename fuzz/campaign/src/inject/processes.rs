@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use anyhow::Result;
-use switchboard_loadgen::process::Signal;
+use switchboard_harness::Signal;
 
-use super::injector::{ServerFaultInjector, choose, sleep_within};
+use super::{ServerFaultInjector, choose, sleep_within};
 use crate::fault_kind::FaultTarget;
 use crate::limits::{MAJORITY_OUTAGE_MS, OUTAGE_MS};
 use crate::testbed::TestHost;

@@ -4,7 +4,7 @@ use anyhow::Result;
 use rand::RngExt as _;
 use switchboard_api::v1::UpgradeRequest;
 
-use super::injector::{ServerFaultInjector, choose};
+use super::{ServerFaultInjector, choose};
 use crate::results::Guarantee;
 use crate::testbed::{ServerRelease, TestHost};
 

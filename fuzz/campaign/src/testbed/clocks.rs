@@ -2,16 +2,15 @@
 //! of the machine and all monotonic clocks stay as they are.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::SystemTime;
 
 use anyhow::{Context, Result, ensure};
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
+use switchboard_harness::TestBinary;
 
 use super::host::TestHost;
-use super::tool::run_command;
 
 const DAY_SECONDS: i64 = 86_400;
 
@@ -62,17 +61,20 @@ impl HostClocks {
 
     /// Fails if an offset has no effect on the binary, as with a statically linked one. The report
     /// would otherwise show clock steps that never happened. A login token shows the binary's time.
-    pub(super) fn ensure_offsets_work(&self, binary: &Path, login_key: &str) -> Result<()> {
+    pub(super) fn ensure_offsets_work(&self, binary: TestBinary, login_key: &str) -> Result<()> {
         let [host, ..] = self.hosts;
         self.set_offset(host, 2 * DAY_SECONDS)?;
-        let mut mint = Command::new("env");
-        mint.args(self.variables(host)).arg(binary);
-        let token = run_command(mint.args(["token", "mint", "--user", "a", "--key", login_key]))?;
+        let binary = binary.with_wrapper(["env"]).with_wrapper(self.variables(host));
+        let token = binary.run(["token", "mint", "--user", "a", "--key", login_key])?;
         self.set_offset(host, 0)?;
         let claims = BASE64_URL_SAFE_NO_PAD.decode(token.split('.').nth(1).unwrap_or_default())?;
         let expires = serde_json::from_slice::<serde_json::Value>(&claims)?["exp"].as_i64();
         let tomorrow = i64::try_from(SystemTime::UNIX_EPOCH.elapsed()?.as_secs())? + DAY_SECONDS;
-        ensure!(expires > Some(tomorrow), "libfaketime has no effect on {}", binary.display());
+        ensure!(
+            expires > Some(tomorrow),
+            "libfaketime has no effect on {}",
+            binary.path().display()
+        );
         Ok(())
     }
 }

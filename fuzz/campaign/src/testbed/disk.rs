@@ -5,10 +5,10 @@ use std::process::Stdio;
 
 use anyhow::{Result, ensure};
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
-use switchboard_loadgen::process::ChildProcess;
+use switchboard_harness::ChildProcess;
 
 use super::host::TestHost;
-use super::tool::{run_tool, tool_command};
+use super::{run_tool, tool_command};
 use crate::limits::{DISK_BYTES, POLL_INTERVAL};
 
 /// The system calls with which a store writes and syncs.

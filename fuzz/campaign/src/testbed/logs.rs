@@ -19,7 +19,7 @@ impl ServerLogs {
         Ok(Self(dir.to_owned()))
     }
 
-    fn path(&self, host: impl Display) -> PathBuf {
+    pub(crate) fn path(&self, host: impl Display) -> PathBuf {
         self.0.join(format!("{host}.log"))
     }
 

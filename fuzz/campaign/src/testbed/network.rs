@@ -5,10 +5,10 @@ use std::process::Stdio;
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use switchboard_loadgen::process::ChildProcess;
+use switchboard_harness::ChildProcess;
 
 use super::host::TestHost;
-use super::tool::{run_tool, tool_command};
+use super::{run_tool, tool_command};
 use crate::limits::{POLL_INTERVAL, RECOVERY_TIMEOUT};
 
 /// The packets from the first host to the second one.

@@ -1,18 +1,17 @@
 //! The server processes of a seed.
 
 use std::collections::BTreeMap;
-use std::path::Path;
-use std::process::{Command, ExitStatus, Stdio};
-use std::time::{Duration, Instant};
+use std::process::{Command, ExitStatus};
+use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
-use switchboard_loadgen::process::{ChildProcess, SwitchboardProcess};
+use switchboard_harness::{ChildProcess, ErrorOutput, TestBinary, TestProcess, cluster_init_args};
 
 use super::clocks::HostClocks;
 use super::disk::StoreDisk;
 use super::host::{TestCell, TestHost};
+use super::isolated_binary;
 use super::logs::ServerLogs;
-use super::tool::{run_command, tool_command};
 use crate::limits::{POLL_INTERVAL, RECOVERY_TIMEOUT, STOP_TIMEOUT};
 use crate::plan::SeedPlan;
 
@@ -48,7 +47,8 @@ struct HostedServer {
     /// 0 unless it is a store.
     node_id: u64,
     release: ServerRelease,
-    process: Option<SwitchboardProcess>,
+    process: Option<TestProcess>,
+    /// The last result of [`ServerSet::is_ready`].
     is_ready: bool,
 }
 
@@ -82,24 +82,19 @@ impl ServerSet {
         set.run(ServerRelease::New, &format!("token key {LOGIN_KEY_FILE}"))?;
         set.run(ServerRelease::New, "cert init")?;
         set.run(ServerRelease::New, &format!("cert issue gateway --host {gateways}"))?;
-        set.clocks.ensure_offsets_work(&plan.binary, LOGIN_KEY_FILE)?;
+        set.clocks.ensure_offsets_work(set.binary(ServerRelease::New), LOGIN_KEY_FILE)?;
         Ok(set)
     }
 
     /// The command `switchboard ARGUMENTS` of a release, on the host of the clients.
     pub(crate) fn command(&self, release: ServerRelease, arguments: &str) -> Command {
-        let mut command = Command::new(self.binary(release));
-        command.args(arguments.split_whitespace());
-        self.set_environment(&mut command);
-        command
+        self.binary(release).command(arguments.split_whitespace())
     }
 
     /// Runs such a command for at most `RECOVERY_TIMEOUT`, and returns its output.
     pub(crate) fn run(&self, release: ServerRelease, arguments: &str) -> Result<String> {
-        let mut command = tool_command(&format!("timeout -v {}", RECOVERY_TIMEOUT.as_secs()));
-        command.arg(self.binary(release)).args(arguments.split_whitespace());
-        self.set_environment(&mut command);
-        run_command(&mut command)
+        let timeout = ["timeout", "-v", &RECOVERY_TIMEOUT.as_secs().to_string()];
+        self.binary(release).with_wrapper(timeout).run(arguments.split_whitespace())
     }
 
     /// Runs an operator's command once, with the addresses of all stores.
@@ -116,15 +111,10 @@ impl ServerSet {
         if self.has_old_format { ServerRelease::Old } else { ServerRelease::New }
     }
 
-    fn binary(&self, release: ServerRelease) -> &Path {
+    pub(crate) fn binary(&self, release: ServerRelease) -> TestBinary {
         let old = self.plan.old_binary.as_ref().filter(|_| release == ServerRelease::Old);
-        old.unwrap_or(&self.plan.binary)
-    }
-
-    /// Keeps the settings of the caller's shell away from the binary.
-    fn set_environment(&self, command: &mut Command) {
-        command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
-        command.envs(self.plan.planted_bug.iter().map(|bug| ("PLANTED_BUG", bug)));
+        let planted_bug = self.plan.planted_bug.iter().map(|bug| ("PLANTED_BUG", bug));
+        isolated_binary(old.unwrap_or(&self.plan.binary)).with_variables(planted_bug)
     }
 
     /// Adds a server and starts it. A store gets a new node id and an empty disk.
@@ -145,10 +135,8 @@ impl ServerSet {
     pub(crate) fn create_cluster(&mut self, cell: TestCell, shards: u32) -> Result<()> {
         let (release, stores) = (self.operator_release(), cell.first_stores());
         stores.iter().try_for_each(|host| self.add(*host, release))?;
-        let peer = |host: &TestHost| format!("{}={}", self.node_id(*host), host.address());
-        let peers = stores.iter().map(peer).collect::<Vec<_>>().join(",");
-        let first = stores[0].address();
-        let init = format!("cluster init --store {first} --peers {peers} --shards {shards}");
+        let processes = stores.iter().filter_map(|host| self.servers[host].process.as_ref());
+        let init = cluster_init_args(&processes.collect::<Vec<_>>(), shards).join(" ");
         let started = Instant::now();
         while let Err(error) = self.run(release, &init) {
             stores.iter().try_for_each(|host| self.ensure_running(*host))?;
@@ -232,15 +220,13 @@ impl ServerSet {
 
     /// Starts the process of a server, without waiting for it.
     pub(crate) fn start(&mut self, host: TestHost) -> Result<()> {
-        let mut command = tool_command(&host.command_prefix());
-        command.args(self.clocks.variables(host)).arg(self.binary(self.release(host)));
-        command.args(self.arguments(host).split_whitespace());
-        self.set_environment(&mut command);
-        if host.is_store() {
-            command.envs(STORE_SETTINGS);
-        }
-        let log = self.logs.open(host)?;
-        let process = SwitchboardProcess::spawn(command.stdin(Stdio::null()).stderr(log))?;
+        let process = self
+            .binary(self.release(host))
+            .with_wrapper(host.command_prefix().split_whitespace())
+            .with_wrapper(self.clocks.variables(host))
+            .with_variables(STORE_SETTINGS.into_iter().filter(|_| host.is_store()))
+            .with_errors(ErrorOutput::File(self.logs.path(host)))
+            .start(self.arguments(host).split_whitespace())?;
         let server = self.servers.get_mut(&host).with_context(|| format!("{host} is unused"))?;
         (server.process, server.is_ready) = (Some(process), false);
         Ok(())
@@ -248,14 +234,14 @@ impl ServerSet {
 
     pub(crate) fn process(&mut self, host: TestHost) -> Result<&mut ChildProcess> {
         let process = self.servers.get_mut(&host).and_then(|server| server.process.as_mut());
-        Ok(process.with_context(|| format!("{host} was not started"))?.process_mut())
+        Ok(process.with_context(|| format!("{host} was not started"))?.child())
     }
 
     /// Whether the current process of a server has printed `ready`.
     pub(crate) fn is_ready(&mut self, host: TestHost) -> bool {
         let Some(server) = self.servers.get_mut(&host) else { return false };
         let Some(process) = &mut server.process else { return false };
-        server.is_ready = server.is_ready || process.wait_ready(Duration::ZERO).is_ok();
+        server.is_ready = process.is_ready();
         server.is_ready
     }
 

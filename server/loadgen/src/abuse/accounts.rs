@@ -13,9 +13,9 @@ use switchboard_api::limits::WINDOW_MAX;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout_at};
 
+use super::FrameConnection;
 use super::activity::AbuseActivity;
-use super::connection::FrameConnection;
-use super::population::{Population, split_id};
+use super::{Population, split_id};
 use crate::LoadError;
 
 /// One in this many accounts ignores `retry_after_ms`.

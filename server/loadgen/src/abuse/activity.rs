@@ -11,7 +11,7 @@ use switchboard_api::limits::{
 };
 use switchboard_api::v1::{self, Budget, change_access_request};
 
-use super::population::{Population, join_id};
+use super::{Population, join_id};
 use crate::load::mix;
 
 const SMALL_BODY_BYTES: usize = 16;

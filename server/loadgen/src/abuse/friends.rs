@@ -11,9 +11,9 @@ use serde::Serialize;
 use switchboard_api::device::v1::{Hello, KeyRequest, Send, client_frame, server_frame::Frame};
 use tokio::time::{sleep, timeout};
 
+use super::FrameConnection;
 use super::activity::{build_key_upload, filler};
-use super::connection::FrameConnection;
-use super::population::{Population, join_id, split_id};
+use super::{Population, join_id, split_id};
 use crate::LoadError;
 use crate::limits::ABUSE_DRAIN_TIMEOUT;
 use crate::load::device::{DeviceObserver, LoadDevice, MessageId, SendRefusal, micros_since};

@@ -22,6 +22,7 @@ pub struct SwitchboardProcess {
     /// lines. The mutex only makes this type `Sync`; it is never locked.
     lines: Mutex<Receiver<String>>,
     addresses: BTreeMap<String, SocketAddr>,
+    is_ready: bool,
 }
 
 /// Why a server did not become ready.
@@ -41,23 +42,15 @@ pub enum StartupError {
 impl SwitchboardProcess {
     /// Starts `command`, which runs the Switchboard binary.
     pub fn spawn(command: &mut Command) -> io::Result<SwitchboardProcess> {
-        Self::spawn_with_tap(command, |_| {})
-    }
-
-    /// Like [`Self::spawn`], and also calls `on_line` for each line of standard output.
-    pub fn spawn_with_tap(
-        command: &mut Command,
-        mut on_line: impl FnMut(&str) + Send + 'static,
-    ) -> io::Result<SwitchboardProcess> {
         let mut process = ChildProcess::spawn(command.stdout(Stdio::piped()))?;
         let (sender, lines) = channel();
         process.for_each_line(move |line| {
-            on_line(&line);
             // The output is read to its end even if the owner has stopped listening: a full pipe
             // would block the process.
             let _ = sender.send(line);
         });
-        Ok(SwitchboardProcess { process, lines: Mutex::new(lines), addresses: BTreeMap::new() })
+        let (lines, addresses) = (Mutex::new(lines), BTreeMap::new());
+        Ok(SwitchboardProcess { process, lines, addresses, is_ready: false })
     }
 
     /// Returns the underlying child process.
@@ -80,13 +73,16 @@ impl SwitchboardProcess {
         if let Some((name, Ok(address))) = listener.map(|(name, at)| (name, at.parse())) {
             self.addresses.insert(name.to_owned(), address);
         }
+        self.is_ready |= line == "ready";
         Ok(line)
     }
 
     /// Waits until the server has printed `ready`.
     pub fn wait_ready(&mut self, timeout: Duration) -> Result<(), StartupError> {
         let deadline = Instant::now() + timeout;
-        while self.next_line(deadline.saturating_duration_since(Instant::now()))? != "ready" {}
+        while !self.is_ready {
+            self.next_line(deadline.saturating_duration_since(Instant::now()))?;
+        }
         Ok(())
     }
 

@@ -7,8 +7,8 @@
 use hdrhistogram::Histogram;
 use switchboard_device::ReceiptState;
 
-use super::checker::{CheckedDelivery, ExpectedMessage, MessageChecker};
 use super::report::ReplayReport;
+use crate::checker::{CheckedDelivery, ExpectedMessage, MessageChecker};
 use crate::load::device::MessageId;
 use crate::load::{LatencySummary, new_latency_histogram};
 
@@ -224,8 +224,8 @@ fn overlap_us(since_us: u64, until_us: u64, from_us: u64, to_us: Option<u64>) ->
 
 #[cfg(test)]
 mod tests {
-    use super::super::checker::body_hash;
     use super::*;
+    use crate::checker::body_hash;
 
     const ALICE: usize = 0;
     const BOB: usize = 1;

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::checker::{FaultOccurrences, MessageCounts, MessageFault};
+use crate::checker::{FaultOccurrences, MessageCounts, MessageFault};
 use crate::load::LatencySummary;
 use crate::{ReportRows, RunReport};
 

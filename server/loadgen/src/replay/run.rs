@@ -17,7 +17,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::checker::{ExpectedMessage, body_hash};
 use super::conversation::replay_conversation;
 use super::corpus::Corpus;
 use super::plan::{PlanOptions, PresencePlan, plan_conversations, plan_reads};
@@ -25,6 +24,7 @@ use super::record::ReplayRecord;
 use super::report::ReplayReport;
 use super::state::{Replay, ReplayUser};
 use super::user::{follow_presence, run_application};
+use crate::checker::{ExpectedMessage, body_hash};
 use crate::limits::RECONNECT_BACKOFF;
 use crate::options::{GatewayOptions, seconds};
 use crate::progress::Progress;

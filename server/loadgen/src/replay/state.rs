@@ -8,9 +8,9 @@ use parking_lot::{Mutex, MutexGuard};
 use switchboard_device::{Device, DeviceStats};
 use tokio::sync::watch;
 
-use super::checker::MessageCounts;
 use super::corpus::Corpus;
 use super::record::ReplayRecord;
+use crate::checker::MessageCounts;
 
 /// The state of a user that other tasks need.
 #[derive(Debug)]

@@ -1,11 +1,12 @@
 //! The report of a storm, in JSON and human-readable form.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
 use serde::Serialize;
 
 use super::bystanders::TimedCall;
+use crate::checker::{ExpectedMessage, MessageChecker, MessageFault, body_hash};
 use crate::{ReportRows, RunReport};
 
 /// Width of the time buckets (steps) in which reconnects are counted.
@@ -215,9 +216,25 @@ pub(super) fn summarize_reconnects(
 
 /// Counts accepted messages that did not arrive, and repeated deliveries.
 pub(super) fn count_lost_and_repeated(accepted: &[u64], received: &[u64]) -> (usize, usize) {
-    let distinct: HashSet<u64> = received.iter().copied().collect();
-    let lost = accepted.iter().filter(|number| !distinct.contains(number)).count();
-    (lost, received.len() - distinct.len())
+    // Workers report only the numbers of messages, so all count as empty ones between two users.
+    let body_hash = body_hash(&[]);
+    let expected = ExpectedMessage { from: 0, to: 1, body_hash, is_marked_as_read: false };
+    let id = |number: &u64| u128::from(*number).to_be_bytes();
+    let mut checker = MessageChecker::default();
+    for id in accepted.iter().map(id) {
+        let message = checker.submit(expected, id, 0);
+        checker.on_accepted(message, 0);
+    }
+    for id in received.iter().map(id) {
+        // A message may arrive although its sender has got no answer.
+        if checker.index_of(&id).is_none() {
+            checker.submit(expected, id, 0);
+        }
+        checker.on_delivered(expected.to, &id, Some(expected.from), &[], 0);
+    }
+    let faults = BTreeMap::from_iter(checker.finish());
+    let count = |fault| faults.get(&fault).map_or(0, |found| found.count as usize);
+    (count(MessageFault::Lost), count(MessageFault::DeliveredTwice))
 }
 
 impl StormReport {

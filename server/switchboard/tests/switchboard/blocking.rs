@@ -15,7 +15,7 @@ use tokio::{
 
 use crate::dev::parse_json;
 use crate::encrypted_devices::LinkedDevices;
-use crate::support::{TestProcess, run, run_successfully, text};
+use crate::support::{run, run_successfully, start_process, text};
 
 struct Person {
     messenger: Messenger,
@@ -156,17 +156,17 @@ async fn the_command_line_reports_blocks_and_unblocks() {
     assert_eq!(devices.run("bob", &["block", "mallory"]).trim(), "blocked mallory");
     devices.run("mallory", &["send", "bob", "during"]);
     assert_eq!(devices.receive("bob"), [""; 0]);
-    let mut chat = TestProcess::start(devices.args("bob", &["chat", "mallory"]));
+    let mut chat = start_process(devices.args("bob", &["chat", "mallory"]));
     chat.wait_for_message("until you type /unblock");
     chat.write_line("/unblock\n/report again\n/quit");
-    assert!(chat.wait().success());
+    assert!(chat.wait().unwrap().success());
     devices.run("mallory", &["send", "bob", "after"]);
     assert_eq!(devices.receive("bob"), ["after"]);
     assert_eq!(run(devices.args("bob", &["block", "bob"])).status.code(), Some(2));
 
-    let mut chat = TestProcess::start(devices.dev.device_args("carol", &["chat", "bob"]));
+    let mut chat = start_process(devices.dev.device_args("carol", &["chat", "bob"]));
     chat.write_line("/block trudy\n/quit");
-    assert!(chat.wait().success());
+    assert!(chat.wait().unwrap().success());
     run_plain("trudy", &["send", "carol", "during"]);
     run_plain("carol", &["report", "trudy"]);
     run_plain("carol", &["unblock", "trudy"]);

@@ -16,11 +16,12 @@ use switchboard_api::{
 };
 use switchboard_core::text_ids::parse_message_id;
 use switchboard_device::{Device, DeviceOptions};
+use switchboard_harness::wait_until;
 
 use crate::{
     dev::parse_json,
     encrypted_devices::LinkedDevices,
-    support::{TestProcess, run, run_successfully, text, wait_until},
+    support::{run, run_successfully, start_process, text},
 };
 
 fn files_below(directory: &Path) -> Vec<PathBuf> {
@@ -124,10 +125,10 @@ fn files_arrive_whole_replace_nothing_and_go_with_their_user() {
     assert!(paths.filter(|it| it.ends_with(".txt")).map(|it| fs::read(it).unwrap()).eq(contents));
     assert!(devices.chunks().iter().all(|it| !text(&fs::read(it).unwrap()).contains("xxxxxxxx")));
 
-    let mut chat = TestProcess::start(devices.args("alice", &["chat", "bob"]));
+    let mut chat = start_process(devices.args("alice", &["chat", "bob"]));
     chat.write_line(&format!("/save {}", devices.path("own")));
     chat.write_line("/quit");
-    assert!(chat.wait().success());
+    assert!(chat.wait().unwrap().success());
     assert_eq!(
         fs::read(&files_below(devices.path("own").as_ref())[0]).unwrap().len(),
         CHUNK_BYTES + 1

@@ -8,9 +8,10 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::Command;
 
+use switchboard_harness::{TestProcess, dev_args, wait_until};
+
 use crate::support::{
-    TestProcess, binary, command, dev_args, run, run_successfully, text, wait_until,
-    write_conversations,
+    binary, command, run, run_successfully, spawn, start_process, text, write_conversations,
 };
 
 pub(crate) struct DevServer {
@@ -25,8 +26,8 @@ impl DevServer {
 
     pub(crate) fn start_with(data: &Path, flags: &[&str]) -> DevServer {
         let flags = flags.iter().map(|flag| (*flag).to_owned());
-        let mut process = TestProcess::start(dev_args(data).into_iter().chain(flags));
-        let addresses = process.wait_ready();
+        let mut process = start_process(dev_args(data).into_iter().chain(flags));
+        let addresses = process.wait_ready().unwrap();
         DevServer { process, addresses }
     }
 
@@ -51,8 +52,8 @@ pub(crate) fn parse_json(line: &str) -> serde_json::Value {
 fn two_users_chat_and_see_marks() {
     let data = tempfile::tempdir().unwrap();
     let dev = DevServer::start(data.path());
-    let mut alice = TestProcess::start(dev.device_args("alice", &["chat", "bob"]));
-    let mut bob = TestProcess::start(dev.device_args("bob", &["chat", "alice"]));
+    let mut alice = start_process(dev.device_args("alice", &["chat", "bob"]));
+    let mut bob = start_process(dev.device_args("bob", &["chat", "alice"]));
     alice.write_line("hello bob");
     assert_eq!(bob.wait_for_line("hello"), "alice: hello bob");
     alice.wait_for_line("✓✓ read hello bob");
@@ -60,7 +61,7 @@ fn two_users_chat_and_see_marks() {
     assert_eq!(alice.wait_for_line("hello alice"), "bob: hello alice");
     bob.wait_for_line("✓✓ read hello alice");
     alice.write_line("/quit");
-    assert!(alice.wait().success());
+    assert!(alice.wait().unwrap().success());
 }
 
 #[test]
@@ -98,8 +99,8 @@ fn dev_runs_in_a_shell_with_the_certificate_of_an_operator() {
     dev.env("SWITCHBOARD_CLUSTER_CA", path("ca.pem"));
     dev.env("SWITCHBOARD_CLUSTER_CERT", path("admin.pem"));
     dev.env("SWITCHBOARD_CLUSTER_KEY", path("admin.key"));
-    let mut process = TestProcess::spawn(&mut dev, None);
-    let addresses = process.wait_ready();
+    let mut process = spawn(dev);
+    let addresses = process.wait_ready().unwrap();
     let dev = DevServer { process, addresses };
     run_successfully(dev.device_args("alice", &["send", "bob", "hello"]));
 }
@@ -115,7 +116,7 @@ fn messages_to_an_offline_user_are_kept_in_order_over_a_restart() {
         assert_eq!(parse_json(&sent)["duplicate"], false);
     }
     run_successfully(dev.device_args("carol/2", &["send", "bob", ""]));
-    assert!(dev.process.terminate().success(), "SIGTERM stops it cleanly");
+    assert!(dev.process.terminate().unwrap().success(), "SIGTERM stops it cleanly");
     assert!(!data.path().join("addresses.json").exists());
 
     let dev = DevServer::start(data.path());
@@ -153,8 +154,8 @@ fn even_the_most_detailed_log_has_no_tokens_and_no_messages() {
     let data = tempfile::tempdir().unwrap();
     let mut dev = command(dev_args(data.path()));
     dev.env("SWITCHBOARD_LOG__FILTER", "trace");
-    let mut process = TestProcess::spawn(&mut dev, None);
-    let addresses = process.wait_ready();
+    let mut process = spawn(dev);
+    let addresses = process.wait_ready().unwrap();
     let websocket = format!("ws://{}", addresses["gateway-ws"]);
     for gateway in [addresses["gateway-tcp"].to_string(), websocket] {
         let device =
@@ -167,7 +168,7 @@ fn even_the_most_detailed_log_has_no_tokens_and_no_messages() {
     let (api, api_key) = (addresses["store-http"].to_string(), api_key.trim());
     let message = r#"{"to": "bob", "text": "body-e07b"}"#;
     read_api_response(&request_api(&api, api_key, "POST /v1/messages", message));
-    assert!(process.terminate().success());
+    assert!(process.terminate().unwrap().success());
     let log = process.stderr();
     assert!(log.contains("TRACE"));
     for secret in ["token-52ac", "body-e07b", api_key] {
@@ -201,14 +202,14 @@ fn operator_commands_show_sessions_mailboxes_and_processes() {
         run_json(&["session", "locate", "bob"])["sessions"].as_array().map(Vec::len),
         Some(0)
     );
-    let mut bob = TestProcess::start(dev.device_args("bob", &["recv", "--follow"]));
+    let mut bob = start_process(dev.device_args("bob", &["recv", "--follow"]));
     bob.wait_for_line("hello");
     let located = run_json(&["session", "locate", "bob"]);
     assert_eq!(located["sessions"][0]["device"], 1, "{located}");
     let processes = run_json(&["gateway-ctl", "list"]);
     let kinds: Vec<_> = processes.as_array().unwrap().iter().map(|p| p["kind"].clone()).collect();
     assert_eq!(kinds, ["gateway", "chat"], "{processes}");
-    assert!(bob.terminate().code().is_some() || !bob.is_running());
+    assert!(bob.terminate().unwrap().code().is_some() || !bob.is_running());
 
     run_successfully(dev.device_args("alice", &["send", "carol", "unwanted"]));
     assert_eq!(run_json(&["mailbox", "purge", "carol", "--reason", "test"])["messages"], 1);
@@ -266,7 +267,7 @@ fn a_user_is_deleted_only_if_the_question_is_answered_with_yes() {
     run_successfully(dev.device_args("bob", &["recv"]));
     run_successfully(dev.device_args("alice", &["send", "bob", "hello"]));
     let store = dev.address("store-grpc");
-    let erase = format!("'{}' user erase bob --store {store}", binary().display());
+    let erase = format!("'{}' user erase bob --store {store}", binary().path().display());
     let count_messages = || {
         let stat = ["mailbox", "stat", "bob", "--store", &store, "--output", "json"];
         parse_json(&run_successfully(stat))["messages"].as_u64()
@@ -277,12 +278,12 @@ fn a_user_is_deleted_only_if_the_question_is_answered_with_yes() {
             true => script.args(["--quiet", "--return", "--command", &erase, "/dev/null"]),
             false => script.args(["-q", "/dev/null", "sh", "-c", &erase]),
         };
-        let mut command = TestProcess::spawn(&mut script, None);
+        let mut command = spawn(script);
         let warning = command.wait_for_line("This deletes everything");
         assert!(warning.contains("bob: 1 devices (0 connected)"), "{warning}");
         assert!(warning.contains("1 waiting messages"), "{warning}");
         command.write_line(answer);
-        assert_eq!(command.wait().success(), is_deleted, "answer `{answer}`");
+        assert_eq!(command.wait().unwrap().success(), is_deleted, "answer `{answer}`");
         assert_eq!(count_messages(), Some(u64::from(!is_deleted)), "answer `{answer}`");
     }
     let without_terminal = run(["user", "erase", "bob", "--store", &store]);
@@ -324,7 +325,7 @@ pub(crate) fn read_api_response(response: &str) -> serde_json::Value {
 fn a_back_end_reaches_a_connected_device_at_once() {
     let data = tempfile::tempdir().unwrap();
     let dev = DevServer::start(data.path());
-    let mut bob = TestProcess::start(dev.device_args("bob", &["recv", "--follow"]));
+    let mut bob = start_process(dev.device_args("bob", &["recv", "--follow"]));
     wait_until("bob is connected", || {
         call_api(&dev, data.path(), "GET /v1/users/bob", "")["connected"] == true
     });
@@ -381,7 +382,7 @@ fn back_ends_in_other_languages_log_their_users_in_and_write_to_them() {
         let mut backend = Command::new(program);
         backend.arg(examples.join(example)).arg(key).arg("0").arg(data.path().join("data/api-key"));
         backend.env("SWITCHBOARD_API", format!("http://{}", dev.address("store-http")));
-        let mut backend = TestProcess::spawn(&mut backend, None);
+        let mut backend = spawn(backend);
         let url = backend.wait_for_line("http://");
         for (body, status) in [
             (r#"{"user": "alice", "password": "builder"}"#, " 401 "),
@@ -416,7 +417,7 @@ fn the_printed_commands_log_in_where_tokens_are_checked() {
     let dev = DevServer::start_with(&data, &flags);
     let printed = dev.process.wait_for_message("In another terminal:");
     assert!(printed.contains("token mint"), "{printed}");
-    symlink(binary(), dir.path().join("switchboard")).unwrap();
+    symlink(binary().path(), dir.path().join("switchboard")).unwrap();
     let path = format!("{}:{}", dir.path().display(), std::env::var("PATH").unwrap());
     let mut shell = Command::new("sh");
     let output = shell.env("PATH", path).args(["-c", &printed.replace("chat bob", "recv")]);

@@ -1,9 +1,9 @@
 //! Devices with `--data`: they encrypt their messages and keep them.
 
-use switchboard_loadgen::process::Signal;
+use switchboard_harness::Signal;
 
 use crate::dev::{DevServer, call_api, parse_json};
-use crate::support::{TestProcess, run, run_successfully, text};
+use crate::support::{run, run_successfully, start_process, text};
 
 /// A server, and a directory for the databases of devices.
 pub(crate) struct LinkedDevices {
@@ -70,10 +70,10 @@ fn an_encrypted_message_stays_in_the_mailbox_if_the_database_is_not_named() {
     assert_eq!(without_data.status.code(), Some(1));
     assert!(text(&without_data.stderr).contains("--data"), "{}", text(&without_data.stderr));
     assert_eq!(parse_json(&text(&without_data.stdout))["text"], "for everybody");
-    let mut chat = TestProcess::start(devices.dev.device_args("bob", &["chat", "alice"]));
+    let mut chat = start_process(devices.dev.device_args("bob", &["chat", "alice"]));
     chat.wait_for_message("an encrypted message from alice");
     chat.write_line("/quit");
-    assert!(chat.wait().success());
+    assert!(chat.wait().unwrap().success());
     assert_eq!(devices.receive("bob"), ["for the database"]);
 }
 
@@ -83,13 +83,13 @@ fn a_second_device_is_linked_and_gets_the_history_and_copies() {
     devices.receive("bob");
     devices.run("alice", &["send", "bob", "before"]);
     devices.receive("bob");
-    let mut laptop = TestProcess::start(devices.args("bob/2", &["recv", "--follow"]));
+    let mut laptop = start_process(devices.args("bob/2", &["recv", "--follow"]));
     let code = laptop.wait_for_message("--data DIR link ");
     assert_eq!(devices.run("bob", &["link", &code]).trim(), "linked device 2");
     laptop.wait_for_message("has 1 of 1 earlier messages");
     devices.run("alice", &["send", "bob", "for both"]);
     assert_eq!(parse_json(&laptop.wait_for_line("for both"))["from"], "alice");
-    assert!(laptop.terminate().code().is_none_or(|code| code == 0));
+    assert!(laptop.terminate().unwrap().code().is_none_or(|code| code == 0));
     assert_eq!(devices.receive("bob"), ["for both"]);
     let found = devices.run("bob/2", &["search", "before"]);
     assert_eq!(parse_json(&found)["from"], "alice");
@@ -113,11 +113,11 @@ fn a_user_who_lost_all_devices_starts_again() {
     assert!(text(&refused.stderr).contains("this device"), "{}", text(&refused.stderr));
 
     // Looking at the safety number confirms nothing.
-    let mut alice = TestProcess::start(devices.args("alice", &["chat", "bob"]));
+    let mut alice = start_process(devices.args("alice", &["chat", "bob"]));
     alice.wait_for_message("the key of bob has changed");
     alice.write_line("/safety");
     alice.wait_for_line("safety number");
-    alice.kill();
+    alice.kill().unwrap();
     assert_eq!(devices.receive("bob/2"), [""; 0]);
     assert_eq!(devices.run("alice", &["confirm", "bob"]).trim(), "confirmed the new key of bob");
     let mut received = devices.receive("bob/2");
@@ -163,9 +163,9 @@ fn a_chat_shows_the_history_marks_and_the_safety_number() {
     let devices = LinkedDevices::start();
     devices.receive("bob");
     devices.run("alice", &["send", "bob", "first"]);
-    let mut bob = TestProcess::start(devices.args("bob", &["chat", "alice"]));
+    let mut bob = start_process(devices.args("bob", &["chat", "alice"]));
     assert!(bob.wait_for_line("first").contains("alice: first"));
-    let mut alice = TestProcess::start(devices.args("alice", &["chat", "bob"]));
+    let mut alice = start_process(devices.args("alice", &["chat", "bob"]));
     assert!(alice.wait_for_line("first").contains("UTC  alice: first  ✓"));
     alice.write_line("hello bob");
     assert_eq!(bob.wait_for_line("hello"), "alice: hello bob");
@@ -176,7 +176,7 @@ fn a_chat_shows_the_history_marks_and_the_safety_number() {
     assert_eq!(number, bob.wait_for_line("safety number"));
     assert_eq!(number.chars().filter(char::is_ascii_digit).count(), 60);
     alice.write_line("/quit");
-    assert!(alice.wait().success());
+    assert!(alice.wait().unwrap().success());
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn a_chat_shows_and_sends_only_what_belongs_to_it() {
     for user in ["alice", "bob", "carol"] {
         devices.receive(user);
     }
-    let mut alice = TestProcess::start(devices.args("alice", &["chat", "bob"]));
+    let mut alice = start_process(devices.args("alice", &["chat", "bob"]));
     devices.run("carol", &["send", "alice", "do not tell bob"]);
     alice.wait_for_message("carol has written to you");
     for line in ["/saftey", "/remove 1", "switchboard-link:AgB3", "//shrug", "two"] {
@@ -195,7 +195,7 @@ fn a_chat_shows_and_sends_only_what_belongs_to_it() {
     alice.wait_for_line("this is the number of this device");
     alice.wait_for_line("the code of a new device is secret");
     alice.write_line("/quit");
-    assert!(alice.wait().success());
+    assert!(alice.wait().unwrap().success());
     assert_eq!(devices.receive("bob"), ["/shrug", "two"]);
     assert_eq!(devices.receive("alice"), ["do not tell bob"]);
     let found = parse_json(&devices.run("alice", &["search", "shrug"]));
@@ -209,7 +209,7 @@ fn commands_with_one_directory_share_a_connection() {
     for user in ["bob", "carol"] {
         devices.receive(user);
     }
-    let mut first = TestProcess::start(devices.args("alice", &["chat", "bob"]));
+    let mut first = start_process(devices.args("alice", &["chat", "bob"]));
     first.write_line("typed");
     first.wait_for_line("✓ typed");
     devices.run("alice", &["send", "bob", "from a script"]);
@@ -217,8 +217,8 @@ fn commands_with_one_directory_share_a_connection() {
     let refused = run(devices.args("alice", &["reset"]));
     assert!(text(&refused.stderr).contains("end it first"), "{}", text(&refused.stderr));
 
-    let mut second = TestProcess::start(devices.args("alice", &["chat", "carol"]));
-    let mut carol = TestProcess::start(devices.args("carol", &["chat", "alice"]));
+    let mut second = start_process(devices.args("alice", &["chat", "carol"]));
+    let mut carol = start_process(devices.args("carol", &["chat", "alice"]));
     second.write_line("from another terminal");
     carol.wait_for_line("alice: from another terminal");
     carol.write_line("hello alice");
@@ -226,7 +226,7 @@ fn commands_with_one_directory_share_a_connection() {
     carol.wait_for_line("✓✓ read hello alice");
 
     first.write_line("/quit");
-    assert!(first.wait().success());
+    assert!(first.wait().unwrap().success());
     second.write_line("the second chat has connected");
     carol.wait_for_line("the second chat has connected");
     assert_eq!(devices.receive("bob"), ["typed", "from a script"]);
@@ -239,19 +239,19 @@ fn a_chat_shows_all_messages_that_another_chat_has_received_at_once() {
         let devices = LinkedDevices::start();
         devices.receive("bob");
         devices.receive("carol");
-        let mut connected = TestProcess::start(devices.args("alice", &["chat", user]));
+        let mut connected = start_process(devices.args("alice", &["chat", user]));
         connected.write_line("one");
         connected.wait_for_line("✓ one");
-        let mut waiting = TestProcess::start(devices.args("alice", &["chat", "bob"]));
+        let mut waiting = start_process(devices.args("alice", &["chat", "bob"]));
         waiting.write_line("two");
         waiting.wait_for_line("✓ two");
         // Bob's messages pile up while the connected chat is stopped.
-        connected.signal(Signal::STOP);
-        let mut bob = TestProcess::start(devices.args("bob", &["chat", "alice"]));
+        connected.signal(Signal::STOP).unwrap();
+        let mut bob = start_process(devices.args("bob", &["chat", "alice"]));
         let texts: Vec<String> = (0..50).map(|n| format!("message {n:02}")).collect();
         texts.iter().for_each(|text| bob.write_line(text));
         bob.wait_for_line("✓ message 49");
-        connected.signal(Signal::CONT);
+        connected.signal(Signal::CONT).unwrap();
         for text in &texts {
             waiting.wait_for_line(&format!("bob: {text}"));
         }
@@ -263,13 +263,13 @@ fn the_other_devices_know_of_a_removal_when_the_command_ends() {
     let devices = LinkedDevices::start();
     devices.receive("bob");
     let link = |device: &str, by: &str| {
-        let new = TestProcess::start(devices.args(device, &["recv", "--follow"]));
+        let new = start_process(devices.args(device, &["recv", "--follow"]));
         let code = new.wait_for_message("--data DIR link ");
         devices.run(by, &["link", &code]);
         new.wait_for_message("earlier messages");
         new
     };
-    assert!(link("bob/2", "bob").terminate().code().is_none_or(|code| code == 0));
+    assert!(link("bob/2", "bob").terminate().unwrap().code().is_none_or(|code| code == 0));
     // `bob/1` has to obtain a key of `bob/3` before it can write to that device.
     let third = link("bob/3", "bob/2");
     devices.run("bob", &["remove", "2"]);
@@ -279,10 +279,10 @@ fn the_other_devices_know_of_a_removal_when_the_command_ends() {
 #[test]
 fn no_command_waits_for_a_missing_server_or_contact() {
     let devices = LinkedDevices::start();
-    let mut alice = TestProcess::start(devices.args("alice", &["chat", "nobody"]));
+    let mut alice = start_process(devices.args("alice", &["chat", "nobody"]));
     alice.write_line("are you there?");
     alice.write_line("/quit");
-    assert_eq!(alice.wait().code(), Some(1));
+    assert_eq!(alice.wait().unwrap().code(), Some(1));
     assert!(alice.stderr().contains("the text is stored"));
     let data = devices.data.path().join("alice").display().to_string();
     for command in [

@@ -13,14 +13,23 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use switchboard_harness::checker::body_hash;
+use switchboard_harness::{InboxMessage, TestProcess, check_inbox};
 
 use crate::dev::parse_json;
-use crate::support::cluster::TestServer;
-use crate::support::{TestProcess, env_or, run_successfully};
+use crate::support::{env_or, run_successfully, start_process, start_server};
 
 const DEVICES: [&str; 6] = ["alice", "alice/2", "alice/3", "bob", "bob/2", "bob/3"];
 /// How long a device may take to send or to receive the remaining messages after the last kill.
 const BACKLOG_TIMEOUT: Duration = Duration::from_secs(300);
+
+fn text_prefix(device: &str) -> String {
+    format!("{}:", device.replace('/', "-"))
+}
+
+fn numbered_text(device: &str, number: usize) -> String {
+    format!("{} {number:06}", text_prefix(device))
+}
 
 struct KilledDevices {
     gateway: String,
@@ -45,9 +54,9 @@ impl KilledDevices {
     }
 
     fn link(&self, device: &str, by: &str) {
-        let new = TestProcess::start(self.args(device, &["recv", "--follow"]));
+        let new = start_process(self.args(device, &["recv", "--follow"]));
         let code = new.wait_for_message("--data DIR link ");
-        let old = TestProcess::start(self.args(by, &["link", &code]));
+        let old = start_process(self.args(by, &["link", &code]));
         new.wait_for_message("this device belongs to the account");
         drop(old);
     }
@@ -56,16 +65,15 @@ impl KilledDevices {
     /// first message that it has not stored.
     fn write(&self, device: &str, count: usize, random: &mut StdRng) {
         let to = if device.starts_with("alice") { "bob" } else { "alice" };
-        let prefix = format!("{}:", device.replace('/', "-"));
         loop {
-            let stored = self.search_texts(device, &prefix).len();
-            let mut chat = TestProcess::start(self.args(device, &["chat", to]));
+            let stored = self.search_texts(device, &text_prefix(device)).len();
+            let mut chat = start_process(self.args(device, &["chat", to]));
             let killed_at = Instant::now() + Duration::from_millis(random.random_range(300..3_000));
             for number in stored..count {
                 if Instant::now() >= killed_at {
                     break;
                 }
-                chat.write_line(&format!("{prefix} {number:06}"));
+                chat.write_line(&numbered_text(device, number));
                 std::thread::sleep(Duration::from_millis(random.random_range(0..20)));
             }
             if Instant::now() < killed_at {
@@ -75,14 +83,14 @@ impl KilledDevices {
                 while chat.is_running() && Instant::now() < deadline {
                     std::thread::sleep(Duration::from_millis(20));
                 }
-                if chat.wait().success() {
+                if chat.wait().unwrap().success() {
                     return;
                 }
                 // The chat gives up if the server is unreachable for long. The next one continues.
                 assert!(chat.stderr().contains("disconnected"), "{device}: {}", chat.stderr());
                 continue;
             }
-            chat.kill();
+            chat.kill().unwrap();
         }
     }
 
@@ -97,20 +105,21 @@ impl KilledDevices {
             }
             assert!(Instant::now() < deadline, "{device} has {} of {total}", texts.len());
         };
-        assert_eq!(texts.len(), total, "{device}");
-        for sender in DEVICES {
-            let prefix = format!("{}:", sender.replace('/', "-"));
-            let of_sender: Vec<_> = texts.iter().filter(|it| it.starts_with(&prefix)).collect();
-            assert!(
-                of_sender.is_sorted(),
-                "{device} has the messages of {sender} in another order"
-            );
-            assert_eq!(of_sender.len(), total / DEVICES.len(), "{device}, {sender}");
-        }
+        // A text names its sender and its number, so the text serves as the id.
+        let message = |text: &String| {
+            let from = DEVICES.iter().position(|sender| text.starts_with(&text_prefix(sender)));
+            let (from, body) = (from.expect("a device wrote it"), text.clone().into_bytes());
+            InboxMessage { id: body_hash(&body), from, body }
+        };
+        let texts_of = |sender| (0..total / DEVICES.len()).map(move |it| numbered_text(sender, it));
+        let written: Vec<_> =
+            DEVICES.into_iter().flat_map(texts_of).map(|it| message(&it)).collect();
+        let checked = check_inbox(&written, &texts.iter().map(message).collect::<Vec<_>>());
+        checked.unwrap_or_else(|error| panic!("{device}: {error}"));
     }
 }
 
-fn start_server(data: &Path) -> TestServer {
+fn start_dev(data: &Path) -> TestProcess {
     let data = data.join("server").display().to_string();
     let addresses = [
         "--listen-tcp",
@@ -124,8 +133,8 @@ fn start_server(data: &Path) -> TestServer {
         "--http-gateway",
         "--http-chat",
     ];
-    let mut server = TestServer::start("dev", &["--data", &data], &addresses);
-    server.process.wait_ready();
+    let mut server = start_server("dev", &["--data", &data], &addresses);
+    server.wait_ready().unwrap();
     server
 }
 
@@ -133,10 +142,10 @@ fn start_server(data: &Path) -> TestServer {
 fn killed_devices_with_encryption_show_every_message_once_and_in_order() {
     let seed = env_or("SWITCHBOARD_TEST_SEED", u64::from(std::process::id()));
     let messages: usize = env_or("SWITCHBOARD_TEST_MESSAGES", 180);
-    let kills: u32 = env_or("SWITCHBOARD_TEST_KILLS", 1);
+    let mut kills_left: u32 = env_or("SWITCHBOARD_TEST_KILLS", 1);
     eprintln!("seed {seed} (SWITCHBOARD_TEST_SEED)");
     let dir = tempfile::tempdir().unwrap();
-    let mut server = start_server(dir.path());
+    let mut server = start_dev(dir.path());
     let devices =
         KilledDevices { gateway: server.arg("--listen-tcp"), data: dir.path().to_owned() };
     for user in ["alice", "bob"] {
@@ -155,8 +164,9 @@ fn killed_devices_with_encryption_show_every_message_once_and_in_order() {
         let mut random = StdRng::seed_from_u64(seed);
         while !writers.iter().all(|writer| writer.is_finished()) {
             std::thread::sleep(Duration::from_millis(random.random_range(1_000..4_000)));
-            if server.kills < kills {
-                server.kill_and_restart(&mut random);
+            if kills_left > 0 {
+                kills_left -= 1;
+                server.kill_and_restart(&mut random).unwrap();
             }
         }
     });

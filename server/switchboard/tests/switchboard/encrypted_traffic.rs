@@ -6,9 +6,10 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use switchboard_harness::dev_args;
 
 use crate::dev::parse_json;
-use crate::support::{TestProcess, command, dev_args, run_successfully};
+use crate::support::{command, run_successfully, spawn};
 
 /// Compression does not shorten these texts, so only encryption can hide them.
 const SECRET: &str = "Zq7#Kx9!Vw2$";
@@ -68,10 +69,11 @@ fn contains(places: &[Vec<u8>], text: &str) -> bool {
 fn an_encrypted_text_is_in_no_file_log_or_connection() {
     let (data, devices) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut dev = command(dev_args(data.path()));
-    let mut dev =
-        TestProcess::spawn(dev.env("SWITCHBOARD_LOG__FILTER", "info,switchboard=trace"), None);
+    dev.env("SWITCHBOARD_LOG__FILTER", "info,switchboard=trace");
+    let mut dev = spawn(dev);
     let streams = RecordedStreams::default();
-    let gateway = start_recorder(dev.wait_ready()["gateway-tcp"].to_string(), streams.clone());
+    let gateway =
+        start_recorder(dev.wait_ready().unwrap()["gateway-tcp"].to_string(), streams.clone());
     let run = |user: &str, args: &[&str]| {
         run_successfully([&["device", "--as", user, "--gateway", &gateway], args].concat())
     };

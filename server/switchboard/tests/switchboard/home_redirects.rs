@@ -2,19 +2,20 @@
 
 use std::path::Path;
 
-use crate::support::cluster::TestServer;
-use crate::support::{TestProcess, run, wait_until};
+use switchboard_harness::{TestProcess, wait_until};
 
-fn start_store(data: &Path) -> TestServer {
+use crate::support::{run, start_process, start_server};
+
+fn start_store(data: &Path) -> TestProcess {
     let args = ["--single", "--shards", "1", "--data", data.to_str().unwrap()];
-    TestServer::start("store", &args, &["--listen", "--http"])
+    start_server("store", &args, &["--listen", "--http"])
 }
 
-fn start_gateway(store: &TestServer) -> TestServer {
+fn start_gateway(store: &TestProcess) -> TestProcess {
     let args = ["--store", &store.arg("--listen"), "--with-chat", "--chat-port", "0"];
     let addresses = ["--listen", "--listen-tcp", "--listen-ws", "--http"];
-    let mut gateway = TestServer::start("gateway", &args, &addresses);
-    gateway.process.wait_ready();
+    let mut gateway = start_server("gateway", &args, &addresses);
+    gateway.wait_ready().unwrap();
     gateway
 }
 
@@ -31,7 +32,7 @@ fn devices_follow_their_shard_and_are_served_away_while_its_gateway_is_down() {
     let [away, mut home] = stores.each_ref().map(start_gateway);
     operate(&format!("set --name b --device-url ws://{}", home.arg("--listen-ws")));
     let start_chat = |user, partner| {
-        TestProcess::start([
+        start_process([
             "device",
             "--as",
             user,
@@ -55,7 +56,7 @@ fn devices_follow_their_shard_and_are_served_away_while_its_gateway_is_down() {
     assert_eq!(bob.wait_for_line("before the move"), "alice: before the move");
     wait_for_devices_at_home(2);
 
-    home.kill();
+    home.kill().unwrap();
     alice.write_line("forwarded");
     assert_eq!(bob.wait_for_line("forwarded"), "alice: forwarded");
 }

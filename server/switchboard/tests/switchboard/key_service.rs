@@ -10,11 +10,12 @@ use switchboard_api::v1::{
     PublishKeysRequest, RemoveDeviceRequest,
 };
 use switchboard_engine::limits::KEYS_PER_CLAIMER_MAX;
+use switchboard_harness::{TIMEOUT, wait_until};
 use switchboard_sdk::{Client, ClientOptions, Error};
 use tokio::runtime::Runtime;
 
 use crate::dev::DevServer;
-use crate::support::{TIMEOUT, TestProcess, run, run_successfully, text, wait_until};
+use crate::support::{run, run_successfully, start_process, text};
 
 /// Calls `KeyService` for the devices of Bob.
 struct KeysOfBob {
@@ -79,7 +80,7 @@ fn a_one_time_key_has_one_claimer_also_after_the_store_was_killed() {
     let of_eve: Vec<_> = (0..KEYS_PER_CLAIMER_MAX).map(|id| keys.claim("eve", id, 1)).collect();
     assert_eq!(keys.claim("eve", KEYS_PER_CLAIMER_MAX, 1), "fallback");
 
-    dev.process.kill();
+    dev.process.kill().unwrap();
     let dev = DevServer::start(data.path());
     let keys = KeysOfBob::connect(&dev);
     assert_eq!(keys.claim("eve", 3, 1), of_eve[3], "a repeated request gets the same key");
@@ -100,7 +101,7 @@ fn a_connected_device_refills_its_keys_and_they_are_removed_with_it() {
         dev.device_args(device, &[&["--data", &data], args].concat())
     };
     run_successfully(args("bob", &["recv"]));
-    let second = TestProcess::start(args("bob/2", &["recv", "--follow"]));
+    let second = start_process(args("bob/2", &["recv", "--follow"]));
     run_successfully(args("bob", &["link", &second.wait_for_message("--data DIR link ")]));
     second.wait_for_message("earlier messages");
 

@@ -16,20 +16,22 @@
 //! | `PLANTED_BUG` | unset | passed to the stores; the test then expects a violation |
 
 mod faults;
+mod network;
 mod round;
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use switchboard_api::v1::register_request::Kind;
+use switchboard_harness::{TIMEOUT, TestProcess, store_addresses};
 use switchboard_histories::grpc_client::{ClaimingGateway, HistoryRound, ReadMode, USERS};
 use switchboard_histories::{History, Linearizability, check_linearizability};
 use switchboard_sdk::{Client, ClientOptions, Lease, Load, Registration};
 
+use crate::support::{NODES, binary, env_or, start_cluster_with_settings, write_store_config};
 use faults::FaultInjector;
+use network::{Namespace, TestNetwork};
 use round::TestRound;
-
-use crate::support::cluster::{TestServer, start_cluster_with_settings, store_addresses};
-use crate::support::{self, env_or};
 
 const SHARDS: u32 = 4;
 /// The longest pause of a client before an operation.
@@ -43,20 +45,34 @@ const SETTINGS: &str = "lease_ms = 600000\n";
 async fn register_gateway(addresses: &[String]) -> (Registration, ClaimingGateway) {
     let client =
         Client::connect(addresses, ClientOptions::default()).expect("the addresses are valid");
-    client.ready(support::TIMEOUT).await.expect("the cluster is ready");
+    client.ready(TIMEOUT).await.expect("the cluster is ready");
     let registration =
         Registration::start(client, "gateway-1", "127.0.0.1:9", Kind::Gateway, Load::default)
             .expect("the name is valid");
     let mut lease = registration.lease();
-    let held = tokio::time::timeout(support::TIMEOUT, lease.wait_for(Lease::is_held)).await;
+    let held = tokio::time::timeout(TIMEOUT, lease.wait_for(Lease::is_held)).await;
     let held = *held.expect("the registration is in time").expect("it is renewed");
     (registration, ClaimingGateway { id: held.gateway_id, incarnation: held.incarnation })
+}
+
+/// Starts the stores. If `SWITCHBOARD_TEST_NETNS` is set, each has a network namespace.
+fn start_cluster(dir: &Path) -> (Vec<TestProcess>, Vec<Namespace>) {
+    if std::env::var_os("SWITCHBOARD_TEST_NETNS").is_none() {
+        return (start_cluster_with_settings(SETTINGS, dir, SHARDS), Vec::new());
+    }
+    let (network, config) = (TestNetwork::create(NODES), write_store_config(SETTINGS, dir));
+    let namespaces: Vec<_> =
+        (1..=NODES).map(|node| Namespace::new(network.clone(), node)).collect();
+    let mut stores: Vec<_> = namespaces.iter().map(|it| it.start_store(&config, dir)).collect();
+    binary().init_cluster(&mut stores, SHARDS, &[]).unwrap();
+    (stores, namespaces)
 }
 
 /// A cluster with a registered gateway.
 struct TestSystem {
     seed: u64,
-    stores: Vec<TestServer>,
+    stores: Vec<TestProcess>,
+    namespaces: Vec<Namespace>,
     addresses: Vec<String>,
     registration: Registration,
     gateway: ClaimingGateway,
@@ -68,12 +84,13 @@ impl TestSystem {
         eprintln!("seed {seed} (SWITCHBOARD_TEST_SEED)");
         let dir = tempfile::tempdir().unwrap();
         let data = dir.path().to_owned();
-        let start = move || start_cluster_with_settings(SETTINGS, &data, SHARDS);
-        let stores = tokio::task::spawn_blocking(start).await.expect("the cluster starts");
+        let start = move || start_cluster(&data);
+        let (stores, namespaces) =
+            tokio::task::spawn_blocking(start).await.expect("the cluster starts");
         let addresses: Vec<String> =
             store_addresses(&stores).split(',').map(str::to_owned).collect();
         let (registration, gateway) = register_gateway(&addresses).await;
-        (dir, Self { seed, stores, addresses, registration, gateway })
+        (dir, Self { seed, stores, namespaces, addresses, registration, gateway })
     }
 
     async fn run_round(
@@ -125,7 +142,8 @@ async fn histories_are_linearizable_while_nodes_fail() {
     let (_dir, mut system) = TestSystem::start().await;
     let (mut operations, mut unknown, mut undecided) = (0, 0, 0);
     for number in 1..=rounds {
-        let faults = FaultInjector::new(system.seed.wrapping_add(number));
+        let faults =
+            FaultInjector::new(system.seed.wrapping_add(number), system.namespaces.clone());
         let history = system.run_round(number, ReadMode::Linearizable, Some(faults)).await;
         let round_undecided = match check_users(&history) {
             Ok(undecided) => undecided,
@@ -164,7 +182,7 @@ async fn stale_reads_are_found() {
             eprintln!("round {number}, {operations} operations: {violation}");
             return;
         }
-        let is_late = started.elapsed() > support::TIMEOUT;
+        let is_late = started.elapsed() > TIMEOUT;
         assert!(!is_late, "no stale read in {operations} operations");
     }
 }

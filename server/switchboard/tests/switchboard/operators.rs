@@ -5,19 +5,19 @@
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use crate::dev::{parse_json, read_api_response, request_api};
-use crate::support;
-use crate::support::cluster::{
-    TestServer, init_cluster, start_cluster, start_stores, store_addresses,
-};
-use crate::support::{
-    TestProcess, command, dev_args, run, run_successfully, text, wait_until, write_conversations,
-};
 use serde_json::Value;
 use switchboard_api::device::v1::error::Code;
 use switchboard_device::{Device, DeviceOptions, Event};
-use switchboard_loadgen::process::{Signal, free_addresses};
+use switchboard_harness::{
+    Signal, TIMEOUT, TestProcess, dev_args, free_addresses, store_addresses, wait_until,
+};
 use tokio::sync::mpsc;
+
+use crate::dev::{parse_json, read_api_response, request_api};
+use crate::support::{
+    binary, command, run, run_successfully, start_cluster, start_process, start_server,
+    start_stores, text, write_conversations,
+};
 
 /// Runs a command that must fail, and returns its standard error.
 fn run_failing(args: &[&str]) -> String {
@@ -32,15 +32,15 @@ fn commands_work_as_far_as_possible_with_one_of_three_nodes() {
     let dir = tempfile::tempdir().unwrap();
     let mut stores = start_cluster(dir.path(), 2);
     let all = store_addresses(&stores);
-    stores[0].kill();
+    stores[0].kill().unwrap();
     let compared = run(["shard", "compare", "--store", &all, "--output", "json"]);
     let compared: Value = serde_json::from_slice(&compared.stdout).unwrap();
     assert_eq!(compared[0]["outcome"], "unknown", "{compared}");
     assert_eq!(compared[0]["replicas"][0]["reachable"], false, "{compared}");
     assert_eq!(compared[0]["replicas"][1]["reachable"], true, "{compared}");
-    stores[1].kill();
+    stores[1].kill().unwrap();
     // While its lease lasts, a leader accepts a command, whose outcome then really is unknown.
-    crate::support::wait_until("the last node notices that it is alone", || {
+    wait_until("the last node notices that it is alone", || {
         stores[2].metrics().contains("switchboard_ready{server=\"store\"} 0\n")
     });
 
@@ -72,7 +72,7 @@ fn a_node_without_a_cluster_is_distinguished_from_one_that_is_down() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let fixed = ["--data", data.to_str().unwrap()];
-    let store = TestServer::start("store", &fixed, &["--listen", "--http"]);
+    let store = start_server("store", &fixed, &["--listen", "--http"]);
     let at = store.arg("--listen");
     for command in
         [["node", "list"], ["cluster", "status"], ["shard", "list"], ["shard", "compare"]]
@@ -108,19 +108,19 @@ fn processes_with_certificates_serve_devices_and_log_nothing_secret() {
     );
     let admin = flags("admin");
     let admin: Vec<&str> = admin.iter().map(String::as_str).collect();
-    let stores = start_stores(&settings, dir.path());
+    let mut stores = start_stores(&settings, dir.path());
     let first = stores[0].arg("--listen");
-    TestProcess::start(["cluster", "init", "--store", &first, "--peers", &format!("1={first}")])
+    start_process(["cluster", "init", "--store", &first, "--peers", &format!("1={first}")])
         .wait_for_message("needs --cluster-ca");
-    let mut stores = init_cluster(stores, 2, &admin);
+    binary().init_cluster(&mut stores, 2, &admin).unwrap();
     let all = store_addresses(&stores);
 
     let start = |kind: &str, name: &str, more: &[&str]| {
         let any = "127.0.0.1:0";
         let args = [kind, "--name", name, "--store", &all, "--listen", any, "--http", any];
         let args = args.iter().chain(more).map(|arg| (*arg).to_owned()).chain(flags(kind));
-        let mut process = TestProcess::start(args);
-        let addresses = process.wait_ready();
+        let mut process = start_process(args);
+        let addresses = process.wait_ready().unwrap();
         (process, addresses)
     };
     let (key, public_key) = (format!("{certs}/login-key"), format!("{certs}/login-key.pub"));
@@ -142,13 +142,13 @@ fn processes_with_certificates_serve_devices_and_log_nothing_secret() {
         ["device", "--as", as_user, "--token", token, "--gateway", gateway]
     };
     let mut receiver =
-        TestProcess::start([&device(user, &first_address)[..], &["recv", "--follow"]].concat());
+        start_process([&device(user, &first_address)[..], &["recv", "--follow"]].concat());
     let send = |text| [&device(sender, &second_address)[..], &["send", user, text]].concat();
     run_successfully(send(body));
     receiver.wait_for_line(body);
     // When the device logs in at another gateway, its connection to the first gateway ends.
     let mut moved =
-        TestProcess::start([&device(user, &second_address)[..], &["recv", "--follow"]].concat());
+        start_process([&device(user, &second_address)[..], &["recv", "--follow"]].concat());
     receiver.wait_for_message("REPLACED");
     run_successfully(send("body-2"));
     moved.wait_for_line("body-2");
@@ -189,8 +189,8 @@ fn processes_with_certificates_serve_devices_and_log_nothing_secret() {
     assert!(errors.contains("--cluster-ca"), "{errors}");
 
     let (mut others, mut log) = ([chat, first, second], String::new());
-    for process in others.iter_mut().chain(stores.iter_mut().map(|store| &mut store.process)) {
-        assert!(process.terminate().success());
+    for process in others.iter_mut().chain(&mut stores) {
+        assert!(process.terminate().unwrap().success());
         log += &process.stderr();
     }
     for secret in [user, sender, "thief-41b0", &user_token, &sender_token, api_key, "body-"] {
@@ -218,8 +218,8 @@ fn benchmarks_log_in_where_tokens_and_certificates_are_checked() {
     let dev = [&dev[..], &["--auth-keys", &auth_keys]].concat();
     let refused = run([&dev[..], &admin].concat());
     assert!(text(&refused.stderr).contains("lacks the role node"), "{refused:?}");
-    let mut dev = TestProcess::start([&dev[..], &certificates].concat());
-    let addresses = dev.wait_ready();
+    let mut dev = start_process([&dev[..], &certificates].concat());
+    let addresses = dev.wait_ready().unwrap();
     let (store, gateway) =
         (addresses["store-grpc"].to_string(), addresses["gateway-tcp"].to_string());
 
@@ -258,8 +258,8 @@ fn a_benchmark_with_a_key_fails_where_tokens_are_not_checked() {
     let dir = tempfile::tempdir().unwrap();
     let key = dir.path().join("login-key").display().to_string();
     run_successfully(["token", "key", &key]);
-    let mut dev = TestProcess::start(dev_args(&dir.path().join("data")));
-    let gateway = dev.wait_ready()["gateway-tcp"].to_string();
+    let mut dev = start_process(dev_args(&dir.path().join("data")));
+    let gateway = dev.wait_ready().unwrap()["gateway-tcp"].to_string();
     let gateway = ["--gateway", &gateway, "--token-key", &key];
     for command in
         [["bench", "message", "--devices", "2"], ["bench", "connections", "--count", "2"]]
@@ -278,7 +278,7 @@ struct TestDevice {
 
 impl TestDevice {
     /// Starts a device that logs in with the current value of `token`.
-    async fn log_in(number: u16, gateway: &TestServer, token: &Arc<Mutex<String>>) -> TestDevice {
+    async fn log_in(number: u16, gateway: &TestProcess, token: &Arc<Mutex<String>>) -> TestDevice {
         let address = gateway.arg("--listen-tcp").parse().unwrap();
         let options = DeviceOptions::new("alice", number, vec![address]);
         let token = token.clone();
@@ -320,7 +320,7 @@ impl TestDevice {
     }
 
     async fn next_event(&mut self) -> Event {
-        let event = tokio::time::timeout(support::TIMEOUT, self.events.recv()).await;
+        let event = tokio::time::timeout(TIMEOUT, self.events.recv()).await;
         event.expect("an event in time").expect("the device runs")
     }
 }
@@ -350,11 +350,11 @@ async fn a_revoked_user_is_disconnected_everywhere_even_if_the_leader_dies() {
     let start_gateway = |number| {
         let name = format!("gateway-{number}");
         let args = ["--store", &all, "--name", &name, "--auth-keys", &public_key];
-        let mut gateway = TestServer::start("gateway", &args, &listen);
-        gateway.process.wait_ready();
+        let mut gateway = start_server("gateway", &args, &listen);
+        gateway.wait_ready().unwrap();
         gateway
     };
-    let gateways: Vec<TestServer> = (1..=3).map(start_gateway).collect();
+    let gateways: Vec<TestProcess> = (1..=3).map(start_gateway).collect();
     let token = Arc::new(Mutex::new(mint()));
     let mut devices = Vec::new();
     for (number, gateway) in (1..=5).zip(gateways.iter().cycle()) {
@@ -378,15 +378,15 @@ async fn a_revoked_user_is_disconnected_everywhere_even_if_the_leader_dies() {
     // command and the leader have been killed.
     let (_, before) = query_leader_and_applied_indexes(&all);
     let before = before.into_iter().max();
-    gateways.iter().for_each(|gateway| gateway.process.signal(Signal::STOP));
-    let mut command = TestProcess::start(revoke);
+    gateways.iter().for_each(|gateway| gateway.signal(Signal::STOP).unwrap());
+    let mut command = start_process(revoke);
     wait_until("every replica has the revocation", || {
         query_leader_and_applied_indexes(&all).1.into_iter().min() > before
     });
-    command.kill();
+    command.kill().unwrap();
     let (leader, _) = query_leader_and_applied_indexes(&all);
-    stores[leader - 1].kill();
-    gateways.iter().for_each(|gateway| gateway.process.signal(Signal::CONT));
+    stores[leader - 1].kill().unwrap();
+    gateways.iter().for_each(|gateway| gateway.signal(Signal::CONT).unwrap());
     let started = Instant::now();
     for device in &mut devices {
         device.expect_revoked().await;
@@ -399,8 +399,8 @@ fn a_chat_process_warns_that_events_are_lost() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();
     let fixed = ["--single", "--data", &path("data")];
-    let mut store = TestServer::start("store", &fixed, &["--listen", "--http"]);
-    store.process.wait_ready();
+    let mut store = start_server("store", &fixed, &["--listen", "--http"]);
+    store.wait_ready().unwrap();
     // No process listens at this address.
     let webhook = free_addresses(1).unwrap()[0];
     std::fs::write(path("secret"), "0123456789abcdef".repeat(4)).unwrap();
@@ -412,16 +412,16 @@ fn a_chat_process_warns_that_events_are_lost() {
     std::fs::write(path("chat.toml"), settings).unwrap();
     let address = store.arg("--listen");
     let fixed = ["--config", &path("chat.toml"), "--name", "chat-1", "--store", &address];
-    let mut chat = TestServer::start("chat", &fixed, &["--listen", "--http"]);
-    chat.process.wait_ready();
+    let mut chat = start_server("chat", &fixed, &["--listen", "--http"]);
+    chat.wait_ready().unwrap();
     let created =
         run_successfully(["key", "create", "shop", "--store", &address, "--output", "json"]);
     let key = parse_json(&created)["secret"].as_str().unwrap().to_owned();
     let message = r#"{"to": "bob", "text": "hello"}"#;
     let sent = request_api(&store.arg("--http"), &key, "POST /v1/messages", message);
     read_api_response(&sent);
-    chat.process.wait_for_message("HTTP requests fail");
-    chat.process.wait_for_message("events lost");
+    chat.wait_for_message("HTTP requests fail");
+    chat.wait_for_message("events lost");
 }
 
 #[test]
@@ -433,7 +433,7 @@ fn a_back_end_revokes_and_erases_users_while_the_leader_is_dead() {
     let key = parse_json(&created)["secret"].as_str().unwrap().to_owned();
     wait_until("every node knows the key", || {
         let request =
-            |store: &TestServer| request_api(&store.arg("--http"), &key, "GET /v1/cluster", "");
+            |store: &TestProcess| request_api(&store.arg("--http"), &key, "GET /v1/cluster", "");
         stores.iter().all(|store| request(store).contains(" 200 "))
     });
     for (request, count) in
@@ -442,9 +442,9 @@ fn a_back_end_revokes_and_erases_users_while_the_leader_is_dead() {
         let (leader, _) = query_leader_and_applied_indexes(&all);
         // Nodes have the ids 1 to 3, so this is the index of another node.
         let other = stores[leader % stores.len()].arg("--http");
-        stores[leader - 1].kill();
+        stores[leader - 1].kill().unwrap();
         let answer = read_api_response(&request_api(&other, &key, request, ""));
         assert!(answer[count].is_u64(), "{answer}");
-        stores[leader - 1].restart();
+        stores[leader - 1].restart().unwrap();
     }
 }

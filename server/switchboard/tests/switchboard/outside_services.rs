@@ -6,11 +6,10 @@ use std::sync::mpsc::{Receiver, channel};
 
 use axum::Router;
 use axum::http::{StatusCode, request::Parts};
+use switchboard_harness::{TIMEOUT, dev_args, http_get, wait_until};
 
 use crate::dev::{DevServer, parse_json, read_api_response, request_api};
-use crate::support::{
-    TIMEOUT, TestProcess, command, dev_args, http_get, run, run_successfully, text, wait_until,
-};
+use crate::support::{command, run, run_successfully, spawn, start_process, text};
 
 /// Starts a server that gives one answer to all requests. Returns its URL and the requests.
 pub(crate) fn serve(status: StatusCode, body: &'static str) -> (String, Receiver<(Parts, String)>) {
@@ -43,15 +42,16 @@ fn an_empty_variable_does_not_turn_logins_off() {
 fn a_gateway_that_gets_no_keys_through_its_proxy_is_not_ready_and_says_why() {
     let data = tempfile::tempdir().unwrap();
     let (proxy, requests) = serve(StatusCode::NOT_FOUND, "");
-    let mut store = TestProcess::start(dev_args(data.path()));
-    let store_address = store.wait_ready()["store-grpc"].to_string();
+    let mut store = start_process(dev_args(data.path()));
+    let store_address = store.wait_ready().unwrap()["store-grpc"].to_string();
     let mut gateway = command(["gateway", "--store", &store_address, "--insecure"]);
     gateway.args(["--auth-issuer", "http://login.test"]).env("http_proxy", proxy);
     for listener in ["--listen", "--http", "--listen-tcp", "--listen-ws"] {
         gateway.args([listener, "127.0.0.1:0"]);
     }
-    let mut gateway = TestProcess::spawn(gateway.env("no_proxy", "other.test"), None);
-    let http = gateway.wait_ready()["gateway-http"];
+    gateway.env("no_proxy", "other.test");
+    let mut gateway = spawn(gateway);
+    let http = gateway.wait_ready().unwrap()["gateway-http"];
     let (request, _) = requests.recv_timeout(TIMEOUT).unwrap();
     assert_eq!(request.uri, "http://login.test/.well-known/openid-configuration");
     assert!(request.headers.contains_key("user-agent"));

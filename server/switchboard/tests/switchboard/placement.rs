@@ -5,17 +5,16 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
 use std::path::Path;
 
-use crate::support;
-use crate::support::cluster::{TestServer, start_cluster, store_addresses};
-use crate::support::{TestProcess, run, run_successfully, text};
 use serde_json::Value;
 use switchboard_api::shard_of;
-use switchboard_loadgen::process::Signal;
+use switchboard_harness::{Signal, TestProcess, store_addresses, wait_until};
+
+use crate::support::{run, run_successfully, start_cluster, start_process, start_server, text};
 
 const SHARDS: u32 = 2;
 
 struct ChangingCluster {
-    stores: Vec<TestServer>,
+    stores: Vec<TestProcess>,
     /// The value of `--store`.
     addresses: String,
 }
@@ -30,14 +29,14 @@ impl ChangingCluster {
     fn add_node(&mut self, dir: &Path, node: u64) {
         let (data, id) = (dir.join(format!("store-{node}")), node.to_string());
         let fixed = ["--node-id", &id, "--data", &data.display().to_string()];
-        let store = TestServer::start("store", &fixed, &["--listen", "--http", "--listen-resp"]);
+        let store = start_server("store", &fixed, &["--listen", "--http", "--listen-resp"]);
         self.stores.push(store);
         let address = self.node_address(node);
         for (zone, state) in [("rack-a", "added"), ("rack-b", "updated")] {
             let changed = self.run_json(&["node", "add", &id, &address, "--zone", zone]);
             assert_eq!(changed["state"], state, "{changed}");
         }
-        self.stores.last_mut().expect("pushed").process.wait_ready();
+        self.stores.last_mut().expect("pushed").wait_ready().unwrap();
     }
 
     fn node_address(&self, node: u64) -> String {
@@ -60,7 +59,7 @@ impl ChangingCluster {
 
     /// Waits until `shard list` shows these replicas. The list may lag behind a move.
     fn wait_for_replicas(&self, shard: usize, expected: [u64; 3]) {
-        support::wait_until("the shard list shows the replicas", || {
+        wait_until("the shard list shows the replicas", || {
             let mut replicas = self.replicas(shard);
             replicas.sort_unstable();
             replicas == expected
@@ -124,11 +123,11 @@ fn a_cluster_grows_by_a_plan_and_shrinks_by_a_drain() {
         cluster.wait_for_replicas(shard, [2, 3, 4]);
     }
     assert!(cluster.stores[1].metrics().contains("switchboard_store_applied_index{"));
-    support::wait_until("replicas that have moved away have no metrics", || {
+    wait_until("replicas that have moved away have no metrics", || {
         !cluster.stores[0].metrics().contains("switchboard_store_applied_index{")
     });
     cluster.run_json(&["node", "remove", "1"]);
-    assert!(cluster.stores[0].process.terminate().success(), "it stops cleanly");
+    assert!(cluster.stores[0].terminate().unwrap().success(), "it stops cleanly");
     cluster.addresses = store_addresses(&cluster.stores[1..]);
     let nodes = cluster.run_json(&["node", "list"]);
     let ids: Vec<_> = nodes.as_array().unwrap().iter().map(|node| &node["node_id"]).collect();
@@ -138,7 +137,7 @@ fn a_cluster_grows_by_a_plan_and_shrinks_by_a_drain() {
     // A shard whose leader was on the removed node may still be electing a new leader.
     for check in [["cluster", "status"], ["shard", "compare"]] {
         let args = [&check[..], &["--store", &cluster.addresses]].concat();
-        support::wait_until("the cluster is healthy", || run(&args).status.success());
+        wait_until("the cluster is healthy", || run(&args).status.success());
     }
 }
 
@@ -147,7 +146,7 @@ fn shards_split_without_one_node_and_can_then_move_and_be_restored() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = ChangingCluster::start(dir.path());
     let retry = |args: &[&str], store: &str| {
-        support::wait_until(args[1], || run([args, &["--store", store]].concat()).status.success());
+        wait_until(args[1], || run([args, &["--store", store]].concat()).status.success());
     };
     let keys: Vec<_> = (0..12).map(|n| format!("key-{n}")).collect();
     keys.iter().for_each(|key| retry(&["value", "put", key, key], &cluster.addresses));
@@ -158,9 +157,9 @@ fn shards_split_without_one_node_and_can_then_move_and_be_restored() {
     let plan = cluster.run_json(&["shard", "split", "--to", "8", "--dry-run"]);
     assert_eq!((&plan[1]["first"], &plan[1]["last"]), (&4.into(), &7.into()), "{plan}");
 
-    cluster.stores[2].kill();
+    cluster.stores[2].kill().unwrap();
     retry(&["shard", "split", "--to", "4"], &cluster.addresses);
-    cluster.stores[2].restart();
+    cluster.stores[2].restart().unwrap();
     retry(&["shard", "compare"], &cluster.addresses);
     cluster.add_node(dir.path(), 4);
     cluster.run_json_lines(&["shard", "move", "1", "--from", "1", "--to", "4"]);
@@ -172,8 +171,8 @@ fn shards_split_without_one_node_and_can_then_move_and_be_restored() {
     retry(&["backup", "create", &file], &cluster.node_address(4));
     run_successfully(["backup", "restore", &file, "--data", &data]);
     let mut restored =
-        TestServer::start("store", &["--single", "--data", &data], &["--listen", "--http"]);
-    restored.process.wait_ready();
+        start_server("store", &["--single", "--data", &data], &["--listen", "--http"]);
+    restored.wait_ready().unwrap();
     let store = restored.arg("--listen");
     run_successfully(["shard", "split", "--to", "8", "--store", &store]);
     for key in &keys {
@@ -186,8 +185,8 @@ fn two_plans_turn_one_node_into_three_replicas() {
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("store-1").display().to_string();
     let args = ["--single", "--shards", "1", "--data", &data];
-    let mut store = TestServer::start("store", &args, &["--listen", "--http"]);
-    store.process.wait_ready();
+    let mut store = start_server("store", &args, &["--listen", "--http"]);
+    store.wait_ready().unwrap();
     let mut cluster = ChangingCluster { addresses: store.arg("--listen"), stores: vec![store] };
     cluster.add_node(dir.path(), 2);
     cluster.add_node(dir.path(), 3);
@@ -195,7 +194,7 @@ fn two_plans_turn_one_node_into_three_replicas() {
     let plan = plan.to_str().unwrap();
     for _ in 0..2 {
         // A node that is slow to answer gets no replica.
-        support::wait_until("a plan adds a replica", || {
+        wait_until("a plan adds a replica", || {
             cluster.run_json(&["shard", "plan", "--output-file", plan])["moves"][0]["from"] == 0
         });
         cluster.run_json_lines(&["shard", "apply", plan]);
@@ -208,12 +207,12 @@ fn a_move_survives_its_command_and_can_be_aborted() {
     let dir = tempfile::tempdir().unwrap();
     let mut cluster = ChangingCluster::start(dir.path());
     cluster.add_node(dir.path(), 4);
-    cluster.stores[3].kill();
+    cluster.stores[3].kill().unwrap();
     let args = ["shard", "move", "0", "--from", "1", "--to", "4", "--output", "json", "--store"];
-    let mut move_command = TestProcess::start([&args[..], &[&cluster.addresses]].concat());
+    let mut move_command = start_process([&args[..], &[&cluster.addresses]].concat());
     move_command.wait_for_line("\"event\":\"move\"");
-    move_command.signal(Signal::INT);
-    assert_eq!(move_command.wait().code(), Some(1));
+    move_command.signal(Signal::INT).unwrap();
+    assert_eq!(move_command.wait().unwrap().code(), Some(1));
     let errors = move_command.stderr();
     for part in ["the moves continue", "shard list", "shard abort"] {
         assert!(errors.contains(part), "`{part}` is missing: {errors}");
@@ -223,15 +222,13 @@ fn a_move_survives_its_command_and_can_be_aborted() {
         &["shard", "move", "0", "--from", "2", "--to", "4"],
         &["MOVE_UNDER_WAY", "shard list"],
     );
-    support::wait_until("a metric shows the stalled move", || {
-        let is_stalled = |store: &TestServer| store.metrics().contains("store_moves_stalled 1\n");
+    wait_until("a metric shows the stalled move", || {
+        let is_stalled = |store: &TestProcess| store.metrics().contains("store_moves_stalled 1\n");
         cluster.stores[..3].iter().any(is_stalled)
     });
     let aborted = cluster.run_json(&["shard", "abort"]);
     assert_eq!(aborted[0]["aborted"], true, "{aborted}");
-    support::wait_until("the move is undone", || {
-        cluster.run_json(&["shard", "list"])[0]["move"].is_null()
-    });
+    wait_until("the move is undone", || cluster.run_json(&["shard", "list"])[0]["move"].is_null());
     cluster.wait_for_replicas(0, [1, 2, 3]);
 }
 
@@ -239,23 +236,23 @@ fn a_move_survives_its_command_and_can_be_aborted() {
 fn a_node_without_a_majority_is_not_ready_and_leads_no_shard() {
     let dir = tempfile::tempdir().unwrap();
     let mut stores = start_cluster(dir.path(), 1);
-    let leads = |store: &TestServer, shard: &str| {
+    let leads = |store: &TestProcess, shard: &str| {
         store.metrics().contains(&format!("switchboard_store_leader{{shard=\"{shard}\"}} 1\n"))
     };
     for survivor_leads in [true, false] {
         let mut survivor = None;
-        support::wait_until("the shard has a leader", || {
+        wait_until("the shard has a leader", || {
             let leader = stores.iter().position(|store| leads(store, "0"));
             survivor = leader.map(|leader| (leader + usize::from(!survivor_leads)) % stores.len());
             survivor.is_some()
         });
         stores.swap(0, survivor.unwrap());
-        stores[1..].iter_mut().for_each(TestServer::kill);
-        support::wait_until("the metrics show the loss of the majority", || {
+        stores[1..].iter_mut().for_each(|store| store.kill().unwrap());
+        wait_until("the metrics show the loss of the majority", || {
             let is_ready = !stores[0].metrics().contains("switchboard_ready{server=\"store\"} 0\n");
             !is_ready && !leads(&stores[0], "0") && !leads(&stores[0], "meta")
         });
-        stores[1..].iter_mut().for_each(TestServer::restart);
+        stores[1..].iter_mut().for_each(|store| store.restart().unwrap());
     }
 }
 
@@ -265,8 +262,8 @@ fn the_other_zones_serve_when_the_zone_with_most_nodes_and_a_whole_shard_is_lost
     let mut cluster = ChangingCluster::start(dir.path());
     cluster.add_node(dir.path(), 4);
     cluster.add_node(dir.path(), 5);
-    let wait_for_metric = |stores: &[TestServer], line: &str| {
-        support::wait_until(line, || stores.iter().all(|store| store.metrics().contains(line)));
+    let wait_for_metric = |stores: &[TestProcess], line: &str| {
+        wait_until(line, || stores.iter().all(|store| store.metrics().contains(line)));
     };
     wait_for_metric(&cluster.stores, "switchboard_store_voters{shard=\"meta\"} 5\n");
     for (node, zone) in [(5, "c"), (1, "a"), (2, "a"), (3, "a")] {
@@ -281,11 +278,14 @@ fn the_other_zones_serve_when_the_zone_with_most_nodes_and_a_whole_shard_is_lost
     wait_for_metric(&cluster.stores[3..], "switchboard_store_voters{shard=\"0\"} 3\n");
 
     // After a restart, no leader and no readiness is left over from before the loss.
-    cluster.stores.iter_mut().for_each(TestServer::kill);
+    cluster.stores.iter_mut().for_each(|store| store.kill().unwrap());
     let others = &mut cluster.stores[3..];
-    others.iter_mut().for_each(TestServer::restart_store_unready);
+    for store in others.iter_mut() {
+        store.respawn().unwrap();
+        store.wait_listening(2).unwrap();
+    }
     wait_for_metric(others, "switchboard_ready{server=\"store\"} 1\n");
-    support::wait_until("the meta group has a leader", || {
+    wait_until("the meta group has a leader", || {
         others
             .iter()
             .any(|it| it.metrics().contains("switchboard_store_leader{shard=\"meta\"} 1\n"))
@@ -295,7 +295,7 @@ fn the_other_zones_serve_when_the_zone_with_most_nodes_and_a_whole_shard_is_lost
         (0..).map(|n: u32| n.to_string()).find(|key| shard_of(key.as_bytes(), SHARDS) == shard)
     };
     let (served, lost) = (key_in(0).unwrap(), key_in(1).unwrap());
-    let socket = TcpStream::connect(others[0].process.wait_ready()["store-resp"]).unwrap();
+    let socket = TcpStream::connect(others[0].wait_ready().unwrap()["store-resp"]).unwrap();
     let mut replies = BufReader::new(&socket).lines().map(Result::unwrap);
     let send = |commands: String| (&socket).write_all(commands.as_bytes()).unwrap();
     send(format!("GET {lost}\n"));
@@ -323,8 +323,8 @@ fn a_performance_check_measures_and_removes_its_messages() {
     let data = dir.path().join("data");
     let args = ["store", "--single", "--shards", "2", "--listen", "127.0.0.1:0"];
     let more = ["--http", "127.0.0.1:0", "--data", data.to_str().unwrap()];
-    let mut store = TestProcess::start([&args[..], &more].concat());
-    let store_address = store.wait_ready()["store-grpc"].to_string();
+    let mut store = start_process([&args[..], &more].concat());
+    let store_address = store.wait_ready().unwrap()["store-grpc"].to_string();
     let check = ["cluster", "check", "perf", "--rate", "100", "--seconds", "0.5"];
     let report =
         run_successfully([&check[..], &["--output", "json", "--store", &store_address]].concat());

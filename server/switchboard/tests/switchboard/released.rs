@@ -12,8 +12,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
+use switchboard_harness::{TestProcess, dev_args, wait_until};
 
-use crate::support::{TestProcess, dev_args, run_successfully, wait_until};
+use crate::support::{run_successfully, start_process};
 
 type Items = BTreeSet<String>;
 
@@ -55,8 +56,8 @@ struct Messenger {
 
 impl Messenger {
     fn start(data: &Path) -> Self {
-        let mut process = TestProcess::start(dev_args(data));
-        let addresses = process.wait_ready();
+        let mut process = start_process(dev_args(data));
+        let addresses = process.wait_ready().unwrap();
         Self { _process: process, addresses }
     }
 

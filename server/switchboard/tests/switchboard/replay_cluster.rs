@@ -15,11 +15,11 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::support;
-use crate::support::cluster::{TestServer, start_cluster, store_addresses};
-use crate::support::{TestProcess, env_or, text, write_conversations};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use switchboard_harness::store_addresses;
+
+use crate::support::{self, env_or, spawn, start_cluster, start_server, text, write_conversations};
 
 fn prepare_corpus_file(dir: &Path, kills: usize) -> PathBuf {
     if let Some(path) = std::env::var_os("SWITCHBOARD_TEST_REPLAY_FILE") {
@@ -44,12 +44,12 @@ fn no_message_is_lost_while_store_nodes_are_killed() {
     let mut stores = start_cluster(dir.path(), 4);
     let store = store_addresses(&stores);
     let chat = ["--store", &store, "--name", "chat-1"];
-    let mut chat = TestServer::start("chat", &chat, &["--listen", "--http"]);
+    let mut chat = start_server("chat", &chat, &["--listen", "--http"]);
     let gateway = ["--store", &store, "--name", "gateway-1"];
     let listen = ["--listen", "--listen-tcp", "--listen-ws", "--http"];
-    let mut gateway = TestServer::start("gateway", &gateway, &listen);
-    chat.process.wait_ready();
-    gateway.process.wait_ready();
+    let mut gateway = start_server("gateway", &gateway, &listen);
+    chat.wait_ready().unwrap();
+    gateway.wait_ready().unwrap();
 
     let report_path = dir.path().join("report.json");
     let mut replay = support::command(["bench", "replay"]);
@@ -59,7 +59,7 @@ fn no_message_is_lost_while_store_nodes_are_killed() {
     replay.arg("--json").arg(&report_path);
     let extra_args: String = env_or("SWITCHBOARD_TEST_REPLAY_ARGS", "--speedup 2".to_owned());
     replay.args(extra_args.split_whitespace());
-    let mut replay = TestProcess::spawn(&mut replay, None);
+    let mut replay = spawn(replay);
 
     let (started, mut kills) = (Instant::now(), 0);
     while replay.is_running() {
@@ -72,18 +72,18 @@ fn no_message_is_lost_while_store_nodes_are_killed() {
             kills += 1;
             let (victim, action) = if restarts > 0 && kills % restarts == 0 {
                 let next = kills / restarts % stores.len();
-                assert!(stores[next].process.terminate().success(), "it stops cleanly");
-                stores[next].restart();
+                assert!(stores[next].terminate().unwrap().success(), "it stops cleanly");
+                stores[next].restart().unwrap();
                 (next, "restarted")
             } else {
                 let victim = random.random_range(0..stores.len());
-                stores[victim].kill_and_restart(&mut random);
+                stores[victim].kill_and_restart(&mut random).unwrap();
                 (victim, "killed")
             };
             eprintln!("{:6.1} s: {action} store {}", started.elapsed().as_secs_f64(), victim + 1);
         }
     }
-    let status = replay.wait();
+    let status = replay.wait().unwrap();
     let errors = replay.stderr();
     let report = std::fs::read(&report_path).map(|bytes| text(&bytes)).unwrap_or_default();
     eprintln!("{errors}\n{report}");
@@ -96,6 +96,6 @@ fn no_message_is_lost_while_store_nodes_are_killed() {
     assert_eq!(report["accepted"], report["messages"]);
     eprintln!("{}", support::run_successfully(["shard", "compare", "--store", &store]));
     for server in [&mut gateway, &mut chat].into_iter().chain(&mut stores) {
-        assert!(server.process.terminate().success(), "{} stops cleanly", server.kind);
+        assert!(server.terminate().unwrap().success(), "{server} stops cleanly");
     }
 }

@@ -13,11 +13,11 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::support;
-use crate::support::cluster::TestServer;
-use crate::support::{TestProcess, env_or, text, write_conversations};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use switchboard_harness::TestProcess;
+
+use crate::support::{self, env_or, spawn, start_server, text, write_conversations};
 
 fn prepare_corpus_file(dir: &Path) -> PathBuf {
     if let Some(path) = std::env::var_os("SWITCHBOARD_TEST_REPLAY_FILE") {
@@ -31,33 +31,33 @@ fn prepare_corpus_file(dir: &Path) -> PathBuf {
     path
 }
 
-fn start_servers(data: &Path) -> [TestServer; 3] {
+fn start_servers(data: &Path) -> [TestProcess; 3] {
     let data = data.join("store").display().to_string();
-    let store = TestServer::start(
+    let store = start_server(
         "store",
         &["--single", "--shards", "4", "--data", &data],
         &["--listen", "--http"],
     );
     let store_address = store.arg("--listen");
-    let chat = TestServer::start(
+    let chat = start_server(
         "chat",
         &["--store", &store_address, "--name", "chat-1"],
         &["--listen", "--http"],
     );
-    let gateway = TestServer::start(
+    let gateway = start_server(
         "gateway",
         &["--store", &store_address, "--name", "gateway-1"],
         &["--listen", "--listen-tcp", "--listen-ws", "--http"],
     );
     let mut servers = [store, chat, gateway];
-    servers.iter_mut().for_each(|server| drop(server.process.wait_ready()));
+    servers.iter_mut().for_each(|server| drop(server.wait_ready().unwrap()));
     servers
 }
 
 #[test]
 fn no_message_is_lost_while_every_kind_of_process_is_killed() {
     let seed = env_or("SWITCHBOARD_TEST_SEED", u64::from(std::process::id()));
-    let kills_wanted: u32 = env_or("SWITCHBOARD_TEST_KILLS", 3);
+    let kills_wanted: usize = env_or("SWITCHBOARD_TEST_KILLS", 3);
     let every_ms: u64 = env_or("SWITCHBOARD_TEST_KILL_EVERY_MS", 1_500);
     eprintln!("seed {seed} (SWITCHBOARD_TEST_SEED)");
     let mut random = StdRng::seed_from_u64(seed);
@@ -75,38 +75,30 @@ fn no_message_is_lost_while_every_kind_of_process_is_killed() {
         .arg(&report_path);
     let extra_args: String = env_or("SWITCHBOARD_TEST_REPLAY_ARGS", "--speedup 2".to_owned());
     replay.args(extra_args.split_whitespace());
-    let mut replay = TestProcess::spawn(&mut replay, None);
+    let mut replay = spawn(replay);
 
     let started = Instant::now();
-    let mut next = 0;
+    let mut kills = 0;
     while replay.is_running() {
         std::thread::sleep(Duration::from_millis(50));
-        let due = Duration::from_millis(every_ms).mul_f64(random.random_range(0.3..1.7));
-        let Some(server) = servers.get_mut(next % 3).filter(|server| server.kills < kills_wanted)
-        else {
+        if kills == servers.len() * kills_wanted {
             continue;
-        };
-        std::thread::sleep(due);
-        if replay.is_running() {
-            server.kill_and_restart(&mut random);
-            eprintln!("{:6.1} s: killed {}", started.elapsed().as_secs_f64(), server.kind);
         }
-        next += 1;
+        std::thread::sleep(Duration::from_millis(every_ms).mul_f64(random.random_range(0.3..1.7)));
+        if replay.is_running() {
+            let server = &mut servers[kills % 3];
+            server.kill_and_restart(&mut random).unwrap();
+            eprintln!("{:6.1} s: killed {server}", started.elapsed().as_secs_f64());
+            kills += 1;
+        }
     }
-    let status = replay.wait();
+    let status = replay.wait().unwrap();
     let errors = replay.stderr();
     eprintln!("{errors}");
     let report = std::fs::read(&report_path).map(|bytes| text(&bytes)).unwrap_or_default();
     eprintln!("{report}");
     assert!(status.success(), "seed {seed}: {errors}");
-    for server in &servers {
-        assert!(
-            server.kills >= kills_wanted,
-            "{} was killed {} times only",
-            server.kind,
-            server.kills
-        );
-    }
+    assert_eq!(kills, servers.len() * kills_wanted, "the conversations were too short");
     let report: serde_json::Value = serde_json::from_str(&report).unwrap();
     for field in ["lost", "out_of_order", "shown_twice", "body_mismatches", "unaccepted"] {
         assert_eq!(report[field], 0, "{field}");
@@ -114,6 +106,6 @@ fn no_message_is_lost_while_every_kind_of_process_is_killed() {
     assert_eq!(report["accepted"], report["messages"]);
     assert!(report["repeats"].as_u64() > Some(0), "no message was in flight");
     for server in servers.iter_mut().rev() {
-        assert!(server.process.terminate().success(), "{} stops cleanly", server.kind);
+        assert!(server.terminate().unwrap().success(), "{server} stops cleanly");
     }
 }

@@ -4,4 +4,5 @@ mod dependencies;
 mod documentation;
 mod metrics;
 mod modules;
+mod permissions;
 mod web_client;

@@ -15,7 +15,7 @@ fn a_failed_script_prints_the_errors_of_its_servers() {
         wait_for store '^ready'"#;
     let output = Command::new("bash")
         .args(["-c", script])
-        .env("BINARY", binary())
+        .env("BINARY", binary().path())
         .current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../.."))
         .output()
         .expect("bash is installed");

@@ -5,8 +5,9 @@ use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::support::{TestProcess, command, dev_args, run, wait_until};
-use switchboard_loadgen::process::{ChildProcess, Signal};
+use switchboard_harness::{ChildProcess, Signal, dev_args, wait_until};
+
+use crate::support::{command, run, spawn, start_process};
 
 /// How long supervisors should wait for a shutdown, according to `docs/operations/restart.md`.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -39,17 +40,17 @@ fn terminate(process: &mut ChildProcess) -> ExitStatus {
 #[test]
 fn a_gateway_and_a_chat_stop_quickly_without_their_store() {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = TestProcess::spawn(&mut store_command(dir.path()), None);
-    let store_address = store.wait_ready()["store-grpc"].to_string();
+    let mut store = spawn(store_command(dir.path()));
+    let store_address = store.wait_ready().unwrap()["store-grpc"].to_string();
     let any_port = "127.0.0.1:0";
     let listen = ["--listen", any_port, "--http", any_port, "--store", &store_address];
     let devices = ["--listen-tcp", any_port, "--listen-ws", any_port];
     let mut gateway =
-        TestProcess::start(["gateway", "--name", "g"].iter().chain(&listen).chain(&devices));
-    let mut chat = TestProcess::start(["chat", "--name", "c"].iter().chain(&listen));
-    let gateway_address = gateway.wait_ready()["gateway-tcp"].to_string();
-    chat.wait_ready();
-    let mut device = TestProcess::start([
+        start_process(["gateway", "--name", "g"].iter().chain(&listen).chain(&devices));
+    let mut chat = start_process(["chat", "--name", "c"].iter().chain(&listen));
+    let gateway_address = gateway.wait_ready().unwrap()["gateway-tcp"].to_string();
+    chat.wait_ready().unwrap();
+    let mut device = start_process([
         "device",
         "--as",
         "alice",
@@ -58,12 +59,12 @@ fn a_gateway_and_a_chat_stop_quickly_without_their_store() {
         "recv",
         "--follow",
     ]);
-    store.kill();
+    store.kill().unwrap();
     let started = Instant::now();
-    assert!(gateway.terminate().success());
-    assert!(chat.terminate().success());
+    assert!(gateway.terminate().unwrap().success());
+    assert!(chat.terminate().unwrap().success());
     assert!(started.elapsed() < SHUTDOWN_TIMEOUT, "{:?}", started.elapsed());
-    device.kill();
+    device.kill().unwrap();
 }
 
 #[test]
@@ -104,19 +105,19 @@ fn a_store_whose_output_pipes_are_closed_works_and_stops_cleanly() {
 #[test]
 fn sighup_ends_no_server() {
     let dir = tempfile::tempdir().unwrap();
-    let mut store = TestProcess::spawn(&mut store_command(&dir.path().join("store")), None);
-    let store_address = store.wait_ready()["store-grpc"].to_string();
+    let mut store = spawn(store_command(&dir.path().join("store")));
+    let store_address = store.wait_ready().unwrap()["store-grpc"].to_string();
     let any_port = "127.0.0.1:0";
     let listen = ["--listen", any_port, "--http", any_port, "--store", &store_address];
     let devices = ["--listen-tcp", any_port, "--listen-ws", any_port];
-    let gateway = TestProcess::start(["gateway"].iter().chain(&listen).chain(&devices));
-    let chat = TestProcess::start(["chat"].iter().chain(&listen));
-    let dev = TestProcess::start(dev_args(&dir.path().join("dev")));
+    let gateway = start_process(["gateway"].iter().chain(&listen).chain(&devices));
+    let chat = start_process(["chat"].iter().chain(&listen));
+    let dev = start_process(dev_args(&dir.path().join("dev")));
     for mut server in [gateway, chat, dev] {
-        server.wait_ready();
-        server.signal(Signal::HUP);
-        assert!(server.terminate().success(), "{}", server.stderr());
+        server.wait_ready().unwrap();
+        server.signal(Signal::HUP).unwrap();
+        assert!(server.terminate().unwrap().success(), "{}", server.stderr());
     }
-    store.signal(Signal::HUP);
-    assert!(store.terminate().success(), "{}", store.stderr());
+    store.signal(Signal::HUP).unwrap();
+    assert!(store.terminate().unwrap().success(), "{}", store.stderr());
 }

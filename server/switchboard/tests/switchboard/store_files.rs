@@ -4,8 +4,9 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use crate::support;
-use crate::support::{TestProcess, run, run_successfully, text};
+use switchboard_harness::dev_args;
+
+use crate::support::{run, run_successfully, start_process, text};
 
 fn store_args(data: &Path) -> Vec<String> {
     [
@@ -28,8 +29,8 @@ fn store_args(data: &Path) -> Vec<String> {
 /// A data directory with ten messages for Bob, left by a killed store.
 fn data_with_messages() -> tempfile::TempDir {
     let data = tempfile::tempdir().unwrap();
-    let mut dev = TestProcess::start(support::dev_args(data.path()));
-    let gateway = dev.wait_ready()["gateway-tcp"].to_string();
+    let mut dev = start_process(dev_args(data.path()));
+    let gateway = dev.wait_ready().unwrap()["gateway-tcp"].to_string();
     for n in 0..10 {
         let message = format!("message {n}");
         run_successfully([
@@ -43,14 +44,14 @@ fn data_with_messages() -> tempfile::TempDir {
             &message,
         ]);
     }
-    dev.kill();
+    dev.kill().unwrap();
     data
 }
 
 /// Starts a store on the directory and counts the messages that Bob receives.
 fn count_received(data: &Path) -> usize {
-    let mut dev = TestProcess::start(support::dev_args(data));
-    let gateway = dev.wait_ready()["gateway-tcp"].to_string();
+    let mut dev = start_process(dev_args(data));
+    let gateway = dev.wait_ready().unwrap()["gateway-tcp"].to_string();
     run_successfully(["device", "--as", "bob", "--gateway", &gateway, "recv"]).lines().count()
 }
 
@@ -88,17 +89,17 @@ fn middle_record_offset(data: &Path, segment: &Path) -> u64 {
 #[test]
 fn a_second_process_on_the_same_directory_is_refused() {
     let data = tempfile::tempdir().unwrap();
-    let mut first = TestProcess::start(store_args(data.path()));
-    first.wait_ready();
+    let mut first = start_process(store_args(data.path()));
+    first.wait_ready().unwrap();
     let second = run(store_args(data.path()));
     let errors = text(&second.stderr);
     assert_eq!(second.status.code(), Some(1), "{errors}");
     assert!(errors.contains("another process"), "{errors}");
     assert!(first.is_running());
-    assert!(first.terminate().success());
-    let mut third = TestProcess::start(store_args(data.path()));
-    third.wait_ready();
-    assert!(third.terminate().success());
+    assert!(first.terminate().unwrap().success());
+    let mut third = start_process(store_args(data.path()));
+    third.wait_ready().unwrap();
+    assert!(third.terminate().unwrap().success());
 }
 
 #[test]
@@ -129,7 +130,7 @@ fn a_store_refuses_a_log_with_a_flipped_bit_and_names_the_place() {
     segment.read_exact_at(&mut byte, flipped_at).unwrap();
     segment.write_all_at(&[byte[0] ^ 0x10], flipped_at).unwrap();
 
-    let output = run(support::dev_args(data.path()));
+    let output = run(dev_args(data.path()));
     let errors = text(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{errors}");
     let name = file.file_name().unwrap().to_string_lossy().into_owned();
@@ -148,9 +149,9 @@ fn a_store_without_a_cluster_waits_and_says_how_to_create_one() {
     let data = tempfile::tempdir().unwrap();
     let args: Vec<_> =
         store_args(data.path()).into_iter().filter(|arg| arg != "--single").collect();
-    let mut store = TestProcess::start(args);
+    let mut store = start_process(args);
     store.wait_listening(2).expect("the store listens");
-    assert!(store.terminate().success());
+    assert!(store.terminate().unwrap().success());
     let errors = store.stderr();
     assert!(errors.contains("cluster init"), "{errors}");
 }

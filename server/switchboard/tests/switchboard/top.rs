@@ -1,7 +1,8 @@
 //! `top` without a terminal prints one sample, as tables or as JSON.
 
-use crate::support;
-use crate::support::{TestProcess, command, dev_args, run, run_successfully, text};
+use switchboard_harness::{dev_args, wait_until};
+
+use crate::support::{command, run, run_successfully, start_process, text};
 
 fn parse_json(text: &str) -> serde_json::Value {
     serde_json::from_str(text).unwrap_or_else(|error| panic!("{error}: {text}"))
@@ -10,16 +11,16 @@ fn parse_json(text: &str) -> serde_json::Value {
 #[test]
 fn one_sample_shows_nodes_shards_and_processes() {
     let data = tempfile::tempdir().unwrap();
-    let mut dev = TestProcess::start(dev_args(data.path()));
-    let addresses = dev.wait_ready();
+    let mut dev = start_process(dev_args(data.path()));
+    let addresses = dev.wait_ready().unwrap();
     let store = addresses["store-grpc"].to_string();
     let gateway = addresses["gateway-tcp"].to_string();
     for to in ["bob", "bob", "carol"] {
         run_successfully(["device", "--as", "alice", "--gateway", &gateway, "send", to, "hello"]);
     }
     let mut dora =
-        TestProcess::start(["device", "--as", "dora", "--gateway", &gateway, "recv", "--follow"]);
-    support::wait_until("dora is connected", || {
+        start_process(["device", "--as", "dora", "--gateway", &gateway, "recv", "--follow"]);
+    wait_until("dora is connected", || {
         let locate = ["session", "locate", "dora", "--store", &store, "--output", "json"];
         parse_json(&run_successfully(locate))["sessions"][0]["device"] == 1
     });
@@ -54,7 +55,7 @@ fn one_sample_shows_nodes_shards_and_processes() {
     let table = text(&output.stdout);
     assert!(table.contains("nodes up") && table.contains("active"), "{table}");
     assert!(table.contains("leader") && table.contains("chat"), "{table}");
-    dora.terminate();
+    dora.terminate().unwrap();
 }
 
 #[test]

@@ -7,10 +7,9 @@ use std::sync::Arc;
 use axum::{Json, Router, routing::post};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use switchboard_loadgen::process::Signal;
+use switchboard_harness::{Signal, TestProcess, store_addresses, wait_until};
 
-use crate::support::cluster::{TestServer, start_cluster_with_settings, store_addresses};
-use crate::support::{TestProcess, run_successfully, wait_until};
+use crate::support::{run_successfully, start_cluster_with_settings, start_process, start_server};
 
 const SENDER: &str = "private-sender";
 const RECIPIENT: &str = "private-recipient";
@@ -69,19 +68,19 @@ impl TestCollector {
     }
 }
 
-fn start_traced_server(kind: &'static str, name: &str, store: &str, config: &Path) -> TestServer {
+fn start_traced_server(kind: &str, name: &str, store: &str, config: &Path) -> TestProcess {
     let args = ["--store", store, "--name", name, "--config", config.to_str().unwrap()];
     let listeners = ["--listen", "--http", "--listen-tcp", "--listen-ws"];
     let listeners = if kind == "gateway" { &listeners[..] } else { &listeners[..2] };
-    let mut server = TestServer::start(kind, &args, listeners);
-    server.process.wait_ready();
+    let mut server = start_server(kind, &args, listeners);
+    server.wait_ready().unwrap();
     server
 }
 
 /// Connects a device that acknowledges all that it gets, and waits until it has got a message.
 fn connect_device(user: &str, gateway: &str) -> TestProcess {
     let mut process =
-        TestProcess::start(["device", "--as", user, "--gateway", gateway, "recv", "--follow"]);
+        start_process(["device", "--as", user, "--gateway", gateway, "recv", "--follow"]);
     run_successfully(["device", "--as", "greeter", "--gateway", gateway, "send", user, TEXT]);
     process.wait_for_line(TEXT);
     process
@@ -102,13 +101,13 @@ fn one_trace_id_follows_a_message_and_its_receipt_through_all_processes() {
     let [first, second] = gateways.each_ref().map(|gateway| gateway.arg("--listen-tcp"));
     // The recipient is paused until the sender is connected again, so that the receipt is pushed.
     let recipient = connect_device(RECIPIENT, &second);
-    recipient.signal(Signal::STOP);
+    recipient.signal(Signal::STOP).unwrap();
     let sender = ["device", "--as", SENDER, "--gateway", &first, "--output", "json"];
     let sent = run_successfully([&sender[..], &["send", RECIPIENT, TEXT, "--trace"]].concat());
     let sent: Value = serde_json::from_str(&sent).unwrap();
     let trace_id = sent["message_id"].as_str().unwrap().replace('-', "");
     let _sender = connect_device(SENDER, &first);
-    recipient.signal(Signal::CONT);
+    recipient.signal(Signal::CONT).unwrap();
 
     let has_span = |spans: &[(String, Value)], (process, name): (&str, &str)| {
         spans.iter().any(|(instance, span)| instance.starts_with(process) && span["name"] == name)
@@ -129,8 +128,8 @@ fn one_trace_id_follows_a_message_and_its_receipt_through_all_processes() {
 
     let mut logs = String::new();
     for mut server in gateways.into_iter().chain([chat]).chain(stores) {
-        server.process.terminate();
-        logs += &server.process.stderr();
+        server.terminate().unwrap();
+        logs += &server.stderr();
     }
     for (_, name) in SPANS {
         assert!(logs.contains(&format!("{name} trace_id={trace_id} ")), "{name}: {logs}");

@@ -1,7 +1,7 @@
 //! `switchboard value`, and the settings of the Redis protocol.
 
 use crate::dev::{DevServer, parse_json};
-use crate::support::{TestProcess, run, run_successfully, text};
+use crate::support::{run, run_successfully, start_process, text};
 
 #[test]
 fn values_are_watched_listed_and_erased_with_their_user() {
@@ -12,7 +12,7 @@ fn values_are_watched_listed_and_erased_with_their_user() {
         let line = format!("{line} --store {}", dev.address("store-grpc"));
         line.split(' ').map(str::to_owned).collect::<Vec<_>>()
     };
-    let mut watch = TestProcess::start(args("value watch --user ann"));
+    let mut watch = start_process(args("value watch --user ann"));
     watch.wait_for_line("started");
     run_successfully(args("value put phone -1 --user ann --ttl 3650d"));
     watch.wait_for_line("written phone");

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use switchboard_harness::http_get;
+
 use crate::dev::{DevServer, parse_json};
 
 /// Sends a GET request and returns the response's head and body.
 fn get(dev: &DevServer, path: &str) -> (String, String) {
-    crate::support::http_get(dev.address("store-http"), path)
+    http_get(dev.address("store-http"), path)
 }
 
 /// The files that a page or a module loads.

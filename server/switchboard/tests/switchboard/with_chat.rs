@@ -1,39 +1,40 @@
 //! Tests `gateway --with-chat`.
 
-use crate::support::cluster::TestServer;
-use crate::support::{TestProcess, run, text};
+use switchboard_harness::TestProcess;
+
+use crate::support::{run, start_process, start_server, text};
 
 const GATEWAY_ADDRESS_FLAGS: [&str; 4] = ["--listen", "--listen-tcp", "--listen-ws", "--http"];
 
-fn start_chat_command(gateway: &TestServer, user: &str, partner: &str) -> TestProcess {
+fn start_chat_command(gateway: &TestProcess, user: &str, partner: &str) -> TestProcess {
     let address = gateway.arg("--listen-tcp");
-    TestProcess::start(["device", "--as", user, "--gateway", &address, "chat", partner])
+    start_process(["device", "--as", user, "--gateway", &address, "chat", partner])
 }
 
 #[test]
 fn devices_of_two_gateways_talk_without_a_separate_chat_process() {
     let data = tempfile::tempdir().unwrap();
     let store_args = ["--single", "--shards", "2", "--data", data.path().to_str().unwrap()];
-    let store = TestServer::start("store", &store_args, &["--listen", "--http"]);
+    let store = start_server("store", &store_args, &["--listen", "--http"]);
     let [mut first, mut second] = ["gateway-1", "gateway-2"].map(|name| {
         let address = store.arg("--listen");
         let args = ["--store", &address, "--name", name, "--with-chat", "--chat-port", "0"];
-        TestServer::start("gateway", &args, &GATEWAY_ADDRESS_FLAGS)
+        start_server("gateway", &args, &GATEWAY_ADDRESS_FLAGS)
     });
-    assert!(first.process.wait_ready().contains_key("chat-grpc"));
-    second.process.wait_ready();
+    assert!(first.wait_ready().unwrap().contains_key("chat-grpc"));
+    second.wait_ready().unwrap();
     let mut alice = start_chat_command(&first, "alice", "bob");
     let mut bob = start_chat_command(&second, "bob", "alice");
     alice.write_line("hello bob");
     assert_eq!(bob.wait_for_line("hello bob"), "alice: hello bob");
     alice.wait_for_line("✓✓ read hello bob");
 
-    second.kill();
+    second.kill().unwrap();
     alice.write_line("are you there");
     alice.wait_for_line("✓ are you there");
-    second.restart();
+    second.restart().unwrap();
     assert_eq!(bob.wait_for_line("are you there"), "alice: are you there");
-    assert!(first.process.terminate().success());
+    assert!(first.terminate().unwrap().success());
 }
 
 #[test]

@@ -4,11 +4,11 @@ use std::path::Path;
 
 use serde_json::Value;
 use switchboard_device::{Device, DeviceOptions, Event, Outgoing, new_message_id};
+use switchboard_harness::{TIMEOUT, TestProcess, store_addresses, wait_until};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc::Receiver;
 
-use crate::support::cluster::{TestServer, start_cluster_with_settings, store_addresses};
-use crate::support::{TIMEOUT, run, wait_until};
+use crate::support::{run, start_cluster_with_settings, start_server};
 
 /// The zones of nodes 1 to 5. The first has most nodes, and at first all replicas.
 const ZONE_OF_NODE: [usize; 5] = [0, 0, 0, 1, 2];
@@ -24,7 +24,7 @@ struct TestDevice {
 }
 
 impl TestDevice {
-    async fn connect(user: String, gateway: &TestServer) -> Self {
+    async fn connect(user: String, gateway: &TestProcess) -> Self {
         let gateways = vec![gateway.arg("--listen-tcp").parse().unwrap()];
         let (device, mut events) = Device::start(DeviceOptions::new(user.clone(), 1, gateways));
         while !matches!(events.recv().await.unwrap(), Event::Online { .. }) {}
@@ -54,7 +54,7 @@ fn user_in_shard(prefix: &str, shard: u32) -> String {
 }
 
 /// Follows the manual: adds the nodes with their zones, and applies plans until nothing is left.
-fn start_stores_in_zones(dir: &Path) -> Vec<TestServer> {
+fn start_stores_in_zones(dir: &Path) -> Vec<TestProcess> {
     let path = |name: &str| dir.join(name).display().to_string();
     let mut stores = start_cluster_with_settings(SETTINGS, dir, SHARDS);
     let addresses = store_addresses(&stores);
@@ -62,7 +62,7 @@ fn start_stores_in_zones(dir: &Path) -> Vec<TestServer> {
         |args: &[&str]| run([args, &["--store", &addresses, "--output", "json"]].concat());
     for id in ["4", "5"] {
         let args = ["--config", &path("store.toml"), "--node-id", id, "--data", &path(id)];
-        stores.push(TestServer::start("store", &args, &["--listen", "--http"]));
+        stores.push(start_server("store", &args, &["--listen", "--http"]));
     }
     for (index, store) in stores.iter().enumerate() {
         let (id, zone) = ((index + 1).to_string(), ZONE_OF_NODE[index].to_string());
@@ -87,12 +87,12 @@ fn start_stores_in_zones(dir: &Path) -> Vec<TestServer> {
     stores
 }
 
-fn start_gateway(zone: usize, stores: &[TestServer]) -> TestServer {
+fn start_gateway(zone: usize, stores: &[TestProcess]) -> TestProcess {
     let (stores, name) = (store_addresses(stores), format!("gateway-{zone}"));
     let args = ["--store", &stores, "--name", &name, "--with-chat", "--chat-port", "0"];
     let addresses = ["--listen", "--listen-tcp", "--listen-ws", "--http"];
-    let mut gateway = TestServer::start("gateway", &args, &addresses);
-    gateway.process.wait_ready();
+    let mut gateway = start_server("gateway", &args, &addresses);
+    gateway.wait_ready().unwrap();
     gateway
 }
 
@@ -115,8 +115,8 @@ fn the_loss_of_any_zone_loses_no_message_and_closes_no_connection_elsewhere() {
         absent.iter().for_each(|user| finish(&runtime, alice.send(user, "before")));
 
         let nodes = || (0..ZONE_OF_NODE.len()).filter(|node| ZONE_OF_NODE[*node] == lost);
-        nodes().for_each(|node| stores[node].kill());
-        gateways[lost].kill();
+        nodes().for_each(|node| stores[node].kill().unwrap());
+        gateways[lost].kill().unwrap();
         absent.iter().for_each(|user| finish(&runtime, alice.send(user, "after")));
         // A replacement gets a lease only from a working meta group, which also renews the others.
         gateways[lost] = start_gateway(lost, &stores);
@@ -132,6 +132,6 @@ fn the_loss_of_any_zone_loses_no_message_and_closes_no_connection_elsewhere() {
             bob.expect_on_first_connection("to bob").await;
             alice.expect_on_first_connection("to alice").await;
         });
-        nodes().for_each(|node| stores[node].restart());
+        nodes().for_each(|node| stores[node].restart().unwrap());
     }
 }

@@ -3,11 +3,11 @@
 use axum::http::StatusCode;
 use switchboard_api::device::v1::{Send, error::Code, server_frame::Frame};
 use switchboard_api::v1::AccessEntry;
+use switchboard_harness::{TIMEOUT, wait_until};
 
 use super::frame_device::{FrameDevice, entry, message};
 use super::system::{FREQUENT_CHECKPOINTS, SystemSettings, TestSystem};
 use crate::outside_services::serve;
-use crate::support::{TIMEOUT, wait_until};
 
 /// Tries a message, both kinds of receipt, a key claim and a signal.
 fn assert_mallory_cannot_reach(system: &TestSystem, bob: &mut FrameDevice) {
@@ -73,10 +73,10 @@ fn a_block_outlives_a_failover_and_a_restart_from_a_checkpoint() {
     // The back end calls the first store, which has to stay alive.
     system.stores.swap(leader as usize - 1, 2);
     bob.block("mallory").unwrap();
-    system.stores[2].kill();
+    system.stores[2].kill().unwrap();
     assert_mallory_cannot_reach(&system, &mut system.log_in("bob"));
 
-    system.stores[2].restart();
+    system.stores[2].restart().unwrap();
     system.restart_from_checkpoint();
     assert_mallory_cannot_reach(&system, &mut system.log_in("bob"));
 }

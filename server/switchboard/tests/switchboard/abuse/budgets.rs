@@ -32,7 +32,7 @@ fn a_budget_outlives_connections_and_gateways_until_the_back_end_raises_it() {
         assert_eq!(system.log_in_device("bot", device).greet("bob"), Err(RateLimited));
     }
     system.wait_until_charged("bot", "messages", 76);
-    system.gateways[0].kill();
+    system.gateways[0].kill().unwrap();
     system.add_gateway();
     let (mut bot, refused) = (system.log_in("bot"), message("bob", "hello"));
     assert_eq!(bot.send(&refused), Err(RateLimited));

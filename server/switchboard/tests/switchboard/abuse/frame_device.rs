@@ -12,8 +12,7 @@ use switchboard_api::device::v1::{
 };
 use switchboard_api::v1::{self, AccessEntry, Message, change_access_request::Item};
 use switchboard_api::{frame, limits::WINDOW_MAX};
-
-use crate::support::TIMEOUT;
+use switchboard_harness::TIMEOUT;
 
 pub(super) struct FrameDevice {
     stream: TcpStream,

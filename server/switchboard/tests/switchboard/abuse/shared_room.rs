@@ -5,10 +5,10 @@ use switchboard_api::device::v1::{
 };
 use switchboard_api::v1::{DeviceRef, ItemStatus};
 use switchboard_engine::limits::REVOCATIONS_MAX;
+use switchboard_harness::wait_until;
 
 use super::frame_device::{count_until, message, new_id};
 use super::system::{SystemSettings, TestSystem};
-use crate::support::wait_until;
 
 const SMALL_MAILBOXES: SystemSettings<'_> = SystemSettings {
     store: "[limits]\nmailbox_messages_max = 64\nmailbox_bytes_max = 65536",

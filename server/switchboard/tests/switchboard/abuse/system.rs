@@ -1,12 +1,12 @@
 //! Stores, gateways with a chat each, and a back end.
 
 use serde_json::{Value, json};
+use switchboard_harness::{TIMEOUT, TestProcess, store_addresses, wait_until};
 use tempfile::TempDir;
 
 use super::frame_device::FrameDevice;
 use crate::dev::{parse_json, request_api};
-use crate::support::cluster::{TestServer, start_cluster_with_settings, store_addresses};
-use crate::support::{run_successfully, wait_until};
+use crate::support::{run_successfully, start_cluster_with_settings, start_server};
 
 /// The configuration files, in TOML.
 #[derive(Clone, Copy, Default)]
@@ -18,8 +18,8 @@ pub(super) struct SystemSettings<'a> {
 
 pub(super) struct TestSystem {
     /// Devices log in at the last one.
-    pub(super) gateways: Vec<TestServer>,
-    pub(super) stores: Vec<TestServer>,
+    pub(super) gateways: Vec<TestProcess>,
+    pub(super) stores: Vec<TestProcess>,
     key: String,
     dir: TempDir,
 }
@@ -35,12 +35,9 @@ impl TestSystem {
         let single =
             format!("single = true\nshards = {shards}\ndata = {data:?}\nsegment_bytes = 4194304");
         std::fs::write(&config, format!("{single}\n{}", settings.store)).unwrap();
-        let mut store = TestServer::start(
-            "store",
-            &["--config", config.to_str().unwrap()],
-            &["--listen", "--http"],
-        );
-        store.process.wait_ready();
+        let mut store =
+            start_server("store", &["--config", config.to_str().unwrap()], &["--listen", "--http"]);
+        store.wait_ready().unwrap();
         Self::with_stores(vec![store], dir, settings)
     }
 
@@ -50,7 +47,7 @@ impl TestSystem {
         Self::with_stores(start_cluster_with_settings(settings.store, dir.path(), 1), dir, settings)
     }
 
-    fn with_stores(stores: Vec<TestServer>, dir: TempDir, settings: SystemSettings<'_>) -> Self {
+    fn with_stores(stores: Vec<TestProcess>, dir: TempDir, settings: SystemSettings<'_>) -> Self {
         std::fs::write(dir.path().join("gateway.toml"), settings.gateway).unwrap();
         std::fs::write(dir.path().join("chat.toml"), settings.chat).unwrap();
         let mut system = Self { gateways: Vec::new(), stores, key: String::new(), dir };
@@ -65,8 +62,8 @@ impl TestSystem {
         let own = ["--store", &store_addresses(&self.stores), "--config", &path("gateway.toml")];
         let chat = ["--with-chat", "--chat-port", "0", "--chat-config", &path("chat.toml")];
         let listeners = ["--listen", "--listen-tcp", "--listen-ws", "--http"];
-        let mut gateway = TestServer::start("gateway", &[&own[..], &chat].concat(), &listeners);
-        gateway.process.wait_ready();
+        let mut gateway = start_server("gateway", &[&own[..], &chat].concat(), &listeners);
+        gateway.wait_ready().unwrap();
         self.gateways.push(gateway);
     }
 
@@ -140,11 +137,11 @@ impl TestSystem {
             (0..4).for_each(|_| drop(self.call("POST /v1/messages", &filler)));
             read_shards().all(|shard| shard.checkpoint_index >= applied)
         });
-        self.stores.iter_mut().for_each(TestServer::kill);
+        self.stores.iter_mut().for_each(|store| store.kill().unwrap());
         // A node is ready only once a majority runs.
         std::thread::scope(|scope| {
             for store in &mut self.stores {
-                scope.spawn(|| store.restart());
+                scope.spawn(|| store.restart().unwrap());
             }
         });
         self.gateways.clear();
@@ -155,7 +152,7 @@ impl TestSystem {
         let stores: Vec<_> = self.stores.iter().map(|store| store.arg("--listen")).collect();
         tokio::runtime::Runtime::new().unwrap().block_on(async {
             let client = switchboard_sdk::Client::connect(&stores, <_>::default()).unwrap();
-            client.ready(crate::support::TIMEOUT).await.unwrap();
+            client.ready(TIMEOUT).await.unwrap();
             call(client).await
         })
     }

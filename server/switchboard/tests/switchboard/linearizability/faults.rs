@@ -4,10 +4,9 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use switchboard_harness::{Signal, TestProcess};
 
-use switchboard_loadgen::process::Signal;
-
-use crate::support::{cluster::TestServer, network::Isolation};
+use super::network::{Isolation, Namespace};
 
 /// Time between two faults.
 const PAUSE_MS: std::ops::Range<u64> = 100..700;
@@ -16,22 +15,25 @@ const OUTAGE_MS: std::ops::Range<u64> = 200..1_800;
 
 pub(crate) struct FaultInjector {
     random: StdRng,
+    /// The namespace of each store. Empty if the stores run on loopback.
+    namespaces: Vec<Namespace>,
 }
 
 impl FaultInjector {
-    pub(crate) fn new(seed: u64) -> Self {
-        Self { random: StdRng::seed_from_u64(seed) }
+    pub(crate) fn new(seed: u64, namespaces: Vec<Namespace>) -> Self {
+        Self { random: StdRng::seed_from_u64(seed), namespaces }
     }
 
     /// Injects faults until `end`. Afterwards all nodes are running and connected.
-    pub(crate) fn run(mut self, stores: &mut [TestServer], end: Instant) {
+    pub(crate) fn run(mut self, stores: &mut [TestProcess], end: Instant) {
         let started = Instant::now();
         while Instant::now() < end {
             self.sleep(PAUSE_MS);
             let node = self.random.random_range(0..stores.len());
             let store = &mut stores[node];
-            let fault_kinds = if store.namespace().is_some() { 8 } else { 4 };
-            let fault = match (self.random.random_range(0..fault_kinds), store.namespace()) {
+            let namespace = self.namespaces.get(node).cloned();
+            let fault_kinds = if namespace.is_some() { 8 } else { 4 };
+            let fault = match (self.random.random_range(0..fault_kinds), namespace) {
                 (4.., Some(namespace)) => {
                     let is_complete = self.random.random_bool(0.5);
                     let isolation =
@@ -45,18 +47,18 @@ impl FaultInjector {
                     }
                 }
                 (0, _) => {
-                    store.kill_and_restart(&mut self.random);
+                    store.kill_and_restart(&mut self.random).unwrap();
                     "was killed"
                 }
                 (1, _) => {
-                    assert!(store.process.terminate().success(), "it stops cleanly");
-                    store.restart();
+                    assert!(store.terminate().unwrap().success(), "it stops cleanly");
+                    store.restart().unwrap();
                     "was restarted"
                 }
                 _ => {
-                    store.process.signal(Signal::STOP);
+                    store.signal(Signal::STOP).unwrap();
                     self.sleep(OUTAGE_MS);
-                    store.process.signal(Signal::CONT);
+                    store.signal(Signal::CONT).unwrap();
                     "was paused"
                 }
             };

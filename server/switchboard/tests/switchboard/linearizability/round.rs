@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use switchboard_harness::{TIMEOUT, TestProcess};
 use switchboard_histories::History;
 use switchboard_histories::grpc_client::{HistoryClient, HistoryRound};
 
 use super::faults::FaultInjector;
-use crate::support::{self, cluster::TestServer};
 
 pub(crate) struct TestRound {
     pub(crate) round: HistoryRound,
@@ -21,7 +21,7 @@ pub(crate) struct TestRound {
 impl TestRound {
     pub(crate) async fn run(
         self,
-        stores: &mut Vec<TestServer>,
+        stores: &mut Vec<TestProcess>,
         faults: Option<FaultInjector>,
     ) -> History {
         let history = Arc::new(Mutex::new(History::default()));
@@ -48,7 +48,7 @@ impl TestRound {
             client.await.expect("a client does not panic");
         }
         let reader = HistoryClient::new(&self.round, self.clients + 1, history.clone());
-        let deadline = Instant::now() + support::TIMEOUT;
+        let deadline = Instant::now() + TIMEOUT;
         assert!(reader.read_all_users(deadline).await, "a user cannot be read");
         Arc::into_inner(history).expect("all clients have stopped").into_inner()
     }

@@ -49,12 +49,13 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "terminal",
         ],
     ),
+    ("switchboard-harness", &["api", "sdk", "loadgen"]),
     ("switchboard-plot", &[]),
     (
         "switchboard-campaign",
-        &["engine", "api", "sdk", "device", "messenger", "histories", "loadgen", "plot"],
+        &["engine", "api", "sdk", "device", "messenger", "harness", "histories", "loadgen", "plot"],
     ),
-    ("switchboard-benches", &["engine", "api", "sdk", "loadgen", "plot", "campaign"]),
+    ("switchboard-benches", &["engine", "api", "sdk", "harness", "loadgen", "plot", "campaign"]),
 ];
 
 /// Crates for networks, clocks and random numbers. The engine must be deterministic and
@@ -148,7 +149,8 @@ fn embedded_peers_of_benchmarks_are_not_in_the_default_build() {
         .map(|package| package.name.to_string())
         .filter(|name| !defaults.contains(name))
         .collect();
-    let expected = ["accounts", "benches", "bindings", "campaign", "fuzz", "histories", "plot"];
+    let expected =
+        ["accounts", "benches", "bindings", "campaign", "fuzz", "harness", "histories", "plot"];
     assert_eq!(not_default, expected.map(|name| format!("switchboard-{name}")).into());
     let (graph, _) = dependency_graph();
     for (name, dependencies) in graph.iter().filter(|(name, _)| *name != "switchboard-benches") {

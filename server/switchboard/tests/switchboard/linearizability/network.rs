@@ -1,9 +1,14 @@
 //! Network namespaces for nodes, so that a node can be isolated. A bridge connects them. They need
 //! root and iproute2, and are removed when [`TestNetwork`] is dropped.
 
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
+
+use switchboard_harness::TestProcess;
+
+use crate::support::server_binary;
 
 /// The port for gRPC in each namespace.
 const PORT: u16 = 7400;
@@ -30,6 +35,7 @@ pub(crate) struct TestNetwork {
 }
 
 /// The namespace of one node.
+#[derive(Clone)]
 pub(crate) struct Namespace {
     network: Arc<TestNetwork>,
     node: u32,
@@ -94,25 +100,18 @@ impl Namespace {
         Self { network, node }
     }
 
-    /// The address at which other namespaces reach this node.
-    pub(crate) fn address(&self) -> String {
-        format!("{}:{PORT}", self.network.host_address(self.node))
-    }
-
-    /// A command that runs the binary in this namespace. `ip` replaces itself with the binary, so
-    /// signals to the process reach the binary.
-    pub(crate) fn command(&self, args: &[String]) -> Command {
-        let binary = super::command(args);
-        let mut command = Command::new("ip");
-        command.args(["netns", "exec", &self.network.namespace_name(self.node)]);
-        command.arg(binary.get_program()).args(binary.get_args());
-        for (name, value) in binary.get_envs() {
-            match value {
-                Some(value) => command.env(name, value),
-                None => command.env_remove(name),
-            };
-        }
-        command
+    /// Starts the node's store in this namespace, and waits until it listens.
+    pub(crate) fn start_store(&self, config: &str, dir: &Path) -> TestProcess {
+        let (id, name) = (self.node.to_string(), format!("store-{}", self.node));
+        let data = dir.join(&name).display().to_string();
+        let listen = format!("{}:{PORT}", self.network.host_address(self.node));
+        let store = ["store", "--config", config, "--node-id", &id, "--data", &data];
+        let listeners = ["--listen", &listen, "--http", "127.0.0.1:7401", "--insecure"];
+        let wrapper = ["ip", "netns", "exec", &self.network.namespace_name(self.node)];
+        let binary = server_binary(&name).with_wrapper(wrapper);
+        let mut store = binary.start([&store[..], &listeners].concat()).unwrap();
+        store.wait_listening(2).unwrap();
+        store
     }
 
     pub(crate) fn isolate(&self, isolation: Isolation) {

@@ -6,7 +6,9 @@
 //! it is submitted to the sender's device. A message must not be delivered after a message with a
 //! higher ordinal.
 //!
-//! The caller passes in all times, as microseconds since the start of the replay.
+//! Replays, storms, the fault campaign and the tests of real processes all use this checker. It sees
+//! what an application sees: the device library has already dropped repeated deliveries. The caller
+//! passes in all times, as microseconds since the start of the run.
 
 use std::collections::HashMap;
 
@@ -107,8 +109,8 @@ pub struct MessageCounts {
     pub receipts_delivered: u64,
     /// Messages with a *read* receipt.
     pub receipts_read: u64,
-    /// Deliveries and receipts for messages that this replay did not send, such as leftovers from
-    /// an earlier replay.
+    /// Deliveries and receipts for messages that this run did not send, such as leftovers from an
+    /// earlier run.
     pub unknown: u64,
 }
 
@@ -132,7 +134,7 @@ pub struct FaultOccurrences {
     pub examples: Vec<String>,
 }
 
-/// Tracks the progress of every message in a replay.
+/// Tracks the progress of every message in a run.
 #[derive(Debug, Default)]
 pub struct MessageChecker {
     messages: Vec<MessageProgress>,
@@ -188,6 +190,13 @@ impl MessageChecker {
         self.counts.submitted += 1;
     }
 
+    /// Adds a message that is passed to its sender's device now, and returns its index.
+    pub fn submit(&mut self, expected: ExpectedMessage, id: MessageId, now_us: u64) -> usize {
+        let message = self.expect(expected);
+        self.on_submitted(message, id, now_us);
+        message
+    }
+
     /// Records that the message is durable. Returns the time since it was submitted.
     pub fn on_accepted(&mut self, message: usize, now_us: u64) -> Option<u64> {
         let progress = self.messages.get_mut(message)?;
@@ -208,7 +217,7 @@ impl MessageChecker {
     }
 
     /// Records that a message was shown to `user`. Returns `None` if the message was not sent by
-    /// this replay or is not addressed to `user`.
+    /// this run or is not addressed to `user`.
     pub fn on_delivered(
         &mut self,
         user: usize,

@@ -1,0 +1,141 @@
+//! Runs the binary under test through `switchboard-harness`. The functions here panic if they fail.
+
+use std::ffi::OsStr;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use switchboard_harness::{ErrorOutput, TIMEOUT, TestBinary, TestProcess};
+
+/// Nodes of a test cluster.
+pub(crate) const NODES: u32 = 3;
+
+/// The binary under test, without the `SWITCHBOARD_*` variables of this process.
+/// `SWITCHBOARD_TEST_BINARY` names another one, such as a release build.
+pub(crate) fn binary() -> TestBinary {
+    let path = std::env::var_os("SWITCHBOARD_TEST_BINARY");
+    TestBinary::new(path.unwrap_or_else(|| env!("CARGO_BIN_EXE_switchboard").into()))
+        .retain_variables(|name| !name.starts_with("SWITCHBOARD_"))
+        .with_errors(ErrorOutput::Temporary)
+}
+
+/// The binary for one server. If `SWITCHBOARD_TEST_LOGS` names a directory, a file there keeps the
+/// server's standard error across restarts.
+pub(crate) fn server_binary(name: &str) -> TestBinary {
+    static SERVERS: AtomicU32 = AtomicU32::new(0);
+    let Some(dir) = std::env::var_os("SWITCHBOARD_TEST_LOGS").map(PathBuf::from) else {
+        return binary();
+    };
+    std::fs::create_dir_all(&dir).expect("the directory can be created");
+    let (run, number) = (std::process::id(), SERVERS.fetch_add(1, Ordering::Relaxed));
+    binary().with_errors(ErrorOutput::File(dir.join(format!("{run}-{number}-{name}.log"))))
+}
+
+/// The command `switchboard ARGS`.
+pub(crate) fn command(args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Command {
+    binary().command(args)
+}
+
+/// Starts `switchboard ARGS`, without waiting for it.
+#[track_caller]
+pub(crate) fn start_process(args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> TestProcess {
+    spawn(command(args))
+}
+
+/// Starts any command, without waiting for it.
+#[track_caller]
+pub(crate) fn spawn(command: Command) -> TestProcess {
+    TestProcess::spawn(command, &ErrorOutput::Temporary, TIMEOUT).unwrap()
+}
+
+/// Starts a server with a free address for each flag in `address_flags`, and waits until it listens.
+#[track_caller]
+pub(crate) fn start_server(kind: &str, args: &[&str], address_flags: &[&str]) -> TestProcess {
+    server_binary(kind).start_server(&[&[kind], args].concat(), address_flags).unwrap()
+}
+
+/// Starts a cluster of three stores.
+pub(crate) fn start_cluster(data: &Path, shards: u32) -> Vec<TestProcess> {
+    start_cluster_with_settings("", data, shards)
+}
+
+/// Like [`start_cluster`], with settings for all stores in TOML.
+pub(crate) fn start_cluster_with_settings(
+    settings: &str,
+    data: &Path,
+    shards: u32,
+) -> Vec<TestProcess> {
+    let mut stores = start_stores(settings, data);
+    binary().init_cluster(&mut stores, shards, &[]).unwrap();
+    stores
+}
+
+/// Starts three stores that do not belong to a cluster yet.
+pub(crate) fn start_stores(settings: &str, data: &Path) -> Vec<TestProcess> {
+    let config = write_store_config(settings, data);
+    let start = |node: u32| {
+        let name = format!("store-{node}");
+        server_binary(&name).start_store(node.into(), &data.join(&name), &["--config", &config])
+    };
+    (1..=NODES).map(|node| start(node).unwrap()).collect()
+}
+
+/// Writes `store.toml` in `dir`, and returns its path.
+pub(crate) fn write_store_config(settings: &str, dir: &Path) -> String {
+    let config = dir.join("store.toml");
+    std::fs::write(&config, settings).expect("the configuration can be written");
+    config.display().to_string()
+}
+
+/// Runs the binary and waits for it to exit.
+pub(crate) fn run(args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> Output {
+    command(args).stdin(Stdio::null()).output().expect("the binary starts")
+}
+
+/// Runs the binary and returns its standard output. Panics if it fails.
+pub(crate) fn run_successfully(args: impl IntoIterator<Item = impl AsRef<OsStr>>) -> String {
+    let output = run(args);
+    let (stdout, stderr) = (text(&output.stdout), text(&output.stderr));
+    assert!(output.status.success(), "{}\n{stdout}\n{stderr}", output.status);
+    stdout
+}
+
+/// Converts a process's output to a string.
+pub(crate) fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
+}
+
+/// The value of an environment variable, or a default.
+pub(crate) fn env_or<T: std::str::FromStr>(name: &str, default: T) -> T {
+    std::env::var(name).ok().and_then(|value| value.parse().ok()).unwrap_or(default)
+}
+
+/// Writes a file of conversations for `bench replay`, in which every user talks to several others.
+pub(crate) fn write_conversations(
+    path: &Path,
+    users: usize,
+    conversations: usize,
+    messages: usize,
+) {
+    let mut lines = String::new();
+    for conversation in 0..conversations {
+        let one = conversation % users;
+        let other = (one + 1 + conversation / users % (users - 1)) % users;
+        for n in 0..messages {
+            // The users alternate after one to three messages.
+            let (from, to) =
+                if n / (1 + conversation % 3) % 2 == 0 { (one, other) } else { (other, one) };
+            let text = match n % 7 {
+                0 => String::new(),
+                1 => "é".repeat(n),
+                _ => format!("message {n} of conversation {conversation}"),
+            };
+            let line = serde_json::json!({
+                "conversation": format!("c{conversation}"), "n": n, "at": n,
+                "from": format!("user-{from}"), "to": format!("user-{to}"), "text": text,
+            });
+            lines.push_str(&format!("{line}\n"));
+        }
+    }
+    std::fs::write(path, lines).expect("the file can be written");
+}
