@@ -27,6 +27,14 @@ doc:
 test:
     cargo test --workspace
 
+# What CI checks first, as root on Debian 12. It installs its tools.
+ci:
+    .ci/run
+
+# The slow checks of CI: packages, other platforms and languages, fuzzing.
+ci-full:
+    .ci/full
+
 # Fuzz the engine: just fuzz --all 600, just fuzz log_recovery 60.
 fuzz *args:
     scripts/fuzz {{args}}
