@@ -11,17 +11,12 @@
 //! and a node serves one backup at a time.
 
 use std::{
-    io::{
-        Write, {self},
-    },
+    io::{self, Write},
     sync::Arc,
 };
 
 use bytes::BytesMut;
-use switchboard_api::v1::{
-    backup_response::Content,
-    {self},
-};
+use switchboard_api::v1::{self, backup_response::Content};
 use switchboard_engine::{GroupId, META_GROUP, Shard, ShardRange};
 use switchboard_node::{Replicas, ResponseStream, StreamSender};
 use switchboard_process::Shutdown;

@@ -21,10 +21,7 @@ mod splits;
 
 use std::sync::Arc;
 
-use switchboard_api::v1::{
-    change_placement_request::Change,
-    {self},
-};
+use switchboard_api::v1::{self, change_placement_request::Change};
 use switchboard_node::{Forwarder, Replicas};
 use switchboard_raft::Consistency;
 use tonic::Status;
@@ -73,11 +70,8 @@ impl Placement {
     /// Asks the leader of the meta group to carry out a change. Returns the new placement version.
     pub(crate) async fn request_change(&self, change: Change) -> Result<u64, Status> {
         let request = v1::ChangePlacementRequest { change: Some(change) };
-        Ok(self
-            .forwarder
-            .ask_meta_leader(request, |it| self.change_placement(it))
-            .await?
-            .placement_version)
+        let changed = self.forwarder.ask_meta_leader(request, |it| self.change_placement(it));
+        Ok(changed.await?.placement_version)
     }
 
     /// Carries out a change. Called on the leader of the meta group.

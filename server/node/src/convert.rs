@@ -1,9 +1,7 @@
 //! Conversions between the protobuf types of the API and the types of the engine.
 
 use bytes::Bytes;
-use switchboard_api::v1::{
-    DeviceRef, SessionInfo, message, register_request, {self},
-};
+use switchboard_api::v1::{self, DeviceRef, SessionInfo, message, register_request};
 use switchboard_engine::{
     AccessStatus, DeviceId, GatewayKind, MessageKind, Session, StoredMessage,
 };

@@ -103,10 +103,10 @@ impl StoreNode {
         let values = Values::new(&replicas, &leaders, &forwarder, options.value_memory_bytes_max);
         let mailboxes =
             Mailboxes::new(&replicas, &peers, &leaders, &shutdown, options.default_policy);
-        let notices = GatewayNotices::new(&replicas, &peers, &shutdown);
+        let notices = GatewayNotices::new(&replicas, peers.credentials(), &shutdown);
         let sessions = Sessions::new(&replicas, &notices);
         let locator = Locator::new(&replicas, &peers, &leaders, &shutdown);
-        let revocations = Revocations::new(&replicas, &peers, &shutdown);
+        let revocations = Revocations::new(&replicas, &notices, &shutdown);
         let session_events = SessionEvents::new(&replicas, &peers, &leaders, &locator, &shutdown);
         let gateway_events = GatewayEvents::new(&replicas, &watches, &shutdown);
         let access = AccessLists::new(&replicas, &notices, options.default_policy);

@@ -3,10 +3,7 @@
 
 use std::{future::ready, sync::Arc};
 
-use switchboard_api::v1::{
-    change_placement_request::Change,
-    {self},
-};
+use switchboard_api::v1::{self, change_placement_request::Change};
 use switchboard_node::{Destination::MetaLeader, ResponseStream, fit_nodes, rpc_table};
 use switchboard_process::grpc::Rpc;
 use tokio::sync::mpsc;
@@ -113,7 +110,8 @@ rpc_table! {
 
     // Cells.
     CellService::Change for [Operator] {
-        serve: Ok(v1::ChangeCellsResponse { lost_shards: admin.cells.change_cells(request).await? }),
+        serve: admin.cells.change_cells(request).await
+            .map(|lost_shards| v1::ChangeCellsResponse { lost_shards }),
     }
     CellService::List for [Operator] {
         serve: admin.cells.list_cells().await,

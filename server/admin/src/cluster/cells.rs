@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use switchboard_api::v1::{
+    self,
     cell_status::State,
     change_cells_request::{Change, Settings},
-    {self},
 };
 use switchboard_engine::{CellId, CellMap, CellPhase, ShardRange};
 use switchboard_node::{Replicas, list_shards_of};

@@ -4,10 +4,7 @@
 use std::sync::Arc;
 
 use futures::future::join_all;
-use switchboard_api::v1::{
-    peer_service_client::PeerServiceClient,
-    {self},
-};
+use switchboard_api::v1::{self, peer_service_client::PeerServiceClient};
 use switchboard_engine::{META_GROUP, NodeInfo, NodeState};
 use switchboard_node::{HandshakeError, Membership, PROTOCOL, PeerNodes, Replicas};
 use switchboard_process::Shutdown;

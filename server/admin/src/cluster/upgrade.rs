@@ -7,9 +7,7 @@
 
 use std::sync::Arc;
 
-use switchboard_api::v1::{
-    StatusResponse, {self},
-};
+use switchboard_api::v1::{self, StatusResponse};
 use switchboard_engine::{Command, Formats, RaiseFormat};
 use switchboard_node::{Forwarder, Replicas, reported_formats};
 use switchboard_raft::NodeId;

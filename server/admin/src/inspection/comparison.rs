@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use switchboard_api::v1::{
+    self,
     compare_replicas_response::{Outcome, Replica, Shard},
-    {self},
 };
 use switchboard_node::{Forwarder, Leaders, Replicas, convert::hex};
 use switchboard_raft::NodeId;

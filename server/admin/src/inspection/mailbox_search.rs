@@ -3,10 +3,7 @@
 use std::{cmp::Reverse, sync::Arc, time::Instant};
 
 use serde_json::Value;
-use switchboard_api::v1::{
-    deepest_mailboxes_response::Mailbox,
-    {self},
-};
+use switchboard_api::v1::{self, deepest_mailboxes_response::Mailbox};
 use switchboard_node::{Replicas, convert};
 use switchboard_raft::shard_of;
 use tokio::sync::{Mutex, Semaphore};
@@ -14,9 +11,7 @@ use tonic::Status;
 
 use crate::{
     errors,
-    limits::{
-        DEEPEST_MAILBOXES_MAX, {self},
-    },
+    limits::{self, DEEPEST_MAILBOXES_MAX},
 };
 
 /// Searches the replicas on this node for the deepest mailboxes.

@@ -14,9 +14,7 @@ use std::{
 };
 
 use futures::future::join_all;
-use switchboard_api::v1::{
-    probe_response, {self},
-};
+use switchboard_api::v1::{self, probe_response};
 use switchboard_node::{PeerNodes, Replicas};
 use switchboard_raft::NodeId;
 use tokio::sync::Semaphore;

@@ -3,9 +3,7 @@
 use std::{collections::BTreeSet, future::ready, net::SocketAddr, sync::Arc, time::Instant};
 
 use futures::future::join_all;
-use switchboard_api::v1::{
-    list_nodes_response, list_shards_response as list, {self},
-};
+use switchboard_api::v1::{self, list_nodes_response, list_shards_response as list};
 use switchboard_engine::{NodeInfo, NodeState, ShardRange};
 use switchboard_node::{Forwarder, Leaders, PeerNodes, Replicas, convert::hex, node_infos};
 use switchboard_raft::NodeId;

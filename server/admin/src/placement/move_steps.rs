@@ -3,9 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use switchboard_api::v1::{
-    MoveStep, {self},
-};
+use switchboard_api::v1::{self, MoveStep};
 use switchboard_node::{PeerNodes, Replicas};
 use switchboard_raft::{Group, MembershipError, NodeId};
 use tonic::Status;

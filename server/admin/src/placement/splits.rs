@@ -1,9 +1,6 @@
 //! Begins and aborts splits, and tells their progress. The replication layer carries them out.
 
-use switchboard_api::v1::{
-    change_placement_request::Change,
-    {self},
-};
+use switchboard_api::v1::{self, change_placement_request::Change};
 use switchboard_engine::{
     Command, FORMAT_SPLITS, MetaState, ShardRange, SplitCommand, limits::SHARDS_MAX,
 };

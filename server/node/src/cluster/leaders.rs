@@ -10,10 +10,7 @@ mod table;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use switchboard_api::v1::{
-    leads_response::Shard as LedShard,
-    {self},
-};
+use switchboard_api::v1::{self, leads_response::Shard as LedShard};
 use switchboard_process::Shutdown;
 use switchboard_raft::{Group, NodeId, shard_of};
 use tonic::Status;

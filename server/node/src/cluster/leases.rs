@@ -9,10 +9,7 @@ pub(crate) mod table;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use switchboard_api::v1::{
-    register_request::Kind,
-    {self},
-};
+use switchboard_api::v1::{self, register_request::Kind};
 use switchboard_engine::{Command, EndIncarnation, GatewayInfo, MetaState, RegisterGateway, Reply};
 use switchboard_process::Shutdown;
 use switchboard_raft::Consistency;

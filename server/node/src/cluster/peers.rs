@@ -1,9 +1,9 @@
 //! The other nodes of the cluster and the connections to them.
 //!
 //! ```text
-//!  Raft groups ─▶ PeerNodes::call ──────────┬─ entries link ──▶ peer_exchange.rs ─▶ Group::receive
-//!                                           ├─ urgent link ───▶ peer_exchange.rs ─▶ Group::receive
-//!  services ────▶ PeerNodes::forward ───────┼─ requests link ─▶ peer_exchange.rs ─▶ forwarding/
+//!  Raft groups ─▶ PeerNodes::call ──────────┬─ entries link ──▶ peer_calls.rs ─▶ Group::receive
+//!                                           ├─ urgent link ───▶ peer_calls.rs ─▶ Group::receive
+//!  Forwarder ───▶ PeerNodes::forward ───────┼─ requests link ─▶ peer_calls.rs ─▶ the table of rpcs
 //!                 PeerNodes::send_snapshot ─┴─ own connection ▶ snapshot.rs
 //! ```
 //! Each node keeps three connections to every other node, each with one stream. One is for Raft
@@ -33,9 +33,8 @@ use parking_lot::{Mutex, RwLock};
 use switchboard_api::{
     rpc::NodeRequest,
     v1::{
-        forwarded_answer, forwarded_call, peer_answer, peer_call,
+        self, forwarded_answer, forwarded_call, peer_answer, peer_call,
         peer_service_client::PeerServiceClient,
-        {self},
     },
 };
 use switchboard_engine::{Formats, GroupId, NodeInfo};
@@ -258,7 +257,7 @@ impl PeerNodes {
         self.membership_invalidated.notify_one();
     }
 
-    /// Waits for the next [`Self::invalidate_membership`].
+    /// Waits until this node refuses another node, which suggests an outdated membership.
     pub async fn membership_invalidated(&self) {
         self.membership_invalidated.notified().await;
     }

@@ -7,9 +7,7 @@ use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use futures::{
     StreamExt as _,
-    stream::{
-        BoxStream, SelectAll, {self},
-    },
+    stream::{self, BoxStream, SelectAll},
 };
 use switchboard_engine::ShardRange;
 use switchboard_process::Shutdown;

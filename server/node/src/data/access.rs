@@ -7,8 +7,8 @@ use futures::future::join_all;
 use switchboard_api::{
     limits::{ACCESS_PAGE_ENTRIES_MAX, ACCESS_USERS_MAX, ACCESS_USERS_OF_BACK_END_MAX, BUDGETS},
     v1::{
-        ItemStatus, change_access_request, change_access_response, charge_request, charge_response,
-        check_access_request, {self},
+        self, ItemStatus, change_access_request, change_access_response, charge_request,
+        charge_response, check_access_request,
     },
     validate,
 };

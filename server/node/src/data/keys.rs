@@ -9,9 +9,7 @@ use prost::Message as _;
 use switchboard_api::{
     limits::{KEYS_LOW, ONE_TIME_KEYS_MAX},
     signed_list::ListRequest,
-    v1::{
-        DeviceKeys, DeviceRef, ItemStatus, claim_keys_response, {self},
-    },
+    v1::{self, DeviceKeys, DeviceRef, ItemStatus, claim_keys_response},
     validate,
 };
 use switchboard_engine::{
@@ -29,9 +27,7 @@ use crate::{
         proposals::{ItemReply, propose_for_status, propose_items, status_of},
     },
     convert,
-    errors::{
-        fail_if_retryable, {self},
-    },
+    errors::{self, fail_if_retryable},
     limits,
 };
 

@@ -13,9 +13,7 @@ use bytes::Bytes;
 use switchboard_api::{
     franking::{FrankedDelivery, KEY_BYTES, commitment_of},
     limits::FETCH_BYTES_MAX,
-    v1::{
-        ItemStatus, {self},
-    },
+    v1::{self, ItemStatus},
     validate,
 };
 use switchboard_engine::{AccessPolicy, Ack, Command, Position, Purge, Reply, Shard};

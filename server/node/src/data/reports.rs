@@ -5,9 +5,7 @@ use prost::Message as _;
 use switchboard_api::{
     franking::{FrankedDelivery, commit},
     limits::{REPORT_BYTES_MAX, REPORTS_PAGE_MAX},
-    v1::{
-        Report, ReportedMessage, {self},
-    },
+    v1::{self, Report, ReportedMessage},
     validate,
 };
 use switchboard_engine::{AccessCommand, Command, Shard};

@@ -18,11 +18,7 @@ use futures::{StreamExt as _, stream::BoxStream};
 use parking_lot::Mutex;
 use switchboard_api::{
     limits as contract,
-    v1::{
-        value_service_client::ValueServiceClient,
-        watch_values_response::Change,
-        {self},
-    },
+    v1::{self, value_service_client::ValueServiceClient, watch_values_response::Change},
 };
 use switchboard_engine::{
     FORMAT_VALUES, ValueChange, ValueInfo, ValueKey, limits as engine_limits,

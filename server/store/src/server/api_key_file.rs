@@ -2,9 +2,7 @@
 
 use std::{
     fs,
-    io::{
-        Write as _, {self},
-    },
+    io::{self, Write as _},
     os::unix::fs::OpenOptionsExt as _,
     path::{Path, PathBuf},
 };

@@ -8,10 +8,7 @@ use std::sync::Arc;
 use futures::{StreamExt as _, stream};
 use serde::{Deserialize, Deserializer, de::Error as _};
 use serde_json::{Map, Value, json};
-use switchboard_api::v1::{
-    change_placement_request::Change,
-    {self},
-};
+use switchboard_api::v1::{self, change_placement_request::Change};
 use switchboard_node::{ApiRequest, ApiResult, ProblemDetails, with_whole_numbers};
 use tonic::Status;
 

@@ -3,10 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use switchboard_api::v1::{
-    register_request::Kind,
-    {self},
-};
+use switchboard_api::v1::{self, register_request::Kind};
 use switchboard_node::ApiResult;
 
 use super::cluster_view::ask_for_processes;

@@ -8,9 +8,7 @@ use std::{collections::BTreeMap, future::ready};
 use futures::future::join_all;
 use serde::Serialize;
 use switchboard_api::v1::{
-    list_nodes_response, list_shards_response,
-    register_request::Kind,
-    {self},
+    self, list_nodes_response, list_shards_response, register_request::Kind,
 };
 use switchboard_raft::NodeId;
 use tokio::time::timeout;

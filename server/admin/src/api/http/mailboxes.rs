@@ -4,10 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use futures::future::join_all;
 use serde_json::{Map, Value, json};
-use switchboard_api::v1::{
-    deepest_mailboxes_response::Mailbox,
-    {self},
-};
+use switchboard_api::v1::{self, deepest_mailboxes_response::Mailbox};
 use switchboard_node::{ApiResult, insert_user};
 use switchboard_raft::NodeId;
 

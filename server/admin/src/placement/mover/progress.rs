@@ -7,9 +7,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use switchboard_api::v1::{
-    AdvanceMoveResponse, {self},
-};
+use switchboard_api::v1::{self, AdvanceMoveResponse};
 use switchboard_engine::{ActiveMove, limits::STALLED_BYTES_MAX};
 use tokio::time::Instant;
 

@@ -3,13 +3,8 @@
 use prost::Message;
 use switchboard_api::{
     limits::WATCH_USERS_MAX,
-    v1::{
-        register_request::Kind,
-        {self},
-    },
-    validate::{
-        ValidationError, {self},
-    },
+    v1::{self, register_request::Kind},
+    validate::{self, ValidationError},
 };
 use switchboard_process::{grpc::Caller, tls::CertificateRole};
 use tonic::Status;

@@ -5,11 +5,8 @@ use std::sync::Arc;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream::FuturesUnordered};
 use prost::Message as _;
 use switchboard_api::v1::{
-    PeerAnswer, PeerAnswers, PeerCall, PeerCalls,
-    forwarded_answer::Answer,
-    forwarded_call, peer_answer,
-    peer_call::Call,
-    {self},
+    self, PeerAnswer, PeerAnswers, PeerCall, PeerCalls, forwarded_answer::Answer, forwarded_call,
+    peer_answer, peer_call::Call,
 };
 use switchboard_raft::PeerRequest;
 use switchboard_transport::IncomingMessages;

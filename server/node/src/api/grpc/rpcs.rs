@@ -155,7 +155,9 @@ rpc_table! {
         serve: Ok(store.shard_map.current_shard_map()),
     }
     ClusterService::WatchShardMap for [Gateway, Chat, Operator] {
-        serve: spawn_watch(&store, 1, async |store, maps| store.shard_map.serve_shard_map(maps).await),
+        serve: spawn_watch(&store, 1, async |store, maps| {
+            store.shard_map.serve_shard_map(maps).await;
+        }),
     }
 
     // Revoking the logins of users, and erasing users.
@@ -280,7 +282,8 @@ rpc_table! {
         check: check_namespaces(&caller, request.writes.iter().map(|write| write.key.as_ref())),
         check: check_batch(&request, request.writes.len()),
         check: valid(request.writes.iter().try_for_each(validate::value_write)),
-        serve: Ok(v1::WriteValuesResponse { results: store.values.write_values(request.writes).await? }),
+        serve: store.values.write_values(request.writes).await
+            .map(|results| v1::WriteValuesResponse { results }),
         forward: WriteValues,
         split: WriteValuesRequest.writes[v1::ValueWrite] => write_values_response,
         by: |write| write.routing_key(),

@@ -50,7 +50,9 @@ pub(super) async fn renew_leases(
         let response = tokio::select! {
             () = token.cancelled() => Err(errors::shutting_down()),
             request = requests.try_next() => match request {
-                Ok(Some(request)) => store.forwarder.ask_meta_leader(request, |it| store.answer_here(it)).await,
+                Ok(Some(request)) => {
+                    store.forwarder.ask_meta_leader(request, |it| store.answer_here(it)).await
+                }
                 Ok(None) => return,
                 Err(error) => Err(errors::unreadable_request(error)),
             },

@@ -117,8 +117,8 @@ macro_rules! rpc_table {
                         $((self.forwarder.find_node_in_cell($to)?, $request.into_call()),)?
                         $(rpc_table!(@with $items {
                             let here = |request| self.answer_here(request);
-                            let response = self.forwarder.answer_batch_in_cell($request, here).await;
-                            return response.map(v1::forwarded_answer::Answer::$kind);
+                            let response = self.forwarder.answer_batch_in_cell($request, here);
+                            return response.await.map(v1::forwarded_answer::Answer::$kind);
                         }),)?
                         return Err($crate::errors::stays_in_cell()),
                     ),)?)+

@@ -8,9 +8,8 @@ use serde_json::{Map, Value, json};
 use switchboard_api::{
     limits::{BUDGET_REFILL_NS, USER_BYTES_MAX},
     v1::{
-        AccessEntry, AccessPolicy, Budget, ItemStatus,
-        change_access_request::Item,
-        change_access_response, {self},
+        self, AccessEntry, AccessPolicy, Budget, ItemStatus, change_access_request::Item,
+        change_access_response,
     },
     validate,
 };

@@ -8,12 +8,8 @@ use serde::Deserialize;
 use serde_json::json;
 use switchboard_api::{
     SYSTEM_USER, back_end_copy, shard_of, silent_message,
-    v1::{
-        DeviceRef, ItemStatus, route_request, {self},
-    },
-    validate::{
-        ValidationError, {self},
-    },
+    v1::{self, DeviceRef, ItemStatus, route_request},
+    validate::{self, ValidationError},
 };
 use switchboard_engine::{FORMAT_DEVICE_KEYS, FORMAT_LISTED_DEVICES};
 use uuid::Uuid;

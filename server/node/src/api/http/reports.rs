@@ -8,9 +8,7 @@ use serde_json::{Map, Value, json};
 use switchboard_api::{
     limits::{MESSAGE_ID_BYTES, REPORTS_PAGE_MAX, USER_BYTES_MAX},
     shard_of,
-    v1::{
-        ItemStatus, Report, ReportedMessage, {self},
-    },
+    v1::{self, ItemStatus, Report, ReportedMessage},
 };
 use uuid::Uuid;
 

@@ -7,8 +7,8 @@ use serde_json::{Map, Value, json};
 use switchboard_api::{
     shard_of,
     v1::{
-        DeviceRef, ItemStatus, erase_response, revoke_response, stat_request, unregister_request,
-        {self},
+        self, DeviceRef, ItemStatus, erase_response, revoke_response, stat_request,
+        unregister_request,
     },
     validate,
 };

@@ -105,9 +105,8 @@ pub(super) async fn list(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
         .scan_values(ScanValuesRequest { prefix, after, ..Default::default() })
         .await?;
     let values: Vec<_> = page.values.iter().map(value_json).collect();
-    Ok(
-        json!({ "values": values, "next_cursor": page.next_after.map(|it| format!("k{}", hex(&it))) }),
-    )
+    let next_cursor = page.next_after.map(|it| format!("k{}", hex(&it)));
+    Ok(json!({ "values": values, "next_cursor": next_cursor }))
 }
 
 pub(super) async fn delete_all(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {

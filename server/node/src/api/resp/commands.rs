@@ -5,15 +5,11 @@ use bytes::Bytes;
 use switchboard_api::limits::VALUE_BYTES_MAX;
 
 use super::{
-    expiries::{
-        TimeUnit, {self},
-    },
+    expiries::{self, TimeUnit},
     parser::ParsedCommand,
     replies::{RespError, RespReply, parse_number, quote},
     scan,
-    session::{
-        RespSession, {self},
-    },
+    session::{self, RespSession},
     step::RespResult,
     strings,
 };

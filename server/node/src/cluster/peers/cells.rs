@@ -16,10 +16,7 @@ use bytes::Bytes;
 use parking_lot::{Mutex, RwLock};
 use switchboard_api::{
     limits::GRPC_MESSAGE_BYTES_MAX,
-    v1::{
-        cell_peer_service_client::CellPeerServiceClient,
-        {self},
-    },
+    v1::{self, cell_peer_service_client::CellPeerServiceClient},
 };
 use switchboard_engine::{CellId, CellInfo, CellMap};
 use switchboard_raft::NodeId;

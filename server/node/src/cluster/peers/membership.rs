@@ -13,12 +13,8 @@
 //! rename) before the node acts as a member.
 
 use std::{
-    fs::{
-        File, {self},
-    },
-    io::{
-        Write, {self},
-    },
+    fs::{self, File},
+    io::{self, Write},
     path::Path,
 };
 

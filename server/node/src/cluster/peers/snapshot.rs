@@ -8,9 +8,7 @@
 
 use std::{
     collections::BTreeMap,
-    io::{
-        Read as _, {self},
-    },
+    io::{self, Read as _},
 };
 
 use bytes::Bytes;

@@ -4,9 +4,7 @@ use aws_lc_rs::signature::{ED25519, UnparsedPublicKey};
 use bytes::Bytes;
 use switchboard_api::{
     signed_list::{ListRequest, SignedList, check_change},
-    v1::{
-        DeviceRef, ItemStatus, {self},
-    },
+    v1::{self, DeviceRef, ItemStatus},
 };
 use switchboard_engine::{
     Clock as _, Command, FORMAT_LISTED_DEVICES, SetDeviceList, SetListedDevices, Shard,

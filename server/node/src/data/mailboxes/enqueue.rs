@@ -4,11 +4,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use switchboard_api::{
-    v1::{
-        ItemStatus,
-        enqueue_response::Result as EnqueueResult,
-        {self},
-    },
+    v1::{self, ItemStatus, enqueue_response::Result as EnqueueResult},
     validate,
 };
 use switchboard_engine::{

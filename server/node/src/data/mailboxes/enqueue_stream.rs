@@ -5,9 +5,7 @@ use std::sync::Arc;
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use switchboard_api::{
-    v1::{
-        ItemStatus, {self},
-    },
+    v1::{self, ItemStatus},
     validate,
 };
 use switchboard_transport::{InProcessNetwork, IncomingMessages, LocalStream};

@@ -5,9 +5,7 @@ use std::sync::Arc;
 
 use switchboard_api::{
     NO_ADDRESS, NO_PUSH_TOKEN,
-    v1::{
-        ItemStatus, {self},
-    },
+    v1::{self, ItemStatus},
     validate,
 };
 use switchboard_engine::{

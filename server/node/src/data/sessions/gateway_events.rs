@@ -8,9 +8,7 @@ use std::sync::{Arc, Weak};
 use futures::{
     StreamExt as _,
     future::ready,
-    stream::{
-        BoxStream, {self},
-    },
+    stream::{self, BoxStream},
 };
 use parking_lot::Mutex;
 use switchboard_api::v1::{

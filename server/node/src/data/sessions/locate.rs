@@ -15,9 +15,7 @@ use futures::{StreamExt as _, TryStreamExt as _, future::join_all, stream::Futur
 use prost::Message as _;
 use switchboard_api::{
     LocateStreamResponse, PreEncoded,
-    v1::{
-        ItemStatus, Read, {self},
-    },
+    v1::{self, ItemStatus, Read},
     validate,
 };
 use switchboard_engine::{DeviceSessions, MetaState};

@@ -18,59 +18,60 @@ use switchboard_transport::{Credentials, KeepAlive, endpoint};
 use tokio::time::timeout;
 use tonic::Status;
 
-use crate::{
-    cluster::{peers::PeerNodes, replicas::Replicas},
-    convert, limits,
-};
-
-/// Sends notices to a gateway, and waits until it has handled them.
-pub(super) async fn notify_gateway(
-    address: &str,
-    credentials: &Credentials,
-    requests: Vec<DeliverRequest>,
-) -> Result<(), Status> {
-    // Such a gateway learns from `GatewayEventService` which connections to close.
-    if address == switchboard_api::NO_ADDRESS {
-        return Ok(());
-    }
-    let notify = async {
-        let keep_alive =
-            KeepAlive { interval: limits::PEER_PING_INTERVAL, timeout: limits::PEER_PING_TIMEOUT };
-        let unreachable = |error: tonic::transport::Error| Status::unavailable(error.to_string());
-        let endpoint = endpoint(address, limits::GATEWAY_NOTICE_TIMEOUT, keep_alive, credentials);
-        let channel = endpoint.map_err(unreachable)?.connect().await.map_err(unreachable)?;
-        let mut gateway = DeliveryServiceClient::new(channel);
-        let mut responses = gateway.deliver(tokio_stream::iter(requests)).await?.into_inner();
-        while responses.message().await?.is_some() {}
-        Ok(())
-    };
-    let timed_out = |_| Status::deadline_exceeded("no answer");
-    timeout(limits::GATEWAY_NOTICE_TIMEOUT, notify).await.map_err(timed_out)?
-}
+use crate::{cluster::replicas::Replicas, convert, limits};
 
 /// Sends notices about connected devices to their gateways.
 pub(crate) struct GatewayNotices {
     replicas: Arc<Replicas>,
-    peers: Arc<PeerNodes>,
+    credentials: Credentials,
     shutdown: Shutdown,
 }
 
 impl GatewayNotices {
     pub(crate) fn new(
         replicas: &Arc<Replicas>,
-        peers: &Arc<PeerNodes>,
+        credentials: &Credentials,
         shutdown: &Shutdown,
     ) -> Arc<Self> {
         Arc::new(Self {
             replicas: replicas.clone(),
-            peers: peers.clone(),
+            credentials: credentials.clone(),
             shutdown: shutdown.clone(),
         })
     }
 
+    /// Sends notices to a gateway, and waits until it has handled them.
+    pub(super) async fn notify(
+        &self,
+        address: &str,
+        requests: Vec<DeliverRequest>,
+    ) -> Result<(), Status> {
+        // Such a gateway learns from `GatewayEventService` which connections to close.
+        if address == switchboard_api::NO_ADDRESS {
+            return Ok(());
+        }
+        let notify = async {
+            let keep_alive = KeepAlive {
+                interval: limits::PEER_PING_INTERVAL,
+                timeout: limits::PEER_PING_TIMEOUT,
+            };
+            let unreachable =
+                |error: tonic::transport::Error| Status::unavailable(error.to_string());
+            let endpoint =
+                endpoint(address, limits::GATEWAY_NOTICE_TIMEOUT, keep_alive, &self.credentials);
+            let channel = endpoint.map_err(unreachable)?.connect().await.map_err(unreachable)?;
+            let mut gateway = DeliveryServiceClient::new(channel);
+            let mut responses = gateway.deliver(tokio_stream::iter(requests)).await?.into_inner();
+            while responses.message().await?.is_some() {}
+            Ok(())
+        };
+        let timed_out = |_| Status::deadline_exceeded("no answer");
+        timeout(limits::GATEWAY_NOTICE_TIMEOUT, notify).await.map_err(timed_out)?
+    }
+
     /// In the background, tells a connected device that few of its one-time keys are left. If the
     /// notice is lost, the device learns this when it connects again.
-    pub(crate) fn notify_keys_low(&self, device: &DeviceId, one_time_keys: u16) {
+    pub(crate) fn notify_keys_low(self: &Arc<Self>, device: &DeviceId, one_time_keys: u16) {
         let session = self.replicas.shard_for(&device.user);
         let session = session.and_then(|it| it.shard().session(&device.user, device.device));
         let Some(session) = session else { return };
@@ -89,7 +90,7 @@ impl GatewayNotices {
 
     /// Asks gateways to close the connections of replaced sessions. Normally the claiming gateway
     /// sends this notice. The store sends it for gateways that have no gRPC address.
-    pub(super) fn notify_replaced(&self, sessions: impl Iterator<Item = SessionInfo>) {
+    pub(super) fn notify_replaced(self: &Arc<Self>, sessions: impl Iterator<Item = SessionInfo>) {
         let mut by_gateway = BTreeMap::<String, Vec<Replaced>>::new();
         for SessionInfo { device, gateway_id, incarnation, connection_id, epoch, .. } in sessions {
             if let Some(address) = self.replicas.gateway_address(gateway_id, incarnation) {
@@ -103,11 +104,10 @@ impl GatewayNotices {
         }
     }
 
-    fn notify_in_background(&self, address: String, request: DeliverRequest) {
-        let peers = Arc::clone(&self.peers);
+    fn notify_in_background(self: &Arc<Self>, address: String, request: DeliverRequest) {
+        let this = self.clone();
         self.shutdown.spawn(async move {
-            if let Err(status) = notify_gateway(&address, peers.credentials(), vec![request]).await
-            {
+            if let Err(status) = this.notify(&address, vec![request]).await {
                 tracing::debug!(address, %status, "notice to a gateway failed");
             }
         });
@@ -146,8 +146,7 @@ impl GatewayNotices {
                 access_changed: notices.clone(),
                 ..DeliverRequest::default()
             };
-            let status =
-                notify_gateway(&address, self.peers.credentials(), vec![request]).await.err()?;
+            let status = self.notify(&address, vec![request]).await.err()?;
             tracing::warn!(address, %status, "gateway was not told of a changed access list");
             Some(notices)
         };

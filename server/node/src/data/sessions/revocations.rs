@@ -5,9 +5,7 @@ mod closing;
 use std::{convert::identity, sync::Arc};
 
 use switchboard_api::{
-    v1::{
-        DeviceRef, ItemStatus, erase_response, revoke_response, {self},
-    },
+    v1::{self, DeviceRef, ItemStatus, erase_response, revoke_response},
     validate,
 };
 use switchboard_engine::{
@@ -20,10 +18,10 @@ use tokio::{
 };
 use tonic::Status;
 
+use super::notices::GatewayNotices;
 use crate::{
     cluster::{
         forwarding::batches::BatchRequest as _,
-        peers::PeerNodes,
         replicas::{
             Replicas,
             proposals::{propose_items, status_of},
@@ -35,7 +33,7 @@ use crate::{
 /// Revokes logins, erases users, and closes the connections of both.
 pub(crate) struct Revocations {
     replicas: Arc<Replicas>,
-    peers: Arc<PeerNodes>,
+    notices: Arc<GatewayNotices>,
     shutdown: Shutdown,
     /// Notified after a revocation, so that its sessions end at once.
     applied: Notify,
@@ -44,12 +42,12 @@ pub(crate) struct Revocations {
 impl Revocations {
     pub(crate) fn new(
         replicas: &Arc<Replicas>,
-        peers: &Arc<PeerNodes>,
+        notices: &Arc<GatewayNotices>,
         shutdown: &Shutdown,
     ) -> Arc<Self> {
         Arc::new(Self {
             replicas: replicas.clone(),
-            peers: peers.clone(),
+            notices: notices.clone(),
             shutdown: shutdown.clone(),
             applied: Notify::new(),
         })

@@ -4,9 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use switchboard_api::v1::{
-    ItemStatus, get_values_response, {self},
-};
+use switchboard_api::v1::{self, ItemStatus, get_values_response};
 use switchboard_engine::{Command, ShardRange, Value, ValueInfo, ValueKey};
 use switchboard_raft::{Consistency, Group, shard_of};
 use tonic::Status;

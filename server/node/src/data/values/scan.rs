@@ -4,9 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use switchboard_api::v1::{
-    ItemStatus, {self},
-};
+use switchboard_api::v1::{self, ItemStatus};
 use switchboard_engine::{
     ShardRange, ValueInfo,
     limits::{VALUE_BUCKETS, VALUE_PAGE_MAX},

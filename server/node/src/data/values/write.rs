@@ -2,11 +2,9 @@
 
 use futures::FutureExt as _;
 use switchboard_api::v1::{
-    ItemStatus, ValueWrite, WriteOutcome,
-    value_write::{
-        Condition, Operation, {self},
-    },
-    write_values_response, {self},
+    self, ItemStatus, ValueWrite, WriteOutcome,
+    value_write::{self, Condition, Operation},
+    write_values_response,
 };
 use switchboard_engine::{
     Command, Expiry, MetaState, Reply, ValueCondition, ValueOperation, ValueOutcome, WriteValue,

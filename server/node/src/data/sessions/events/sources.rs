@@ -47,7 +47,7 @@ impl SessionEvents {
         self.replicas.read_meta(|meta| meta.shard_groups().map(|(_, id)| id).collect())
     }
 
-    fn spawn(self: &Arc<Self>, task: impl Future<Output = ()> + Send + 'static) {
+    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let token = self.shutdown.token();
         self.shutdown.spawn(async move {
             token.run_until_cancelled(task).await;
@@ -87,7 +87,9 @@ impl SessionEvents {
                 Some(entries) => self.clone().follow_entries(entries).await,
                 None => {
                     if let Err(error) = self.follow_remote_shard(id).await {
-                        tracing::debug!(group = id, %error, "cannot follow the shard's session events yet");
+                        tracing::debug!(
+                            group = id, %error, "cannot follow the shard's session events yet"
+                        );
                     }
                 }
             }
@@ -131,7 +133,7 @@ impl SessionEvents {
     /// Streams the session events of a shard to another node, until this node's replica is removed.
     /// `shard` is the group's id minus 1, which no split changes.
     pub(crate) fn stream_shard_events(
-        self: &Arc<Self>,
+        &self,
         shard: u32,
     ) -> Result<ResponseStream<WatchResponse>, Status> {
         let group = self.replicas.raft().group(group_of_shard(shard));

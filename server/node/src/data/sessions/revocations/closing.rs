@@ -25,9 +25,7 @@ use tonic::Status;
 use super::Revocations;
 use crate::{
     cluster::{leases::table::Incarnation, replicas::proposals::BatchProposal},
-    convert,
-    data::sessions::notices::notify_gateway,
-    limits,
+    convert, limits,
 };
 
 impl Revocations {
@@ -91,7 +89,7 @@ impl Revocations {
             Some(address) => {
                 let notices = sessions.chunks(limits::REVOCATION_NOTICES_MAX).zip(1..);
                 let notices = notices.map(build_notice).collect();
-                notify_gateway(&address, self.peers.credentials(), notices).await
+                self.notices.notify(&address, notices).await
             }
             None if self.replicas.has_ended(gateway_id, incarnation) => Ok(()),
             None => Err(Status::unavailable("this node does not know the gateway yet")),
@@ -105,7 +103,8 @@ impl Revocations {
             Err(status) => {
                 let sessions = sessions.len();
                 tracing::warn!(
-                    gateway_id, %status, sessions, "gateway did not close revoked sessions: trying again"
+                    gateway_id, %status, sessions,
+                    "gateway did not close revoked sessions: trying again"
                 );
             }
         }
