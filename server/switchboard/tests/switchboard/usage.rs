@@ -2,7 +2,7 @@
 
 use std::net::{TcpListener, UdpSocket};
 
-use crate::support::{TestProcess, command, run, run_successfully, text};
+use crate::support::{command, run, run_successfully, spawn, text};
 
 #[test]
 fn invalid_arguments_exit_with_2_and_an_error() {
@@ -77,8 +77,9 @@ fn the_error_for_an_address_in_use_names_the_flag_that_changes_it() {
                 (_, true) => format!("--{flag}={tcp_address}"),
                 (_, false) => format!("--{flag}=127.0.0.1:0"),
             }));
-            let mut server = TestProcess::spawn(server.current_dir(&dir), None);
-            let (status, errors) = (server.wait(), server.stderr());
+            server.current_dir(&dir);
+            let mut server = spawn(server);
+            let (status, errors) = (server.wait().unwrap(), server.stderr());
             let key = format!("(`{}`)", taken.replace('-', "_"));
             let advice =
                 format!("set --{taken} {}", if taken == "chat-port" { "to" } else { &key });

@@ -41,12 +41,12 @@ fn devices_of_two_gateways_talk_without_a_separate_chat_process() {
 fn with_port_0_in_listen_the_chat_of_each_gateway_gets_a_free_port() {
     let data = tempfile::tempdir().unwrap();
     let store_args = ["--single", "--shards", "2", "--data", data.path().to_str().unwrap()];
-    let store = TestServer::start("store", &store_args, &["--listen", "--http"]);
+    let store = start_server("store", &store_args, &["--listen", "--http"]);
     let address = store.arg("--listen");
     let mut args = vec!["gateway", "--with-chat", "--store", &address];
     args.extend(GATEWAY_ADDRESS_FLAGS.iter().flat_map(|flag| [*flag, "127.0.0.1:0"]));
-    let (mut first, mut second) = (TestProcess::start(&args), TestProcess::start(&args));
-    assert_ne!(first.wait_ready()["chat-grpc"], second.wait_ready()["chat-grpc"]);
+    let (mut first, mut second) = (start_process(&args), start_process(&args));
+    assert_ne!(first.wait_ready().unwrap()["chat-grpc"], second.wait_ready().unwrap()["chat-grpc"]);
 }
 
 #[test]
