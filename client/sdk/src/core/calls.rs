@@ -5,11 +5,11 @@ use std::{any::Any, sync::Arc};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use switchboard_api::rpc::{AnyMessage, Method, Single, Streamed, WireMessage, client};
-use tonic::{Request, Status, Streaming, client::Grpc, transport::Channel};
+use switchboard_api::rpc::{AnyMessage, Method, Single, WireMessage, client};
+use tonic::{Request, Status, client::Grpc, transport::Channel};
 
-use super::{ClientCore, RetryPolicy};
-use crate::{Error, nodes::NodeClient};
+use super::ClientCore;
+use crate::nodes::NodeClient;
 
 /// An rpc with one request and one response.
 pub(crate) trait UnaryMethod: Method<RequestForm = Single, ResponseForm = Single> {}
@@ -49,7 +49,7 @@ impl OutgoingCall {
         }
     }
 
-    fn streaming<M: Method>(request: M::Request) -> Self {
+    pub(super) fn streaming<M: Method>(request: M::Request) -> Self {
         Self {
             request: AnyMessage::new(request),
             send: |mut grpc, request| {
@@ -97,45 +97,5 @@ impl CallTarget<'_> {
             Self::Batch { node, .. } if attempt == 0 => node.clone(),
             Self::Batch { user, .. } => core.routes().for_user(user, 0).clone(),
         }
-    }
-}
-
-impl ClientCore {
-    /// Makes a call that is not routed by user.
-    pub(crate) async fn call_any_node<M: UnaryMethod>(
-        &self,
-        _: M,
-        policy: RetryPolicy,
-        request: M::Request,
-    ) -> Result<M::Response, Error> {
-        let call = OutgoingCall::unary::<M>(Arc::new(request));
-        self.call_with_retries(policy, call, CallTarget::AnyNode).await.map(AnyResponse::into_typed)
-    }
-
-    /// Calls the leader of a user's shard. `user` finds that user in the request.
-    pub(crate) async fn call_shard_leader<M: UnaryMethod>(
-        &self,
-        _: M,
-        policy: RetryPolicy,
-        request: M::Request,
-        user: fn(&M::Request) -> &[u8],
-    ) -> Result<M::Response, Error> {
-        let request = Arc::new(request);
-        let call = OutgoingCall::unary::<M>(request.clone());
-        let target = CallTarget::ShardLeader(user(&request));
-        self.call_with_retries(policy, call, target).await.map(AnyResponse::into_typed)
-    }
-
-    /// Opens a stream of responses at any node.
-    pub(crate) async fn open_at_any_node<
-        M: Method<RequestForm = Single, ResponseForm = Streamed>,
-    >(
-        &self,
-        _: M,
-        policy: RetryPolicy,
-        request: M::Request,
-    ) -> Result<Streaming<M::Response>, Error> {
-        let call = OutgoingCall::streaming::<M>(request);
-        self.call_with_retries(policy, call, CallTarget::AnyNode).await.map(AnyResponse::into_typed)
     }
 }

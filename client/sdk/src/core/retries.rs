@@ -1,16 +1,20 @@
 //! Calls that are repeated until they succeed, the deadline passes or the retry budget is spent.
 
 use std::{
-    sync::atomic::{AtomicU32, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
     time::Duration,
 };
 
 use futures::future::BoxFuture;
+use switchboard_api::rpc::{Method, Single, Streamed};
 use tokio::time::{Instant, sleep, timeout_at};
-use tonic::Status;
+use tonic::{Status, Streaming};
 use tracing::debug;
 
-use super::{AnyResponse, CallTarget, ClientCore, OutgoingCall};
+use super::{AnyResponse, CallTarget, ClientCore, OutgoingCall, UnaryMethod};
 use crate::{
     Error, error,
     limits::{RETRY_SUCCESSES_PER_TOKEN, RETRY_TOKENS_MAX},
@@ -30,6 +34,44 @@ pub(crate) enum RetryPolicy {
 }
 
 impl ClientCore {
+    /// Makes a call that is not routed by user.
+    pub(crate) async fn call_any_node<M: UnaryMethod>(
+        &self,
+        _: M,
+        policy: RetryPolicy,
+        request: M::Request,
+    ) -> Result<M::Response, Error> {
+        let call = OutgoingCall::unary::<M>(Arc::new(request));
+        self.call_with_retries(policy, call, CallTarget::AnyNode).await.map(AnyResponse::into_typed)
+    }
+
+    /// Calls the leader of a user's shard. `user` finds that user in the request.
+    pub(crate) async fn call_shard_leader<M: UnaryMethod>(
+        &self,
+        _: M,
+        policy: RetryPolicy,
+        request: M::Request,
+        user: fn(&M::Request) -> &[u8],
+    ) -> Result<M::Response, Error> {
+        let request = Arc::new(request);
+        let call = OutgoingCall::unary::<M>(request.clone());
+        let target = CallTarget::ShardLeader(user(&request));
+        self.call_with_retries(policy, call, target).await.map(AnyResponse::into_typed)
+    }
+
+    /// Opens a stream of responses at any node.
+    pub(crate) async fn open_at_any_node<
+        M: Method<RequestForm = Single, ResponseForm = Streamed>,
+    >(
+        &self,
+        _: M,
+        policy: RetryPolicy,
+        request: M::Request,
+    ) -> Result<Streaming<M::Response>, Error> {
+        let call = OutgoingCall::streaming::<M>(request);
+        self.call_with_retries(policy, call, CallTarget::AnyNode).await.map(AnyResponse::into_typed)
+    }
+
     /// Repeats a call until it succeeds or is rejected, or until the deadline or the retry budget
     /// allows no further attempt.
     ///
