@@ -26,6 +26,7 @@ use switchboard_process::telemetry;
 use tokio::{sync::mpsc, time::timeout};
 
 use self::connection_lock::ConnectionLock;
+pub(crate) use self::content::{DeviceChangeCommand, DeviceHistoryArgs};
 use super::{
     DeviceLogin, connection_error, connection_notice::ConnectionNotice, device_stopped_error,
 };

@@ -6,7 +6,6 @@ mod access;
 mod account;
 mod chat;
 mod connection_notice;
-mod content;
 mod encrypted;
 mod encrypted_message;
 mod limits;
@@ -26,7 +25,7 @@ use switchboard_transport::read_text_file;
 use tokio::sync::mpsc;
 
 use self::access::AccessCommand;
-use self::encrypted::EncryptedDevice;
+use self::encrypted::{DeviceChangeCommand, DeviceHistoryArgs, EncryptedDevice};
 use self::plain_conversation::PlainConversation;
 
 /// Connect as a device to send, receive or chat
@@ -98,9 +97,9 @@ enum DeviceSubcommand {
     Reset(account::DeviceResetArgs),
     Search(account::DeviceSearchArgs),
     Confirm(account::DeviceConfirmArgs),
-    History(content::DeviceHistoryArgs),
+    History(DeviceHistoryArgs),
     #[command(flatten)]
-    Change(content::DeviceChangeCommand),
+    Change(DeviceChangeCommand),
     Backup(account::DeviceBackupArgs),
     Restore(account::DeviceRestoreArgs),
     Block(access::DeviceBlockArgs),

@@ -1,22 +1,113 @@
-//! `device --data DIR history|react|edit|delete|clear|timer|mute`.
+//! `device --data DIR history|react|edit|delete|clear|timer|mute`: the commands that show or change
+//! a conversation, with their arguments.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::PathBuf};
 
+use bytes::Bytes;
+use clap::{Args, Subcommand};
 use serde::Serialize;
+use switchboard_core::text_ids::parse_message_id;
 use switchboard_messenger::{ContentError, MessageKey, Timeline};
 use switchboard_output::{
-    CommandError, OutputFormat, format::format_user, object, print_json_line,
+    CommandError, OutputFormat,
+    format::{format_user, parse_user},
+    object, print_json_line,
 };
 
-use super::messages::state_name;
-use super::{
-    super::{
-        access::STORE_TIMEOUT,
-        content::{DeviceChangeCommand, DeviceHistoryArgs},
-        recv::PrintedMessage,
+use super::{EncryptedDevice, messages::state_name};
+use crate::{access::STORE_TIMEOUT, recv::PrintedMessage};
+
+/// Print a conversation with its edits and reactions as JSON, one message per line, oldest first
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  switchboard device --as alice --data ./alice history bob --limit 10")]
+pub(crate) struct DeviceHistoryArgs {
+    /// Other user of the conversation
+    #[arg(value_name = "USER", value_parser = parse_user)]
+    user: Bytes,
+    /// Maximum number of messages
+    #[arg(long, value_name = "N", default_value_t = 100)]
+    limit: usize,
+    /// Also save the attachments in this directory
+    #[arg(long, value_name = "DIR")]
+    save_to: Option<PathBuf>,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum DeviceChangeCommand {
+    /// React to a message
+    #[command(after_help = "Examples:
+  switchboard device --as alice --data ./alice react bob 019acb41-… 👍")]
+    React {
+        /// Other user of the conversation
+        #[arg(value_name = "USER", value_parser = parse_user)]
+        user: Bytes,
+        /// Id of the message, as `send`, `recv` and `history` print it
+        #[arg(value_name = "ID", value_parser = parse_message_id)]
+        id: [u8; 16],
+        /// Reaction; an empty one takes it back
+        #[arg(value_name = "EMOJI")]
+        emoji: String,
     },
-    EncryptedDevice,
-};
+    /// Replace the text of a message that you have written
+    #[command(after_help = "Examples:
+  switchboard device --as alice --data ./alice edit bob 019acb41-… 'at nine'")]
+    Edit {
+        /// Other user of the conversation
+        #[arg(value_name = "USER", value_parser = parse_user)]
+        user: Bytes,
+        /// Id of the message, as `send`, `recv` and `history` print it
+        #[arg(value_name = "ID", value_parser = parse_message_id)]
+        id: [u8; 16],
+        /// New text
+        #[arg(value_name = "TEXT")]
+        text: String,
+    },
+    /// Delete a message on all your devices, or for both users
+    #[command(after_help = "Examples:
+  switchboard device --as alice --data ./alice delete bob 019acb41-… --everyone")]
+    Delete {
+        /// Other user of the conversation
+        #[arg(value_name = "USER", value_parser = parse_user)]
+        user: Bytes,
+        /// Id of the message, as `send`, `recv` and `history` print it
+        #[arg(value_name = "ID", value_parser = parse_message_id)]
+        id: [u8; 16],
+        /// Delete it for both users; only its author can
+        #[arg(long)]
+        everyone: bool,
+    },
+    /// Delete a conversation on all your devices
+    #[command(after_help = "Examples:
+  switchboard device --as alice --data ./alice clear bob")]
+    Clear {
+        /// Other user of the conversation
+        #[arg(value_name = "USER", value_parser = parse_user)]
+        user: Bytes,
+    },
+    /// Let new messages of both users disappear
+    #[command(after_help = "Examples:
+  switchboard device --as alice --data ./alice timer bob 86400")]
+    Timer {
+        /// Other user of the conversation
+        #[arg(value_name = "USER", value_parser = parse_user)]
+        user: Bytes,
+        /// Seconds after a message was written; 0: never
+        #[arg(value_name = "S")]
+        seconds: u32,
+    },
+    /// Mute a conversation on all your devices
+    #[command(after_help = "Examples:
+  switchboard device --as alice --data ./alice mute bob")]
+    Mute {
+        /// Other user of the conversation
+        #[arg(value_name = "USER", value_parser = parse_user)]
+        user: Bytes,
+        /// End the muting
+        #[arg(long)]
+        off: bool,
+    },
+}
 
 /// Field names are JSON keys.
 #[derive(Serialize)]
