@@ -7,7 +7,6 @@
 //! sender is created when the store reports the incarnation as live. If a push arrives before this
 //! report, the sender is created at once, and waits a few seconds for the report.
 
-mod metrics;
 mod push;
 mod push_queue;
 mod push_sender;
@@ -27,9 +26,8 @@ use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
 
 use self::{
-    metrics::PushMetrics,
     push::{TargetGateway, make_pushes},
-    push_sender::PushSender,
+    push_sender::{PushMetrics, PushSender},
 };
 use crate::{
     limits::{GATEWAY_REPORT_WAIT_MAX, GATEWAYS_MAX},

@@ -14,11 +14,9 @@ mod close_reason;
 mod conversation;
 mod delivery;
 mod direct_receipts;
-mod event;
 mod handle;
 mod mailbox;
 mod outbound_lanes;
-mod overdue;
 mod pending_events;
 mod receipt_queue;
 mod send_queue;
@@ -33,13 +31,12 @@ pub(crate) use self::{
         ConversationAction, ConversationContext, ConversationInput, DeviceConversation,
     },
     direct_receipts::{AnswerAddress, OutgoingReceipt},
-    event::ConnectionEvent,
     handle::{ConnectionHandle, PushOutcome},
     mailbox::{ClaimedSession, FetchedPage, PageRequest},
-    overdue::close_overdue_connections,
+    pending_events::ConnectionEvent,
     receipt_queue::ReceiptBatch,
     state::ConnectionState,
-    table::ConnectionTable,
+    table::{ConnectionTable, close_overdue_connections},
     write_stall::WriteStallDetector,
 };
 #[cfg(any(test, feature = "fuzzing"))]

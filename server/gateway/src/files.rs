@@ -11,14 +11,16 @@
 mod backups;
 mod chunks;
 mod directory;
-mod error;
 mod name;
 mod ownership;
 mod records;
 mod s3;
 mod sweep;
 
-use std::{io, time::Duration};
+use std::{
+    io::{self, ErrorKind},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use switchboard_api::{
@@ -28,7 +30,6 @@ use switchboard_api::{
 use switchboard_sdk::{Client, Lane, PerLane};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-pub(crate) use self::error::FileRequestError;
 use self::{chunks::ChunkStore, name::FileName, records::FileRecords};
 use crate::{config::AttachmentsConfig, limits::FILE_REQUESTS_IN_FLIGHT_MAX};
 
@@ -134,5 +135,33 @@ impl FileService {
             return Err(FileRequestError::Invalid("the chunk does not fit the size of the file"));
         }
         Ok(self.chunks.write(name, index, data).await?)
+    }
+}
+
+/// Why a request about a file has failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum FileRequestError {
+    #[error("invalid request about a file: {0}")]
+    Invalid(&'static str),
+    #[error("{}", .0.as_str_name())]
+    Refused(Outcome),
+    #[error(transparent)]
+    Store(#[from] switchboard_sdk::Error),
+    #[error(transparent)]
+    Chunks(io::Error),
+}
+
+impl From<Outcome> for FileRequestError {
+    fn from(outcome: Outcome) -> Self {
+        Self::Refused(outcome)
+    }
+}
+
+impl From<io::Error> for FileRequestError {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => Outcome::StorageFull.into(),
+            _ => Self::Chunks(error),
+        }
     }
 }

@@ -11,7 +11,6 @@
 
 mod byte_counting_stream;
 mod delimited;
-mod error;
 mod listeners;
 mod proxy_header;
 mod quic;
@@ -21,10 +20,55 @@ mod upgrade;
 mod websocket;
 
 pub(crate) use self::{
-    error::SocketError,
     listeners::{Listener, ListenerProtocol, Listeners, require_loopback},
     proxy_header::read_proxy_header,
     socket::{DeviceSocket, SocketEvent},
     tls::TlsStream,
     upgrade::upgrade,
 };
+
+use std::io;
+
+use switchboard_api::{device::v1::error::Code, frame::FrameError, limits::DEVICE_FRAME_BYTES_MAX};
+use tokio_tungstenite::tungstenite::{CapacityError, Error as WebSocketError};
+
+/// Why a socket cannot be used any more.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SocketError {
+    #[error("{0}")]
+    Io(#[from] io::Error),
+    #[error("{0}")]
+    Frame(#[from] FrameError),
+    #[error("WebSocket message exceeds the maximum frame size of {DEVICE_FRAME_BYTES_MAX} bytes")]
+    MessageTooLarge,
+    #[error("invalid WebSocket data: {0}")]
+    WebSocket(String),
+    #[error("unexpected WebSocket text message: each frame must be a binary message")]
+    NotBinary,
+}
+
+impl SocketError {
+    /// The error code for the device; `None` if the device cannot be reached.
+    pub(crate) fn code(&self) -> Option<Code> {
+        match self {
+            Self::Io(_) => None,
+            Self::MessageTooLarge | Self::Frame(FrameError::TooLarge { .. }) => {
+                Some(Code::TooLarge)
+            }
+            Self::Frame(_) | Self::WebSocket(_) | Self::NotBinary => Some(Code::Protocol),
+        }
+    }
+}
+
+impl From<WebSocketError> for SocketError {
+    fn from(error: WebSocketError) -> Self {
+        match error {
+            WebSocketError::Io(error) => Self::Io(error),
+            WebSocketError::Capacity(CapacityError::MessageTooLong { .. }) => Self::MessageTooLarge,
+            WebSocketError::ConnectionClosed | WebSocketError::AlreadyClosed => {
+                Self::Io(io::ErrorKind::ConnectionReset.into())
+            }
+            other => Self::WebSocket(other.to_string()),
+        }
+    }
+}

@@ -3,22 +3,22 @@
 //! Events of the levels INFO, WARN and ERROR must not contain message bodies, tokens or user ids.
 
 mod event_writer;
-mod log_throttle;
 mod log_writer;
 
 use std::{
     borrow::Cow,
     io::{self, Write as _},
     sync::OnceLock,
+    time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tracing::Metadata;
 use tracing_subscriber::{
     EnvFilter, filter::filter_fn, layer::SubscriberExt as _, util::SubscriberInitExt as _,
 };
 
-pub use self::log_throttle::LogThrottle;
 use self::{event_writer::EventWriter, log_writer::LogWriter};
 use crate::{
     config::{Faults, SettingType, ValueKind},
@@ -143,6 +143,32 @@ pub fn print(text: &str) {
 pub fn flush() {
     if let Some(writer) = WRITER.get() {
         let _ = writer.flush(LOG_FLUSH_MAX);
+    }
+}
+
+/// Allows one log line in each interval, so that other processes cannot fill the log.
+#[derive(Debug)]
+pub struct LogThrottle {
+    interval: Duration,
+    /// The time at which the last line was allowed. The lock is held for one access.
+    last: Mutex<Option<Instant>>,
+}
+
+impl LogThrottle {
+    /// Creates a throttle that allows the first line immediately, and then one line per `interval`.
+    #[must_use]
+    pub const fn new(interval: Duration) -> Self {
+        Self { interval, last: Mutex::new(None) }
+    }
+
+    /// Whether a line may be written now. If this returns true, the line counts as written.
+    pub fn allows_line(&self) -> bool {
+        let mut last = self.last.lock();
+        let is_allowed = last.is_none_or(|last| last.elapsed() >= self.interval);
+        if is_allowed {
+            *last = Some(Instant::now());
+        }
+        is_allowed
     }
 }
 

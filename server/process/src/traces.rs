@@ -10,7 +10,6 @@
 //! ```
 //! A span has only ids, times and constant strings, so it cannot contain a user id or a body.
 
-mod ended_span;
 mod exporter;
 mod otlp;
 mod sink;

@@ -20,9 +20,9 @@ use switchboard_transport::{
 use tokio::time::{Instant, sleep};
 use tonic::{Status, transport::Channel};
 use tracing::{debug, warn};
+use {Counter, counter, describe_counter};
 
 use super::{
-    metrics::PushMetrics,
     push::begin_span,
     push_queue::{PushQueue, device_to_wake_up},
 };
@@ -147,5 +147,24 @@ impl PushSender {
         self.metrics.fenced.increment(fenced as u64);
         let now = Instant::now();
         self.wake_up(self.source.with_queue(|queue| queue.complete(response, now)));
+    }
+}
+
+/// Counters of pushes, by outcome.
+pub(super) struct PushMetrics {
+    /// Passed to the transport.
+    pub(super) sent: Counter,
+    /// Dropped because the queue was full or the gateway had ended.
+    pub(super) dropped: Counter,
+    /// Refused by the gateway because the connection does not exist.
+    pub(super) fenced: Counter,
+}
+
+impl PushMetrics {
+    pub(super) fn new() -> Self {
+        describe_counter!("switchboard_chat_pushes_total", "Pushes to gateways, by outcome.");
+        let counter =
+            |outcome: &'static str| counter!("switchboard_chat_pushes_total", "outcome" => outcome);
+        Self { sent: counter("sent"), dropped: counter("dropped"), fenced: counter("fenced") }
     }
 }

@@ -4,17 +4,22 @@ mod collect;
 mod create;
 mod restore;
 mod sources;
-mod verify;
 
-use std::io::{self, Read};
-use std::path::Path;
-use std::time::Duration;
+use std::{
+    io::{self, Read},
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
 use comfy_table::Table;
 use indicatif::ProgressBar;
 use serde::Serialize;
-use switchboard_output::{CommandError, OutputFormat, object, progress_style, row, table};
+use switchboard_output::{
+    CommandError, ErrorContext, OutputFormat,
+    format::{format_id, format_with_causes},
+    object, progress_style, row, table,
+};
 use switchboard_store::VerifiedGroup;
 
 use super::block_on;
@@ -30,7 +35,7 @@ const BUFFER_BYTES: usize = 1 << 20;
   switchboard backup restore /backup/monday.sbb --data ./store-data")]
 pub(crate) enum BackupCommand {
     Create(create::BackupCreateArgs),
-    Verify(verify::BackupVerifyArgs),
+    Verify(BackupVerifyArgs),
     Restore(restore::BackupRestoreArgs),
 }
 
@@ -83,4 +88,44 @@ fn open_backup(path: &Path, bar: &ProgressBar) -> io::Result<Box<dyn Read>> {
     bar.set_length(file.metadata()?.len());
     bar.set_position(0);
     Ok(Box::new(io::BufReader::with_capacity(BUFFER_BYTES, bar.wrap_read(file))))
+}
+
+/// Check the structure, the checksums and the state of every shard in a backup
+///
+/// Needs no running store. Exit code 1 if anything is damaged or missing; the error gives the
+/// position in the file.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  switchboard backup verify /backup/monday.sbb
+  switchboard backup verify /backup/monday.sbb --output json")]
+pub(crate) struct BackupVerifyArgs {
+    /// Backup file
+    #[arg(value_name = "FILE")]
+    file: PathBuf,
+}
+
+impl BackupVerifyArgs {
+    fn run(self, output: OutputFormat) -> Result<(), CommandError> {
+        let file = self.file.display();
+        let bar = new_progress_bar(Some(0)).with_message("verifying");
+        let mut input =
+            open_backup(&self.file, &bar).context(format_args!("cannot open {file}"))?;
+        let verified = switchboard_store::verify(&mut input, |_| {});
+        bar.finish_and_clear();
+        let (manifest, parts) = verified.map_err(|error| {
+            let error = format_with_causes(&error);
+            CommandError::new(format!("{file} is not a valid backup: {error}"))
+                .with_help("use another backup; no part of this one can be restored")
+        })?;
+        let (groups, table) = describe_groups(&parts);
+        let backup = object! {
+            cluster_id: format_id(&manifest.cluster_id),
+            shards: manifest.shards,
+            created_at_ms: manifest.created_at_ms,
+            made_by: manifest.made_by,
+            messages: count_messages(&parts),
+            groups,
+        };
+        output.print(&backup, |_| table)
+    }
 }

@@ -8,7 +8,6 @@ mod message;
 mod replay;
 mod store;
 mod storm;
-mod tokens;
 
 use std::path::Path;
 

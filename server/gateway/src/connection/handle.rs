@@ -18,8 +18,10 @@ use switchboard_api::{
 use tokio::sync::{Notify, futures::Notified};
 
 use super::{
-    close_reason::CloseReason, conversation::ConversationInput, direct_receipts::AnswerAddress,
-    event::ConnectionEvent, pending_events::PendingEvents,
+    close_reason::CloseReason,
+    conversation::ConversationInput,
+    direct_receipts::AnswerAddress,
+    pending_events::{ConnectionEvent, PendingEvents},
 };
 use crate::{
     limits::{PUSHES_QUEUED_MAX, SIGNALS_PER_CONNECTION_MAX},

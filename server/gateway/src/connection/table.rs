@@ -8,20 +8,26 @@ use std::{
         Arc,
         atomic::{AtomicU64, Ordering},
     },
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use foldhash::HashMap;
 use parking_lot::Mutex;
-use switchboard_api::{device::v1::redirect::Reason, v1::DeviceRef};
+use switchboard_api::{
+    device::v1::{error::Code, redirect::Reason},
+    v1::DeviceRef,
+};
+use tokio::time::sleep;
 
 use super::{
-    event::ConnectionEvent,
+    close_reason::CloseReason,
     handle::{CoarseInstant, ConnectionHandle},
+    pending_events::ConnectionEvent,
 };
 use crate::{
-    clock::now,
-    limits::{RECONNECT_SPREAD_MIN, RECONNECTS_PER_SECOND},
+    clock::{now, unix_ms},
+    limits::{IDLE_TIMEOUT_IN_TENTHS_OF_KEEPALIVE, RECONNECT_SPREAD_MIN, RECONNECTS_PER_SECOND},
+    tokens::has_expired,
 };
 
 /// The table is divided into stripes with a lock each, so that connections rarely wait for each
@@ -111,6 +117,28 @@ impl ConnectionTable {
     }
 }
 
+/// Closes the connections of devices that no longer send anything, or whose login token has
+/// expired. Checks ten times in each keepalive interval, and never returns.
+///
+/// One task checks all connections, because an idle connection with its own timer would use 10 %
+/// more memory.
+pub(crate) async fn close_overdue_connections(table: Arc<ConnectionTable>, keepalive: Duration) {
+    let timeout = keepalive * IDLE_TIMEOUT_IN_TENTHS_OF_KEEPALIVE / 10;
+    loop {
+        sleep(keepalive / 10).await;
+        let (now, unix_ms) = (table.coarse_now(), unix_ms());
+        table.for_each(|connection| {
+            if connection.idle_time(now) >= timeout {
+                connection.send_event(ConnectionEvent::Close(CloseReason::DeviceGone));
+            } else if has_expired(connection.token_expires_at_s(), unix_ms) {
+                let message = "the login token has expired: renew it in time, or log in again";
+                let reason = CloseReason::error(Code::ExpiredToken, message, Duration::ZERO);
+                connection.send_event(ConnectionEvent::Close(reason));
+            }
+        });
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -122,5 +150,22 @@ mod tests {
         assert!(table.get(connection.connection_id).is_some());
         table.remove(connection.connection_id);
         assert_eq!(table.len(), 0);
+    }
+    use switchboard_api::v1::DeviceRef;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_ends_when_its_token_has_expired() {
+        let table = Arc::new(ConnectionTable::default());
+        let [expired, unlimited] = [1, 0].map(|expires_at_s| {
+            let connection = table.register(&DeviceRef::default(), 1);
+            connection.set_token_expires_at_s(expires_at_s);
+            connection
+        });
+        tokio::spawn(close_overdue_connections(table, Duration::from_secs(30)));
+        expired.changed().await;
+        let event = expired.take_events().events.pop_front().unwrap();
+        let Err(CloseReason::Error(error)) = event.into_input(0) else { panic!("not closed") };
+        assert_eq!(error.code(), Code::ExpiredToken);
+        assert!(unlimited.take_events().events.is_empty());
     }
 }

@@ -9,7 +9,7 @@ use switchboard_api::{
     v1::{ValueRef, ValueWrite},
 };
 
-use super::{FileService, error::FileRequestError, name::FileName};
+use super::{FileRequestError, FileService, name::FileName};
 use crate::limits::{FILE_RECORDS_PER_CALL_MAX, UNLISTED_PART_LIFE};
 
 #[derive(Clone, PartialEq, prost::Message)]

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use switchboard_api::{device::v1::file_response::Outcome, files::SEALED_CHUNK_BYTES};
 use tokio::task::spawn_blocking;
 
-use super::{directory, error::FileRequestError, name::FileName, s3::S3Bucket};
+use super::{FileRequestError, directory, name::FileName, s3::S3Bucket};
 use crate::config::AttachmentsConfig;
 
 pub(super) enum ChunkStore {

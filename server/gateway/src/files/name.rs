@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use switchboard_api::{v1::ValueRef, validate};
 
-use super::error::FileRequestError;
+use super::FileRequestError;
 
 #[derive(Clone, Debug)]
 pub(super) struct FileName {

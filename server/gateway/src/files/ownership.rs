@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use switchboard_api::v1::{ValueRef, ValueWrite};
 
-use super::{FileService, error::FileRequestError};
+use super::{FileRequestError, FileService};
 
 const MARKS_FOLDER: &str = "owner";
 

@@ -17,7 +17,7 @@ use switchboard_api::{
 };
 use switchboard_sdk::Client;
 
-use super::{error::FileRequestError, name::FileName};
+use super::{FileRequestError, name::FileName};
 use crate::limits::{FILE_QUOTA_BYTES_MIN, FILE_RECORDS_PER_CALL_MAX, FILE_RESERVATION_LIFE};
 
 pub(super) struct FileRecords {

@@ -8,8 +8,7 @@ use std::{
 };
 
 use super::{
-    FileService,
-    error::FileRequestError,
+    FileRequestError, FileService,
     name::FileName,
     ownership::{OwnMarks, StorageOwner},
 };

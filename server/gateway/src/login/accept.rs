@@ -22,9 +22,9 @@ use tokio::{
 use tracing::{debug, warn};
 
 use super::{
+    LoginService,
     address_limit::AddressSlot,
     handshake::{self, hello_timeout_reason},
-    service::LoginService,
     trusted_proxies::{client_of_request, is_trusted},
 };
 use crate::{

@@ -10,7 +10,7 @@ use switchboard_api::{
         server_frame::Frame,
     },
     limits::TOKEN_BYTES_MAX,
-    v1::{DeviceRef, ItemStatus, SessionInfo, claim_request, claim_response},
+    v1::{DeviceRef, ItemStatus, Read, SessionInfo, claim_request, claim_response},
     validate,
 };
 use switchboard_sdk::Lease;
@@ -19,19 +19,18 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::{
-    device_number::{assign_number, is_number_free},
-    service::LoginService,
-};
+use super::LoginService;
 use crate::{
     clock::{now, unix_ms},
     connection::{ClaimedSession, CloseReason, ConnectionTable, DeviceConversation},
     connection_task::socket_failure_reason,
     gateway::{Gateway, RegisteredConnection},
-    limits::{CLAIM_RETRY_AFTER, CUT_OFF_RETRY_AFTER, LEGACY_PUSH_TOKEN_BYTES_MAX},
+    limits::{
+        CLAIM_RETRY_AFTER, CUT_OFF_RETRY_AFTER, LEGACY_PUSH_TOKEN_BYTES_MAX, NEW_DEVICE_NUMBERS,
+    },
     metrics::GatewayMetrics,
     sessions::{home_redirects::find_redirect, store_requests::SessionClaim},
-    tokens::{TokenGrant, TokenRefusal},
+    tokens::{TokenGrant, TokenRefusal, device_in_token},
     transport::{DeviceSocket, SocketError, SocketEvent},
 };
 
@@ -273,6 +272,22 @@ fn claim_failed_reason(gateway: &Gateway, code: Code) -> CloseReason {
     let spread = Duration::from_millis(gateway.connections.random_retry_after_ms());
     let retry_after = CLAIM_RETRY_AFTER + spread;
     CloseReason::error(code, "the store cannot accept the login now", retry_after)
+}
+
+/// Sets `hello.device` to the number in the token, or to a random one if the token has none.
+/// Returns true if the number is random. The caller verifies the token afterwards.
+fn assign_number(hello: &mut Hello) -> bool {
+    let named = device_in_token(&hello.token);
+    hello.device = named.unwrap_or_else(|| rand::random_range(NEW_DEVICE_NUMBERS));
+    named.is_none()
+}
+
+/// True if the store confirms that the user has no device with the number `hello.device`.
+async fn is_number_free(gateway: &Gateway, hello: &Hello) -> bool {
+    let located = gateway.store.client().locate(vec![hello.user.clone()], Read::Lease).await;
+    let devices = located.ok().and_then(|it| it.results.into_iter().next()).map(|it| it.devices);
+    // Every user has a device, so an empty list means that the look-up has failed.
+    devices.is_some_and(|devices| !devices.is_empty() && !devices.contains(&hello.device))
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use switchboard_api::{
 };
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
 
-use super::error::SocketError;
+use super::SocketError;
 use crate::limits::{CLOSE_DISCARDED_BYTES_MAX, READ_CHUNK_BYTES};
 
 #[derive(Debug)]

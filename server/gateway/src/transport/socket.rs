@@ -13,7 +13,7 @@ use std::{
 use switchboard_api::device::v1::{ClientFrame, ServerFrame};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::{delimited::DelimitedSocket, error::SocketError, websocket::WebSocket};
+use super::{SocketError, delimited::DelimitedSocket, websocket::WebSocket};
 
 /// What [`DeviceSocket::drive`] has completed.
 #[derive(Debug)]

@@ -22,7 +22,7 @@ use tokio_tungstenite::{
     },
 };
 
-use super::{byte_counting_stream::ByteCountingStream, error::SocketError};
+use super::{SocketError, byte_counting_stream::ByteCountingStream};
 use crate::limits::CLOSE_DISCARDED_BYTES_MAX;
 
 /// Size of the read buffer that a WebSocket holds even while it is idle.

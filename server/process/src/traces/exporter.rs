@@ -13,7 +13,7 @@ use hyper::{Request, Uri, header};
 use switchboard_transport::Backoff;
 use tokio::runtime::Runtime;
 
-use super::{ended_span::EndedSpan, otlp};
+use super::otlp::{self, EndedSpan};
 use crate::{
     http_client::{HttpClient, describe_status, tls_config},
     limits::{

@@ -8,8 +8,8 @@ use std::{
 use parking_lot::Mutex;
 
 use super::{
-    ended_span::EndedSpan,
     exporter::{SpanExporter, dropped_spans},
+    otlp::EndedSpan,
 };
 
 static SINK: OnceLock<SpanSink> = OnceLock::new();

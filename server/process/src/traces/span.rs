@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use super::{ended_span::EndedSpan, sink::SpanSink, traced_item::TracedItem};
+use super::{otlp::EndedSpan, sink::SpanSink, traced_item::TracedItem};
 
 /// The outcome of a span that is dropped without an answer, for example with its connection.
 const UNANSWERED: &str = "UNANSWERED";

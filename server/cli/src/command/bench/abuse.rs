@@ -8,8 +8,8 @@ use switchboard_gateway::BudgetsConfig;
 use switchboard_loadgen::abuse::{AbuseOptions, run_abuse};
 use switchboard_output::{CommandError, OutputFormat};
 
+use super::args::TokenArgs;
 use super::load_error;
-use super::tokens::TokenArgs;
 use super::write_and_print_report;
 use crate::command::store_client::StoreArgs;
 

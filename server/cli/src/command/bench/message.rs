@@ -8,8 +8,8 @@ use switchboard_loadgen::bench::{MessageOptions, bench_message};
 use switchboard_output::{CommandError, OutputFormat};
 
 use super::args::LoadArgs;
+use super::args::TokenArgs;
 use super::load_error;
-use super::tokens::TokenArgs;
 use crate::command::store_client::StoreArgs;
 
 /// Timeout for asking the store for the list of servers whose CPU time is reported.

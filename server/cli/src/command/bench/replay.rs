@@ -6,8 +6,8 @@ use clap::Args;
 use switchboard_loadgen::replay::{Corpus, ReplayOptions, read_corpus, run_replay, write_corpus};
 use switchboard_output::{CommandError, ErrorContext, OutputFormat};
 
+use super::args::TokenArgs;
 use super::load_error;
-use super::tokens::TokenArgs;
 use super::write_and_print_report;
 
 /// Replay recorded conversations between connected devices, and check that no message is lost

@@ -7,7 +7,7 @@ use switchboard_device::GatewayAddress;
 use switchboard_loadgen::storm::{CrowdOptions, StormOptions, run_storm, run_worker};
 use switchboard_output::{CommandError, OutputFormat};
 
-use super::tokens::TokenArgs;
+use super::args::TokenArgs;
 use super::{load_error, worker_arguments, write_and_print_report};
 use crate::command::store_client::StoreArgs;
 
