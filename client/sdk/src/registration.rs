@@ -135,15 +135,20 @@ impl Registration {
     ) -> Result<Self, Error> {
         let request =
             RegisterRequest { name: name.into(), address: address.into(), kind: kind.into() };
+        Self::start_task(client, request, Box::new(load))
+    }
+
+    /// Not generic, so that the task is compiled once.
+    fn start_task(
+        client: Client,
+        request: RegisterRequest,
+        load: Box<dyn Fn() -> Load + Send + Sync>,
+    ) -> Result<Self, Error> {
         validate::register(&request)?;
         let (sender, lease) = watch::channel(Lease::NONE);
         let stop = CancellationToken::new();
-        let registration = RegistrationTask {
-            core: client.core().clone(),
-            request,
-            load: Box::new(load),
-            lease: sender,
-        };
+        let registration =
+            RegistrationTask { core: client.core().clone(), request, load, lease: sender };
         let stopped = stop.clone();
         let task = tokio::spawn(async move {
             let client_stop = registration.core.stop.clone();

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use tonic::transport::{Channel, Error};
 
 use crate::Credentials;
@@ -66,10 +67,17 @@ impl Endpoint {
     /// # Errors
     /// If the process cannot be reached, or if one process refuses the certificate of the other.
     pub async fn connect(&self) -> Result<Channel, Error> {
-        match self.credentials.connector() {
-            Some(connector) => self.endpoint.connect_with_connector(connector).await,
-            None => self.endpoint.connect().await,
-        }
+        self.connect_boxed().await
+    }
+
+    /// Without the box, each crate that connects would compile the HTTP/2 client again.
+    fn connect_boxed(&self) -> BoxFuture<'_, Result<Channel, Error>> {
+        Box::pin(async {
+            match self.credentials.connector() {
+                Some(connector) => self.endpoint.connect_with_connector(connector).await,
+                None => self.endpoint.connect().await,
+            }
+        })
     }
 
     /// Returns a channel that connects at its first use, and again after a failure.

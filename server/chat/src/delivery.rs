@@ -20,7 +20,7 @@ use switchboard_api::v1::{
     ConnectionRef, GatewayInfo, RelayedItem, deliver_request::Push, enqueue_request,
     enqueue_response,
 };
-use switchboard_process::event_loops;
+use switchboard_process::{event_loops, tasks::spawn_until};
 use switchboard_transport::{Credentials, InProcessNetwork};
 use tokio::{sync::watch, time::timeout};
 use tokio_util::sync::CancellationToken;
@@ -65,10 +65,10 @@ impl PushDispatcher {
             local,
             metrics: Arc::new(PushMetrics::new()),
             notifier,
-            stop: stop.clone(),
+            stop,
         });
         let watching = dispatcher.clone();
-        tokio::spawn(async move { stop.run_until_cancelled(watching.watch_gateways()).await });
+        spawn_until(&dispatcher.stop, async move { watching.watch_gateways().await });
         dispatcher
     }
 

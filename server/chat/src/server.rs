@@ -12,6 +12,7 @@ use switchboard_process::{
     grpc::{AcceptedCallers, GrpcOptions, GrpcServer, ReflectionError},
     http,
     metrics::report_health,
+    tasks::{spawn, spawn_until},
     tls::CredentialsError,
 };
 use switchboard_sdk::{Alarms, Client, ClientOptions, Lease, Load, Registration};
@@ -124,7 +125,7 @@ fn launch(config: &ChatConfig, local: &InProcessNetwork) -> Result<ChatServer, C
     let http_address = http::serve(http_listener, &readiness, Default::default(), &shutdown)?;
     let alarms = store.alarms();
     let health = report_health("chat", readiness.clone(), move || alarms.names());
-    tokio::spawn(stop.clone().run_until_cancelled_owned(health));
+    spawn_until(&stop, health);
     let notifier = Notifier::start(&config.push, store.clone(), &stop)?;
     let events = EventWebhook::start(config)?;
     let gateways = store.watch_gateways(Kind::Gateway);
@@ -136,12 +137,15 @@ fn launch(config: &ChatConfig, local: &InProcessNetwork) -> Result<ChatServer, C
         stop.clone(),
     );
     let inbound = Arc::default();
-    tokio::spawn(stop.clone().run_until_cancelled_owned(report_unreachable(
-        store.alarms(),
-        advertise.clone(),
-        dispatcher.clone(),
-        Arc::clone(&inbound),
-    )));
+    spawn_until(
+        &stop,
+        report_unreachable(
+            store.alarms(),
+            advertise.clone(),
+            dispatcher.clone(),
+            Arc::clone(&inbound),
+        ),
+    );
     let router = Router::new(
         config,
         store.clone(),
@@ -160,7 +164,7 @@ fn launch(config: &ChatConfig, local: &InProcessNetwork) -> Result<ChatServer, C
     let registration = Registration::start(store, &name, &advertise, Kind::Chat, Load::default)?;
     let lease = registration.lease();
     let update = update_readiness(lease.clone(), readiness, stop.clone());
-    tokio::spawn(update);
+    spawn(update);
     Ok(ChatServer {
         grpc_address,
         http_address,

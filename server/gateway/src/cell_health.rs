@@ -11,6 +11,7 @@ use std::sync::{
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream::FuturesUnordered};
 use switchboard_api::v1::{ItemStatus, Read};
+use switchboard_process::tasks::spawn_until;
 use switchboard_sdk::{Client, Error, Lane, LocatedUsers, PerLane};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
@@ -42,7 +43,7 @@ impl CellHealth {
             if lane != Lane::HOME {
                 let client = asking.clone();
                 let running = probe.clone().run(move || ask_cell(client.clone(), lane));
-                tokio::spawn(stop.clone().run_until_cancelled_owned(running));
+                spawn_until(&stop, running);
             }
             probe
         });

@@ -20,7 +20,6 @@ use switchboard_api::device::v1::{
 };
 use switchboard_process::event_loops::spawn_connection;
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
     task::coop::consume_budget,
     time::{Sleep, sleep_until, timeout},
 };
@@ -42,8 +41,8 @@ use crate::{
 };
 
 /// Everything that the gateway holds for a connected device.
-struct ConnectionTask<S> {
-    socket: DeviceSocket<S>,
+struct ConnectionTask {
+    socket: DeviceSocket,
     registration: RegisteredConnection,
     state: ConnectionState,
     throttle: ReadThrottle,
@@ -58,8 +57,8 @@ struct ConnectionTask<S> {
 ///
 /// The connection gets a new task, because reusing the login task would keep the memory of the
 /// login's future allocated.
-pub(crate) fn spawn<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
-    socket: DeviceSocket<S>,
+pub(crate) fn spawn(
+    socket: DeviceSocket,
     registration: RegisteredConnection,
     conversation: Box<DeviceConversation>,
     guard: impl Send + 'static,
@@ -84,10 +83,7 @@ pub(crate) fn spawn<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
 }
 
 /// Sends the last frame to the device and closes the socket.
-pub(crate) async fn close<S: AsyncRead + AsyncWrite + Unpin + Send>(
-    socket: &mut DeviceSocket<S>,
-    reason: CloseReason,
-) {
+pub(crate) async fn close(socket: &mut DeviceSocket, reason: CloseReason) {
     match &reason {
         CloseReason::Redirect { reason, .. } => GatewayMetrics::count_redirect(*reason),
         CloseReason::Home(_) => GatewayMetrics::count_redirect(Reason::Home),
@@ -116,7 +112,7 @@ async fn wait_for(timer: Option<Pin<Box<Sleep>>>) {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
+impl ConnectionTask {
     fn gateway(&self) -> &Arc<Gateway> {
         &self.registration.gateway
     }

@@ -3,6 +3,7 @@
 use std::{io, sync::Arc, time::Duration};
 
 use switchboard_api::v1::{DeviceRef, ItemStatus, SessionInfo};
+use switchboard_process::tasks::spawn_tracked;
 use switchboard_sdk::{Client, Lease};
 use switchboard_transport::InProcessNetwork;
 use tokio::sync::{Notify, watch};
@@ -200,7 +201,7 @@ impl RegisteredConnection {
         // Without the release, the device would count as connected, and no chat would wake it up.
         // So this release waits while the queue is full.
         let store = gateway.store.clone();
-        gateway.tasks.spawn(async move {
+        spawn_tracked(&gateway.tasks, async move {
             store.release(session, done).await;
             drop(self);
         });

@@ -21,7 +21,7 @@ use parking_lot::RwLock;
 use switchboard_api::v1::{
     ConnectionChange, DeviceRef, GatewayInfo, RelayedItem, register_request::Kind,
 };
-use switchboard_process::event_loops;
+use switchboard_process::{event_loops, tasks::spawn};
 use switchboard_sdk::Client;
 use switchboard_transport::{Credentials, InProcessNetwork, KeepAlive, endpoint};
 use tokio::{runtime::Handle, sync::Notify};
@@ -71,7 +71,7 @@ impl ChatStreams {
             Arc::new(Self { streams: RwLock::default(), broken, metrics, credentials, local });
         let mut chats = client.watch_gateways(Kind::Chat);
         let watching = streams.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             let mut running = HashMap::new();
             loop {
                 let list = chats.borrow_and_update().clone();

@@ -13,6 +13,7 @@ use switchboard_process::{
     grpc::{AcceptedCallers, GrpcOptions, GrpcServer, ReflectionError},
     http,
     metrics::{report_at_scrapes, report_health},
+    tasks::{spawn_tracked, spawn_until},
 };
 use switchboard_sdk::{Client, ClientOptions, Lease, Load, Registration};
 use switchboard_transport::InProcessNetwork;
@@ -182,21 +183,16 @@ fn spawn_background_tasks(gateway: &Gateway, client: Client, stop: &Cancellation
 fn accept_devices(gateway: &Arc<Gateway>, listeners: Listeners, stop: &CancellationToken) {
     let login = LoginService::new(gateway.clone());
     for listener in listeners.tcp {
-        gateway.tasks.spawn(accept_tcp(login.clone(), listener));
+        spawn_tracked(&gateway.tasks, accept_tcp(login.clone(), listener));
     }
     if let Some(endpoint) = listeners.quic {
-        gateway.tasks.spawn(accept_quic(login, endpoint));
+        spawn_tracked(&gateway.tasks, accept_quic(login, endpoint));
     }
     if let Some(identity) = listeners.identity {
         let interval = Duration::from_millis(gateway.config.tls_reload_ms);
         spawn_until(stop, identity.clone().reload_on_change(interval));
         spawn_until(stop, report_at_scrapes(move || GatewayMetrics::report_expiry(&identity)));
     }
-}
-
-fn spawn_until(stop: &CancellationToken, task: impl Future<Output = ()> + Send + 'static) {
-    let stop = stop.clone();
-    tokio::spawn(async move { stop.run_until_cancelled(task).await });
 }
 
 /// Builds the gRPC server with the services that chat processes and operators call.

@@ -11,6 +11,7 @@
 
 mod byte_counting_stream;
 mod delimited;
+mod device_stream;
 mod listeners;
 mod proxy_header;
 mod quic;
@@ -20,6 +21,7 @@ mod upgrade;
 mod websocket;
 
 pub(crate) use self::{
+    device_stream::DeviceStream,
     listeners::{Listener, ListenerProtocol, Listeners, require_loopback},
     proxy_header::read_proxy_header,
     socket::{DeviceSocket, SocketEvent},
@@ -30,7 +32,7 @@ pub(crate) use self::{
 use std::io;
 
 use switchboard_api::{device::v1::error::Code, frame::FrameError, limits::DEVICE_FRAME_BYTES_MAX};
-use tokio_tungstenite::tungstenite::{CapacityError, Error as WebSocketError};
+use tokio_tungstenite::tungstenite::{Error as WebSocketError, error::CapacityError};
 
 /// Why a socket cannot be used any more.
 #[derive(Debug, thiserror::Error)]

@@ -8,6 +8,7 @@ use std::{error::Error, io::Read as _, sync::Arc, time::Duration};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use flate2::read::MultiGzDecoder;
+use futures::future::BoxFuture;
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::{
     Method, Request, Response, StatusCode, Uri,
@@ -102,14 +103,17 @@ impl HttpClient {
     ///
     /// # Errors
     /// See [`HttpClientError`].
-    pub async fn send(
+    pub fn send(
         &self,
         request: Request<Full<Bytes>>,
         time_limit: Duration,
         body_bytes_max: usize,
-    ) -> Result<Response<Option<Bytes>>, HttpClientError> {
-        let exchange = Box::pin(self.follow_redirects(request, body_bytes_max));
-        timeout(time_limit, exchange).await.unwrap_or(Err(HttpClientError::Timeout(time_limit)))
+    ) -> BoxFuture<'_, Result<Response<Option<Bytes>>, HttpClientError>> {
+        // Without the box, each crate that awaits this would compile the HTTP client again.
+        Box::pin(async move {
+            let exchange = timeout(time_limit, self.follow_redirects(request, body_bytes_max));
+            exchange.await.unwrap_or(Err(HttpClientError::Timeout(time_limit)))
+        })
     }
 
     async fn follow_redirects(

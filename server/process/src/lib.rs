@@ -7,7 +7,7 @@
 //! - [`http_client`] sends requests to other servers. [`url`] checks their URLs.
 //! - [`FileChanges`] tells when files have to be read again.
 //! - [`Readiness`] says whether a server can serve, for health checks over HTTP and gRPC.
-//! - [`Shutdown`] handles signals and ends a server gracefully.
+//! - [`Shutdown`] handles signals and ends a server gracefully. [`tasks`] starts background tasks.
 //! - [`open_files`] raises the limit of open files.
 //! - [`telemetry`] writes logs to standard error. [`metrics`] collects metrics for Prometheus.
 //! - [`traces`] follows single messages through all processes.
@@ -34,6 +34,7 @@ pub mod open_files;
 mod readiness;
 pub mod shared_settings;
 mod shutdown;
+pub mod tasks;
 pub mod telemetry;
 pub mod tls;
 pub mod traces;

@@ -2,6 +2,7 @@
 
 use std::{future::Future, time::Duration};
 
+use futures::FutureExt as _;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     task::JoinHandle,
@@ -11,7 +12,7 @@ use tokio_util::{
     task::{TaskTracker, task_tracker::TaskTrackerToken},
 };
 
-use crate::{limits::SHUTDOWN_MAX, telemetry};
+use crate::{limits::SHUTDOWN_MAX, tasks::spawn_boxed_tracked, telemetry};
 
 /// The exit code if the shutdown takes longer than [`SHUTDOWN_MAX`].
 const EXIT_TIMEOUT: i32 = 1;
@@ -63,13 +64,9 @@ impl Shutdown {
         self.token.cancelled()
     }
 
-    /// Spawns a task that [`Shutdown::drain`] waits for.
-    pub fn spawn<F>(&self, task: F) -> JoinHandle<F::Output>
-    where
-        F: Future + Send + 'static,
-        F::Output: Send + 'static,
-    {
-        self.tasks.spawn(task)
+    /// Spawns a task that [`Shutdown::drain`] waits for. Its output is dropped.
+    pub fn spawn(&self, task: impl Future + Send + 'static) -> JoinHandle<()> {
+        spawn_boxed_tracked(&self.tasks, Box::pin(task.map(drop)))
     }
 
     /// Returns a guard. [`Shutdown::drain`] waits until the guard is dropped.

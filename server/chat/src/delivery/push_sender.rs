@@ -6,6 +6,7 @@ use std::sync::{
 };
 
 use futures::StreamExt as _;
+use metrics::{Counter, counter, describe_counter};
 use switchboard_api::{
     limits::GRPC_MESSAGE_BYTES_MAX,
     v1::{
@@ -20,7 +21,6 @@ use switchboard_transport::{
 use tokio::time::{Instant, sleep};
 use tonic::{Status, transport::Channel};
 use tracing::{debug, warn};
-use {Counter, counter, describe_counter};
 
 use super::{
     push::begin_span,

@@ -13,7 +13,7 @@ use serde::Serialize;
 use switchboard_api::v1::{
     ConnectionChange, DeviceRef, ItemStatus, enqueue_request, enqueue_response,
 };
-use switchboard_process::{http_client::tls_config, telemetry::LogThrottle};
+use switchboard_process::{http_client::tls_config, tasks::spawn_tracked, telemetry::LogThrottle};
 use tokio::{
     sync::mpsc::{self, error::TrySendError},
     time::timeout,
@@ -95,7 +95,7 @@ impl EventWebhook {
         let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
         let sender = open_sender(config, url, path, shutdown.clone())?;
         let (queue, events) = mpsc::channel(EVENTS_QUEUED_MAX);
-        tasks.spawn(send_events(events, sender, shutdown.clone()));
+        spawn_tracked(&tasks, send_events(events, sender, shutdown.clone()));
         let dropped = outcome_counter("dropped");
         let throttle = LogThrottle::new(REQUEST_WARNING_INTERVAL);
         Ok(Some(Arc::new(Self { queue, dropped, throttle, shutdown, tasks })))

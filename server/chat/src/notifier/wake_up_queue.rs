@@ -2,6 +2,7 @@
 
 use std::{future::Future, sync::Arc};
 
+use switchboard_process::tasks::spawn_tracked;
 use tokio::sync::{
     Semaphore,
     mpsc::{self, error::TrySendError},
@@ -29,7 +30,7 @@ impl<T: Send + 'static> WakeUpQueue<T> {
     {
         let (sender, mut queue) = mpsc::channel(WAKE_UPS_QUEUED_MAX);
         let tracker = tasks.clone();
-        tasks.spawn(async move {
+        spawn_tracked(tasks, async move {
             let permits = Arc::new(Semaphore::new(in_flight_max));
             // A batch is taken only when it can be sent. So batches grow while the server is slow.
             while let Ok(permit) = permits.clone().acquire_owned().await {
@@ -38,7 +39,7 @@ impl<T: Send + 'static> WakeUpQueue<T> {
                     return;
                 }
                 let request = send(batch);
-                tracker.spawn(async move {
+                spawn_tracked(&tracker, async move {
                     request.await;
                     drop(permit);
                 });

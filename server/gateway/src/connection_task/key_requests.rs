@@ -13,11 +13,9 @@ use switchboard_api::{
     v1::{DeviceRef, ItemStatus},
     validate,
 };
+use switchboard_process::tasks::spawn;
 use switchboard_sdk::{Error as StoreError, Lane};
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    sync::OwnedSemaphorePermit,
-};
+use tokio::sync::OwnedSemaphorePermit;
 
 use super::ConnectionTask;
 use crate::{
@@ -31,7 +29,7 @@ use crate::{
     user_limits::Demand,
 };
 
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
+impl ConnectionTask {
     /// Answers a key request in a background task.
     pub(super) fn answer_key_request(&mut self, request: KeyRequest) {
         let KeyRequest { id, request } = request;
@@ -54,7 +52,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
             }
         };
         let (gateway, may_reset) = (self.gateway().clone(), self.registration.may_reset);
-        tokio::spawn(async move {
+        spawn(async move {
             let response = tokio::select! {
                 response = ask_store(&gateway, handle.device_ref(), may_reset, request) => response,
                 () = gateway.cells.wait_until_cut_off(lane) => Ok(build_cut_off_response()),

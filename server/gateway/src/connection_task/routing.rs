@@ -6,7 +6,6 @@ use switchboard_api::{
     device::v1 as device,
     v1::{ConnectionRef, RelayedItem},
 };
-use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::ConnectionTask;
 use crate::{
@@ -15,7 +14,7 @@ use crate::{
     sessions::receipt_relay::{build_receipt, deliver_relayed},
 };
 
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
+impl ConnectionTask {
     pub(super) fn route_sends(&mut self, sends: Vec<(u64, device::Send)>) {
         let handle = self.handle();
         let with_reply = |(id, send)| (PendingReply::new(handle.clone(), id), send);

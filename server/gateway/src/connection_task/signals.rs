@@ -8,12 +8,11 @@ use switchboard_api::{
     v1::ItemStatus,
     validate,
 };
-use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::ConnectionTask;
 use crate::{clock::now, connection::CloseReason, limits::SIGNAL_WRITE_QUEUE_BYTES_MAX};
 
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
+impl ConnectionTask {
     /// Passes on a signal of the device. The device gets no answer, so it does not learn whether
     /// the recipient is connected. An invalid signal ends the connection.
     pub(super) fn relay_signal(&mut self, signal: &SendSignal) -> Result<(), CloseReason> {

@@ -9,7 +9,7 @@ use switchboard_api::{
     device::v1::{Error, Hello, Renewed, ServerFrame, error::Code, server_frame::Frame},
     v1::DeviceRef,
 };
-use tokio::io::{AsyncRead, AsyncWrite};
+use switchboard_process::tasks::spawn;
 
 use super::ConnectionTask;
 use crate::{
@@ -19,7 +19,7 @@ use crate::{
     user_limits::Demand,
 };
 
-impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
+impl ConnectionTask {
     /// Checks a new token in a background task. Only one renewal runs at a time, and each counts
     /// against the device's send rate limit.
     pub(super) fn renew_token(&mut self, token: String) {
@@ -34,7 +34,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send> ConnectionTask<S> {
         }
         self.is_renewing_token = true;
         let (gateway, handle) = (self.gateway().clone(), self.handle().clone());
-        tokio::spawn(async move {
+        spawn(async move {
             let DeviceRef { user, device } = handle.device_ref();
             let hello = Hello { user, device, token, ..Hello::default() };
             handle.complete_token_check(gateway.tokens.check(&hello).await);

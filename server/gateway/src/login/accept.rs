@@ -13,9 +13,9 @@ use std::{
 use quinn::{Endpoint, Incoming, VarInt};
 use rustls::ServerConfig;
 use switchboard_api::device::v1::error::Code;
-use switchboard_process::event_loops;
+use switchboard_process::{event_loops, tasks::spawn_tracked};
 use tokio::{
-    io::{AsyncRead, AsyncWrite, join},
+    io::join,
     net::TcpStream,
     time::{Instant, sleep, timeout, timeout_at},
 };
@@ -32,7 +32,10 @@ use crate::{
     connection_task,
     limits::{ACCEPT_RETRY_PAUSE, CLOSE_TIMEOUT, TCP_UNSENT_BYTES_MAX},
     metrics::GatewayMetrics,
-    transport::{DeviceSocket, Listener, ListenerProtocol, TlsStream, read_proxy_header, upgrade},
+    transport::{
+        DeviceSocket, DeviceStream, Listener, ListenerProtocol, TlsStream, read_proxy_header,
+        upgrade,
+    },
 };
 
 /// The first bytes of a WebSocket handshake. No frame of the device protocol begins with them,
@@ -92,9 +95,11 @@ async fn handle_tcp_connection(
     };
     match protocol {
         ListenerProtocol::Tcp => {
-            log_in(login, DeviceSocket::delimited(stream), client, hello_deadline).await;
+            let socket = DeviceSocket::delimited(DeviceStream::Tcp(stream));
+            log_in(login, socket, client, hello_deadline).await;
         }
         ListenerProtocol::WebSocket => {
+            let stream = DeviceStream::Tcp(stream);
             Box::pin(handle_websocket_connection(login, stream, client, hello_deadline)).await;
         }
         ListenerProtocol::Tls(config) => {
@@ -143,7 +148,7 @@ async fn handle_tls_connection(
 ) {
     let address = client.ip;
     let mut stream = match timeout_at(hello_deadline, TlsStream::accept(stream, config)).await {
-        Ok(Ok(stream)) => stream,
+        Ok(Ok(stream)) => Box::new(stream),
         Ok(Err(error)) => return debug!(%address, %error, "TLS handshake failed"),
         Err(_) => return debug!(%address, "TLS handshake timed out"),
     };
@@ -154,11 +159,12 @@ async fn handle_tls_connection(
                 return debug!(%address, %error, "TLS connection ended before its login");
             }
             Err(_) => {
-                let mut socket = DeviceSocket::delimited(stream);
+                let mut socket = DeviceSocket::delimited(DeviceStream::Tls(stream));
                 let reason = hello_timeout_reason(login.hello_timeout());
                 return connection_task::close(&mut socket, reason).await;
             }
         };
+    let stream = DeviceStream::Tls(stream);
     if is_http {
         handle_websocket_connection(login, stream, client, hello_deadline).await;
     } else {
@@ -166,9 +172,9 @@ async fn handle_tls_connection(
     }
 }
 
-async fn handle_websocket_connection<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
+async fn handle_websocket_connection(
     login: &Arc<LoginService>,
-    mut stream: S,
+    mut stream: DeviceStream,
     mut client: ClientAddress,
     hello_deadline: Instant,
 ) {
@@ -200,10 +206,9 @@ pub(crate) async fn accept_quic(login: Arc<LoginService>, endpoint: Endpoint) {
         };
         let Some(incoming) = incoming else { break };
         let task_login = login.clone();
-        login
-            .gateway
-            .tasks
-            .spawn(async move { handle_quic_connection(&task_login, incoming).await });
+        spawn_tracked(&login.gateway.tasks, async move {
+            handle_quic_connection(&task_login, incoming).await
+        });
     }
     endpoint.set_server_config(None);
 }
@@ -234,14 +239,14 @@ async fn handle_quic_connection(login: &Arc<LoginService>, incoming: Incoming) {
     };
     // The stream keeps the connection open after `connection` is dropped.
     let client = ClientAddress { ip, slot, lacks_proxy_header: false };
-    let socket = DeviceSocket::delimited(join(receive, send));
+    let socket = DeviceSocket::delimited(DeviceStream::Quic(Box::new(join(receive, send))));
     log_in(login, socket, client, hello_deadline).await;
 }
 
 /// Logs a device in and starts its connection's task, or tells the device why it is refused.
-async fn log_in<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
+async fn log_in(
     login: &Arc<LoginService>,
-    mut socket: DeviceSocket<S>,
+    mut socket: DeviceSocket,
     client: ClientAddress,
     hello_deadline: Instant,
 ) {

@@ -14,10 +14,7 @@ use switchboard_api::{
     validate,
 };
 use switchboard_sdk::Lease;
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    time::{Instant, timeout_at},
-};
+use tokio::time::{Instant, timeout_at};
 
 use super::LoginService;
 use crate::{
@@ -36,9 +33,9 @@ use crate::{
 
 /// Logs a device in, if its Hello arrives by `hello_deadline`. The Welcome frame is only queued,
 /// not written.
-pub(super) async fn log_in<S: AsyncRead + AsyncWrite + Unpin + Send>(
+pub(super) async fn log_in(
     login: &LoginService,
-    socket: &mut DeviceSocket<S>,
+    socket: &mut DeviceSocket,
     hello_deadline: Instant,
 ) -> Result<(RegisteredConnection, Box<DeviceConversation>), CloseReason> {
     let mut hello = read_hello(login, socket, hello_deadline).await?;
@@ -70,9 +67,9 @@ fn token_refused_reason(refusal: TokenRefusal) -> CloseReason {
     CloseReason::error(refusal.code(), refusal.to_string(), refusal.retry_after())
 }
 
-async fn read_hello<S: AsyncRead + AsyncWrite + Unpin + Send>(
+async fn read_hello(
     login: &LoginService,
-    socket: &mut DeviceSocket<S>,
+    socket: &mut DeviceSocket,
     deadline: Instant,
 ) -> Result<Hello, CloseReason> {
     match timeout_at(deadline, read_first_frame(socket)).await {
@@ -92,8 +89,8 @@ pub(super) fn hello_timeout_reason(limit: Duration) -> CloseReason {
     CloseReason::error(Code::HandshakeTimeout, message, Duration::ZERO)
 }
 
-async fn read_first_frame<S: AsyncRead + AsyncWrite + Unpin + Send>(
-    socket: &mut DeviceSocket<S>,
+async fn read_first_frame(
+    socket: &mut DeviceSocket,
 ) -> Result<Option<client_frame::Frame>, SocketError> {
     loop {
         match socket.drive(true).await? {
@@ -106,11 +103,11 @@ async fn read_first_frame<S: AsyncRead + AsyncWrite + Unpin + Send>(
     }
 }
 
-async fn claim_session<S: AsyncRead + AsyncWrite + Unpin + Send>(
+async fn claim_session(
     login: &LoginService,
     hello: Hello,
     token: TokenGrant,
-    socket: &mut DeviceSocket<S>,
+    socket: &mut DeviceSocket,
 ) -> Result<(RegisteredConnection, Box<DeviceConversation>), CloseReason> {
     let gateway = &login.gateway;
     let lease = current_lease(gateway)?;

@@ -17,6 +17,7 @@ use switchboard_api::{
         chat_service_client::ChatServiceClient,
     },
 };
+use switchboard_process::tasks::spawn;
 use switchboard_sdk::Lane;
 use switchboard_transport::{
     Backoff, Credentials, InProcessNetwork, IncomingMessages, RequestSource, for_each_response,
@@ -98,7 +99,7 @@ impl ChatStream {
         stream.source.with_queue(RouteQueue::open);
         let running = stream.clone();
         // No `on_break` is needed: if the chat process dies, the home cell's stream reports that.
-        tokio::spawn(async move { running.run(|| {}).await });
+        spawn(async move { running.run(|| {}).await });
         stream
     }
 

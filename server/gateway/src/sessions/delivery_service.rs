@@ -14,7 +14,7 @@ use switchboard_api::v1::{
     deliver_request::{AccessChanged, KeysLow, Push, Revoked},
     release_request,
 };
-use switchboard_process::event_loops;
+use switchboard_process::{event_loops, tasks::spawn};
 use switchboard_transport::{InboundStreams, IncomingMessages, LocalStream};
 use tokio::sync::{Notify, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -72,7 +72,7 @@ impl DeliveryServer {
         let chat_stream_ended = self.chat_stream_ended.clone();
         let (chat_streams, limits) = (self.chat_streams.clone(), self.user_limits.clone());
         let stream = self.streams.opened();
-        tokio::spawn(async move {
+        spawn(async move {
             // Returns whether the stream broke.
             let serve = async {
                 let mut held = HeldResponses::default();

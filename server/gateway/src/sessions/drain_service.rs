@@ -19,6 +19,7 @@ use switchboard_api::{
     device::v1::redirect::Reason,
     v1::{DrainRequest, DrainResponse},
 };
+use switchboard_process::tasks::spawn;
 use tokio::{sync::mpsc, time::interval};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -57,7 +58,7 @@ impl DrainServer {
         }
         let (progress, responses) = mpsc::channel(1);
         let (connections, state) = (self.connections.clone(), self.state.clone());
-        tokio::spawn(async move { drain(&connections, &state, rate_per_s, &progress).await });
+        spawn(async move { drain(&connections, &state, rate_per_s, &progress).await });
         Ok(ReceiverStream::new(responses))
     }
 }

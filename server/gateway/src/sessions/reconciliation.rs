@@ -18,6 +18,7 @@ use switchboard_api::{
     shard_of,
     v1::{ItemStatus, SessionChangesRequest, session_changes_request, stat_request, stat_response},
 };
+use switchboard_process::tasks::spawn;
 use switchboard_sdk::{Client, Lane, Lease};
 use tokio::{
     sync::{Notify, watch},
@@ -141,7 +142,7 @@ impl Reconciler {
             self.other_cells.entry(lane).or_insert_with(|| {
                 mailboxes += guests.len();
                 let tails = self.tails.clone();
-                AbortOnDropHandle::new(tokio::spawn(async move {
+                AbortOnDropHandle::new(spawn(async move {
                     for batch in guests.chunks(BATCH_ITEMS_MAX) {
                         tails.read(batch, false).await;
                     }

@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use switchboard_api::v1::{
     DeliverRequest, GatewayInfo, SessionInfo, deliver_request::Replaced, register_request::Kind,
 };
+use switchboard_process::tasks::spawn;
 use switchboard_sdk::Client;
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -35,7 +36,7 @@ impl ReplacementNotifier {
         let (queue, mut notices) = mpsc::channel(NOTICES_QUEUED_MAX);
         let mut gateways = client.watch_gateways(Kind::Gateway);
         let credentials = client.credentials().clone();
-        tokio::spawn(async move {
+        spawn(async move {
             let send_notices = async {
                 let mut peers: HashMap<String, mpsc::Sender<Replaced>> = HashMap::new();
                 let mut batch = Vec::new();
@@ -74,7 +75,7 @@ impl ReplacementNotifier {
 /// Sends notices to another gateway until the returned queue is dropped.
 fn start_sender(mut peer: PeerGateway) -> mpsc::Sender<Replaced> {
     let (queue, mut notices) = mpsc::channel(NOTICES_QUEUED_MAX);
-    tokio::spawn(async move {
+    spawn(async move {
         let mut batch = Vec::new();
         while notices.recv_many(&mut batch, NOTICES_BATCH_MAX).await > 0 {
             let replaced = std::mem::take(&mut batch);

@@ -13,6 +13,7 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use switchboard_api::v1::{ConnectionChange, DeviceRef};
+use switchboard_process::tasks::spawn;
 use tokio::{sync::mpsc, time::sleep};
 use tokio_util::sync::CancellationToken;
 
@@ -41,7 +42,7 @@ impl<T: Send + 'static> ReportQueue<T> {
         send: impl Fn(&mut Vec<T>) -> bool + Send + Sync + 'static,
     ) -> Self {
         let (queue, mut reports) = mpsc::channel(REPORTS_QUEUED_MAX);
-        tokio::spawn(async move {
+        spawn(async move {
             let send_reports = async {
                 let mut batch = Vec::new();
                 while reports.recv_many(&mut batch, ROUTE_ITEMS_MAX).await > 0 {

@@ -5,6 +5,7 @@
 
 use std::{future::Future, sync::Arc};
 
+use switchboard_process::tasks::spawn_until;
 use tokio::{
     sync::{Semaphore, mpsc},
     time::sleep,
@@ -30,16 +31,13 @@ where
 {
     /// Starts the task that passes batches to `send`. `send` must return one result for each item,
     /// in order. Items without a result get `missing_result`.
-    pub(super) fn start<C, F>(send: C, missing_result: fn() -> R, stop: CancellationToken) -> Self
+    pub(super) fn start<C, F>(send: C, missing_result: fn() -> R, stop: &CancellationToken) -> Self
     where
         C: Fn(Vec<I>) -> F + Send + Sync + 'static,
         F: Future<Output = Vec<R>> + Send + 'static,
     {
         let (queue, items) = mpsc::channel(BATCH_QUEUE_MAX);
-        tokio::spawn(async move {
-            let batching = send_batches(items, Arc::new(send), missing_result);
-            let _ = stop.run_until_cancelled(batching).await;
-        });
+        spawn_until(stop, send_batches(items, Arc::new(send), missing_result));
         Self { queue }
     }
 
@@ -109,7 +107,7 @@ mod tests {
                 async move { items.iter().take(items.len() - 1).map(|item| item * 2).collect() }
             },
             || 0,
-            CancellationToken::new(),
+            &CancellationToken::new(),
         );
         let mut results = Vec::new();
         for item in 1..=100_u32 {

@@ -17,6 +17,7 @@ use switchboard_api::{
         check_access_request, deliver_request, register_request::Kind,
     },
 };
+use switchboard_process::tasks::{spawn, spawn_until};
 use switchboard_sdk::{Client, Lease, PerLane};
 use tokio::{
     sync::{mpsc, watch},
@@ -69,7 +70,7 @@ impl SignalRelay {
                 metrics: counting.clone(),
                 peers: HashMap::new(),
             };
-            tokio::spawn(stop.clone().run_until_cancelled_owned(router.run(signals)));
+            spawn_until(&stop, router.run(signals));
             queue
         });
         Self { client: client.clone(), queues, metrics }
@@ -170,7 +171,7 @@ impl SignalRouter {
         let queue = self.peers.entry(gateway.address.clone()).or_insert_with(|| {
             let (queue, signals) = mpsc::channel(SIGNALS_PER_GATEWAY_MAX);
             let peer = PeerGateway::new(gateway.address.clone(), self.client.credentials().clone());
-            tokio::spawn(forward_signals(peer, signals, self.metrics.clone()));
+            spawn(forward_signals(peer, signals, self.metrics.clone()));
             queue
         });
         if queue.try_send(signal).is_err() {

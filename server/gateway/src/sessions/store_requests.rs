@@ -63,18 +63,18 @@ impl LaneRequests {
         let start_acks = |wait_max| {
             let client = client.clone();
             let send = move |items| send_acks(client.clone(), items, wait_max);
-            RequestBatcher::start(send, || ItemStatus::Unavailable, stop.clone())
+            RequestBatcher::start(send, || ItemStatus::Unavailable, stop)
         };
         Self {
             claims: RequestBatcher::start(
                 move |claims| send_claims(claiming.clone(), claims),
                 || failed_claim(ItemStatus::Unavailable),
-                stop.clone(),
+                stop,
             ),
             releases: RequestBatcher::start(
                 move |items| send_releases(releasing.clone(), items),
                 || ItemStatus::Unavailable,
-                stop.clone(),
+                stop,
             ),
             acks: start_acks(Duration::ZERO),
             waiting_acks: start_acks(ack_wait_max),

@@ -13,7 +13,9 @@ use std::{
 use switchboard_api::device::v1::{ClientFrame, ServerFrame};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::{SocketError, delimited::DelimitedSocket, websocket::WebSocket};
+use super::{
+    SocketError, delimited::DelimitedSocket, device_stream::DeviceStream, websocket::WebSocket,
+};
 
 /// What [`DeviceSocket::drive`] has completed.
 #[derive(Debug)]
@@ -27,7 +29,7 @@ pub(crate) enum SocketEvent {
 }
 
 #[derive(Debug)]
-pub(crate) struct DeviceSocket<S>(Framing<S>);
+pub(crate) struct DeviceSocket<S = DeviceStream>(Framing<S>);
 
 #[derive(Debug)]
 enum Framing<S> {

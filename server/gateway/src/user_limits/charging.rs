@@ -10,6 +10,7 @@ use switchboard_api::{
     limits::ITEMS_PER_BATCH_MAX,
     v1::{ItemStatus, charge_request::Item},
 };
+use switchboard_process::tasks::spawn;
 use switchboard_sdk::Client;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 use tracing::debug;
@@ -31,7 +32,7 @@ pub(crate) async fn run(limits: Arc<UserLimits>, client: Client) {
         };
         if !items.is_empty() {
             // A user has at most one charge in flight, which bounds these tasks.
-            tokio::spawn(send(limits.clone(), client.clone(), items));
+            spawn(send(limits.clone(), client.clone(), items));
             sleep(URGENT_CHARGE_INTERVAL).await;
         }
     }
