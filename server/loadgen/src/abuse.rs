@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
 use clap::{Args, ValueEnum as _};
+use futures::future::LocalBoxFuture;
 use switchboard_api::device::v1::{ClientFrame, Hello, client_frame, server_frame};
 use switchboard_api::frame;
 use switchboard_sdk::Client;
@@ -63,35 +64,37 @@ pub struct AbuseOptions {
 }
 
 /// Runs both phases. `budgets` has the hourly amounts of the gateways, by the names of the settings.
-pub async fn run_abuse(
-    options: &AbuseOptions,
+pub fn run_abuse<'a>(
+    options: &'a AbuseOptions,
     tokens: LoginTokens,
-    store: &Client,
-    budgets: &BTreeMap<String, u64>,
-) -> Result<AbuseReport, LoadError> {
-    let population = Arc::new(Population {
-        gateways: options.gateways.tcp_addresses()?,
-        tokens,
-        run_id: random_id_prefix(),
-        accounts: options.accounts,
-        victims: options.victims,
-        ttl: options.calm + options.loud + 2 * ABUSE_DRAIN_TIMEOUT,
-    });
-    let mut activities = AbuseActivity::value_variants().to_vec();
-    activities.retain(|it| options.only.is_empty() || options.only.contains(it));
-    let friends = Friends::connect(population.clone()).await?;
-    let loud_at = Instant::now() + options.calm;
-    let end = loud_at + options.loud;
-    let loud_phase = async {
-        sleep_until(loud_at.into()).await;
-        let before = StoreContents::read(store).await?;
-        let totals = accounts::run(population, activities, end).await?;
-        Ok::<_, LoadError>((totals, StoreContents::read(store).await?.growth_since(before)))
-    };
-    let (loud_result, ()) = tokio::join!(loud_phase, friends.converse(options.rate, end));
-    let (totals, growth) = loud_result?;
-    let friends = friends.finish(loud_at).await?;
-    Ok(AbuseReport::new(options.accounts, options.loud, budgets, friends, totals, growth))
+    store: &'a Client,
+    budgets: &'a BTreeMap<String, u64>,
+) -> LocalBoxFuture<'a, Result<AbuseReport, LoadError>> {
+    Box::pin(async move {
+        let population = Arc::new(Population {
+            gateways: options.gateways.tcp_addresses()?,
+            tokens,
+            run_id: random_id_prefix(),
+            accounts: options.accounts,
+            victims: options.victims,
+            ttl: options.calm + options.loud + 2 * ABUSE_DRAIN_TIMEOUT,
+        });
+        let mut activities = AbuseActivity::value_variants().to_vec();
+        activities.retain(|it| options.only.is_empty() || options.only.contains(it));
+        let friends = Friends::connect(population.clone()).await?;
+        let loud_at = Instant::now() + options.calm;
+        let end = loud_at + options.loud;
+        let loud_phase = async {
+            sleep_until(loud_at.into()).await;
+            let before = StoreContents::read(store).await?;
+            let totals = accounts::run(population, activities, end).await?;
+            Ok::<_, LoadError>((totals, StoreContents::read(store).await?.growth_since(before)))
+        };
+        let (loud_result, ()) = tokio::join!(loud_phase, friends.converse(options.rate, end));
+        let (totals, growth) = loud_result?;
+        let friends = friends.finish(loud_at).await?;
+        Ok(AbuseReport::new(options.accounts, options.loud, budgets, friends, totals, growth))
+    })
 }
 
 /// The users of a run. Their names are new in each run, so their budgets are full.

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::LocalBoxFuture;
 use futures::stream::{StreamExt as _, TryStreamExt as _};
 use serde::Serialize;
 use switchboard_api::v1::{DeviceRef, Read};
@@ -122,39 +123,41 @@ pub async fn check_load(
     results
 }
 
-async fn measure(
-    client: &Client,
-    users: &UserPool,
+fn measure<'a>(
+    client: &'a Client,
+    users: &'a UserPool,
     lease: Lease,
     speed: CheckSpeed,
     measured: Duration,
-) -> Vec<CheckedLoad> {
-    let (plan, batch) = (speed.to_load_plan(measured), speed.items_per_call());
-    let connection = || StoreConnection::Stream(client.clone());
-    let claims = ClaimConnection { client: client.clone(), lease, users: users.clone(), batch };
-    let lookups = LocateConnection {
-        connection: connection(),
-        users: users.clone(),
-        batch,
-        read: Read::Lease,
-        has_sessions: false,
-    };
-    let messages = EnqueueConnection {
-        connection: connection(),
-        id_prefix: random_id_prefix(),
-        users: users.clone(),
-        batch,
-        ttl_ms: TTL.as_millis() as u64,
-        body: random_body(BODY_BYTES),
-    };
-    let claims = run_load(vec![Arc::new(claims)], batch, &plan).await;
-    let lookups = run_load(vec![Arc::new(lookups)], batch, &plan).await;
-    let messages = run_load(vec![Arc::new(messages)], batch, &plan).await;
-    vec![
-        CheckedLoad::new("claims", WRITE_P99_MS, speed, measured, claims),
-        CheckedLoad::new("look-ups", READ_P99_MS, speed, measured, lookups),
-        CheckedLoad::new("messages of 256 B", WRITE_P99_MS, speed, measured, messages),
-    ]
+) -> LocalBoxFuture<'a, Vec<CheckedLoad>> {
+    Box::pin(async move {
+        let (plan, batch) = (speed.to_load_plan(measured), speed.items_per_call());
+        let connection = || StoreConnection::Stream(client.clone());
+        let claims = ClaimConnection { client: client.clone(), lease, users: users.clone(), batch };
+        let lookups = LocateConnection {
+            connection: connection(),
+            users: users.clone(),
+            batch,
+            read: Read::Lease,
+            has_sessions: false,
+        };
+        let messages = EnqueueConnection {
+            connection: connection(),
+            id_prefix: random_id_prefix(),
+            users: users.clone(),
+            batch,
+            ttl_ms: TTL.as_millis() as u64,
+            body: random_body(BODY_BYTES),
+        };
+        let claims = run_load(vec![Arc::new(claims)], batch, &plan).await;
+        let lookups = run_load(vec![Arc::new(lookups)], batch, &plan).await;
+        let messages = run_load(vec![Arc::new(messages)], batch, &plan).await;
+        vec![
+            CheckedLoad::new("claims", WRITE_P99_MS, speed, measured, claims),
+            CheckedLoad::new("look-ups", READ_P99_MS, speed, measured, lookups),
+            CheckedLoad::new("messages of 256 B", WRITE_P99_MS, speed, measured, messages),
+        ]
+    })
 }
 
 /// Creates a pool of users whose names contain `run`.

@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use futures::future::LocalBoxFuture;
 use rand::RngExt as _;
 use rand::seq::SliceRandom as _;
 use serde::{Deserialize, Serialize};
@@ -264,30 +265,32 @@ async fn finish_workers(mut workers: Vec<ConnectionWorker>) -> Result<usize, Loa
 
 /// Opens the connections of one worker, beginning with device `first_device`, and keeps them open
 /// until standard input ends.
-pub async fn run_worker(
+pub fn run_worker(
     options: ConnectionOptions,
     first_device: usize,
     tokens: LoginTokens,
-) -> Result<(), LoadError> {
-    let trust = options.ca.as_deref().map(Trust::authority).transpose()?;
-    let sources = SourceAddresses::for_gateways(&options.gateways.addresses);
-    let device_tokens = tokens.tokens(&options.user_prefix, first_device, options.devices)?;
-    let mut lines = stdin_lines();
-    print_report(&WorkerReport::default())?;
-    if lines.recv().await.is_none() {
-        return Ok(());
-    }
-    let login = Login { options, first_device, tokens, device_tokens, trust, sources };
-    let mut devices = IdleDevices::connect(login).await;
-    print_report(&devices.report())?;
-    devices.failures.clear();
-    while let Some(line) = lines.recv().await {
-        match serde_json::from_str::<HashMap<usize, usize>>(&line) {
-            Ok(recipients) => devices.send_messages(recipients),
-            Err(_) => print_report(&devices.report())?,
+) -> LocalBoxFuture<'static, Result<(), LoadError>> {
+    Box::pin(async move {
+        let trust = options.ca.as_deref().map(Trust::authority).transpose()?;
+        let sources = SourceAddresses::for_gateways(&options.gateways.addresses);
+        let device_tokens = tokens.tokens(&options.user_prefix, first_device, options.devices)?;
+        let mut lines = stdin_lines();
+        print_report(&WorkerReport::default())?;
+        if lines.recv().await.is_none() {
+            return Ok(());
         }
-    }
-    print_report(&devices.report())
+        let login = Login { options, first_device, tokens, device_tokens, trust, sources };
+        let mut devices = IdleDevices::connect(login).await;
+        print_report(&devices.report())?;
+        devices.failures.clear();
+        while let Some(line) = lines.recv().await {
+            match serde_json::from_str::<HashMap<usize, usize>>(&line) {
+                Ok(recipients) => devices.send_messages(recipients),
+                Err(_) => print_report(&devices.report())?,
+            }
+        }
+        print_report(&devices.report())
+    })
 }
 
 #[cfg(test)]

@@ -13,6 +13,9 @@
 //! [`load`] schedules calls and sums up their results, [`checker`] compares deliveries with the
 //! messages sent, [`usage`] reads CPU time and memory from `/proc`, and [`process`] starts gateways
 //! and workers.
+//!
+//! The functions that generate load return boxed futures. The body of an `async fn` would be compiled
+//! in the command line's crate, which a release build does not optimize.
 
 #![forbid(unsafe_code)]
 

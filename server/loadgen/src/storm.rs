@@ -24,6 +24,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use futures::future::LocalBoxFuture;
 use switchboard_sdk::Client;
 use tokio::time::sleep;
 
@@ -82,26 +83,32 @@ pub struct StormOptions {
 
 /// Runs a storm. `gateway_arguments` tell a gateway how to reach the store. `worker_arguments`
 /// returns the command-line arguments that make a child process call [`run_worker`].
-pub async fn run_storm(
-    options: &StormOptions,
-    tokens: &LoginTokens,
+pub fn run_storm<'a>(
+    options: &'a StormOptions,
+    tokens: &'a LoginTokens,
     store: Client,
-    gateway_arguments: &[String],
-    worker_arguments: impl Fn(&CrowdOptions) -> Vec<String>,
-) -> Result<StormReport, LoadError> {
-    let mut storm =
-        Storm::prepare(options, tokens, store, gateway_arguments, worker_arguments).await?;
-    let calls = BackgroundCalls {
-        lookups: storm.bystanders.start_calls(BystanderCall::Lookup, options.lookups_per_second),
-        messages: storm.bystanders.start_calls(BystanderCall::Message, options.messages_per_second),
-        to_crowd: storm
-            .bystanders
-            .start_calls(BystanderCall::MessageToCrowd, options.messages_per_second),
-    };
-    storm.print_progress(&format!("measuring unaffected devices for {:?}", options.calm));
-    sleep(options.calm).await;
-    let reconnection = storm.kill_gateways().await?;
-    storm.finish(calls, reconnection).await
+    gateway_arguments: &'a [String],
+    worker_arguments: &'a dyn Fn(&CrowdOptions) -> Vec<String>,
+) -> LocalBoxFuture<'a, Result<StormReport, LoadError>> {
+    Box::pin(async move {
+        let mut storm =
+            Storm::prepare(options, tokens, store, gateway_arguments, worker_arguments).await?;
+        let calls = BackgroundCalls {
+            lookups: storm
+                .bystanders
+                .start_calls(BystanderCall::Lookup, options.lookups_per_second),
+            messages: storm
+                .bystanders
+                .start_calls(BystanderCall::Message, options.messages_per_second),
+            to_crowd: storm
+                .bystanders
+                .start_calls(BystanderCall::MessageToCrowd, options.messages_per_second),
+        };
+        storm.print_progress(&format!("measuring unaffected devices for {:?}", options.calm));
+        sleep(options.calm).await;
+        let reconnection = storm.kill_gateways().await?;
+        storm.finish(calls, reconnection).await
+    })
 }
 
 /// A storm that is set up and ready for the kill.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::LocalBoxFuture;
 use switchboard_api::v1::DeviceRef;
 use switchboard_api::v1::claim_request::Item;
 use switchboard_api::v1::register_request::Kind;
@@ -19,22 +20,24 @@ const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Registers as a gateway that has no real devices, and claims sessions for random users.
 /// Deregisters at the end, which ends these sessions.
-pub async fn bench_claim(
-    client: &Client,
+pub fn bench_claim<'a>(
+    client: &'a Client,
     connections: Vec<Client>,
     options: BatchOptions,
-    plan: &LoadPlan,
-) -> Result<LoadReport, LoadError> {
-    let settings = options.to_settings("claim", "claim", "unary", plan);
-    let name = format!("bench-{}", std::process::id());
-    let (registration, lease) = register(client, &name).await?;
-    let users = UserPool::new(options.users);
-    let connections = connections.into_iter().map(|client| {
-        Arc::new(ClaimConnection { client, lease, users: users.clone(), batch: options.batch })
-    });
-    let result = run_load(connections.collect(), options.batch, plan).await;
-    registration.deregister().await;
-    Ok(LoadReport::new(settings, plan, result))
+    plan: &'a LoadPlan,
+) -> LocalBoxFuture<'a, Result<LoadReport, LoadError>> {
+    Box::pin(async move {
+        let settings = options.to_settings("claim", "claim", "unary", plan);
+        let name = format!("bench-{}", std::process::id());
+        let (registration, lease) = register(client, &name).await?;
+        let users = UserPool::new(options.users);
+        let connections = connections.into_iter().map(|client| {
+            Arc::new(ClaimConnection { client, lease, users: users.clone(), batch: options.batch })
+        });
+        let result = run_load(connections.collect(), options.batch, plan).await;
+        registration.deregister().await;
+        Ok(LoadReport::new(settings, plan, result))
+    })
 }
 
 /// Registers as a gateway. The lease is renewed until the `Registration` is dropped.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::future::LocalBoxFuture;
 use switchboard_api::limits::GRPC_MESSAGE_BYTES_MAX;
 use switchboard_api::v1::enqueue_request::Item;
 use switchboard_api::v1::mailbox_service_client::MailboxServiceClient;
@@ -15,30 +16,32 @@ use crate::options::MessageShape;
 
 /// Enqueues messages to random users. An item counts as done if the store answered OK: the message
 /// is durable on a majority. The messages stay in their mailboxes until they expire.
-pub async fn bench_enqueue(
+pub fn bench_enqueue(
     connections: Vec<StoreConnection>,
     options: BatchOptions,
     messages: MessageShape,
     plan: &LoadPlan,
-) -> LoadReport {
-    let calls = call_kind(&connections);
-    let settings = LoadSettings {
-        size: Some(messages.size),
-        ..options.to_settings("enqueue", "message", calls, plan)
-    };
-    let id_prefix = random_id_prefix();
-    let connections = connections.into_iter().map(|connection| {
-        Arc::new(EnqueueConnection {
-            connection,
-            id_prefix,
-            users: UserPool::new(options.users),
-            batch: options.batch,
-            ttl_ms: messages.ttl.as_millis() as u64,
-            body: random_body(messages.size),
-        })
-    });
-    let result = run_load(connections.collect(), options.batch, plan).await;
-    LoadReport::new(settings, plan, result)
+) -> LocalBoxFuture<'_, LoadReport> {
+    Box::pin(async move {
+        let calls = call_kind(&connections);
+        let settings = LoadSettings {
+            size: Some(messages.size),
+            ..options.to_settings("enqueue", "message", calls, plan)
+        };
+        let id_prefix = random_id_prefix();
+        let connections = connections.into_iter().map(|connection| {
+            Arc::new(EnqueueConnection {
+                connection,
+                id_prefix,
+                users: UserPool::new(options.users),
+                batch: options.batch,
+                ttl_ms: messages.ttl.as_millis() as u64,
+                body: random_body(messages.size),
+            })
+        });
+        let result = run_load(connections.collect(), options.batch, plan).await;
+        LoadReport::new(settings, plan, result)
+    })
 }
 
 /// Enqueues messages over one connection.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use switchboard_api::limits::{GRPC_MESSAGE_BYTES_MAX, ITEMS_PER_BATCH_MAX};
 use switchboard_api::v1::session_service_client::SessionServiceClient;
 use switchboard_api::v1::{ItemStatus, LocateRequest, Read};
@@ -15,31 +16,33 @@ use crate::load::{LoadCallResult, LoadPlan, LoadReport, LoadTarget, run_load};
 
 /// Claims a session for each user, then looks up random users. An item counts as done if its
 /// session was found. Deregisters at the end, which ends these sessions.
-pub async fn bench_locate(
-    client: &Client,
+pub fn bench_locate<'a>(
+    client: &'a Client,
     connections: Vec<StoreConnection>,
     options: BatchOptions,
     read: Read,
-    plan: &LoadPlan,
-) -> Result<LoadReport, LoadError> {
-    let calls = call_kind(&connections);
-    let settings = options.to_settings("locate", "user", calls, plan);
-    let users = UserPool::new(options.users);
-    let name = format!("bench-{}", std::process::id());
-    let (registration, lease) = register(client, &name).await?;
-    if !plan.quiet {
-        eprintln!("claiming sessions of {} users", options.users);
-    }
-    for batch in users.batches(ITEMS_PER_BATCH_MAX) {
-        client.claim(lease.gateway_id, lease.incarnation, build_claim_items(batch)).await?;
-    }
-    let connections = connections.into_iter().map(|connection| {
-        let (users, batch) = (users.clone(), options.batch);
-        Arc::new(LocateConnection { connection, users, batch, read, has_sessions: true })
-    });
-    let result = run_load(connections.collect(), options.batch, plan).await;
-    registration.deregister().await;
-    Ok(LoadReport::new(settings, plan, result))
+    plan: &'a LoadPlan,
+) -> LocalBoxFuture<'a, Result<LoadReport, LoadError>> {
+    Box::pin(async move {
+        let calls = call_kind(&connections);
+        let settings = options.to_settings("locate", "user", calls, plan);
+        let users = UserPool::new(options.users);
+        let name = format!("bench-{}", std::process::id());
+        let (registration, lease) = register(client, &name).await?;
+        if !plan.quiet {
+            eprintln!("claiming sessions of {} users", options.users);
+        }
+        for batch in users.batches(ITEMS_PER_BATCH_MAX) {
+            client.claim(lease.gateway_id, lease.incarnation, build_claim_items(batch)).await?;
+        }
+        let connections = connections.into_iter().map(|connection| {
+            let (users, batch) = (users.clone(), options.batch);
+            Arc::new(LocateConnection { connection, users, batch, read, has_sessions: true })
+        });
+        let result = run_load(connections.collect(), options.batch, plan).await;
+        registration.deregister().await;
+        Ok(LoadReport::new(settings, plan, result))
+    })
 }
 
 /// Looks up users over one connection.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use futures::future::LocalBoxFuture;
 use futures::stream::{StreamExt as _, TryStreamExt as _, iter};
 use switchboard_api::device::v1::Hello;
 use tokio::time::{sleep, timeout};
@@ -43,26 +44,28 @@ pub struct MessageOptions {
 }
 
 /// Sends messages between random devices. An item counts as done when its message has arrived.
-pub async fn bench_message(
-    options: &MessageOptions,
-    tokens: &LoginTokens,
-    plan: &LoadPlan,
-) -> Result<LoadReport, LoadError> {
-    let tracker = Arc::new(MessageTracker::new(options.devices));
-    if !plan.quiet {
-        eprintln!("connecting {} devices", options.devices);
-    }
-    let senders = connect_devices(options, tokens, &tracker).await?;
-    let result = run_load(senders, 1, plan).await;
-    let batch =
-        BatchOptions { connections: options.devices, users: options.devices as u64, batch: 1 };
-    let settings = LoadSettings {
-        size: Some(options.messages.size),
-        ..batch.to_settings("message", "message", "device", plan)
-    };
-    let mut report = LoadReport::new(settings, plan, result);
-    tracker.complete(&mut report).await;
-    Ok(report)
+pub fn bench_message<'a>(
+    options: &'a MessageOptions,
+    tokens: &'a LoginTokens,
+    plan: &'a LoadPlan,
+) -> LocalBoxFuture<'a, Result<LoadReport, LoadError>> {
+    Box::pin(async move {
+        let tracker = Arc::new(MessageTracker::new(options.devices));
+        if !plan.quiet {
+            eprintln!("connecting {} devices", options.devices);
+        }
+        let senders = connect_devices(options, tokens, &tracker).await?;
+        let result = run_load(senders, 1, plan).await;
+        let batch =
+            BatchOptions { connections: options.devices, users: options.devices as u64, batch: 1 };
+        let settings = LoadSettings {
+            size: Some(options.messages.size),
+            ..batch.to_settings("message", "message", "device", plan)
+        };
+        let mut report = LoadReport::new(settings, plan, result);
+        tracker.complete(&mut report).await;
+        Ok(report)
+    })
 }
 
 async fn connect_devices(

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use clap::Args;
+use futures::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use switchboard_device::{Device, DeviceOptions, Event};
 use tokio::sync::{mpsc, watch};
@@ -64,45 +65,48 @@ pub struct ReplayOptions {
 
 /// Replays a corpus. Returns an error if a device cannot connect at the start. Later faults are
 /// listed in the report instead.
-pub async fn run_replay(
+pub fn run_replay<'a>(
     corpus: Corpus,
-    options: &ReplayOptions,
-    tokens: &LoginTokens,
-) -> Result<ReplayReport, LoadError> {
-    let messages = corpus.messages() as u64;
-    let mut progress = Progress::new(options.quiet, messages, PROGRESS_TEMPLATE, LINE_INTERVAL);
-    let (replay, events) = start_devices(corpus, options, tokens)?;
-    let mut applications = JoinSet::new();
-    for (user, events) in events.into_iter().enumerate() {
-        applications.spawn(run_application(Arc::clone(&replay), user, events));
-    }
-    wait_until_connected(&replay, options.drain_timeout).await?;
-    replay.record().measure_offline_from(replay.now_us());
-    let stay_online = CancellationToken::new();
-    let mut presence = JoinSet::new();
-    for user in 0..replay.users.len() {
-        if let Some(plan) = PresencePlan::new(&options.plan, user as u64) {
-            let replay = Arc::clone(&replay);
-            presence.spawn(follow_presence(replay, user, plan, stay_online.clone()));
+    options: &'a ReplayOptions,
+    tokens: &'a LoginTokens,
+) -> LocalBoxFuture<'a, Result<ReplayReport, LoadError>> {
+    Box::pin(async move {
+        let messages = corpus.messages() as u64;
+        let mut progress = Progress::new(options.quiet, messages, PROGRESS_TEMPLATE, LINE_INTERVAL);
+        let (replay, events) = start_devices(corpus, options, tokens)?;
+        let mut applications = JoinSet::new();
+        for (user, events) in events.into_iter().enumerate() {
+            applications.spawn(run_application(Arc::clone(&replay), user, events));
         }
-    }
-    let mut conversations = JoinSet::new();
-    let mut first_message = 0;
-    let timings = plan_conversations(&replay.corpus, &options.plan);
-    for (conversation, timing) in timings.into_iter().enumerate() {
-        let messages = timing.pauses.len();
-        let replay = Arc::clone(&replay);
-        conversations.spawn(replay_conversation(replay, conversation, first_message, timing));
-        first_message += messages;
-    }
-    let end = wait_for_end(&replay, options, &mut progress, &mut conversations, &stay_online).await;
-    let status = replay.status(0);
-    progress.finish(status.counts.receipts_delivered, "", status);
-    conversations.abort_all();
-    stay_online.cancel();
-    presence.abort_all();
-    shut_down_devices(&replay).await;
-    Ok(build_report(&replay, options, end))
+        wait_until_connected(&replay, options.drain_timeout).await?;
+        replay.record().measure_offline_from(replay.now_us());
+        let stay_online = CancellationToken::new();
+        let mut presence = JoinSet::new();
+        for user in 0..replay.users.len() {
+            if let Some(plan) = PresencePlan::new(&options.plan, user as u64) {
+                let replay = Arc::clone(&replay);
+                presence.spawn(follow_presence(replay, user, plan, stay_online.clone()));
+            }
+        }
+        let mut conversations = JoinSet::new();
+        let mut first_message = 0;
+        let timings = plan_conversations(&replay.corpus, &options.plan);
+        for (conversation, timing) in timings.into_iter().enumerate() {
+            let messages = timing.pauses.len();
+            let replay = Arc::clone(&replay);
+            conversations.spawn(replay_conversation(replay, conversation, first_message, timing));
+            first_message += messages;
+        }
+        let end =
+            wait_for_end(&replay, options, &mut progress, &mut conversations, &stay_online).await;
+        let status = replay.status(0);
+        progress.finish(status.counts.receipts_delivered, "", status);
+        conversations.abort_all();
+        stay_online.cancel();
+        presence.abort_all();
+        shut_down_devices(&replay).await;
+        Ok(build_report(&replay, options, end))
+    })
 }
 
 /// How a replay ended.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use switchboard_device::{Device, DeviceOptions, Event, GatewayAddress};
@@ -79,32 +80,37 @@ struct CrowdCounters {
 }
 
 /// Runs devices and reports on them until standard input ends. A line of input announces the kill.
-pub async fn run_worker(options: CrowdOptions, tokens: LoginTokens) -> Result<(), LoadError> {
-    // Lowering the priority needs no privilege. If it fails nevertheless, the run is still valid.
-    let _ = rustix::process::nice(WORKER_NICENESS);
-    let tokens = tokens.tokens(&options.user_prefix, options.first_device, options.devices)?;
-    let state = Arc::new(CrowdCounters::default());
-    let devices: Arc<Mutex<Vec<Device>>> = Arc::default();
-    tokio::spawn(start_devices(options, tokens, state.clone(), devices.clone()));
-    let mut input = stdin_lines();
-    let mut report_timer = tokio::time::interval(REPORT_INTERVAL);
-    loop {
-        tokio::select! {
-            line = input.recv() => match line {
-                Some(line) => {
-                    let kill_unix_ms = line.trim().parse().unwrap_or(0);
-                    state.kill_unix_ms.store(kill_unix_ms, Ordering::Relaxed);
-                    print_report(&state.build_report(None))?;
-                }
-                None => break,
-            },
-            _ = report_timer.tick() => print_report(&state.build_report(None))?,
+pub fn run_worker(
+    options: CrowdOptions,
+    tokens: LoginTokens,
+) -> LocalBoxFuture<'static, Result<(), LoadError>> {
+    Box::pin(async move {
+        // Lowering the priority needs no privilege. If it fails nevertheless, the run is still valid.
+        let _ = rustix::process::nice(WORKER_NICENESS);
+        let tokens = tokens.tokens(&options.user_prefix, options.first_device, options.devices)?;
+        let state = Arc::new(CrowdCounters::default());
+        let devices: Arc<Mutex<Vec<Device>>> = Arc::default();
+        tokio::spawn(start_devices(options, tokens, state.clone(), devices.clone()));
+        let mut input = stdin_lines();
+        let mut report_timer = tokio::time::interval(REPORT_INTERVAL);
+        loop {
+            tokio::select! {
+                line = input.recv() => match line {
+                    Some(line) => {
+                        let kill_unix_ms = line.trim().parse().unwrap_or(0);
+                        state.kill_unix_ms.store(kill_unix_ms, Ordering::Relaxed);
+                        print_report(&state.build_report(None))?;
+                    }
+                    None => break,
+                },
+                _ = report_timer.tick() => print_report(&state.build_report(None))?,
+            }
         }
-    }
-    let mut results = std::mem::take(&mut *state.results.lock());
-    results.repeats_dropped =
-        devices.lock().iter().map(|device| device.stats().repeats_dropped).sum();
-    print_report(&state.build_report(Some(results)))
+        let mut results = std::mem::take(&mut *state.results.lock());
+        results.repeats_dropped =
+            devices.lock().iter().map(|device| device.stats().repeats_dropped).sum();
+        print_report(&state.build_report(Some(results)))
+    })
 }
 
 impl CrowdCounters {

@@ -64,9 +64,10 @@ impl BenchStormArgs {
         let worker_arguments = |share: &CrowdOptions| {
             [worker_share_arguments(share), self.tokens.key_arguments()].concat()
         };
-        let report = run_storm(&self.options, &tokens, store, &gateway_arguments, worker_arguments)
-            .await
-            .map_err(load_error)?;
+        let report =
+            run_storm(&self.options, &tokens, store, &gateway_arguments, &worker_arguments)
+                .await
+                .map_err(load_error)?;
         write_and_print_report(output, self.json.as_deref(), "storm", &report)
     }
 }
