@@ -5,9 +5,9 @@ use std::fmt;
 use switchboard_engine::{EntryPayload, GroupId, LogId};
 use switchboard_histories::{History, Linearizability};
 use switchboard_raft::{GroupStatus, Node, NodeId, ReplicaRole};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::sim::clients::USERS;
-use crate::sim::trace::EventTrace;
 
 mod history;
 pub mod replicas;
@@ -58,13 +58,11 @@ impl ReplicaView<'_> {
 
 /// A hash of an entry's content.
 pub fn entry_fingerprint(payload: &EntryPayload) -> u64 {
-    let mut trace = EventTrace::default();
     match payload {
-        EntryPayload::Blank => trace.add(format_args!("blank")),
-        EntryPayload::Commands(bytes) => trace.add(format_args!("c{bytes:?}")),
-        EntryPayload::Membership(bytes) => trace.add(format_args!("m{bytes:?}")),
+        EntryPayload::Blank => xxh3_64_with_seed(&[], 0),
+        EntryPayload::Commands(bytes) => xxh3_64_with_seed(bytes, 1),
+        EntryPayload::Membership(bytes) => xxh3_64_with_seed(bytes, 2),
     }
-    trace.hash()
 }
 
 /// The invariants of replicas.
