@@ -20,6 +20,9 @@ pub(crate) enum DeviceStream {
     Tcp(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),
     Quic(Box<Join<RecvStream, SendStream>>),
+    /// For tests with a paused clock, which would run ahead while a socket waits.
+    #[cfg(test)]
+    Memory(tokio::io::DuplexStream),
 }
 
 const _: () = assert!(size_of::<DeviceStream>() == size_of::<TcpStream>());
@@ -31,6 +34,8 @@ macro_rules! call_inner {
             Self::Tcp(stream) => Pin::new(stream).$method($($argument),*),
             Self::Tls(stream) => Pin::new(stream).$method($($argument),*),
             Self::Quic(stream) => Pin::new(stream).$method($($argument),*),
+            #[cfg(test)]
+            Self::Memory(stream) => Pin::new(stream).$method($($argument),*),
         }
     };
 }

@@ -32,6 +32,7 @@ async fn the_handshake_of_a_device_reduces_the_time_for_its_hello() {
     let slot = login.address_limiter.acquire(ip);
     let client = ClientAddress { ip, slot, lacks_proxy_header: false };
     let deadline = login.hello_deadline();
+    let stream = DeviceStream::Memory(stream);
     let serving = handle_websocket_connection(&login, stream, client, deadline);
     let connecting = async {
         sleep(login.hello_timeout() / 2).await;
