@@ -20,7 +20,7 @@
 /// The oldest format that this build reads.
 pub const FORMAT_OLDEST: u32 = 1;
 /// The newest format that this build reads.
-pub const FORMAT_NEWEST: u32 = 5;
+pub const FORMAT_NEWEST: u32 = 6;
 /// The first format with push tokens of more than 512 bytes and with `ForgetPushToken`.
 pub const FORMAT_PUSH_TOKENS: u32 = 2;
 /// The first format in which receipts have the same limits as content. In earlier formats, the
