@@ -39,7 +39,7 @@ use crate::openraft::apply_notifier::{AppliedEntry, ApplyNotifier};
 use crate::openraft::config::{VOTE_PAUSE_AFTER_RESTART, raft_config};
 use crate::openraft::entry_sink::RaftEntrySink;
 use crate::openraft::log_store::LogStore;
-use crate::openraft::network::{NetworkFactory, UnsentSnapshots};
+use crate::openraft::network::{AnnouncedCommit, NetworkFactory, UnsentSnapshots};
 use crate::openraft::snapshot::SnapshotDir;
 use crate::openraft::state_machine::StateMachine;
 use crate::openraft::transport::Transport;
@@ -140,11 +140,13 @@ impl Group {
             Arc::new(ApplyNotifier::new(log_time.clone(), shard.applied(), last_at_open));
         let machine = StateMachine::new(shard.clone(), notifier.clone(), snapshots);
         let unsent_snapshots = UnsentSnapshots::default();
+        let announced_commit = AnnouncedCommit::default();
         let network = NetworkFactory {
             transport: transport.clone(),
             node_id,
             group: id,
             unsent_snapshots: unsent_snapshots.clone(),
+            announced_commit: announced_commit.clone(),
         };
         let config = raft_config(format!("group-{id}"))
             .map_err(|error| GroupOpenError::Config { reason: error.to_string() })?;
@@ -171,7 +173,7 @@ impl Group {
             transport,
             unsent_snapshots,
             membership_lock: tokio::sync::Mutex::default(),
-            lease: LeaderLease::default(),
+            lease: LeaderLease::new(announced_commit),
             lease_barrier: ReadBarrier::by_lease(raft.clone()),
             read_index_barrier: ReadBarrier::by_read_index(raft.clone()),
             is_leaving: AtomicBool::new(false),

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -37,6 +38,22 @@ pub(crate) struct NetworkFactory {
     pub(crate) node_id: NodeId,
     pub(crate) group: GroupId,
     pub(crate) unsent_snapshots: UnsentSnapshots,
+    pub(crate) announced_commit: AnnouncedCommit,
+}
+
+/// The highest commit index that a replica has sent to a peer. The index is raised before the
+/// message leaves, so no follower has applied a later entry of this leader.
+#[derive(Clone, Default)]
+pub(crate) struct AnnouncedCommit(Arc<AtomicU64>);
+
+impl AnnouncedCommit {
+    pub(crate) fn index(&self) -> u64 {
+        self.0.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn raise(&self, index: u64) {
+        self.0.fetch_max(index, Ordering::SeqCst);
+    }
 }
 
 /// Snapshot files whose transfer failed, by receiver. The next transfer resumes them.
@@ -84,6 +101,9 @@ impl PeerNetwork {
         append: AppendEntriesRequest<TypeConfig>,
         option: &RPCOption,
     ) -> BoxFuture<'static, Result<PeerResponse, TransportError>> {
+        if let Some(committed) = &append.leader_commit {
+            self.factory.announced_commit.raise(committed.index);
+        }
         if self.is_for_heartbeats {
             self.call(PeerRequest::Heartbeat(append), Some(option.hard_ttl()))
         } else {

@@ -22,7 +22,7 @@ use tokio::sync::oneshot;
 use crate::error::BarrierError;
 use crate::openraft::GroupRaft;
 use crate::openraft::config::ELECTION_TIMEOUT_MAX;
-use crate::openraft::convert::to_engine;
+use crate::openraft::network::AnnouncedCommit;
 use crate::openraft::types::TypeConfig;
 use crate::{NodeId, planted_bugs, tasks};
 
@@ -134,17 +134,21 @@ impl ReadBarrier {
 ///
 /// The metrics may lag behind, but that only shortens the lease: until it ends, neither the leader
 /// nor a majority grants a vote. The exception is a transfer of leadership, which the metrics do
-/// not show.
-#[derive(Default)]
+/// not show. A commit index that lags would not be safe, so it does not come from the metrics.
 pub(crate) struct LeaderLease {
+    pub(crate) announced_commit: AnnouncedCommit,
     /// Transfers that are not in `given_up_term` yet. A cancelled one stays counted, which is safe.
     transfers: AtomicU64,
     given_up_term: AtomicU64,
 }
 
 impl LeaderLease {
-    /// Whether the state at `applied` has every acknowledged write. If not, the reader asks
-    /// openraft.
+    pub(crate) fn new(announced_commit: AnnouncedCommit) -> Self {
+        Self { announced_commit, transfers: AtomicU64::new(0), given_up_term: AtomicU64::new(0) }
+    }
+
+    /// Whether the state at `applied` has every write that any replica has applied. If not, the
+    /// reader asks openraft.
     pub(crate) fn allows_read(&self, raft: &GroupRaft, applied: Option<LogId>) -> bool {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -153,8 +157,9 @@ impl LeaderLease {
         let has_lease = voters().eq([metrics.id])
             || acked.is_some_and(|acked| acked.elapsed() < ELECTION_TIMEOUT_MAX);
         // A leader knows what its predecessors committed only once it has an entry of its own term.
-        let is_current = applied.is_some_and(|at| at.term == metrics.current_term)
-            && applied >= metrics.local_committed.as_ref().map(to_engine);
+        let is_current = applied.is_some_and(|at| {
+            at.term == metrics.current_term && at.index >= self.announced_commit.index()
+        });
         // openraft itself transfers the leadership of a node that is no voter.
         let may_transfer = !voters().any(|voter| voter == metrics.id)
             || self.transfers.load(SeqCst) > 0
