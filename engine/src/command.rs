@@ -46,6 +46,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use self::table::{DecodedField as _, UserField as _, commands};
 use crate::{
     codec::{ByteReader, DecodeError},
+    dates::CorrectDate,
     reply::{
         AckReply, ClaimReply, CommandStatus, EnqueueReply, EraseReply, KeyClaimReply, PurgeReply,
         RegisterReply, ReleaseReply, Reply, RevokeReply, SweepReply, UnregisterReply,
@@ -104,6 +105,8 @@ commands! {
         refusal: |status| Reply::Purged(PurgeReply { status, messages: 0, bytes: 0 });
     /// Only advances log time, through the timestamp of the entry that carries it.
     3 Tick;
+    /// Changes the date, without letting time pass.
+    5 CorrectDate(c: CorrectDate);
     /// Initializes the meta group.
     48 InitCluster(c: InitCluster);
     /// Adds or changes a node.

@@ -16,6 +16,7 @@
 //! | 4 | `SetListedDevices`, the history of a mailbox, waiting messages for a first device |
 //! | | the recipient in the hash of a message id |
 //! | 5 | `Access`, `EnqueueFromUser`, one-time keys in reserve, `WriteValue`, `Split`, `HandOver` |
+//! | 6 | `CorrectDate` |
 
 /// The oldest format that this build reads.
 pub const FORMAT_OLDEST: u32 = 1;
@@ -45,6 +46,8 @@ pub const FORMAT_VALUES: u32 = 5;
 pub const FORMAT_SPLITS: u32 = 5;
 /// The first format in which a cluster can be a cell.
 pub const FORMAT_CELLS: u32 = 5;
+/// The first format with [`CorrectDate`](crate::CorrectDate).
+pub const FORMAT_DATES: u32 = 6;
 /// The first format in which body files are compressed.
 pub(crate) const FORMAT_COMPRESSED_BODIES: u32 = 3;
 /// The first format with `AddApiKey` and `RemoveApiKey`.

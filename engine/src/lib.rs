@@ -24,6 +24,7 @@ mod clock;
 #[doc(hidden)]
 pub mod codec;
 pub mod command;
+mod dates;
 mod deprecated;
 mod device;
 mod format;
@@ -41,6 +42,9 @@ mod shard_range;
 mod state;
 mod storage;
 mod store;
+#[doc(hidden)]
+#[allow(missing_docs, reason = "only for the crates of this workspace")]
+pub mod timekeeper;
 mod value;
 
 #[doc(inline)]
@@ -95,8 +99,9 @@ pub mod replication {
             SetDeviceList, SetListedDevices, SetNode, SetNodeState, SetPlacement, SplitCommand,
             Sweep, Unregister, ValueCondition, ValueOperation, WriteValue,
         },
+        dates::{Calendar, CorrectDate},
         format::{
-            FORMAT_ACCESS, FORMAT_API_KEYS, FORMAT_CELLS, FORMAT_DEVICE_KEYS,
+            FORMAT_ACCESS, FORMAT_API_KEYS, FORMAT_CELLS, FORMAT_DATES, FORMAT_DEVICE_KEYS,
             FORMAT_FULL_RECEIPT_LIMITS, FORMAT_LISTED_DEVICES, FORMAT_NEWEST, FORMAT_OLDEST,
             FORMAT_PUSH_TOKENS, FORMAT_REVOCATIONS, FORMAT_SPLITS, FORMAT_VALUES, Formats,
         },

@@ -210,6 +210,24 @@ pub const EXPIRY_MS_MAX: u64 = (1 << 47) - 1;
 /// One day in milliseconds. Body files are grouped by the day on which their messages expire.
 pub const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
+/// How far a clock may deviate from monotonic time before that counts as a step.
+pub const CLOCK_JUMP_MAX_MS: u64 = 500;
+/// A correct clock drifts by at most the elapsed time divided by this number. Oscillators are off
+/// by up to 1 in 10,000, and NTP speeds a clock up by at most 1 in 2,000.
+pub const CLOCK_DRIFT_MAX_PART: u64 = 1_000;
+/// The longest step ahead that counts as passed time. A machine may be paused for a weekend. A
+/// larger step more likely means a wrong clock, so it changes only the date.
+pub const LEAP_FOLLOWED_MS_MAX: u64 = 7 * DAY_MS;
+/// A replica trusts received timestamps as the current time once they have kept pace with monotonic
+/// time for this long.
+pub const STAMP_PACE_MIN_MS: u64 = 10 * CLOCK_JUMP_MAX_MS;
+/// The longest time that counts as passed while a shard moves to another cell.
+pub(crate) const MOVE_PAUSE_MS_MAX: u64 = 5_000;
+/// How far the clock of a login service may be ahead of the store's date.
+pub(crate) const CLOCK_SKEW_MS_MAX: u64 = 60_000;
+/// Number of corrections of the date that a group remembers.
+pub(crate) const DATE_CORRECTIONS_MAX: usize = 16;
+
 /// Maximum length of one section in a checkpoint or export. The largest user fits: 16 devices, each
 /// with a million messages and a million receipts of 44 bytes.
 pub const SECTION_BYTES_MAX: usize = 2 * 1024 * 1024 * 1024;

@@ -94,3 +94,5 @@ pub const EARLY_PURGE: PlantedBug = PlantedBug("early-purge");
 pub const EARLY_REMOVAL: PlantedBug = PlantedBug("early-removal");
 /// A shard still applies the commands of users whom it has handed over.
 pub const WRITE_AFTER_SEAL: PlantedBug = PlantedBug("write-after-seal");
+/// The date never follows a clock that was set back.
+pub const UNCORRECTED_DATE: PlantedBug = PlantedBug("uncorrected-date");

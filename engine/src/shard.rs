@@ -125,10 +125,16 @@ impl Shard {
         self.state().header().membership
     }
 
-    /// Log time: the highest timestamp of an applied entry, in Unix milliseconds.
+    /// Log time: the highest timestamp of an applied entry, in milliseconds.
     #[must_use]
     pub fn log_time_ms(&self) -> u64 {
         self.state().log_time_ms()
+    }
+
+    /// Converts between log time and Unix time. They are equal until a date is corrected.
+    #[must_use]
+    pub fn calendar(&self) -> crate::Calendar {
+        self.state.load().calendar()
     }
 
     /// Whether [`Command::Init`](crate::Command::Init) has been applied.

@@ -121,7 +121,7 @@ impl ReplicatedState {
         Self {
             range: header.range.0.into(),
             users: UserMap::new(&header.dedup_key),
-            values: Arc::new(ValueState::new(header.log_time_ms)),
+            values: Arc::new(ValueState::new(header.log_time_ms, header.calendar.offset_ms())),
             dedup: Mutex::new(Dedup::default()),
             revocations: RwLock::default(),
             access: RwLock::default(),
@@ -146,6 +146,10 @@ impl ReplicatedState {
 
     pub(crate) fn log_time_ms(&self) -> u64 {
         self.header.read().log_time_ms
+    }
+
+    pub(crate) fn calendar(&self) -> crate::Calendar {
+        self.header.read().calendar.clone()
     }
 
     pub(crate) fn rules(&self) -> Rules {

@@ -20,6 +20,7 @@ mod committer;
 mod error;
 mod maintenance;
 mod mapped_tail;
+mod time;
 mod values;
 
 use std::{
@@ -139,7 +140,6 @@ pub struct Store {
     shard: Arc<Shard>,
     committer: Arc<Committer>,
     value_memory_bytes_max: AtomicU64,
-    clock: Arc<dyn Clock>,
 }
 
 impl Store {
@@ -166,10 +166,9 @@ impl Store {
             Durability::Synced => None,
             Durability::Mapped => Some(MappedTail::create(&*files, dir.as_ref())?),
         };
-        let committer =
-            Committer::new(log, shard.clone(), clock.clone(), checkpointer, tail).into();
+        let committer = Committer::new(log, shard.clone(), clock, checkpointer, tail).into();
         let value_memory_bytes_max = VALUE_MEMORY_BYTES_MAX.into();
-        let store = Self { shard, committer, value_memory_bytes_max, clock };
+        let store = Self { shard, committer, value_memory_bytes_max };
         if !store.shard.is_initialized() {
             store.initialize(&*files, rules)?;
         }
@@ -336,6 +335,12 @@ impl Store {
     /// Totals of users, sessions and messages.
     pub fn stats(&self) -> ShardStats {
         self.shard.stats()
+    }
+
+    /// How often the store has corrected its date since it was opened, because its clock was set
+    /// back, or ahead by more than a week. Raise an alarm if the number grows.
+    pub fn clock_alarms(&self) -> u64 {
+        self.committer.clock_alarms.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     /// The last applied log entry, and a hash of the state at that entry. Every store that has

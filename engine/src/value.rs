@@ -48,7 +48,11 @@ impl AsRef<[u8]> for Value {
 
 /// All about a value that is known without reading a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ValueInfo(pub(crate) ValueRecord);
+pub struct ValueInfo(
+    pub(crate) ValueRecord,
+    /// Log time minus Unix time, when the value was found.
+    pub(crate) i64,
+);
 
 impl ValueInfo {
     /// The key within its namespace.
@@ -66,6 +70,13 @@ impl ValueInfo {
     /// The first Unix millisecond in which the value is gone; `None` if it does not expire.
     #[must_use]
     pub fn expires_at_ms(&self) -> Option<u64> {
+        let to_unix_ms = |at_ms| crate::dates::subtract_offset(at_ms, self.1).min(i64::MAX as u64);
+        self.expires_at_log_time_ms().map(to_unix_ms)
+    }
+
+    /// Like [`Self::expires_at_ms`], in log time, which corrections of the clock do not change.
+    #[must_use]
+    pub fn expires_at_log_time_ms(&self) -> Option<u64> {
         Some(self.0.expires_at_ms()).filter(|at_ms| *at_ms != NEVER)
     }
 

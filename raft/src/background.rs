@@ -73,6 +73,7 @@ pub(crate) async fn propose_ticks(groups: Arc<GroupTable>, stop: CancellationTok
         };
         with_backlog = Vec::new();
         for group in due {
+            group.check_date();
             if group.tick_if_due() && group.shard().has_expiry_backlog(group.log_time_now_ms()) {
                 with_backlog.push(group);
             }

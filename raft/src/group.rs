@@ -24,7 +24,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{Fatal, InitializeError, RaftError};
 use parking_lot::Mutex;
 use switchboard_engine::log::Log;
-use switchboard_engine::{Command, GroupId, HandOverPhase, LogId, Shard};
+use switchboard_engine::{Command, FORMAT_DATES, GroupId, HandOverPhase, LogId, MetaState, Shard};
 use tokio::runtime::Handle;
 use tokio::sync::{broadcast, watch};
 use tokio::task::JoinHandle;
@@ -135,6 +135,7 @@ impl Group {
         let no_votes_until = (parts.is_restart && store.has_voted())
             .then(|| Instant::now() + VOTE_PAUSE_AFTER_RESTART);
         let log_time = Arc::new(LogTime::new(clocks, shard.log_time_ms()));
+        log_time.set_calendar(shard.calendar());
         let last_at_open = log.group_state(id).last;
         let notifier =
             Arc::new(ApplyNotifier::new(log_time.clone(), shard.applied(), last_at_open));
@@ -227,6 +228,23 @@ impl Group {
         };
         // The reply does not matter: the tick is repeated while anything expired remains.
         self.is_leader() && is_due() && self.propose(vec![Command::Tick]).is_ok()
+    }
+
+    /// Compares the group's date with the clocks. A leader proposes the correction that is due.
+    pub(crate) fn check_date(&self) {
+        let is_leader = self.is_leader();
+        let Some(correction) = self.log_time().find_correction(is_leader) else { return };
+        // The meta group has its format in the meta state.
+        let format = self.shard.format().max(self.shard.meta(MetaState::format));
+        if is_leader && format >= FORMAT_DATES {
+            tracing::info!(
+                group = self.id,
+                offset_ms = correction.offset_ms,
+                "correcting the date"
+            );
+            // After a failure, the next check finds the correction again.
+            drop(self.propose(vec![Command::CorrectDate(correction)]));
+        }
     }
 
     /// Waits until a read of [`Self::shard`] is as fresh as required, and returns how stale it may
@@ -384,10 +402,16 @@ impl Group {
         self.node_id
     }
 
-    /// The timestamp that this node would write on an entry now, in Unix milliseconds.
+    /// The timestamp that this node would write on an entry now. [`Shard::calendar`] gives its date.
     #[must_use]
     pub fn log_time_now_ms(&self) -> u64 {
         self.log_time().now_ms()
+    }
+
+    /// The group's current date, in Unix milliseconds.
+    #[must_use]
+    pub fn date_now_ms(&self) -> u64 {
+        self.shard.calendar().to_unix_ms(self.log_time_now_ms())
     }
 
     /// Like [`Self::log_time_now_ms`], but `None` after a restart, until a majority's clocks are

@@ -104,21 +104,12 @@ pub const TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause between the ticks of a shard with more expired values than one tick frees.
 pub(crate) const BACKLOG_TICK_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How much the wall clock may gain on monotonic time before the gain counts as a leap.
-pub const CLOCK_JUMP_MAX_MS: u64 = 500;
-/// A correct clock drifts by at most the elapsed time divided by this number. Oscillators are off
-/// by up to 1 in 10,000, and NTP speeds a clock up by at most 1 in 2,000.
-pub const CLOCK_DRIFT_MAX_PART: u64 = 1_000;
-/// After a leap, log time jumps to the clock once the clock has kept pace with monotonic time for
+pub use switchboard_engine::limits::{
+    CLOCK_DRIFT_MAX_PART, CLOCK_JUMP_MAX_MS, LEAP_FOLLOWED_MS_MAX, STAMP_PACE_MIN_MS,
+};
+/// After a step, the store follows the clock once the clock has kept pace with monotonic time for
 /// this long. A clock that was set wrong by mistake may be corrected meanwhile.
 pub const CLOCK_STEADY_MIN: Duration = Duration::from_secs(20);
-/// If the clock leaps ahead by more than this, log time does not jump to it, but catches up slowly.
-/// A machine may be paused for a night or a weekend. A larger leap more likely means a wrong clock,
-/// and following it would expire most messages.
-pub const LEAP_FOLLOWED_MS_MAX: u64 = 7 * 24 * 60 * 60 * 1_000;
-/// A replica trusts received timestamps as the current time once they have kept pace with monotonic
-/// time for this long.
-pub const STAMP_PACE_MIN_MS: u64 = 10 * CLOCK_JUMP_MAX_MS;
 
 /// How often a node reads the clocks of its peers.
 pub const CLOCK_EXCHANGE_INTERVAL: Duration = Duration::from_secs(1);

@@ -75,6 +75,7 @@ impl Command {
             | Self::SetRules(_)
             | Self::Sweep(_)
             | Self::Tick
+            | Self::CorrectDate(_)
             | Self::InitCluster(_)
             | Self::EndMove(_)
             | Self::ReadmitNode(_)
@@ -137,6 +138,7 @@ impl Command {
             Self::Purge(c) => device_len(&c.device) + 2 + c.reason.len(),
             Self::WriteValue(c) => c.encoded_len(),
             Self::Tick => 0,
+            Self::CorrectDate(_) => 8,
             Self::InitCluster(_) => 16 + 4 + 1,
             Self::SetNode(c) => 8 + 2 + c.address.len() + 16,
             Self::RegisterGateway(c) => 1 + 2 + c.name.len() + 2 + c.address.len(),

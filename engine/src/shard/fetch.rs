@@ -93,7 +93,11 @@ impl Shard {
         };
         let read =
             |(message, pinned): (QueuedMessage, PinnedBody)| self.read_message(&message, &pinned);
-        let messages = slice.messages.into_iter().map(read).collect::<Result<_, _>>()?;
+        let mut messages = slice.messages.into_iter().map(read).collect::<Result<Vec<_>, _>>()?;
+        let calendar = self.calendar();
+        for it in &mut messages {
+            calendar.convert_message(&mut it.enqueued_at_ms, &mut it.expires_at_ms);
+        }
         Ok(Page { messages, more: slice.more, tail: slice.tail })
     }
 

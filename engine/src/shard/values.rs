@@ -1,5 +1,5 @@
 //! Reads of values. They go by log time, which stands still in an idle shard. So the caller also compares
-//! [`ValueInfo::expires_at_ms`] with its clock.
+//! [`ValueInfo::expires_at_log_time_ms`] with the current log time.
 
 use bytes::Bytes;
 
@@ -16,7 +16,7 @@ impl Shard {
     /// stands still in an idle shard.
     #[must_use]
     pub fn find_value(&self, key: &ValueKey) -> Option<ValueInfo> {
-        self.state.load().values.get(key).map(ValueInfo)
+        self.state.load().values.get(key)
     }
 
     /// Gets the bytes of a value that was just found. A large one is read from a file, which blocks the
@@ -31,7 +31,7 @@ impl Shard {
                 Err(error) => error,
             };
             match self.find_value(&info.0.key()) {
-                Some(current) if current == info => return Err(error),
+                Some(current) if current.0 == info.0 => return Err(error),
                 Some(current) => info = current,
                 None => return Ok(None),
             }

@@ -123,7 +123,7 @@ impl ReplicatedState {
             AccessCommand::Change(change) => table.change(user, change, context.position.get()),
             AccessCommand::Charge(charge) => table.charge(&key, user, charge, context.now_ms),
             AccessCommand::AddReport(id, report) => {
-                table.add_report(user, *id, report, context.now_ms)
+                table.add_report(user, *id, report, context.unix_ms)
             }
             AccessCommand::RemoveReport(id) => table.remove_report(user, *id),
         }

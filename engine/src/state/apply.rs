@@ -10,11 +10,13 @@ use thiserror::Error;
 
 use super::{ReplicatedState, dedup::MessageIdHash, users::DeviceRecord};
 use crate::{
-    AccessPolicy, DecodeError, EntryPayload, FORMAT_LISTED_DEVICES, LogId, META_GROUP, Position,
+    AccessPolicy, DecodeError, EntryPayload, Expiry, FORMAT_LISTED_DEVICES, LogId, META_GROUP,
+    Position,
     command::{
         Command, DecodedCommand, EnqueueForDevices, EnqueueFromUser, EntryReader, Init,
         RaiseFormat, RecordRef, Rules,
     },
+    dates::{CorrectDate, subtract_offset},
     limits::{GENERATION_MAX, PREFETCH_COMMANDS},
     planted,
     reply::{CommandStatus, Reply},
@@ -52,6 +54,8 @@ pub enum ApplyError {
 pub(super) struct ApplyContext {
     /// Log time of the entry.
     pub(super) now_ms: u64,
+    /// The date of the entry.
+    pub(super) unix_ms: u64,
     pub(super) position: Position,
     pub(super) rules: Rules,
     pub(super) format: u8,
@@ -201,14 +205,30 @@ impl ReplicatedState {
         decoded: DecodedCommand,
         message_id_hash: Option<MessageIdHash>,
     ) -> Reply {
-        let (group, is_initialized, generation, rules, format) = {
+        let (group, is_initialized, generation, rules, format, offset_ms) = {
             let header = self.header.read();
-            (header.group, header.is_initialized, header.generation, header.rules, header.format)
+            let (rules, offset_ms) = (header.rules, header.calendar.offset_ms());
+            (
+                header.group,
+                header.is_initialized,
+                header.generation,
+                rules,
+                header.format,
+                offset_ms,
+            )
         };
         let position = Position::new(generation, at.index, place).unwrap_or(Position::NONE);
         let expired_messages = Cell::new(0);
-        let context =
-            ApplyContext { now_ms, position, rules, format, message_id_hash, expired_messages };
+        let unix_ms = subtract_offset(now_ms, offset_ms);
+        let context = ApplyContext {
+            now_ms,
+            unix_ms,
+            position,
+            rules,
+            format,
+            message_id_hash,
+            expired_messages,
+        };
         let DecodedCommand { command, record } = decoded;
         // `EntryBuilder` has checked the command, but another program may have written the log.
         if let Err(status) = command.check() {
@@ -219,9 +239,10 @@ impl ReplicatedState {
         }
         // The decoder has found the record of each command that has a body.
         let body = record.unwrap_or(RecordRef { offset: 0, len: 0, crc: 0 });
-        let reply = match command {
+        let mut reply = match command {
             Command::Init(c) => Reply::Done(self.init(&c)),
             Command::Tick => Reply::Done(CommandStatus::Ok),
+            Command::CorrectDate(c) => Reply::Done(self.correct_date(now_ms, c)),
             command if !is_initialized || !self.owns(&command) => {
                 command.build_refusal(CommandStatus::Unavailable)
             }
@@ -254,7 +275,10 @@ impl ReplicatedState {
                 self.enqueue(&context, &c.enqueue, checks, body)
             }
             Command::PublishKeys(c) => Reply::Done(self.publish_keys(&context, &c, body)),
-            Command::WriteValue(c) => {
+            Command::WriteValue(mut c) => {
+                if let Expiry::AtMs(at_ms) = &mut c.expiry {
+                    *at_ms = at_ms.saturating_add_signed(offset_ms);
+                }
                 Reply::Value(self.values.table.lock().apply(&c, record, position.get(), now_ms))
             }
             Command::InitCluster(_)
@@ -272,8 +296,19 @@ impl ReplicatedState {
             | Command::Cell(_)
             | Command::RemoveApiKey(_) => command.build_refusal(CommandStatus::Invalid),
         };
+        if let Reply::Enqueued(it) = &mut reply {
+            let calendar = &self.header.read().calendar;
+            calendar.convert_message(&mut it.enqueued_at_ms, &mut it.expires_at_ms);
+        }
         self.expired_messages.fetch_add(context.expired_messages.get(), Ordering::Relaxed);
         reply
+    }
+
+    #[inline(never)]
+    pub(super) fn correct_date(&self, now_ms: u64, command: CorrectDate) -> CommandStatus {
+        self.header.write().calendar.correct(now_ms, command);
+        self.values.set_date_offset(command.offset_ms);
+        CommandStatus::Ok
     }
 
     fn owns(&self, command: &Command) -> bool {

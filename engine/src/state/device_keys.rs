@@ -120,7 +120,7 @@ impl ReplicatedState {
         let (signed_at_ms, mut numbers) = absent.unwrap_or_default();
         let is_revoked = |number| {
             let device = DeviceId::new(Bytes::copy_from_slice(user), number);
-            self.revocations.read().covers(&device, signed_at_ms)
+            self.is_revoked(&device, signed_at_ms)
         };
         numbers.retain(|number| is_revoked(*number) && !is_revoked(crate::ALL_DEVICES));
         numbers

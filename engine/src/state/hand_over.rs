@@ -12,7 +12,7 @@ use super::{
     users::UserRecord,
 };
 use crate::{
-    CommandStatus, GroupId, HandOverCommand, ShardRange,
+    CommandStatus, FORMAT_DATES, GroupId, HandOverCommand, ShardRange,
     limits::{SHARDS_MAX, TRIM_RECORDS_MAX, USER_BUCKETS, VALUE_BUCKETS},
 };
 
@@ -84,6 +84,10 @@ impl ReplicatedState {
             (HandOverCommand::Seal(id), Some(it)) if it.id == id && it.phase == Copying => {
                 own = it.range_after_seal(group);
                 self.values.table.lock().watchers.end_all();
+                let mut header = self.header.write();
+                header.calendar.is_foreign |= it.is_move()
+                    && group == it.successor
+                    && u32::from(header.format) >= FORMAT_DATES;
                 Some(HandOver { phase: Sealed, ..it })
             }
             (HandOverCommand::Trim(id), Some(it)) if it.id == id => match it.phase {

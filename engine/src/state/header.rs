@@ -3,7 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::{
-    FORMAT_NEWEST, GroupId, LogId, Position, ShardRange,
+    Calendar, FORMAT_NEWEST, GroupId, LogId, Position, ShardRange,
     codec::{ByteReader, DecodeError, put_count},
     command::Rules,
     limits::{GENERATION_MAX, SHARDS_MAX},
@@ -12,6 +12,8 @@ use crate::{
 const FORMAT_FIRST: u8 = 1;
 /// Set in the byte of the format if a range and a hand-over follow the membership.
 const HAS_RANGE: u8 = 0x80;
+/// Set in the byte of the format if the header ends with a calendar.
+const HAS_CALENDAR: u8 = 0x40;
 
 /// The transfer of users to a new group, the *successor*: the upper half of a shard in a split, or all of
 /// it in a move to another cell. The successor begins as a copy, so both groups have this record.
@@ -68,6 +70,7 @@ pub(crate) struct GroupHeader {
     pub(crate) membership: Option<(LogId, Bytes)>,
     /// Log time: the highest timestamp of any applied entry.
     pub(crate) log_time_ms: u64,
+    pub(crate) calendar: Calendar,
     /// Whether `Init`, or `InitCluster` in the meta group, has been applied.
     pub(crate) is_initialized: bool,
     /// The shard's active format. In the meta group this is always the first format, because the
@@ -90,6 +93,7 @@ impl GroupHeader {
             applied: None,
             membership: None,
             log_time_ms: 0,
+            calendar: Calendar::default(),
             is_initialized: false,
             format: FORMAT_FIRST,
             generation: 0,
@@ -113,6 +117,8 @@ impl GroupHeader {
         out.put_u64_le(self.log_time_ms);
         let has_range = self.range != ShardRange::ALL || self.hand_over.is_some();
         let format = if self.is_initialized { self.format } else { 0 };
+        let has_calendar = self.calendar != Calendar::default();
+        let format = format | if has_calendar { HAS_CALENDAR } else { 0 };
         out.put_u8(format | if has_range { HAS_RANGE } else { 0 });
         out.put_u8(self.generation);
         out.put_slice(&self.dedup_key);
@@ -125,6 +131,9 @@ impl GroupHeader {
             let moved = self.hand_over.filter(|_| self.range == ShardRange::NONE);
             moved.map_or(self.range, |it| it.range).encode(out);
             encode_hand_over(out, self.hand_over);
+        }
+        if has_calendar {
+            self.calendar.encode(out);
         }
     }
 
@@ -141,6 +150,7 @@ impl GroupHeader {
         header.applied = applied;
         header.log_time_ms = reader.u64()?;
         let format = reader.u8()?;
+        let (format, has_calendar) = (format & !HAS_CALENDAR, format & HAS_CALENDAR != 0);
         let (format, has_range) = (format & !HAS_RANGE, format & HAS_RANGE != 0);
         header.is_initialized = format != 0;
         header.format = format.max(FORMAT_FIRST);
@@ -157,6 +167,9 @@ impl GroupHeader {
             if let Some(sealed) = header.hand_over.filter(|it| it.phase == HandOverPhase::Sealed) {
                 header.range = sealed.range_after_seal(header.group);
             }
+        }
+        if has_calendar {
+            header.calendar = Calendar::decode(reader)?;
         }
         let is_readable = u32::from(header.format) <= FORMAT_NEWEST;
         if header.generation > GENERATION_MAX || !header.rules.is_valid() || !is_readable {

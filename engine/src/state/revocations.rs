@@ -20,7 +20,7 @@ use crate::{
 pub(crate) struct Revocation {
     /// Position of the command. Sessions with a lower epoch were claimed before the revocation.
     pub(crate) position: u64,
-    /// Tokens that were issued at this time (Unix milliseconds) or earlier are revoked.
+    /// Tokens that were issued at this log time or earlier are revoked.
     pub(crate) at_ms: u64,
 }
 
@@ -77,15 +77,15 @@ impl Revocations {
         }
     }
 
-    /// Whether a token that was issued to this device at `token_issued_at_ms` is revoked.
-    pub(crate) fn covers(&self, device: &DeviceId, token_issued_at_ms: u64) -> bool {
+    /// Whether a token of this device is revoked. `is_issued_by` gets the time of a revocation.
+    pub(crate) fn covers(&self, device: &DeviceId, is_issued_by: impl Fn(u64) -> bool) -> bool {
         if self.is_empty() {
             return false;
         }
         let user = DeviceId { user: device.user.clone(), device: ALL_DEVICES };
         [device, &user].into_iter().any(|revoked| {
             let revocation = self.by_device.get(revoked);
-            revocation.is_some_and(|revocation| token_issued_at_ms <= revocation.at_ms)
+            revocation.is_some_and(|revocation| is_issued_by(revocation.at_ms))
         })
     }
 
@@ -161,6 +161,10 @@ mod tests {
         Revocation { position, at_ms: 1_000 * position }
     }
 
+    fn issued(token_ms: u64) -> impl Fn(u64) -> bool {
+        move |at_ms| token_ms <= at_ms
+    }
+
     fn encode_to_bytes(revocations: &Revocations) -> Bytes {
         let mut out = BytesMut::new();
         encode_revocations(&mut out, revocations);
@@ -172,16 +176,23 @@ mod tests {
         let mut revocations = Revocations::default();
         let (first, second, all) =
             (DeviceId::new("ann", 1), DeviceId::new("ann", 2), DeviceId::new("ann", ALL_DEVICES));
-        assert!(!revocations.covers(&first, 0));
+        assert!(!revocations.covers(&first, issued(0)));
         assert!(revocations.insert(&first, revocation(1)));
-        assert!(revocations.covers(&first, 1_000) && !revocations.covers(&first, 1_001));
-        assert!(!revocations.covers(&second, 0));
+        assert!(
+            revocations.covers(&first, issued(1_000)) && !revocations.covers(&first, issued(1_001))
+        );
+        assert!(!revocations.covers(&second, issued(0)));
         assert!(revocations.insert(&all, revocation(2)));
         assert_eq!(revocations.len(), 1, "it replaces the revocation of the device");
-        assert!(revocations.covers(&second, 2_000) && revocations.covers(&first, 2_000));
-        assert!(!revocations.covers(&DeviceId::new("anna", 1), 0));
+        assert!(
+            revocations.covers(&second, issued(2_000)) && revocations.covers(&first, issued(2_000))
+        );
+        assert!(!revocations.covers(&DeviceId::new("anna", 1), issued(0)));
         assert!(revocations.insert(&second, revocation(3)));
-        assert!(revocations.covers(&second, 3_000) && !revocations.covers(&first, 3_000));
+        assert!(
+            revocations.covers(&second, issued(3_000))
+                && !revocations.covers(&first, issued(3_000))
+        );
         assert_eq!(decode_revocations(encode_to_bytes(&revocations), 3), Ok(revocations.clone()));
         assert!(
             decode_revocations(encode_to_bytes(&revocations), 2).is_err(),

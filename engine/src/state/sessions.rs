@@ -33,8 +33,8 @@ impl ReplicatedState {
         let name = &command.device.user;
         let number = command.device.device;
         self.users.write(name, |user| {
-            user.forget_unlinked_devices(number, context.now_ms);
-            let evicted_device = match admit_device(user, number, context.now_ms, &context.rules) {
+            user.forget_unlinked_devices(number, context.unix_ms);
+            let evicted_device = match admit_device(user, number, context.unix_ms, &context.rules) {
                 Ok(evicted) => evicted,
                 Err(status) => return ClaimReply::refused(status),
             };
@@ -49,10 +49,10 @@ impl ReplicatedState {
                 incarnation: command.incarnation,
                 connection_id: command.connection_id,
                 epoch: context.position.get(),
-                connected_at_ms: context.now_ms,
+                connected_at_ms: context.unix_ms,
             };
             let replaced = device.session.replace(session).map(|old| old.to_session(name, number));
-            device.last_seen_ms = context.now_ms;
+            device.last_seen_ms = context.unix_ms;
             device.is_erased = false;
             if !command.push_token.is_empty() {
                 device.push_token = Some(command.push_token.as_ref().into());
@@ -108,7 +108,7 @@ impl ReplicatedState {
             let ended = user
                 .device_mut(number)
                 .filter(|device| device.session.is_some_and(|s| is_addressed(s.epoch)))
-                .and_then(|device| device.end_session(context.now_ms));
+                .and_then(|device| device.end_session(context.unix_ms));
             let session = ended.map(|ended| ended.to_session(name, number));
             let is_fenced = session.is_none() && command.epoch != 0;
             ReleaseReply {
@@ -164,7 +164,7 @@ impl ReplicatedState {
         self.users.write_bucket(bucket, is_affected, |_, user| {
             for device in user.devices_mut() {
                 if device.session.as_ref().is_some_and(has_ended) {
-                    device.end_session(context.now_ms);
+                    device.end_session(context.unix_ms);
                     sessions += 1;
                 }
             }

@@ -14,7 +14,7 @@ mod write;
 
 use std::sync::{
     Arc, OnceLock,
-    atomic::{AtomicU64, Ordering},
+    atomic::{AtomicI64, AtomicU64, Ordering},
 };
 
 use foldhash::fast::RandomState;
@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 use self::table::ValueTable;
 use crate::{
     limits::{EXPIRED_VALUES_PER_ENTRY, RETIRED_VALUES_MAX},
-    value::{ValueKey, ValueRecord},
+    value::{ValueInfo, ValueKey, ValueRecord},
 };
 
 pub use table::ValuePage;
@@ -36,6 +36,8 @@ pub(crate) struct ValueState {
     pub(crate) table: Mutex<ValueTable>,
     /// A copy of the header's, which readers get without a lock.
     log_time_ms: AtomicU64,
+    /// A copy of the calendar's.
+    date_offset_ms: AtomicI64,
 }
 
 impl std::fmt::Debug for ValueState {
@@ -45,18 +47,27 @@ impl std::fmt::Debug for ValueState {
 }
 
 impl ValueState {
-    pub(super) fn new(log_time_ms: u64) -> Self {
+    pub(super) fn new(log_time_ms: u64, date_offset_ms: i64) -> Self {
         let index = Arc::new(HashIndex::default());
         let table = Mutex::new(ValueTable::new(Arc::clone(&index)));
-        Self { index, table, log_time_ms: log_time_ms.into() }
+        let state =
+            Self { index, table, log_time_ms: log_time_ms.into(), date_offset_ms: 0.into() };
+        state.set_date_offset(date_offset_ms);
+        state
+    }
+
+    pub(super) fn set_date_offset(&self, offset_ms: i64) {
+        self.date_offset_ms.store(offset_ms, Ordering::Relaxed);
+        self.table.lock().date_offset_ms = offset_ms;
     }
 
     /// The record of a value that has not expired by log time.
     #[inline]
-    pub(crate) fn get(&self, key: &ValueKey) -> Option<ValueRecord> {
+    pub(crate) fn get(&self, key: &ValueKey) -> Option<ValueInfo> {
         // The time is read first. A later time could hide a record that was just given more time.
         let log_time_ms = self.log_time_ms.load(Ordering::Acquire);
-        self.index.get(key).filter(|record| record.expires_at_ms() > log_time_ms)
+        let record = self.index.get(key).filter(|record| record.expires_at_ms() > log_time_ms)?;
+        Some(ValueInfo(record, self.date_offset_ms.load(Ordering::Relaxed)))
     }
 
     /// A command adds at most two records, so expired ones are freed faster than new ones arrive.

@@ -65,6 +65,10 @@ impl AsyncStore {
     /// See [`Values::get`]. A small value is read at once, on the calling thread.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Value>, ValueError> {
         let Some(info) = self.values().find(key.as_ref())? else { return Ok(None) };
+        if !self.values().is_live(&info) {
+            let key = key.as_ref().to_vec();
+            return self.with_values(|values| values.get(key)).await;
+        }
         match info.into_small_value() {
             Ok(value) => Ok(Some(value)),
             Err(info) => self.with_values(|values| values.load(info)).await,

@@ -9,7 +9,7 @@ use std::{
     collections::{HashMap, VecDeque},
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -18,7 +18,10 @@ use bytes::Bytes;
 use foldhash::fast::FixedState;
 use parking_lot::{Condvar, Mutex};
 
-use super::{GROUP, StoreError, TERM, checkpointer::StoreCheckpointer, mapped_tail::MappedTail};
+use super::{
+    GROUP, StoreError, TERM, checkpointer::StoreCheckpointer, mapped_tail::MappedTail,
+    time::StoreTime,
+};
 use crate::{
     Clock, Command, EntryBuilder, EntryPayload, LogId, PushError, Reply, Shard,
     limits::{ENTRY_HEAD_BYTES, SPACE_CHECK_BYTES},
@@ -34,7 +37,8 @@ pub(super) struct Committer {
     pub(super) checkpointer: StoreCheckpointer,
     pub(super) log: Log,
     shard: Arc<Shard>,
-    clock: Arc<dyn Clock>,
+    pub(super) time: StoreTime,
+    pub(super) clock_alarms: AtomicU64,
     queue: Mutex<CommandQueue>,
     /// Notified when the leader has finished an entry.
     entry_done: Condvar,
@@ -98,8 +102,9 @@ impl Committer {
             unchecked_bytes: AtomicUsize::new(SPACE_CHECK_BYTES),
             checkpointer,
             log,
+            time: StoreTime::new(clock, shard.clone()),
+            clock_alarms: AtomicU64::new(0),
             shard,
-            clock,
             queue: Mutex::new(queue),
             entry_done: Condvar::new(),
         }
@@ -111,6 +116,25 @@ impl Committer {
     /// If the commands span several entries, it can happen that only a prefix is committed, for
     /// example if the disk becomes full. Only the replies for that prefix are then returned.
     pub(super) fn commit(&self, commands: Vec<Command>) -> Result<Vec<Reply>, StoreError> {
+        self.commit_at(self.correct_date()?, commands)
+    }
+
+    /// Commits a correction of the date if one is due. Returns the current log time.
+    pub(super) fn correct_date(&self) -> Result<u64, StoreError> {
+        let reading = self.time.read();
+        let Some(correction) = reading.correction else { return Ok(reading.log_time_ms) };
+        self.commit_at(reading.log_time_ms, vec![Command::CorrectDate(correction)])?;
+        self.clock_alarms.fetch_add(1, Ordering::Relaxed);
+        Ok(self.time.read().log_time_ms)
+    }
+
+    /// Lets the log pass an expiry before a read reports it, so that no restart and no clock brings
+    /// the value back. Reads go on while the store refuses writes, so an error is ignored.
+    pub(super) fn record_time(&self) {
+        drop(self.commit(vec![Command::Tick]));
+    }
+
+    fn commit_at(&self, mut now_ms: u64, commands: Vec<Command>) -> Result<Vec<Reply>, StoreError> {
         let command_count = commands.len();
         if command_count == 0 {
             return Ok(Vec::new());
@@ -129,10 +153,11 @@ impl Committer {
             }
             if queue.has_leader {
                 self.entry_done.wait(&mut queue);
+                now_ms = self.time.read().log_time_ms;
                 continue;
             }
             queue.has_leader = true;
-            let batch = queue.take_batch(self.clock.unix_ms());
+            let batch = queue.take_batch(now_ms);
             drop(queue);
             let applied = self.append_and_apply(&batch);
             queue = self.queue.lock();
@@ -177,7 +202,7 @@ impl Committer {
     /// Commits a `Tick` if something is due to expire, because only new entries advance log time. That
     /// happens at most once a second, unless many values wait to be freed.
     pub(super) fn tick_if_due(&self) -> Result<(), StoreError> {
-        let now_ms = self.clock.unix_ms();
+        let now_ms = self.correct_date()?;
         let since_last_entry =
             Duration::from_millis(now_ms.saturating_sub(self.shard.log_time_ms()));
         let is_due = since_last_entry >= Duration::from_secs(1)

@@ -94,7 +94,16 @@ impl<'a> Values<'a> {
 
     /// Reads a value that has not expired. One of up to 4 KiB comes from memory, without a lock.
     pub fn get(self, key: impl AsRef<[u8]>) -> Result<Option<Value>, ValueError> {
-        self.find(key.as_ref())?.map_or(Ok(None), |info| self.load(info))
+        match self.find(key.as_ref())? {
+            Some(info) if self.is_live(&info) => self.load(info),
+            Some(_) => {
+                self.store.committer.record_time();
+                let now_ms = self.read_time();
+                let found = self.find(key.as_ref())?.filter(|it| it.0.expires_at_ms() > now_ms);
+                found.map_or(Ok(None), |info| self.load(info))
+            }
+            None => Ok(None),
+        }
     }
 
     /// Creates or replaces a value, and returns its version.
@@ -182,7 +191,14 @@ impl<'a> Values<'a> {
         while more && values.len() < max {
             let page = self.store.shard.scan_values(&prefix, after.as_ref(), page_max);
             (after, more) = (page.values.last().map(|it| it.0.key()), page.more);
-            let now_ms = self.store.clock.unix_ms().max(self.store.shard.log_time_ms());
+            let (now_ms, logged_ms) = (self.read_time(), self.store.shard.log_time_ms());
+            if page
+                .values
+                .iter()
+                .any(|it| (logged_ms.saturating_add(1)..=now_ms).contains(&it.0.expires_at_ms()))
+            {
+                self.store.committer.record_time();
+            }
             for info in page.values.into_iter().filter(|it| it.0.expires_at_ms() > now_ms) {
                 if values.len() < max {
                     values.extend(self.load(info)?);
@@ -207,8 +223,21 @@ impl<'a> Values<'a> {
     }
 
     pub(super) fn find(self, key: &[u8]) -> Result<Option<ValueInfo>, ValueError> {
-        let now_ms = self.store.clock.unix_ms();
-        Ok(self.store.shard.find_value(&self.key(key)?).filter(|it| it.0.expires_at_ms() > now_ms))
+        Ok(self.store.shard.find_value(&self.key(key)?))
+    }
+
+    /// False if the value has expired, or if the date has to be corrected first.
+    pub(super) fn is_live(self, info: &ValueInfo) -> bool {
+        info.expires_at_log_time_ms().is_none_or(|at_ms| {
+            let reading = self.store.committer.time.read();
+            at_ms > reading.log_time_ms && reading.correction.is_none()
+        })
+    }
+
+    /// The current log time, also while the store refuses writes.
+    fn read_time(self) -> u64 {
+        let committer = &self.store.committer;
+        committer.correct_date().unwrap_or_else(|_| committer.time.read().log_time_ms)
     }
 
     pub(super) fn load(self, info: ValueInfo) -> Result<Option<Value>, ValueError> {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! bytes 0-7    version
-//! bytes 8-15   expiry, Unix milliseconds; all ones: never
+//! bytes 8-15   expiry, in log time; all ones: never
 //! bytes 16-19  length of the value
 //! bytes 20-21  length of the name
 //! then         the name

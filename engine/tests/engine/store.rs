@@ -1,5 +1,6 @@
 //! The embedded store: durable replies, group commit, restarts, checkpoints, crashes, limits.
 
+mod clocks;
 mod mapped;
 mod values;
 

@@ -53,7 +53,7 @@ pub struct GroupStatus {
     /// Log time: the highest timestamp of an applied entry, in Unix milliseconds.
     pub log_time_ms: u64,
     /// Number of clock alarms since startup. An alarm is raised when the median of the nodes'
-    /// clocks leaps ahead of log time, or when this node's clock deviates from the median.
+    /// clocks leaves the group's date, or when this node's clock deviates from the median.
     pub clock_alarms: u64,
     /// Whether a clock alarm is currently active; see `clock_alarms`.
     pub clock_leaping: bool,

@@ -76,6 +76,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let replies = self.shard.apply(log_id, &payload).map_err(io::Error::other)?;
             commands += replies.len().max(1);
             let replies = Replies::new(replies);
+            self.notifier.log_time.set_calendar(self.shard.calendar());
             self.notifier.notify_entry(log_id, payload, &replies);
             if let Some(responder) = responder {
                 responder.send(replies);
@@ -113,6 +114,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             shard.import(&mut file.reader()?).map_err(io::Error::other)
         });
         install.await.map_err(io::Error::other)??;
+        self.notifier.log_time.set_calendar(self.shard.calendar());
         self.notifier.notify_snapshot(self.shard.applied(), self.shard.log_time_ms());
         Ok(())
     }

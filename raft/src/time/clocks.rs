@@ -42,6 +42,14 @@ impl ClockReading {
     }
 }
 
+/// The middle one of the known clocks, or the lower of the two middle ones.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MedianClock {
+    pub(crate) unix_ms: u64,
+    /// True if a majority of all nodes is known to be no further ahead.
+    pub(crate) is_certain: bool,
+}
+
 /// The clocks of all nodes that share a group with this one.
 #[derive(Debug)]
 pub(crate) struct ClusterClocks {
@@ -85,17 +93,13 @@ impl ClusterClocks {
 
     /// The median of all clocks, or `None` while fewer than a majority are known.
     pub(crate) fn median_ms(&self) -> Option<u64> {
-        self.compute_median(None)
+        self.median(None).map(|it| it.unix_ms)
     }
 
-    /// The median of the clocks of `nodes`, which include this node.
+    /// The median of all clocks, or of the clocks of `among`, which include this node.
     ///
-    /// `None` if `nodes` is empty, or while fewer than a majority of their clocks are known.
-    pub(crate) fn median_among(&self, nodes: &BTreeSet<NodeId>) -> Option<u64> {
-        if nodes.is_empty() { None } else { self.compute_median(Some(nodes)) }
-    }
-
-    fn compute_median(&self, among: Option<&BTreeSet<NodeId>>) -> Option<u64> {
+    /// `None` if `among` is empty, or while fewer than a majority of the clocks are known.
+    pub(crate) fn median(&self, among: Option<&BTreeSet<NodeId>>) -> Option<MedianClock> {
         let (own_ms, now) = (self.own.unix_ms(), self.own.monotonic());
         let peers = self.peers.lock();
         let peers = peers.as_ref()?;
@@ -103,8 +107,14 @@ impl ClusterClocks {
         let counted =
             peers.iter().filter(|(peer, _)| among.is_none_or(|nodes| nodes.contains(peer)));
         let known = counted.filter_map(|(_, reading)| (*reading)?.unix_ms_at(now));
-        let clocks: Vec<u64> = std::iter::once(own_ms).chain(known).collect();
-        (2 * clocks.len() > nodes).then(|| lower_median(clocks)).flatten()
+        let mut clocks: Vec<u64> = std::iter::once(own_ms).chain(known).collect();
+        clocks.sort_unstable();
+        let majority_ms = *clocks.get(nodes / 2).filter(|_| nodes > 0)?;
+        let unix_ms = clocks[(clocks.len() - 1) / 2];
+        Some(MedianClock {
+            unix_ms,
+            is_certain: majority_ms.abs_diff(unix_ms) <= CLOCK_JUMP_MAX_MS,
+        })
     }
 
     /// Notes the current median, and returns whether the median has kept pace with monotonic time
@@ -173,12 +183,6 @@ impl ClusterClocks {
     }
 }
 
-/// The middle value, or the lower of the two middle ones.
-fn lower_median(mut clocks: Vec<u64>) -> Option<u64> {
-    clocks.sort_unstable();
-    clocks.get(clocks.len().checked_sub(1)? / 2).copied()
-}
-
 #[cfg(test)]
 mod tests {
     use switchboard_engine::ManualClock;
@@ -229,6 +233,7 @@ mod tests {
     fn of_two_clocks_the_earlier_one_counts() {
         let ahead = create_clocks(NOON + HOUR, &[(2, Some(NOON)), (3, None)]).1;
         assert_eq!(ahead.median_ms(), Some(NOON));
+        assert!(ahead.median(None).is_some_and(|it| !it.is_certain));
     }
 
     #[test]
@@ -244,9 +249,11 @@ mod tests {
     fn a_majority_of_a_groups_members_is_enough_while_half_of_all_nodes_are_down() {
         let (_, clocks) = create_clocks(NOON, &[(2, Some(NOON + 20)), (3, None), (4, None)]);
         assert_eq!(clocks.median_ms(), None);
-        assert_eq!(clocks.median_among(&[1, 2, 3].into()), Some(NOON));
-        assert_eq!(clocks.median_among(&[1, 3, 4].into()), None);
-        assert_eq!(clocks.median_among(&BTreeSet::new()), None, "no members are known");
+        let median_among =
+            |nodes: BTreeSet<NodeId>| clocks.median(Some(&nodes)).map(|it| it.unix_ms);
+        assert_eq!(median_among([1, 2, 3].into()), Some(NOON));
+        assert_eq!(median_among([1, 3, 4].into()), None);
+        assert_eq!(median_among(BTreeSet::new()), None, "no members are known");
     }
 
     #[test]

@@ -41,7 +41,7 @@ pub(crate) struct MailboxPage<P> {
 impl ReplicatedState {
     pub(crate) fn mailbox_stat(&self, device: &DeviceId) -> MailboxStat {
         let now_ms = self.log_time_ms();
-        self.users.read(&device.user, |user| {
+        let stat = self.users.read(&device.user, |user| {
             let mut stat = MailboxStat::default();
             let Some(device) = user.and_then(|u| u.device(device.device)) else { return stat };
             let mailbox = &device.mailbox;
@@ -63,7 +63,8 @@ impl ReplicatedState {
                 stat.tail = message.seq;
             }
             stat
-        })
+        });
+        MailboxStat { oldest_at_ms: self.calendar().recorded_unix_ms(stat.oldest_at_ms), ..stat }
     }
 
     pub(crate) fn deepest_mailboxes(&self, count: usize) -> Vec<(DeviceId, MailboxStat)> {
@@ -102,12 +103,12 @@ impl ReplicatedState {
     }
 
     pub(crate) fn content_expires_at_ms(&self, device: &DeviceId) -> u64 {
-        let now_ms = self.log_time_ms();
+        let (now_ms, calendar) = (self.log_time_ms(), self.calendar());
         self.users.read(&device.user, |user| {
             let Some(device) = user.and_then(|u| u.device(device.device)) else { return 0 };
             let content = device.mailbox.iter().filter(|m| m.kind() == MessageKind::Content);
             let expires_at_ms = content.map(QueuedMessage::expires_at_ms).max().unwrap_or(0);
-            if expires_at_ms > now_ms { expires_at_ms } else { 0 }
+            if expires_at_ms > now_ms { calendar.to_unix_ms(expires_at_ms) } else { 0 }
         })
     }
 

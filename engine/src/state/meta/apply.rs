@@ -32,9 +32,10 @@ impl ReplicatedState {
         context: &ApplyContext,
         command: &Command,
     ) -> Reply {
-        let (position, now_ms) = (context.position.get(), context.now_ms);
+        let (position, now_ms) = (context.position.get(), context.unix_ms);
         match command {
             Command::Tick => Reply::Done(CommandStatus::Ok),
+            Command::CorrectDate(c) => Reply::Done(self.correct_date(context.now_ms, *c)),
             Command::InitCluster(c) => Reply::Done(self.init_cluster(meta, c)),
             command if meta.cluster.is_none() => command.build_refusal(CommandStatus::Unavailable),
             Command::SetNode(c) => Reply::Done(meta.set_node(c)),

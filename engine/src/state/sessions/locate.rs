@@ -117,7 +117,7 @@ impl ReplicatedState {
         });
     }
 
-    /// Log time at which the device was last connected or disconnected; 0 if it is not known.
+    /// Unix time at which the device was last connected or disconnected; 0 if it is not known.
     pub(crate) fn last_seen_ms(&self, device: &DeviceId) -> u64 {
         self.users.read(&device.user, |user| {
             user.and_then(|user| user.device(device.device)).map_or(0, |found| found.last_seen_ms)

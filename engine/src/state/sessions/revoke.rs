@@ -31,7 +31,7 @@ impl ReplicatedState {
         command: &ClaimWithToken,
     ) -> ClaimReply {
         let ClaimWithToken { claim, token_issued_at_ms } = command;
-        if self.revocations.read().covers(&claim.device, *token_issued_at_ms) {
+        if self.is_revoked(&claim.device, *token_issued_at_ms) {
             return ClaimReply::refused(CommandStatus::Fenced);
         }
         self.claim(context, claim)
@@ -43,7 +43,7 @@ impl ReplicatedState {
             return RevokeReply::refused(CommandStatus::Overloaded);
         }
         let sessions = self.sessions_claimed_before(&command.device, context.position.get());
-        RevokeReply { status: CommandStatus::Ok, revoked_at_ms: context.now_ms, sessions }
+        RevokeReply { status: CommandStatus::Ok, revoked_at_ms: context.unix_ms, sessions }
     }
 
     #[inline(never)]
@@ -64,6 +64,14 @@ impl ReplicatedState {
                 device.erase();
             }
             reply
+        })
+    }
+
+    /// Whether a revocation covers what was issued to a device at the Unix time `issued_at_ms`.
+    pub(in crate::state) fn is_revoked(&self, device: &DeviceId, issued_at_ms: u64) -> bool {
+        self.revocations.read().covers(device, |revoked_at_ms| {
+            let header = self.header.read();
+            header.calendar.may_precede(issued_at_ms, revoked_at_ms, header.log_time_ms)
         })
     }
 

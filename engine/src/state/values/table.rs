@@ -31,6 +31,7 @@ pub(crate) struct ValueTable {
     /// For each open snapshot, the replaced records of the buckets that it has yet to visit.
     pub(super) snapshots: BTreeMap<u64, Vec<Vec<ValueRecord>>>,
     pub(crate) watchers: ValueWatchers,
+    pub(super) date_offset_ms: i64,
 }
 
 /// Unique for each record: a command writes at most one value and one reply.
@@ -49,6 +50,7 @@ impl ValueTable {
             next_snapshot: 0,
             snapshots: BTreeMap::new(),
             watchers: ValueWatchers::default(),
+            date_offset_ms: 0,
         }
     }
 
@@ -80,7 +82,7 @@ impl ValueTable {
         self.index.remove(key);
         self.change_count(key, -1);
         self.retire(key, &slot);
-        self.watchers.notify(cause, &slot.record);
+        self.watchers.notify(cause, &slot.record, self.date_offset_ms);
     }
 
     fn retire(&mut self, key: &ValueKey, ValueSlot { record, first_snapshot }: &ValueSlot) {
@@ -231,14 +233,17 @@ pub struct ValuePage {
     pub more: bool,
 }
 
-impl ValuePage {
-    fn collect<'a>(mut records: impl Iterator<Item = &'a ValueRecord>, max: usize) -> Self {
-        let page = records.by_ref().take(max.clamp(1, VALUE_PAGE_MAX));
-        Self { values: page.cloned().map(ValueInfo).collect(), more: records.next().is_some() }
-    }
-}
-
 impl ValueTable {
+    fn collect_page<'a>(
+        &self,
+        mut records: impl Iterator<Item = &'a ValueRecord>,
+        max: usize,
+    ) -> ValuePage {
+        let page = records.by_ref().take(max.clamp(1, VALUE_PAGE_MAX));
+        let values = page.map(|it| ValueInfo(it.clone(), self.date_offset_ms)).collect();
+        ValuePage { values, more: records.next().is_some() }
+    }
+
     pub(crate) fn scan_bucket(
         &self,
         bucket: usize,
@@ -246,7 +251,7 @@ impl ValueTable {
         after: Option<&ValueKey>,
         max: usize,
     ) -> ValuePage {
-        ValuePage::collect(self.range(bucket, prefix, after), max)
+        self.collect_page(self.range(bucket, prefix, after), max)
     }
 
     /// Merges all buckets in order of keys.
@@ -270,6 +275,6 @@ impl ValueTable {
             heads.extend(buckets[bucket].peek().copied().map(|it| Reverse((it.name(), bucket))));
             record
         });
-        ValuePage::collect(merged, max)
+        self.collect_page(merged, max)
     }
 }

@@ -28,11 +28,16 @@ impl ValueWatchers {
         self.0.clear();
     }
 
-    pub(super) fn notify(&mut self, change: ValueChange, record: &ValueRecord) {
+    pub(super) fn notify(
+        &mut self,
+        change: ValueChange,
+        record: &ValueRecord,
+        date_offset_ms: i64,
+    ) {
         self.0.retain(|(prefix, alive, on_change)| {
             let is_watched = record.name().starts_with(prefix.name());
             alive.strong_count() > 0
-                && (!is_watched || on_change(change, ValueInfo(record.clone())))
+                && (!is_watched || on_change(change, ValueInfo(record.clone(), date_offset_ms)))
         });
     }
 }

@@ -117,7 +117,7 @@ impl ValueTable {
         }
         self.insert(key, record.clone());
         let change = if write.stores_data() { ValueChange::Written } else { ValueChange::Touched };
-        self.watchers.notify(change, &record);
+        self.watchers.notify(change, &record, self.date_offset_ms);
         ValueReply { version: record.version(), ..reply }
     }
 

@@ -27,7 +27,7 @@ async fn enqueue_and_return_time(group: &Group, number: u64) -> u64 {
 }
 
 #[tokio::test]
-async fn log_time_never_goes_back_and_follows_a_leap_slowly() {
+async fn log_time_keeps_its_pace_while_the_clock_steps() {
     let clock = Arc::new(ManualClock::at_unix_ms(START_MS));
     let node = open_and_bootstrap(&sim_disk(1), &clock).await;
     let group = node.shards()[0].clone();
@@ -36,26 +36,18 @@ async fn log_time_never_goes_back_and_follows_a_leap_slowly() {
     assert_eq!(enqueue_and_return_time(&group, 2).await, START_MS + 10_000);
 
     clock.set_unix_ms(START_MS - 3_600_000);
-    assert_eq!(
-        enqueue_and_return_time(&group, 3).await,
-        START_MS + 10_000,
-        "log time stands still"
-    );
-    assert_eq!(group.status().clock_alarms, 0);
+    assert_eq!(enqueue_and_return_time(&group, 3).await, START_MS + 10_000, "no time has passed");
+    assert_eq!(group.status().clock_alarms, 1);
 
     clock.set_unix_ms(START_MS + 3_600_000);
     clock.advance(Duration::from_secs(8));
     assert_eq!(enqueue_and_return_time(&group, 4).await, START_MS + 18_000, "the elapsed time");
     clock.advance(Duration::from_secs(8));
-    assert_eq!(
-        enqueue_and_return_time(&group, 5).await,
-        START_MS + 18_000 + 9_000,
-        "an eighth more than the elapsed time"
-    );
+    assert_eq!(enqueue_and_return_time(&group, 5).await, START_MS + 26_000);
     assert_eq!((group.status().clock_alarms, group.status().clock_leaping), (1, true));
 
-    clock.set_unix_ms(START_MS + 27_200);
-    assert_eq!(enqueue_and_return_time(&group, 6).await, START_MS + 27_200);
+    clock.set_unix_ms(START_MS + 26_200);
+    assert_eq!(enqueue_and_return_time(&group, 6).await, START_MS + 26_200);
     assert_eq!((group.status().clock_alarms, group.status().clock_leaping), (1, false));
     node.shutdown().await;
 }

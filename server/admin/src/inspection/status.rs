@@ -119,9 +119,11 @@ impl NodeStatuses {
             );
             alarms.push(("advertise", text));
         }
-        if self.replicas.meta().status().clock_leaping {
-            let text = "the clock of this machine differs from those of most nodes, or was set \
-                        ahead: synchronise all of them with a time server";
+        let shards = self.replicas.shard_replicas();
+        if shards.iter().chain([self.replicas.meta()]).any(|it| it.status().clock_leaping) {
+            let text = "the clock of this machine differs from those of most nodes, or from the \
+                        store's date: synchronise all of them with a time server, and finish \
+                        `switchboard cluster upgrade`";
             alarms.push(("clock", text.to_owned()));
         }
         alarms

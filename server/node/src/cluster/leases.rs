@@ -110,7 +110,7 @@ impl Leases {
         Ok(v1::KeepAliveResponse {
             lease_ms_left: as_ms(lease),
             reconnect_budget_per_s: self.login_budget(now),
-            store_time_ms: self.replicas.meta().log_time_now_ms(),
+            store_time_ms: self.replicas.meta().date_now_ms(),
         })
     }
 

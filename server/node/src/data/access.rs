@@ -73,11 +73,11 @@ impl AccessLists {
         request: v1::GetAccessRequest,
     ) -> Result<v1::GetAccessResponse, Status> {
         let v1::GetAccessRequest { user, after_user } = &request;
+        // Applied log time stands still in an idle shard, while budgets refill.
+        let now_ms = self.replicas.replica_for_user(user)?.log_time_now_ms();
         // The version is read first. So after a change in between, the caller reads the list again.
         let read = |shard: &Shard| {
-            // Log time stands still in an idle shard, while budgets refill.
-            let status =
-                shard.access_status(user, shard.log_time_ms().max(self.replicas.clock().unix_ms()));
+            let status = shard.access_status(user, now_ms);
             (status, shard.access_list(user, after_user, ACCESS_PAGE_ENTRIES_MAX + 1))
         };
         let (status, entries) = self.replicas.read_on_leader(user, read).await?;

@@ -84,13 +84,14 @@ fn engine_key(scope: &v1::ValueRef, key: &[u8]) -> Result<ValueKey, Status> {
 }
 
 fn is_expired(info: &ValueInfo, now_ms: u64) -> bool {
-    info.expires_at_ms().is_some_and(|at_ms| at_ms <= now_ms)
+    info.expires_at_log_time_ms().is_some_and(|at_ms| at_ms <= now_ms)
 }
 
 /// Converts the metadata of a value to a message without key and data.
 fn describe(info: &ValueInfo, now_ms: u64) -> v1::StoredValue {
     let (version, expires_at_ms) = (info.version(), info.expires_at_ms().unwrap_or(0));
-    let (size, ttl_ms) = (info.size() as u32, expires_at_ms.saturating_sub(now_ms));
+    let ttl_ms = info.expires_at_log_time_ms().map_or(0, |at_ms| at_ms.saturating_sub(now_ms));
+    let size = info.size() as u32;
     v1::StoredValue { size, version, expires_at_ms, ttl_ms, ..Default::default() }
 }
 

@@ -1,0 +1,160 @@
+//! The date is log time minus an offset. The offset is replicated, and corrections change it
+//! (ADR 0031).
+
+use bytes::{BufMut, BytesMut};
+
+use crate::{
+    codec::{ByteReader, DecodeError},
+    limits::{CLOCK_SKEW_MS_MAX, DATE_CORRECTIONS_MAX},
+};
+
+/// Sets how far log time is ahead of the date. No time passes, so no lifetime changes. A cluster
+/// needs [`FORMAT_DATES`](crate::FORMAT_DATES).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CorrectDate {
+    /// Log time minus Unix time, in milliseconds.
+    pub offset_ms: i64,
+}
+
+impl CorrectDate {
+    pub(crate) fn encode(&self, out: &mut BytesMut) {
+        out.put_i64_le(self.offset_ms);
+    }
+
+    pub(crate) fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
+        Ok(Self { offset_ms: i64::from_le_bytes(reader.array()?) })
+    }
+}
+
+/// Converts between the log time of a group and Unix time.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Calendar {
+    /// The log time and the new offset of each correction, oldest first.
+    corrections: Vec<(u64, i64)>,
+    /// True from a move to another cell until the next correction. The date is then that of the
+    /// previous cell's clocks.
+    pub(crate) is_foreign: bool,
+}
+
+impl Calendar {
+    /// Log time minus Unix time. 0 if the date was never corrected.
+    #[must_use]
+    pub fn offset_ms(&self) -> i64 {
+        self.corrections.last().map_or(0, |it| it.1)
+    }
+
+    /// The Unix time of a present or future log time.
+    #[must_use]
+    pub fn to_unix_ms(&self, log_time_ms: u64) -> u64 {
+        subtract_offset(log_time_ms, self.offset_ms())
+    }
+
+    /// The log time of a Unix time.
+    #[must_use]
+    pub fn to_log_time_ms(&self, unix_ms: u64) -> u64 {
+        unix_ms.saturating_add_signed(self.offset_ms())
+    }
+
+    /// The date that the group had at an earlier log time. Later corrections do not change it.
+    pub(crate) fn recorded_unix_ms(&self, log_time_ms: u64) -> u64 {
+        let in_force = self.corrections.iter().rfind(|it| it.0 <= log_time_ms);
+        subtract_offset(log_time_ms, in_force.map_or(0, |it| it.1))
+    }
+
+    /// Converts the log times at which a message was enqueued and expires.
+    pub(crate) fn convert_message(&self, enqueued_at_ms: &mut u64, expires_at_ms: &mut u64) {
+        *enqueued_at_ms = self.recorded_unix_ms(*enqueued_at_ms);
+        *expires_at_ms = self.to_unix_ms(*expires_at_ms);
+    }
+
+    /// Whether the Unix time `unix_ms` may lie before the log time `event_ms`, or at it.
+    ///
+    /// After a correction it is unknown whether the old or the new date of the event is right, so
+    /// the later one counts. But a date between the correction and `now_ms` follows the event.
+    pub(crate) fn may_precede(&self, unix_ms: u64, event_ms: u64, now_ms: u64) -> bool {
+        let follows_correction = self.corrections.last().is_some_and(|&(at_ms, _)| {
+            let latest_ms = self.to_unix_ms(now_ms).saturating_add(CLOCK_SKEW_MS_MAX);
+            event_ms <= at_ms && self.to_unix_ms(at_ms) < unix_ms && unix_ms <= latest_ms
+        });
+        !follows_correction
+            && unix_ms <= self.recorded_unix_ms(event_ms).max(self.to_unix_ms(event_ms))
+    }
+
+    /// The offsets that the group has had.
+    pub(crate) fn offsets_ms(&self) -> impl Iterator<Item = i64> {
+        self.corrections.iter().map(|it| it.1).chain([0])
+    }
+
+    pub(crate) fn correct(&mut self, now_ms: u64, CorrectDate { offset_ms }: CorrectDate) {
+        self.is_foreign = false;
+        if offset_ms == self.offset_ms() {
+            return;
+        }
+        if self.corrections.len() == DATE_CORRECTIONS_MAX {
+            // The second offset takes over the period of the first.
+            self.corrections[0].1 = self.corrections.remove(1).1;
+        }
+        self.corrections.push((now_ms, offset_ms));
+    }
+
+    pub(crate) fn encode(&self, out: &mut BytesMut) {
+        out.put_slice(&[self.is_foreign.into(), self.corrections.len() as u8]);
+        for (at_ms, offset_ms) in &self.corrections {
+            out.put_u64_le(*at_ms);
+            out.put_i64_le(*offset_ms);
+        }
+    }
+
+    pub(crate) fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
+        let (is_foreign, count) = (reader.bool("foreign date flag")?, reader.u8()?);
+        if usize::from(count) > DATE_CORRECTIONS_MAX {
+            return Err(DecodeError::Range { what: "date corrections", at: reader.offset() });
+        }
+        let read = |_| Ok((reader.u64()?, CorrectDate::decode(reader)?.offset_ms));
+        let corrections = (0..count).map(read).collect::<Result<_, DecodeError>>()?;
+        Ok(Self { corrections, is_foreign })
+    }
+}
+
+/// Keeps 0, which stands for no time, and turns no other time into 0.
+pub(crate) fn subtract_offset(log_time_ms: u64, offset_ms: i64) -> u64 {
+    if log_time_ms == 0 { 0 } else { log_time_ms.saturating_sub_signed(offset_ms).max(1) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HOUR_MS: u64 = 3_600_000;
+
+    #[test]
+    fn the_bytes_of_a_calendar_stay() {
+        let mut calendar = Calendar::default();
+        calendar.correct(258, CorrectDate { offset_ms: -2 });
+        let mut out = BytesMut::new();
+        calendar.encode(&mut out);
+        assert_eq!(out[..], [0, 1, 2, 1, 0, 0, 0, 0, 0, 0, 254, 255, 255, 255, 255, 255, 255, 255]);
+        assert_eq!(Calendar::decode(&mut ByteReader::new(out.freeze())), Ok(calendar));
+    }
+
+    #[test]
+    fn only_the_latest_corrections_are_kept() {
+        let mut calendar = Calendar::default();
+        (1..=100).for_each(|n| calendar.correct(1_000 * n, CorrectDate { offset_ms: n as i64 }));
+        assert_eq!(calendar.corrections.len(), DATE_CORRECTIONS_MAX);
+        let dates = [999, 1_000, 99_500].map(|ms| calendar.recorded_unix_ms(ms));
+        assert_eq!(dates, [999, 915, 99_401]);
+    }
+
+    #[test]
+    fn a_correction_revives_no_revoked_token_and_locks_no_user_out() {
+        // Revoked at 10:00. The clock then shows 13:00 at 11:00, and is corrected at once.
+        let (mut calendar, now_ms) = (Calendar::default(), 14 * HOUR_MS);
+        calendar.correct(13 * HOUR_MS, CorrectDate { offset_ms: 2 * HOUR_MS as i64 });
+        assert!(calendar.may_precede(10 * HOUR_MS, 10 * HOUR_MS, now_ms));
+        assert!(!calendar.may_precede(10 * HOUR_MS + 1, 10 * HOUR_MS, now_ms));
+        // Revoked while the clock was ahead.
+        assert!(calendar.may_precede(11 * HOUR_MS, 13 * HOUR_MS - 1, now_ms));
+        assert!(!calendar.may_precede(11 * HOUR_MS + 1, 13 * HOUR_MS - 1, now_ms));
+    }
+}

@@ -1,0 +1,53 @@
+//! The log time of an embedded store.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicU64, Ordering},
+};
+
+use parking_lot::Mutex;
+
+use crate::{
+    Clock, Shard,
+    timekeeper::{ClockSample, TimeReading, Timekeeper},
+};
+
+pub(super) struct StoreTime {
+    clock: Arc<dyn Clock>,
+    shard: Arc<Shard>,
+    /// The lock is held for one reading.
+    keeper: Mutex<Timekeeper>,
+    /// The clock at the last reading that needed no correction. Within that millisecond, calls take
+    /// `log_time_ms` without the lock.
+    checked_unix_ms: AtomicU64,
+    log_time_ms: AtomicU64,
+}
+
+impl StoreTime {
+    pub(super) fn new(clock: Arc<dyn Clock>, shard: Arc<Shard>) -> Self {
+        let floor_ms = shard.log_time_ms();
+        let (keeper, checked_unix_ms) = (Mutex::new(Timekeeper::new(floor_ms)), u64::MAX.into());
+        Self { clock, shard, keeper, checked_unix_ms, log_time_ms: floor_ms.into() }
+    }
+
+    #[inline]
+    pub(super) fn read(&self) -> TimeReading {
+        if self.clock.unix_ms() != self.checked_unix_ms.load(Ordering::Acquire) {
+            return self.advance();
+        }
+        let log_time_ms = self.log_time_ms.load(Ordering::Relaxed);
+        TimeReading { log_time_ms, is_doubtful: false, correction: None }
+    }
+
+    fn advance(&self) -> TimeReading {
+        let mut keeper = self.keeper.lock();
+        // No thread watches the clock between calls, so a step counts as steady at once.
+        let (unix_ms, now) = (self.clock.unix_ms(), self.clock.monotonic());
+        let sample = ClockSample { unix_ms, is_steady: true, is_certain: true };
+        let reading = keeper.advance(now, Some(sample), &self.shard.calendar());
+        self.log_time_ms.store(reading.log_time_ms, Ordering::Relaxed);
+        let checked_unix_ms = if reading.is_doubtful { u64::MAX } else { unix_ms };
+        self.checked_unix_ms.store(checked_unix_ms, Ordering::Release);
+        reading
+    }
+}

@@ -1,0 +1,115 @@
+//! Lifetimes in an embedded store whose clock is wrong for a while.
+
+use std::{sync::Arc, time::Duration};
+
+use switchboard_engine::{
+    Clock, DeviceId, Expiry, ManualClock, Store,
+    fs::sim::{Random, SimFiles},
+};
+
+use super::{START_MS, message, open};
+
+const DAY_MS: u64 = 24 * 3_600_000;
+const MINUTE: Duration = Duration::from_secs(60);
+
+fn start() -> (SimFiles, Arc<ManualClock>, Store) {
+    let (files, clock) = (SimFiles::new(1), Arc::new(ManualClock::at_unix_ms(START_MS)));
+    let store = open(&files, &clock);
+    (files, clock, store)
+}
+
+fn has(store: &Store, key: impl AsRef<[u8]>) -> bool {
+    store.get(key).unwrap().is_some()
+}
+
+fn assert_new_lifetimes_are_right(store: &Store, clock: &ManualClock) {
+    let (end_ms, bob) = (clock.unix_ms() + 60_000, DeviceId::new("bob", 1));
+    store.put("absolute", "v", Expiry::AtMs(end_ms)).unwrap();
+    store.put("relative", "v", MINUTE).unwrap();
+    let replies = store.enqueue(&[message(1, &bob, b"hello")]).unwrap();
+    assert_eq!(replies[0].enqueued_at_ms, clock.unix_ms());
+    assert_eq!(store.fetch(&bob, 0, 1).unwrap().messages[0].enqueued_at_ms, clock.unix_ms());
+    assert_eq!(store.claim(&bob, 1, 1).unwrap().connected_at_ms, clock.unix_ms());
+    clock.advance(Duration::from_millis(59_999));
+    for key in ["absolute", "relative"] {
+        assert_eq!(store.get(key).unwrap().unwrap().info().expires_at_ms(), Some(end_ms));
+    }
+    clock.advance(Duration::from_millis(1));
+    assert!(!has(store, "absolute") && !has(store, "relative"));
+}
+
+#[test]
+fn a_clock_that_was_a_year_ahead_for_one_write_harms_no_lifetime() {
+    let (files, clock, store) = start();
+    store.put("older", "v", 60 * MINUTE).unwrap();
+    clock.set_unix_ms(START_MS + 365 * DAY_MS);
+    store.put("any", "v", None).unwrap();
+    clock.set_unix_ms(START_MS);
+    drop(store);
+    let store = open(&files, &clock);
+    assert_new_lifetimes_are_right(&store, &clock);
+    assert!(has(&store, "older"));
+}
+
+/// A release leaves the same state: a log time in the future, and no correction.
+#[test]
+fn lifetimes_are_right_after_a_start_with_a_clock_that_was_ahead() {
+    let (files, clock, store) = start();
+    drop(store);
+    clock.set_unix_ms(START_MS + 365 * DAY_MS);
+    open(&files, &clock).put("any", "v", None).unwrap();
+    clock.set_unix_ms(START_MS);
+    assert_new_lifetimes_are_right(&open(&files, &clock), &clock);
+}
+
+#[test]
+fn a_start_in_1970_expires_nothing_when_the_clock_is_right_again() {
+    let (files, clock, store) = start();
+    store.put("older", "v", 60 * MINUTE).unwrap();
+    drop(store);
+    clock.set_unix_ms(1_000);
+    open(&files, &clock).put("any", "v", None).unwrap();
+    clock.set_unix_ms(START_MS + 60_000);
+    let store = open(&files, &clock);
+    assert!(has(&store, "older"));
+    assert_new_lifetimes_are_right(&store, &clock);
+}
+
+#[test]
+fn a_value_that_was_seen_expired_stays_gone_after_a_restart_with_an_earlier_clock() {
+    let (files, clock, store) = start();
+    store.put("k", "v", MINUTE).unwrap();
+    clock.advance(MINUTE);
+    assert!(!has(&store, "k"));
+    drop(store);
+    clock.set_unix_ms(START_MS);
+    assert!(!has(&open(&files, &clock), "k"));
+}
+
+/// The model knows only the monotonic time at which each value ends.
+#[test]
+fn lifetimes_follow_the_passed_time_under_random_steps_of_the_clock() {
+    for seed in 1..=10 {
+        let ((files, clock, mut store), mut random) = (start(), Random::new(seed));
+        let mut ends = [Duration::ZERO; 8];
+        for step in 0..100 {
+            clock.advance(Duration::from_millis(1 + random.below(20_000)));
+            let (key, ttl_ms) = (random.below(8) as usize, 1 + random.below(200_000));
+            if random.one_in(4) {
+                let true_ms = START_MS + clock.monotonic().as_millis() as u64;
+                clock.set_unix_ms(true_ms - 400 * DAY_MS + random.below(9) * 100 * DAY_MS);
+            }
+            let expiries = [Expiry::AfterMs(ttl_ms), Expiry::AtMs(clock.unix_ms() + ttl_ms)];
+            store.put([key as u8], "v", expiries[random.below(2) as usize]).unwrap();
+            ends[key] = clock.monotonic() + Duration::from_millis(ttl_ms);
+            if random.one_in(20) {
+                store.checkpoint().unwrap();
+                drop(store);
+                store = open(&files, &clock);
+            }
+            for (key, end) in (0..).zip(ends) {
+                assert_eq!(has(&store, [key]), clock.monotonic() < end, "seed {seed}, step {step}");
+            }
+        }
+    }
+}
