@@ -14,12 +14,15 @@
 //!
 //! Callers must not write to a file while a memory map of it is alive.
 
+#[cfg(unix)]
+mod held_dir;
 pub(crate) mod map;
 mod real;
 pub mod sim;
 
+use std::error::Error;
 use std::io::{self, Read, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -77,6 +80,13 @@ pub trait Files: Send + Sync + 'static {
     /// Fills `bytes` with random data. On a simulated disk, the seed of the disk determines the
     /// data.
     fn fill_random(&self, bytes: &mut [u8]) -> io::Result<()>;
+
+    /// Creates a directory if it is missing. Returns files and a path that keep referring to this
+    /// directory, also if the working directory changes or the directory is renamed. The default is
+    /// `None`: `dir` itself is used.
+    fn hold_dir(&self, _dir: &Path) -> io::Result<Option<(Arc<dyn Files>, PathBuf)>> {
+        Ok(None)
+    }
 }
 
 /// An open file, which closes when it is dropped.
@@ -128,6 +138,18 @@ impl std::fmt::Debug for FileLock {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("FileLock")
     }
+}
+
+/// Whether an error, or one of its causes, is a lack of file descriptors. The failed call has not
+/// changed the disk, and can be repeated.
+#[must_use]
+pub fn lacks_descriptors(error: &(dyn Error + 'static)) -> bool {
+    let is_lack = |error: &(dyn Error + 'static)| {
+        let shared = error.downcast_ref::<Arc<io::Error>>().map(|it| &**it);
+        error.downcast_ref().or(shared).is_some_and(crate::os::is_no_descriptor)
+    };
+    std::iter::successors(Some(error), |&error| error.source()).any(is_lack)
+        && !crate::planted::NO_DESCRIPTOR_IS_FATAL.is_planted()
 }
 
 /// Replaces a small file atomically: after a crash it has either the new or the old content.

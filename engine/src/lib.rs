@@ -13,6 +13,7 @@
 //! | `log` | the append log, which all groups of a process share |
 //! | `storage` | the files beside the log: checkpoints, message bodies, message ids, backups |
 //! | `shard` | one group: its state with its part of the log and its files |
+//! | `compaction` | when the space of deleted data is given back |
 //! | `store` | the embedded library: one shard, with group commit for calling threads |
 //! | `fs` | the file system, real or simulated |
 //! | `os` | the system calls that differ between operating systems |
@@ -25,6 +26,7 @@ mod clock;
 pub mod codec;
 pub mod command;
 mod dates;
+mod compaction;
 mod deprecated;
 mod device;
 mod format;
@@ -99,11 +101,10 @@ pub mod replication {
             SetDeviceList, SetListedDevices, SetNode, SetNodeState, SetPlacement, SplitCommand,
             Sweep, Unregister, ValueCondition, ValueOperation, WriteValue,
         },
-        dates::{Calendar, CorrectDate},
-        format::{
-            FORMAT_ACCESS, FORMAT_API_KEYS, FORMAT_CELLS, FORMAT_DATES, FORMAT_DEVICE_KEYS,
-            FORMAT_FULL_RECEIPT_LIMITS, FORMAT_LISTED_DEVICES, FORMAT_NEWEST, FORMAT_OLDEST,
-            FORMAT_PUSH_TOKENS, FORMAT_REVOCATIONS, FORMAT_SPLITS, FORMAT_VALUES, Formats,
+compaction::CompactionSchedule, dates::{Calendar, CorrectDate},
+format::{FORMAT_ACCESS, FORMAT_API_KEYS, FORMAT_CELLS, FORMAT_DATES, FORMAT_DEVICE_KEYS,
+FORMAT_FULL_RECEIPT_LIMITS, FORMAT_LISTED_DEVICES, FORMAT_NEWEST, FORMAT_NEWEST_MARK, FORMAT_OLDEST,
+FORMAT_PUSH_TOKENS, FORMAT_REVOCATIONS, FORMAT_SPLITS, FORMAT_VALUES, Formats,
         },
         log_id::{EntryPayload, GroupId, LogId, META_GROUP, group_of_shard},
         position::Position,
@@ -124,7 +125,7 @@ pub mod replication {
             parse_integer,
         },
         storage::{
-            backup, body_files::BodyError, checkpoint::CheckpointMeta, scrub,
+            backup, body_files::BodyError, checkpoint::CheckpointMeta, hold_data_dir, scrub,
             sections::SectionError,
         },
         value::ValueKey,

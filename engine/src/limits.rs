@@ -185,6 +185,25 @@ pub const FETCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The embedded store writes a checkpoint after this many bytes of log, by default.
 pub const STORE_CHECKPOINT_BYTES: u64 = 64 * 1024 * 1024;
 
+/// How often a store checks its files, and decides whether a compaction is due.
+pub const UPKEEP_INTERVAL: std::time::Duration = std::time::Duration::from_secs(1);
+/// Time from the opening of a store to its first compaction. No file says when the last one was.
+pub const COMPACTION_AFTER_OPEN: std::time::Duration = std::time::Duration::from_secs(10 * 60);
+/// Longest time between two compactions of a store that changes. It is half of the 24 hours within
+/// which deleted data leaves all files, so that a slow compaction keeps that promise too.
+pub const COMPACTION_INTERVAL: std::time::Duration = std::time::Duration::from_secs(12 * 60 * 60);
+/// While the disk has space, a compaction waits until it was worthwhile for this many
+/// [`UPKEEP_INTERVAL`]s in a row. More deletes are likely to follow.
+pub const COMPACTION_DELAY_ROUNDS: u32 = 5;
+/// The pause after a compaction is this many times as long as the compaction.
+pub(crate) const COMPACTION_PAUSE_FACTOR: u64 = 10;
+/// The pause after a compaction doubles with each failure in a row, up to this many rounds.
+pub(crate) const COMPACTION_RETRY_ROUNDS_MAX: u64 = 600;
+/// Maximum number of checkpoints in one compaction of a shard. A full disk needs several.
+pub(crate) const COMPACTION_PASSES_MAX: usize = 16;
+/// The bytes on disk that are assumed for a user, and for a message beyond its body.
+pub(crate) const STORED_RECORD_BYTES: u64 = 64;
+
 /// Maximum number of shards. The number is always a power of two.
 pub const SHARDS_MAX: u32 = 4_096;
 /// Cells that belong together. The id of a cell is one byte.

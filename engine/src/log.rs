@@ -29,6 +29,7 @@
 //! |---|---|
 //! | the path of an append | `append`, `group_commit`, `writer` |
 //! | how a log is opened, and where a torn last frame is cut off | `recovery` |
+//! | how purged entries leave the disk | `upkeep`, `segment_pool` |
 //! | the format on disk | `frame`, `record`, `segment_header`, and `docs/file-format.md` |
 
 mod append;
@@ -43,16 +44,19 @@ mod group_state;
 mod index;
 pub mod inspect;
 pub mod limits;
+mod newest_mark;
 mod options;
 mod read;
 mod record;
 mod recovery;
 mod segment;
+mod segment_fill;
 mod segment_header;
 mod segment_output;
 mod segment_pool;
 mod shared;
 mod stats;
+mod upkeep;
 mod writer;
 
 use std::ops::Range;
@@ -72,6 +76,8 @@ pub use read::PinnedEntry;
 pub use record::Record;
 pub use stats::{LogStats, OldestSegment, Space, SpaceLevel};
 pub use writer::LogStep;
+
+pub(crate) use recovery::{missing_disk_id, read_disk_id};
 
 use self::append_queue::QueuedAppend;
 use self::index::GroupIndex;
@@ -276,7 +282,8 @@ impl Log {
         read::pin_entry(self.shared(), group, index)
     }
 
-    /// Bytes that the entries of a group take in the log.
+    /// Bytes that the entries of a group take on disk. An entry also counts for the padding and the
+    /// other records between itself and the entry before it, of whichever group.
     #[must_use]
     pub fn retained_bytes(&self, group: GroupId) -> u64 {
         self.shared().index.read().group(group).map_or(0, GroupIndex::retained_bytes)
@@ -342,5 +349,9 @@ impl Drop for LogHandle {
         }
         self.shared.segment_pool.stop();
         let _ = threads.segment_pool.join();
+        let has_failed = matches!(self.shared.queue.lock().closed, Some(AppendError::Poisoned(_)));
+        if let Some(writer) = self.writer.try_lock().filter(|_| !has_failed) {
+            let _ = self.shared.segment_pool.mark.update(writer.closing_mark());
+        }
     }
 }

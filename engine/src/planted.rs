@@ -96,3 +96,9 @@ pub const EARLY_REMOVAL: PlantedBug = PlantedBug("early-removal");
 pub const WRITE_AFTER_SEAL: PlantedBug = PlantedBug("write-after-seal");
 /// The date never follows a clock that was set back.
 pub const UNCORRECTED_DATE: PlantedBug = PlantedBug("uncorrected-date");
+/// A lack of file descriptors counts as a failure of the disk.
+pub const NO_DESCRIPTOR_IS_FATAL: PlantedBug = PlantedBug("no-descriptor-is-fatal");
+/// A log opens although its newest segment was cut short.
+pub const SHORT_LOG_OPENS: PlantedBug = PlantedBug("short-log-opens");
+/// A compaction leaves body files alone.
+pub const DEAD_BODIES_STAY: PlantedBug = PlantedBug("dead-bodies-stay");

@@ -19,6 +19,7 @@
 
 mod access;
 mod checkpoint;
+mod compact;
 mod current_session_index;
 mod error;
 mod export;
@@ -91,6 +92,10 @@ pub struct Shard {
     imports: AtomicU64,
     checkpoint_meta: RwLock<Option<CheckpointMeta>>,
     checkpoint_file_bytes: AtomicU64,
+    /// [`Self::live_bytes`] as of the newest checkpoint.
+    checkpoint_live_bytes: AtomicU64,
+    /// The bytes in body files that the newest checkpoint does not use.
+    dead_body_bytes: AtomicU64,
 }
 
 impl Shard {

@@ -206,6 +206,14 @@ impl ReplicatedState {
         }
     }
 
+    /// An estimate of what the state takes in a checkpoint and in body files.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        let totals = self.users.totals();
+        let records =
+            (totals.users + totals.mailboxes.messages) * crate::limits::STORED_RECORD_BYTES;
+        records + totals.mailboxes.bytes + self.values.table.lock().stored_bytes
+    }
+
     pub(crate) fn expired_messages(&self) -> u64 {
         self.expired_messages.load(Ordering::Relaxed)
     }

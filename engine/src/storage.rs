@@ -18,9 +18,39 @@ pub(crate) mod sections;
 pub(crate) mod state_sections;
 pub(crate) mod value_sections;
 
-use std::{io, path::Path, str::FromStr};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    str::FromStr,
+    sync::Arc,
+};
 
-use crate::fs::Files;
+use crate::{
+    fs::Files,
+    log::{FileError, LogOpenError, missing_disk_id, read_disk_id},
+};
+
+/// The first step of opening a data directory. Returns the files and the path for all later steps;
+/// see [`Files::hold_dir`].
+///
+/// # Errors
+/// If the directory cannot be created, or has checkpoints but no log. A new log would lack the
+/// writes after those checkpoints.
+pub fn hold_data_dir(
+    files: &Arc<dyn Files>,
+    dir: &Path,
+) -> Result<(Arc<dyn Files>, PathBuf), LogOpenError> {
+    let held = files.hold_dir(dir).map_err(|e| FileError::new("create", dir, e))?;
+    let (files, dir) = held.unwrap_or_else(|| (Arc::clone(files), dir.to_owned()));
+    let checkpoints = dir.join("checkpoints");
+    let names = files.list(&checkpoints).unwrap_or_default();
+    match names.iter().find(|name| name.ends_with(checkpoint::SUFFIX)) {
+        Some(name) if read_disk_id(&*files, &dir)?.is_none() => {
+            Err(missing_disk_id(&dir, &checkpoints.join(name)))
+        }
+        _ => Ok((files, dir)),
+    }
+}
 
 /// Lists the files whose name is a number followed by `suffix`. Returns these numbers, ascending.
 fn list_numbers<N: FromStr + Ord>(

@@ -21,6 +21,7 @@ mod error;
 mod maintenance;
 mod mapped_tail;
 mod time;
+mod upkeep;
 mod values;
 
 use std::{
@@ -35,7 +36,12 @@ pub use error::{StoreError, StoreOpenError, StoreRestoreError, ValueError};
 pub use values::ValueWatch;
 pub use values::Values;
 
-use self::{checkpointer::StoreCheckpointer, committer::Committer, mapped_tail::MappedTail};
+use self::{
+    checkpointer::StoreCheckpointer,
+    committer::Committer,
+    mapped_tail::MappedTail,
+    upkeep::{StoreUpkeep, UpkeepThread},
+};
 
 use crate::{
     Ack, AckReply, CheckpointError, Claim, ClaimReply, Clock, Command, CommandStatus, DeviceId,
@@ -43,9 +49,9 @@ use crate::{
     Reply, Rules, SessionRecord, Shard, ShardOptions, ShardStats, SystemClock, Unregister,
     UnregisterReply, UserPresence,
     fs::{Files, RealFiles},
-    group_of_shard,
+    group_of_shard, hold_data_dir,
     limits::{STORE_CHECKPOINT_BYTES, VALUE_MEMORY_BYTES_MAX},
-    log::{AppendError, Log, LogOptions, Record},
+    log::{AppendError, FileError, Log, LogOpenError, LogOptions, Record, WriterMode},
 };
 
 const GROUP: GroupId = group_of_shard(0);
@@ -74,7 +80,7 @@ pub struct Options {
     /// Options of the log. An entry takes at most a quarter of a segment, so large batches are
     /// refused if segments are smaller than 8 MiB.
     pub log: LogOptions,
-    /// A checkpoint is taken when the log reaches this many bytes, or the size of the last
+    /// A checkpoint is taken when the log takes this many bytes on disk, or the size of the last
     /// checkpoint if that is more. Default 64 MiB.
     pub checkpoint_bytes: u64,
     /// The clock that timestamps log entries. Default: the system's clock.
@@ -137,6 +143,9 @@ impl std::fmt::Debug for Options {
 /// ```
 #[derive(Debug)]
 pub struct Store {
+    /// `None` with [`WriterMode::Stepped`].
+    upkeep_thread: Option<UpkeepThread>,
+    upkeep: Arc<StoreUpkeep>,
     shard: Arc<Shard>,
     committer: Arc<Committer>,
     value_memory_bytes_max: AtomicU64,
@@ -159,18 +168,28 @@ impl Store {
         options: Options,
         durability: Durability,
     ) -> Result<Self, StoreOpenError> {
-        let (log, shard) = open_shard(dir.as_ref(), &options)?;
+        let (files, dir) = hold_data_dir(&options.files, dir.as_ref())?;
+        let options = Options { files, ..options };
+        let (log, shard) = open_shard(&dir, &options)?;
+        log.mark_newest_segment().map_err(LogOpenError::from)?;
         let checkpointer = StoreCheckpointer::new(log.clone(), shard.clone(), &options, durability);
-        let Options { rules, clock, files, .. } = options;
+        let Options { rules, clock, files, .. } = options.clone();
         let tail = match durability {
             Durability::Synced => None,
-            Durability::Mapped => Some(MappedTail::create(&*files, dir.as_ref())?),
+            Durability::Mapped => Some(MappedTail::create(&*files, &dir)?),
         };
-        let committer = Committer::new(log, shard.clone(), clock, checkpointer, tail).into();
+        let committer: Arc<Committer> =
+            Committer::new(log, shard.clone(), clock, checkpointer, tail).into();
+        let upkeep = StoreUpkeep::new(shard.clone(), committer.clone(), &options).into();
         let value_memory_bytes_max = VALUE_MEMORY_BYTES_MAX.into();
-        let store = Self { shard, committer, value_memory_bytes_max };
+        let mut store =
+            Self { upkeep_thread: None, upkeep, shard, committer, value_memory_bytes_max };
         if !store.shard.is_initialized() {
             store.initialize(&*files, rules)?;
+        }
+        if options.log.writer == WriterMode::Thread {
+            let failed = |e| LogOpenError::from(FileError::new("start a thread for", &dir, e));
+            store.upkeep_thread = Some(UpkeepThread::start(store.upkeep.clone()).map_err(failed)?);
         }
         Ok(store)
     }

@@ -476,6 +476,11 @@ impl Group {
         });
     }
 
+    /// Deletes the snapshot files of all failed transfers. They may hold data that was deleted since.
+    fn drop_all_unsent_snapshots(&self) {
+        self.unsent_snapshots.lock().clear();
+    }
+
     /// Stops the proposer, then the replica. Queued proposals fail.
     pub(crate) fn shutdown(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {

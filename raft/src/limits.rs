@@ -81,6 +81,8 @@ pub const CHECKPOINT_BYTES: u64 = 64 << 20;
 /// When the node's whole log reaches this size, a group with entries in the oldest segment is
 /// checkpointed, even if it wrote little (configurable).
 pub const LOG_BYTES_MAX: u64 = 1 << 30;
+/// Pause before work that found no free file descriptor is repeated.
+pub(crate) const DESCRIPTOR_RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How often the checkpointer looks for a group to checkpoint.
 pub const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(500);
 /// How long the checkpointer waits for openraft to register a checkpoint as a snapshot, and to

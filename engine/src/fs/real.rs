@@ -2,7 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -14,13 +14,51 @@ use crate::os;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealFiles;
 
-struct RealFile {
+pub(super) struct RealFile {
     file: File,
     /// Whether a write is durable when it returns.
     is_direct: bool,
 }
 
+impl RealFile {
+    pub(super) fn share(file: File, mode: OpenMode) -> Arc<dyn FileHandle> {
+        Arc::new(Self { file, is_direct: mode == OpenMode::WriteDirect })
+    }
+}
+
+/// Closing a locked file does not always unlock it: a child process has a copy of each descriptor
+/// until it starts its program.
+struct LockedFile {
+    file: File,
+    process: u32,
+}
+
+impl Drop for LockedFile {
+    fn drop(&mut self) {
+        // A forked child must not release the lock of its parent.
+        if self.process == std::process::id() {
+            let _ = os::unlock(&self.file);
+        }
+    }
+}
+
+pub(super) fn lock_file(file: File) -> io::Result<FileLock> {
+    os::try_lock(&file)?;
+    Ok(FileLock::new(LockedFile { file, process: std::process::id() }))
+}
+
 impl Files for RealFiles {
+    fn hold_dir(&self, dir: &Path) -> io::Result<Option<(Arc<dyn Files>, PathBuf)>> {
+        self.create_dir_all(dir)?;
+        let path = std::path::absolute(Path::new(".").join(dir))?;
+        #[cfg(unix)]
+        let files = super::held_dir::HeldDir::open(&path)?;
+        // Windows renames no directory with open files, so the absolute path is enough.
+        #[cfg(windows)]
+        let files = Self;
+        Ok(Some((Arc::new(files), path)))
+    }
+
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         let is_missing = |dir: &&Path| !dir.as_os_str().is_empty() && !dir.is_dir();
         let missing: Vec<&Path> = dir.ancestors().take_while(is_missing).collect();
@@ -58,7 +96,7 @@ impl Files for RealFiles {
             OpenMode::CreateNew => options.write(true).create_new(true).open(path),
             OpenMode::WriteDirect => os::open_direct(path),
         }?;
-        Ok(Arc::new(RealFile { file, is_direct: mode == OpenMode::WriteDirect }))
+        Ok(RealFile::share(file, mode))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -78,8 +116,7 @@ impl Files for RealFiles {
         // name and lock it, while another process still holds the lock of the removed file.
         let file =
             OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-        os::try_lock(&file)?;
-        Ok(FileLock::new(file))
+        lock_file(file)
     }
 
     fn space_free(&self, dir: &Path) -> io::Result<u64> {
@@ -203,6 +240,13 @@ mod tests {
         assert_eq!(RealFiles.lock(&path).unwrap_err().kind(), io::ErrorKind::WouldBlock);
         drop(lock);
         RealFiles.lock(&path).unwrap();
+    }
+
+    #[test]
+    fn a_dropped_lock_is_released_although_a_copy_of_its_descriptor_is_open() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        drop(lock_file(file.as_file().try_clone().unwrap()).unwrap());
+        RealFiles.lock(file.path()).unwrap();
     }
 
     #[test]

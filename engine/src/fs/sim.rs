@@ -12,6 +12,7 @@
 //!   data counts as written, although a part of it never reached the disk. Linux does the same.
 //! - *Failed write* ([`SimFiles::fail_write_at`]), *full disk* ([`SimFiles::set_capacity`]) and
 //!   *flipped bits* ([`SimFiles::flip`]).
+//! - *No file descriptors* ([`SimFiles::set_out_of_descriptors`]).
 //!
 //! A write to a memory-mapped file panics.
 //!
@@ -101,6 +102,11 @@ impl SimFiles {
     /// Limits the total size of all files. `None` removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.disk.lock().capacity = bytes;
+    }
+
+    /// While this is set, each call that needs a new file descriptor fails. A crash resets it.
+    pub fn set_out_of_descriptors(&self, is_out: bool) {
+        self.disk.lock().is_out_of_descriptors = is_out;
     }
 
     /// Makes [`OpenMode::WriteDirect`] fail, as it does on every system but Linux.

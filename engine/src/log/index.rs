@@ -22,6 +22,7 @@ use group::{CachedPayload, IndexedEntry, UNWRITTEN, cache_bytes};
 pub(super) use group::GroupIndex;
 
 use super::error::ReadError;
+use super::frame::LogPlace;
 use super::group_state::{FIRST_LIFE, GroupState};
 use super::limits::RECENT_ENTRIES_MAX;
 use super::record::GroupChange;
@@ -64,6 +65,8 @@ pub(super) struct LogIndex {
     entries_appended: u64,
     /// All entries up to this `entry_number` have been written to a segment.
     written_until: u64,
+    /// Where the last written entry ends.
+    last_entry_end: LogPlace,
 }
 
 impl LogIndex {
@@ -115,6 +118,9 @@ impl LogIndex {
     pub(super) fn replay(&mut self, id: GroupId, change: &GroupChange, segment: u64, offset: u32) {
         let group = self.groups.entry(id).or_insert_with(GroupIndex::empty);
         group.apply(change, segment, offset, &mut self.cached_bytes);
+        if let GroupChange::Entry { id, .. } = change {
+            group.count_gap(id.index, &mut self.last_entry_end);
+        }
     }
 
     /// Applies consecutive entries of one term that recovery found in a segment. `records` has the
@@ -129,6 +135,9 @@ impl LogIndex {
         if !records.is_empty() {
             let group = self.groups.entry(id).or_insert_with(GroupIndex::empty);
             group.replay_entries(first, segment, records);
+            for nth in 0..records.len() as u64 {
+                group.count_gap(first.index.saturating_add(nth), &mut self.last_entry_end);
+            }
         }
     }
 
@@ -146,7 +155,8 @@ impl LogIndex {
         self.written_until = self.written_until.max(last_number);
         let Some(group) = self.groups.get_mut(&id) else { return };
         for (nth, offset) in (0..).zip(offsets) {
-            group.set_entry_location(first_index + nth, first_number + nth, segment, offset);
+            let (index, number) = (first_index + nth, first_number + nth);
+            group.set_entry_location(index, number, segment, offset, &mut self.last_entry_end);
         }
     }
 

@@ -25,15 +25,18 @@ mod torn_tail;
 use std::path::Path;
 use std::sync::Arc;
 
-pub(super) use directory::{LogDirectory, is_unlocked, read_disk_id};
+pub(crate) use directory::read_disk_id;
+pub(super) use directory::{LogDirectory, is_unlocked};
+pub(crate) use new_log::missing_disk_id;
 
 use self::parallel_check::check_in_order;
 use self::replay::LogReplay;
-use self::segments::{FoundSegment, LogSegments};
+use self::segments::{FoundSegment, LogSegments, check_end_is_whole};
 use self::torn_tail::LogEnd;
 use super::durable_groups::DurableGroups;
 use super::error::LogOpenError;
 use super::index::LogIndex;
+use super::newest_mark::NewestMark;
 use super::options::{LogOptions, WriterMode};
 use super::segment::SegmentFile;
 use super::segment_pool::SegmentPool;
@@ -66,7 +69,9 @@ pub(super) fn open(
     options.validate()?;
     let lock = directory::create_and_lock(&*files, dir)?;
     let reserved_bytes = options.reserve_bytes / 2;
-    let segment_pool = SegmentPool::new(files.clone(), dir, options.segment_bytes, reserved_bytes);
+    let mark = NewestMark::read(&*files, dir)?;
+    let segment_pool =
+        SegmentPool::new(files.clone(), dir, options.segment_bytes, reserved_bytes, mark);
     let disk_id = match read_disk_id(&*files, dir)? {
         Some(id) if options.disk_id.is_some_and(|expected| expected != id) => {
             return Err(LogOpenError::DiskId { dir: dir.to_path_buf() });
@@ -84,12 +89,15 @@ pub(super) fn open(
 
 /// Reads the whole log without changing it.
 pub(super) fn recover(directory: &LogDirectory<'_>) -> Result<RecoveredLog, LogOpenError> {
+    // The mark of a log in use advances, so it is read before the segments.
+    let mark = NewestMark::read(directory.files, directory.dir)?;
     let LogSegments { sealed, newest, prepared, retired } = segments::find(directory)?;
     let segments: Vec<&FoundSegment> = sealed.iter().chain([&newest]).collect();
     let oldest = sealed.first().unwrap_or(&newest);
     let mut replay = LogReplay::new(directory, &oldest.header);
     check_in_order(directory, &segments, &mut |segment, records| replay.apply(segment, records))?;
     let (index, durable_groups, end) = replay.finish()?;
+    check_end_is_whole(directory, &newest, &end, mark)?;
     let retired = retired.into_iter().map(|sequence| directory.open_file(sequence));
     Ok(RecoveredLog {
         index,

@@ -7,6 +7,8 @@
 //! file system. [`WriteMethod::Auto`] therefore measures both when a log is opened, in the unused
 //! part of the newest segment.
 
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -15,7 +17,7 @@ use super::frame::buffer::FrameBuffer;
 use super::limits::{METHOD_TRIAL_BYTES, METHOD_TRIAL_MS, METHOD_TRIALS};
 use super::options::{LogOptions, WriteMethod, WriterMode};
 use super::segment::SegmentFile;
-use crate::fs::{FileHandle, Files, OpenMode};
+use crate::fs::{FileHandle, Files, OpenMode, lacks_descriptors};
 use crate::planted;
 
 /// The handle through which the frames of a segment are written.
@@ -36,11 +38,9 @@ impl SegmentOutput {
         if !wants_direct {
             return Ok(buffered);
         }
-        match files.open(&segment.path, OpenMode::WriteDirect) {
-            Ok(handle) => Ok(Self { handle, is_direct: true }),
-            Err(e) if e.kind() == std::io::ErrorKind::InvalidInput => Ok(buffered),
-            Err(e) => Err(FileError::new("open", &segment.path, e)),
-        }
+        let direct = open_direct(files, &segment.path);
+        let direct = direct.map_err(|e| FileError::new("open", &segment.path, e))?;
+        Ok(direct.map_or(buffered, |handle| Self { handle, is_direct: true }))
     }
 
     /// Writes and syncs a frame.
@@ -55,6 +55,17 @@ impl SegmentOutput {
             false => self.handle.write_durable(frame.bytes(), offset),
         };
         written.map_err(|e| FileError::new("write or sync", &segment.path, e))
+    }
+}
+
+/// Returns `None` if the file system has no direct writes, or the process no descriptor to spare.
+pub(super) fn open_direct(
+    files: &dyn Files,
+    path: &Path,
+) -> io::Result<Option<Arc<dyn FileHandle>>> {
+    match files.open(path, OpenMode::WriteDirect) {
+        Err(e) if e.kind() == io::ErrorKind::InvalidInput || lacks_descriptors(&e) => Ok(None),
+        opened => opened.map(Some),
     }
 }
 
@@ -110,7 +121,7 @@ fn is_direct_writing_faster(
         match time_write(&direct) {
             Ok(time) => direct_times.push(time),
             // Some file systems open a file for direct writes, but refuse the writes.
-            Err(e) if e.error.kind() == std::io::ErrorKind::InvalidInput => return Ok(false),
+            Err(e) if e.error.kind() == io::ErrorKind::InvalidInput => return Ok(false),
             Err(e) => return Err(e),
         }
         buffered_times.push(time_write(&buffered)?);

@@ -9,19 +9,23 @@
 //! The pool reuses a retired segment only when no read, pinned entry or map refers to the file. The
 //! writer retires segments oldest first, so the sequence numbers of the remaining segments have no
 //! gap.
+//!
+//! A lack of space or of file descriptors passes, so the pool tries again. Any other error is final.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
 use super::error::FileError;
-use super::frame::buffer::FrameBuffer;
-use super::limits::{FILL_BYTES, FULL_RETRY_MS, SPARES_MAX};
+use super::limits::{FULL_RETRY_MS, SPARES_MAX};
+use super::newest_mark::{NewestMark, NewestMarkFile};
 use super::segment::{SegmentFile, UNFINISHED_NAME, file_name};
-use crate::fs::{FileHandle, Files, OpenMode};
+use super::segment_fill::fill_with_zeros;
+use crate::fs::{Files, OpenMode, lacks_descriptors};
 use crate::planted;
 
 #[derive(Default)]
@@ -30,7 +34,15 @@ struct PoolState {
     requested: Option<u64>,
     /// The prepared segment.
     ready: Option<SegmentFile>,
+    /// The requested segment, if only the sync of its name is missing.
+    renamed: Option<RenamedFile>,
     retired: Vec<Arc<SegmentFile>>,
+    /// The first segment of the last renewal. The bytes of older segments must leave the disk.
+    renewed_from: u64,
+    /// Whether [`SegmentPool::run_once`] is running.
+    is_running: bool,
+    /// Whether [`SegmentPool::wipe_ready`] has taken the prepared segment.
+    is_wiping: bool,
     /// Whether segments were retired since the last [`SegmentPool::run_once`].
     has_new_retired: bool,
     /// Whether the last attempt to prepare a segment found too little space.
@@ -38,6 +50,12 @@ struct PoolState {
     /// A fatal error. Once it is set, no segment is prepared until the log is reopened.
     error: Option<FileError>,
     is_stopped: bool,
+}
+
+struct RenamedFile {
+    file: SegmentFile,
+    /// The segment whose bytes the file still has.
+    previous: Option<u64>,
 }
 
 impl PoolState {
@@ -67,6 +85,9 @@ pub(super) struct SegmentPool {
     segment_bytes: u64,
     /// Bytes that must stay free on the disk after a new segment was made.
     reserved_bytes: u64,
+    pub(super) mark: NewestMarkFile,
+    /// Whether the last attempt to prepare a segment found no file descriptor.
+    lacks_descriptors: AtomicBool,
     /// The state that the writer and the pool's thread share. The lock is never held during I/O.
     state: Mutex<PoolState>,
     changed: Condvar,
@@ -78,9 +99,18 @@ impl SegmentPool {
         dir: &Path,
         segment_bytes: u64,
         reserved_bytes: u64,
+        mark: Option<NewestMark>,
     ) -> Self {
-        let (state, changed) = (Mutex::default(), Condvar::new());
-        Self { files, dir: dir.to_path_buf(), segment_bytes, reserved_bytes, state, changed }
+        Self {
+            mark: NewestMarkFile::new(files.clone(), dir, mark),
+            files,
+            dir: dir.to_path_buf(),
+            segment_bytes,
+            reserved_bytes,
+            lacks_descriptors: AtomicBool::new(false),
+            state: Mutex::default(),
+            changed: Condvar::new(),
+        }
     }
 
     /// Asks the pool to prepare the file for segment `sequence`.
@@ -121,9 +151,11 @@ impl SegmentPool {
     /// the disk has enough space. The error is `(needed_bytes, free_bytes)`.
     pub(super) fn check_space(&self) -> Result<(), (u64, u64)> {
         let is_unused = |file: &Arc<SegmentFile>| Arc::strong_count(file) == 1;
-        if self.state.lock().retired.iter().any(is_unused) {
+        let state = self.state.lock();
+        if state.is_wiping || state.renamed.is_some() || state.retired.iter().any(is_unused) {
             return Ok(());
         }
+        drop(state);
         let free = self.files.space_free(&self.dir).unwrap_or(0);
         let needed = self.segment_bytes.saturating_add(self.reserved_bytes);
         if free < needed { Err((needed, free)) } else { Ok(()) }
@@ -131,6 +163,48 @@ impl SegmentPool {
 
     pub(super) fn retired_count(&self) -> usize {
         self.state.lock().retired.len()
+    }
+
+    pub(super) fn retired_bytes(&self) -> u64 {
+        self.state.lock().retired.iter().map(|file| file.bytes).sum()
+    }
+
+    pub(super) fn lacks_descriptors(&self) -> bool {
+        self.lacks_descriptors.load(Ordering::Relaxed)
+    }
+
+    /// Overwrites the prepared segment with zeros, and makes it the first of a renewal. Returns its
+    /// sequence number, or `None` if there is no such segment or the writing fails.
+    pub(super) fn wipe_ready(&self) -> Option<u64> {
+        let file = {
+            let mut state = self.state.lock();
+            let file = state.ready.take()?;
+            state.is_wiping = true;
+            file
+        };
+        // After a failure the file is still a usable segment: recovery ignores old frames.
+        let wiped = self.fill(&file).ok().map(|()| file.sequence);
+        let mut state = self.state.lock();
+        state.renewed_from = wiped.unwrap_or(state.renewed_from);
+        (state.is_wiping, state.ready) = (false, Some(file));
+        wiped
+    }
+
+    /// Whether no file is left from before the last renewal. `oldest` is the log's oldest segment.
+    pub(super) fn is_renewed(&self, oldest: u64) -> bool {
+        let state = self.state.lock();
+        let retired = state.retired.iter().map(|file| file.sequence);
+        let renamed = state.renamed.as_ref().and_then(|renamed| renamed.previous);
+        retired.chain(renamed).chain([oldest]).all(|sequence| sequence >= state.renewed_from)
+    }
+
+    /// Waits until the pool's thread has done all that it can do now.
+    pub(super) fn wait_until_idle(&self) {
+        self.changed.wait_while(&mut self.state.lock(), |state| {
+            let is_blocked = state.is_disk_full || self.lacks_descriptors();
+            let has_work = state.has_new_retired || (state.has_work() && !is_blocked);
+            !state.is_stopped && (state.is_running || has_work)
+        });
     }
 
     /// Adds a prepared segment that recovery found.
@@ -163,7 +237,7 @@ impl SegmentPool {
             self.run_once();
             on_change();
             let mut state = self.state.lock();
-            if state.is_disk_full && !state.is_stopped {
+            if (state.is_disk_full || self.lacks_descriptors()) && !state.is_stopped {
                 self.changed.wait_for(&mut state, Duration::from_millis(FULL_RETRY_MS));
             }
         }
@@ -173,12 +247,16 @@ impl SegmentPool {
     pub(super) fn run_once(&self) {
         let requested = {
             let mut state = self.state.lock();
-            state.has_new_retired = false;
+            (state.has_new_retired, state.is_running) = (false, true);
             state.requested.filter(|_| state.error.is_none())
         };
         if let Some(sequence) = requested {
+            // The writer asks for a segment when the one before it has its header.
+            let _ = self.mark.update(NewestMark::open_at(sequence.saturating_sub(1)));
             let prepared = self.prepare(sequence, self.reserved_bytes);
             let mut state = self.state.lock();
+            let is_lack = prepared.as_ref().is_err_and(|error| lacks_descriptors(error));
+            self.lacks_descriptors.store(is_lack, Ordering::Relaxed);
             state.is_disk_full = false;
             match prepared {
                 Ok(file) => {
@@ -188,10 +266,13 @@ impl SegmentPool {
                 Err(error) if error.error.kind() == io::ErrorKind::StorageFull => {
                     state.is_disk_full = true;
                 }
+                Err(_) if is_lack => {}
                 Err(error) => state.error = Some(error),
             }
         }
         self.remove_surplus();
+        self.state.lock().is_running = false;
+        self.changed.notify_all();
     }
 
     /// Prepares the file of a segment. Reuses a retired file if possible. Fails with
@@ -201,63 +282,60 @@ impl SegmentPool {
         sequence: u64,
         reserved_bytes: u64,
     ) -> Result<SegmentFile, FileError> {
+        let renamed = self.state.lock().renamed.take();
+        let renamed =
+            renamed.map_or_else(|| self.rename_or_create(sequence, reserved_bytes), Ok)?;
+        if let Err(error) = self.sync_dir() {
+            self.state.lock().renamed = Some(renamed);
+            return Err(error);
+        }
+        // Under its old name, a wiped file would look like a damaged segment.
+        let RenamedFile { file, previous } = renamed;
+        if previous.is_some_and(|previous| previous < self.state.lock().renewed_from) {
+            self.fill(&file).inspect_err(|_| self.remove(&file))?;
+        }
+        Ok(file)
+    }
+
+    fn rename_or_create(&self, sequence: u64, reserved: u64) -> Result<RenamedFile, FileError> {
         let path = self.dir.join(file_name(sequence));
+        let rename = |old: SegmentFile, previous| {
+            let renamed = self.files.rename(&old.path, &path);
+            renamed.map_err(|e| FileError::new("rename", &old.path, e))?;
+            let file = SegmentFile::new(&self.dir, sequence, old.handle, old.bytes);
+            Ok(RenamedFile { file, previous })
+        };
         while let Some(unused) = self.take_unused() {
-            if unused.bytes != self.segment_bytes {
-                self.remove(&unused);
-                continue;
+            if unused.bytes == self.segment_bytes {
+                let previous = Some(unused.sequence);
+                return rename(unused, previous);
             }
-            let renamed = self.files.rename(&unused.path, &path);
-            renamed.map_err(|e| FileError::new("rename", &unused.path, e))?;
-            self.sync_dir()?;
-            return Ok(SegmentFile::new(&self.dir, sequence, unused.handle, unused.bytes));
+            self.remove(&unused);
         }
         let free =
             self.files.space_free(&self.dir).map_err(|e| FileError::new("stat", &self.dir, e))?;
-        if free < self.segment_bytes.saturating_add(reserved_bytes) {
-            return Err(FileError::new("fill", path, io::ErrorKind::StorageFull.into()));
+        if free < self.segment_bytes.saturating_add(reserved) {
+            return Err(FileError::new("fill", &path, io::ErrorKind::StorageFull.into()));
         }
-        let unfinished = self.dir.join(UNFINISHED_NAME);
-        let handle = self.create_filled(&unfinished).map_err(|e| {
-            // An incomplete segment would only occupy space.
-            let _ = self.files.remove(&unfinished);
-            FileError::new("fill", &unfinished, e)
-        })?;
-        self.files
-            .rename(&unfinished, &path)
-            .map_err(|e| FileError::new("rename", &unfinished, e))?;
-        self.sync_dir()?;
-        Ok(SegmentFile::new(&self.dir, sequence, handle, self.segment_bytes))
+        rename(self.create_filled(sequence)?, None)
     }
 
-    /// Writes a segment of zeros. Later writes then need no change to the file's size or block
-    /// allocation. This halves the cost of a sync. Direct writes keep the zeros out of the page
-    /// cache.
-    fn create_filled(&self, path: &Path) -> io::Result<Arc<dyn FileHandle>> {
-        match self.files.remove(path) {
-            Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
-            _ => {}
-        }
-        let handle = self.files.open(path, OpenMode::CreateNew)?;
-        let chunk = usize::try_from(self.segment_bytes).unwrap_or(FILL_BYTES).min(FILL_BYTES);
-        let mut zeros = FrameBuffer::default();
-        zeros.clear(chunk);
-        zeros.resize(chunk);
-        let output = match self.files.open(path, OpenMode::WriteDirect) {
-            Ok(direct) => direct,
-            Err(e) if e.kind() == io::ErrorKind::InvalidInput => handle.clone(),
-            Err(e) => return Err(e),
+    fn create_filled(&self, sequence: u64) -> Result<SegmentFile, FileError> {
+        let path = self.dir.join(UNFINISHED_NAME);
+        let created = match self.files.remove(&path) {
+            Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
+            _ => self.files.open(&path, OpenMode::CreateNew),
         };
-        let mut offset = 0;
-        while offset < self.segment_bytes {
-            if self.state.lock().is_stopped {
-                return Err(io::ErrorKind::Interrupted.into());
-            }
-            let left = usize::try_from(self.segment_bytes - offset).unwrap_or(chunk).min(chunk);
-            output.write_durable(zeros.bytes().get(..left).unwrap_or_default(), offset)?;
-            offset += left as u64;
-        }
-        Ok(handle)
+        let handle = created.map_err(|e| FileError::new("create", &path, e))?;
+        let file = SegmentFile { sequence, path, handle, bytes: self.segment_bytes };
+        // An incomplete segment would only occupy space.
+        self.fill(&file).inspect_err(|_| self.remove(&file))?;
+        Ok(file)
+    }
+
+    fn fill(&self, file: &SegmentFile) -> Result<(), FileError> {
+        let filled = fill_with_zeros(&*self.files, file, || self.state.lock().is_stopped);
+        filled.map_err(|e| FileError::new("fill", &file.path, e))
     }
 
     fn sync_dir(&self) -> Result<(), FileError> {
@@ -281,6 +359,14 @@ impl SegmentPool {
     }
 
     fn remove_surplus(&self) {
+        let outdated: Vec<_> = {
+            let state = &mut *self.state.lock();
+            // Until the next segment is prepared, a retired file may be the only space for it.
+            let below = if state.ready.is_some() { state.renewed_from } else { 0 };
+            state.retired.extract_if(.., |file| file.sequence < below).collect()
+        };
+        // A reader keeps a removed file readable.
+        outdated.iter().for_each(|file| self.remove(file));
         while self.retired_count() > SPARES_MAX {
             let Some(unused) = self.take_unused() else { return };
             self.remove(&unused);

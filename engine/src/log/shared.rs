@@ -28,6 +28,8 @@ pub(super) struct LogShared {
     pub(super) segment_pool: SegmentPool,
     /// Size of the newest segment file, if recovery found it truncated.
     pub(super) truncated_bytes: Option<u64>,
+    /// See [`Log::reserve_for_checkpoint`](super::Log::reserve_for_checkpoint).
+    pub(super) checkpoint_reserve_bytes: AtomicU64,
     /// Whether writes of frames bypass the page cache.
     pub(super) writes_direct: bool,
     pub(super) counters: LogCounters,
@@ -70,8 +72,7 @@ impl LogShared {
     /// thread.
     pub(super) fn request_segment(&self, sequence: u64) {
         self.segment_pool.request(sequence);
-        self.run_pool_if_stepped();
-        self.update_segment_status();
+        self.retry_segment_if_stepped();
     }
 
     /// Runs the segment pool once in `WriterMode::Stepped`, where the pool has no thread.
@@ -79,6 +80,12 @@ impl LogShared {
         if self.options.writer == WriterMode::Stepped {
             self.segment_pool.run_once();
         }
+    }
+
+    /// Does what the pool's thread would do after a pause.
+    pub(super) fn retry_segment_if_stepped(&self) {
+        self.run_pool_if_stepped();
+        self.update_segment_status();
     }
 
     /// Copies the pool's status of the next segment into `AppendQueue::next_segment`.

@@ -84,14 +84,16 @@ pub struct LogStats {
     /// Whether the log refuses all appends until it is opened again.
     pub closed: bool,
     /// Size in bytes of the newest segment file, if recovery found it truncated. `None` if the file
-    /// was complete. Durable records after this offset are lost. Such a truncation has an outside
-    /// cause: a crash cannot shorten the file.
+    /// was complete. Only unused bytes were cut off, because otherwise the log does not open. Such
+    /// a truncation has an outside cause: a crash cannot shorten the file.
     pub cut_at_open: Option<u64>,
 }
 
 pub(super) fn measure_space(shared: &LogShared) -> Space {
     let free_bytes = shared.files.space_free(&shared.dir).unwrap_or(0);
-    let reserve_bytes = shared.options.reserve_bytes;
+    let configured = shared.options.reserve_bytes;
+    let checkpoint_bytes = shared.checkpoint_reserve_bytes.load(Ordering::Relaxed);
+    let reserve_bytes = configured.max(checkpoint_bytes.saturating_add(configured / 2));
     let level = if shared.queue.lock().next_segment == NextSegmentStatus::DiskFull {
         SpaceLevel::Full
     } else if free_bytes < reserve_bytes {

@@ -24,6 +24,7 @@ use super::error::FileError;
 use super::frame::buffer::FrameBuffer;
 use super::frame::{FRAME_HEADER_BYTES, FrameBuilder, FrameKind, LogPlace, crc_seed};
 use super::limits::{BLOCK_BYTES, FRAME_BYTES_MAX, frame_bytes_max};
+use super::newest_mark::NewestMark;
 use super::record::GroupChange;
 use super::segment::{Segment, SegmentFile};
 use super::segment_header;
@@ -82,6 +83,11 @@ impl FrameWriter {
     /// Sequence number of the active segment.
     pub(super) fn sequence(&self) -> u64 {
         self.active.file.sequence
+    }
+
+    /// The mark for a log that is closed now.
+    pub(super) fn closing_mark(&self) -> NewestMark {
+        NewestMark { sequence: self.sequence(), closed_at: Some(self.end) }
     }
 
     fn bytes_left(&self) -> u64 {
@@ -280,7 +286,7 @@ impl FrameWriter {
     }
 
     /// Switches to the next segment from the pool. Returns false if that segment is not ready.
-    fn start_next_segment(&mut self, shared: &LogShared) -> Result<bool, FileError> {
+    pub(super) fn start_next_segment(&mut self, shared: &LogShared) -> Result<bool, FileError> {
         shared.run_pool_if_stepped();
         match shared.segment_pool.take_next() {
             NextSegment::Ready(file) => {

@@ -4,12 +4,13 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::Duration;
 
 use memmap2::{MmapMut, UncheckedAdvice};
-use rustix::fs::FlockOperation;
+use rustix::fs::{FlockOperation, OFlags};
+use rustix::io::Errno;
 use rustix::time::ClockId;
 
 /// Whether to use the calls that only Linux has. `SWITCHBOARD_PORTABLE=1` turns them off, so that
@@ -22,21 +23,42 @@ fn uses_linux_calls() -> bool {
     !*IS_PORTABLE
 }
 
-/// Opens a file whose writes bypass the page cache and are durable when they return. Fails with
+/// The error of a process without a free file descriptor.
+pub(crate) const NO_DESCRIPTOR: i32 = Errno::MFILE.raw_os_error();
+
+/// Whether the process or the whole system has no free file descriptor.
+pub(crate) fn is_no_descriptor(error: &io::Error) -> bool {
+    matches!(Errno::from_io_error(error), Some(Errno::MFILE | Errno::NFILE))
+}
+
+/// The flags for writes that bypass the page cache and are durable when they return. Fails with
 /// [`io::ErrorKind::InvalidInput`] where that is impossible. Apple's `F_NOCACHE` and `O_DSYNC` are
 /// no substitute: neither flushes the cache of the drive.
-#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
-pub(crate) fn open_direct(path: &Path) -> io::Result<File> {
+pub(crate) fn direct_flags() -> io::Result<OFlags> {
     #[cfg(target_os = "linux")]
     if uses_linux_calls() {
-        use std::os::unix::fs::OpenOptionsExt;
-
-        use rustix::fs::OFlags;
-
-        let flags = (OFlags::DIRECT | OFlags::DSYNC).bits().cast_signed();
-        return File::options().read(true).write(true).custom_flags(flags).open(path);
+        return Ok(OFlags::DIRECT | OFlags::DSYNC);
     }
     Err(io::ErrorKind::InvalidInput.into())
+}
+
+pub(crate) fn open_direct(path: &Path) -> io::Result<File> {
+    let flags = direct_flags()?.bits().cast_signed();
+    File::options().read(true).write(true).custom_flags(flags).open(path)
+}
+
+/// Whether overwriting a written part of `file` is known to need no free space. btrfs, ZFS and APFS
+/// always copy on write, and XFS does so after `cp` has shared the file's blocks with a copy.
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+pub(crate) fn overwrites_in_place(file: &File) -> bool {
+    #[cfg(target_os = "linux")]
+    if uses_linux_calls() {
+        // From `statfs(2)`.
+        const EXT4: rustix::fs::FsWord = 0xef53;
+        const TMPFS: rustix::fs::FsWord = 0x0102_1994;
+        return rustix::fs::fstatfs(file).is_ok_and(|it| matches!(it.f_type, EXT4 | TMPFS));
+    }
+    false
 }
 
 pub(crate) fn read_at(file: &File, bytes: &mut [u8], offset: u64) -> io::Result<usize> {
@@ -62,6 +84,10 @@ pub(crate) fn try_lock(file: &File) -> io::Result<()> {
     Ok(rustix::fs::flock(file, FlockOperation::NonBlockingLockExclusive)?)
 }
 
+pub(crate) fn unlock(file: &File) -> io::Result<()> {
+    Ok(rustix::fs::flock(file, FlockOperation::Unlock)?)
+}
+
 /// Returns how many more bytes an unprivileged process can write under `dir`.
 pub(crate) fn space_free(dir: &Path) -> io::Result<u64> {
     // Apple's `statvfs` counts blocks in 32 bits, which is too few for a large disk.
@@ -69,6 +95,19 @@ pub(crate) fn space_free(dir: &Path) -> io::Result<u64> {
     let space = rustix::fs::statfs(dir).map(|it| (it.f_blocks, it.f_bavail, u64::from(it.f_bsize)));
     #[cfg(not(target_vendor = "apple"))]
     let space = rustix::fs::statvfs(dir).map(|it| (it.f_blocks, it.f_bavail, it.f_frsize));
+    count_free_bytes(space)
+}
+
+/// Like [`space_free`], for an open directory.
+pub(crate) fn space_free_at(dir: &File) -> io::Result<u64> {
+    #[cfg(target_vendor = "apple")]
+    let space = rustix::fs::fstatfs(dir).map(|it| (it.f_blocks, it.f_bavail, it.f_bsize.into()));
+    #[cfg(not(target_vendor = "apple"))]
+    let space = rustix::fs::fstatvfs(dir).map(|it| (it.f_blocks, it.f_bavail, it.f_frsize));
+    count_free_bytes(space)
+}
+
+fn count_free_bytes(space: Result<(u64, u64, u64), Errno>) -> io::Result<u64> {
     let (blocks, free_blocks, block_bytes) = space?;
     // ramfs and some FUSE file systems report no size at all, which does not mean that they are full.
     Ok(if blocks == 0 { i64::MAX as u64 } else { free_blocks.saturating_mul(block_bytes) })
@@ -89,7 +128,6 @@ pub(crate) fn monotonic_time() -> Duration {
 pub(crate) fn read_pages(bytes: &[u8]) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     if uses_linux_calls() && !bytes.is_empty() {
-        use rustix::io::Errno;
         use rustix::mm::{Advice, madvise};
 
         let before = bytes.as_ptr().addr() % rustix::param::page_size();

@@ -19,6 +19,17 @@ use windows_sys::Win32::System::Memory::{MEM_RESET, PAGE_READWRITE, VirtualAlloc
 /// because [`sync_dir`] also runs on the parent of a new data directory.
 const REMOVED_EXTENSION: &str = "switchboard-removed";
 
+/// `ERROR_TOO_MANY_OPEN_FILES`
+pub(crate) const NO_DESCRIPTOR: i32 = 4;
+
+pub(crate) fn is_no_descriptor(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(NO_DESCRIPTOR)
+}
+
+pub(crate) fn overwrites_in_place(_file: &File) -> bool {
+    false
+}
+
 /// Always fails. Not every drive obeys `FILE_FLAG_WRITE_THROUGH`, so a flush would have to follow.
 pub(crate) fn open_direct(_path: &Path) -> io::Result<File> {
     Err(io::ErrorKind::InvalidInput.into())
@@ -57,6 +68,10 @@ pub(crate) fn sync_dir(dir: &Path) -> io::Result<()> {
 
 pub(crate) fn try_lock(file: &File) -> io::Result<()> {
     Ok(file.try_lock()?)
+}
+
+pub(crate) fn unlock(file: &File) -> io::Result<()> {
+    file.unlock()
 }
 
 pub(crate) fn space_free(dir: &Path) -> io::Result<u64> {

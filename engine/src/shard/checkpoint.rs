@@ -19,6 +19,7 @@ use crate::{
     planted,
     state::StateSnapshot,
     storage::{
+        body_files::BodyFileSizes,
         checkpoint::{write_dedup_index, write_user_count},
         id_files::IdFile,
         state_sections::{ACCESS, write_header, write_meta, write_revocations},
@@ -41,17 +42,32 @@ impl Shard {
     pub fn checkpoint(&self) -> Result<LogId, CheckpointError> {
         let _guard = self.checkpoint_lock.lock();
         self.check_not_being_removed()?;
-        let snapshot = self.snapshot();
-        let at = snapshot.header.applied.ok_or(CheckpointError::Empty)?;
+        let at = self.applied().ok_or(CheckpointError::Empty)?;
         if let Some(newest) = self.checkpoint_meta().filter(|newest| newest.at >= at) {
             // An earlier call may have failed after its checkpoint was durable.
             self.purge_log_if_configured(newest.at)?;
             return Ok(newest.at);
         }
+        let sizes = self.body_files.read_plain_sizes()?;
+        self.take_checkpoint(self.find_body_files_to_rewrite(&sizes), &sizes)
+    }
+
+    /// The caller must hold `checkpoint_lock`.
+    pub(super) fn take_checkpoint(
+        &self,
+        body_files_to_rewrite: BTreeSet<u32>,
+        sizes: &BodyFileSizes,
+    ) -> Result<LogId, CheckpointError> {
+        // The checkpoint now uses the space that was reserved for it.
+        self.log.reserve_for_checkpoint(0);
+        let (snapshot, live_bytes) = {
+            let _guard = self.apply_lock.lock();
+            (StateSnapshot::new(&self.state()), self.live_bytes())
+        };
+        let at = snapshot.header.applied.ok_or(CheckpointError::Empty)?;
         if planted::EARLY_PURGE.is_planted() {
             self.purge_log_if_configured(at)?;
         }
-        let body_files_to_rewrite = self.find_body_files_to_rewrite()?;
         let written = self.write_checkpoint(&snapshot, at, body_files_to_rewrite, false);
         let mut written = written.inspect_err(|_| self.remove_failed_checkpoint())?;
         let membership = snapshot.header.membership.clone();
@@ -66,6 +82,9 @@ impl Shard {
             state.values.table.lock().relocate(moved);
         }
         *self.checkpoint_meta.write() = Some(CheckpointMeta { at, membership });
+        self.checkpoint_live_bytes.store(live_bytes, Ordering::Relaxed);
+        let dead_bytes = written.users.body_file_usage.dead_bytes(sizes);
+        self.dead_body_bytes.store(dead_bytes, Ordering::Relaxed);
         self.adopt_checkpoint_files(at.index, written)?;
         self.purge_log_if_configured(at)?;
         Ok(at)
@@ -78,7 +97,7 @@ impl Shard {
         self.checkpoint_file_bytes.load(Ordering::Relaxed)
     }
 
-    fn purge_log_if_configured(&self, upto: LogId) -> Result<(), CheckpointError> {
+    pub(super) fn purge_log_if_configured(&self, upto: LogId) -> Result<(), CheckpointError> {
         let purged = self.log.group_state(self.group).purged;
         if self.options.purge_after_checkpoint && purged < Some(upto) {
             self.log.append_wait(vec![Record::Purge { group: self.group, upto }])?;
@@ -123,13 +142,7 @@ impl Shard {
     /// If the failed checkpoint already has its final name, the next start may load it. So in that
     /// case this function removes nothing until a later checkpoint succeeds.
     pub(super) fn remove_failed_checkpoint(&self) {
-        let newest = self.checkpoint_meta().map_or(0, |meta| meta.at.index);
-        let is_adopted = |index: &u64| *index <= newest;
-        if self
-            .checkpoint_files
-            .list_log_indexes()
-            .is_ok_and(|indexes| indexes.iter().all(is_adopted))
-        {
+        if !self.checkpoint_files.has_unadopted() {
             self.checkpoint_files.remove_temporary();
             let _ = self.id_files.remove_unused();
             let _ = self.body_files.remove_unused(&self.body_file_usage.lock());
@@ -139,16 +152,16 @@ impl Shard {
     /// Returns the body files that are less than half in use. Also returns the small files if there
     /// are too many of them. The previous checkpoint counted the usage, and usage can only
     /// decrease.
-    fn find_body_files_to_rewrite(&self) -> Result<BTreeSet<u32>, CheckpointError> {
-        let sizes = self.body_files.read_plain_sizes()?;
+    fn find_body_files_to_rewrite(&self, sizes: &BodyFileSizes) -> BTreeSet<u32> {
         let small_count = sizes.values().filter(|size| **size < BODY_FILE_SMALL_BYTES).count();
-        let should_rewrite = |(file, used_bytes): (u32, u64)| {
+        let should_rewrite = |file, used_bytes: u64, _| {
             let size = sizes.get(&file).copied().unwrap_or(0);
             let is_one_of_many_small =
                 small_count > BODY_FILES_SMALL_MAX && size < BODY_FILE_SMALL_BYTES;
-            (is_one_of_many_small || used_bytes.saturating_mul(2) < size).then_some(file)
+            is_one_of_many_small || used_bytes.saturating_mul(2) < size
         };
-        Ok(self.body_file_usage.lock().iter().filter_map(should_rewrite).collect())
+        let room_bytes = self.room_to_rewrite();
+        self.body_file_usage.lock().choose_to_rewrite(sizes, room_bytes, should_rewrite).0
     }
 
     /// Marks the files of a new, durable checkpoint as in use, and removes the group's other
@@ -162,6 +175,12 @@ impl Shard {
         // removal fails, a later call must not remove files that this checkpoint uses.
         self.id_files.set_in_use(written.id_files);
         *self.body_file_usage.lock() = written.users.body_file_usage;
+        self.checkpoint_files.note_adoption();
+        self.remove_replaced_files(index)
+    }
+
+    /// Removes the files that the adopted checkpoint at `index` does not need.
+    pub(super) fn remove_replaced_files(&self, index: u64) -> Result<(), CheckpointError> {
         self.checkpoint_file_bytes.store(self.checkpoint_files.size(index)?, Ordering::Relaxed);
         self.checkpoint_files.remove_below(index)?;
         self.id_files.remove_unused()?;

@@ -69,7 +69,7 @@ pub enum ShardOpenError {
     /// A committed entry cannot be applied.
     #[error(transparent)]
     Apply(#[from] ApplyError),
-    /// The directory of body files cannot be opened.
+    /// A body file is missing or cut short, or their directory cannot be opened.
     #[error(transparent)]
     Bodies(#[from] BodyError),
 }

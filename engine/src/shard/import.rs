@@ -229,6 +229,8 @@ impl Shard {
         self.imports.fetch_add(1, Ordering::Relaxed);
         drop(previous);
         *self.checkpoint_meta.write() = Some(CheckpointMeta { at, membership });
+        self.checkpoint_live_bytes.store(state.stored_bytes(), Ordering::Relaxed);
+        self.dead_body_bytes.store(0, Ordering::Relaxed);
         Ok(self.adopt_checkpoint_files(at.index, written)?)
     }
 }

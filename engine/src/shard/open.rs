@@ -1,7 +1,8 @@
 //! Opens a shard, and removes the files of a replica that has left this node. Opening has these
 //! steps:
 //!
-//! 1. Load the newest checkpoint, or begin with an empty state.
+//! 1. Load the newest checkpoint and check that its body files are there, or begin with an empty
+//!    state.
 //! 2. Remove files that this checkpoint does not refer to.
 //! 3. Apply the committed log entries after the checkpoint.
 
@@ -67,6 +68,7 @@ impl Shard {
                 ShardOpenError::Checkpoint { path, source: error.into() }
             })?,
         };
+        let body_file_sizes = body_files.check_complete(&body_file_usage)?;
         let header = state.header();
         let checkpoint_at = newest.and(header.applied);
         let checkpoint_meta =
@@ -77,6 +79,8 @@ impl Shard {
             group,
             log,
             options,
+            checkpoint_live_bytes: state.stored_bytes().into(),
+            dead_body_bytes: body_file_usage.dead_bytes(&body_file_sizes).into(),
             session_index: CurrentSessionIndex::new(Arc::clone(state.session_index())),
             state: Arc::new(state).into(),
             body_files,

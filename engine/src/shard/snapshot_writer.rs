@@ -128,7 +128,7 @@ impl<'a> SnapshotWriter<'a> {
                 location = move_value(location, copy);
                 self.written.moved_values.push(record.with_location(location));
             }
-            self.written.body_file_usage.add_record(location.file, record.data_len());
+            self.written.body_file_usage.add_value(location, record.data_len());
             out.extend_from_slice(record.with_location(location).encoded());
             Ok(())
         })

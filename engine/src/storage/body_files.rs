@@ -17,10 +17,11 @@
 mod blocks;
 mod format;
 mod reader;
+mod usage;
 mod writer;
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::HashMap,
     io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -32,7 +33,7 @@ use parking_lot::Mutex;
 use thiserror::Error;
 
 use self::{
-    format::{BodyFileVersion, plain_bytes},
+    format::BodyFileVersion,
     reader::{BodyReadError, LastBlock},
 };
 use super::list_numbers;
@@ -40,10 +41,10 @@ use crate::{
     GroupId,
     fs::{FileHandle, Files, OpenMode, map::FileMap},
     limits::BODY_FILES_MAX,
-    state::{MessageLocation, QueuedMessage, UserRecord},
 };
 
 pub(crate) use reader::{MappedBodyFile, find_damage};
+pub(crate) use usage::{BodyFileSizes, BodyFileUsage};
 pub(crate) use writer::BodyFileWriter;
 
 pub(crate) const SUFFIX: &str = ".old";
@@ -166,16 +167,48 @@ impl BodyFiles {
         BodyFileWriter::new(self, BodyFileVersion::for_shard_format(format))
     }
 
-    /// The size of every file without compression, by file number.
-    pub(crate) fn read_plain_sizes(&self) -> Result<BTreeMap<u32, u64>, BodyError> {
-        let mut sizes = BTreeMap::new();
-        for number in self.list_file_numbers()? {
-            let path = self.path(number);
-            let file = self.files.open(&path, OpenMode::Read);
-            let size = file.and_then(|file| reader::read_plain_size(&*file, self.group));
-            sizes.insert(number, size.map_err(BodyError::io("open", &path))?);
-        }
-        Ok(sizes)
+    /// The number that the next new file gets.
+    pub(crate) fn next_number(&self) -> u32 {
+        self.maps.lock().next_number
+    }
+
+    /// The size of every file without compression. If damage hides that size, it is the size on
+    /// disk: a larger one would make every checkpoint try to rewrite the file, and fail.
+    pub(crate) fn read_plain_sizes(&self) -> Result<BodyFileSizes, BodyError> {
+        let read = |number| {
+            let (on_disk, plain) = self.read_sizes(number)?;
+            Ok((number, plain.unwrap_or(on_disk)))
+        };
+        self.list_file_numbers()?.into_iter().map(read).collect()
+    }
+
+    /// Checks that each file in use exists and was not cut short. Returns their plain sizes.
+    pub(crate) fn check_complete(&self, usage: &BodyFileUsage) -> Result<BodyFileSizes, BodyError> {
+        let check = |(number, end)| {
+            let damaged =
+                |offset, reason| BodyError::Damaged { path: self.path(number), offset, reason };
+            match self.read_sizes(number) {
+                Ok((_, Some(plain))) if plain >= end => Ok((number, plain)),
+                Ok((on_disk, _)) => {
+                    Err(damaged(on_disk, "the end of the file is cut off or damaged"))
+                }
+                Err(BodyError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
+                    Err(damaged(0, "the file is missing"))
+                }
+                Err(error) => Err(error),
+            }
+        };
+        usage.ends().map(check).collect()
+    }
+
+    /// The size of a file on disk, and without compression unless damage hides that.
+    fn read_sizes(&self, number: u32) -> Result<(u64, Option<u64>), BodyError> {
+        let path = self.path(number);
+        let read = |file: Arc<dyn FileHandle>| {
+            let size = file.size()?;
+            Ok((size, reader::read_plain_size(&*file, size, self.group)))
+        };
+        self.files.open(&path, OpenMode::Read).and_then(read).map_err(BodyError::io("open", &path))
     }
 
     /// Removes every file that no queued message refers to.
@@ -220,54 +253,5 @@ impl BodyFiles {
 impl std::fmt::Debug for BodyFiles {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "BodyFiles({})", self.dir.display())
-    }
-}
-
-/// How many bytes of each body file are still in use.
-///
-/// How many bytes are in use in each body file, by file number, counted without compression. Files
-/// without queued messages are absent.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct BodyFileUsage {
-    bytes: BTreeMap<u32, u64>,
-}
-
-impl BodyFileUsage {
-    /// Counts a message's record as in use, if `location` is in a body file.
-    pub(crate) fn add_message(&mut self, location: MessageLocation, message: &QueuedMessage) {
-        if let MessageLocation::InBodyFile { file, .. } = location {
-            self.add_record(file, message.record_len());
-        }
-    }
-
-    pub(crate) fn add_record(&mut self, file: u32, len: usize) {
-        *self.bytes.entry(file).or_default() += plain_bytes(len);
-    }
-
-    /// Adds the messages of a user. Several devices may share one message record, whose bytes are
-    /// added only once.
-    pub(crate) fn add_user(&mut self, user: &UserRecord) {
-        let mut seen = HashSet::<MessageLocation, FixedState>::default();
-        let may_share = user.devices().len() > 1;
-        for message in user.devices().iter().flat_map(|device| device.stored_records()) {
-            if !may_share || seen.insert(message.location()) {
-                self.add_message(message.location(), message);
-            }
-        }
-    }
-
-    pub(crate) fn merge(&mut self, other: &Self) {
-        for (file, bytes) in &other.bytes {
-            *self.bytes.entry(*file).or_default() += bytes;
-        }
-    }
-
-    pub(crate) fn contains(&self, file: u32) -> bool {
-        self.bytes.contains_key(&file)
-    }
-
-    /// Yields `(file number, bytes in use)` pairs.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (u32, u64)> {
-        self.bytes.iter().map(|(file, bytes)| (*file, *bytes))
     }
 }

@@ -22,7 +22,10 @@ mod load;
 use std::{
     io::{self, BufWriter},
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use bytes::{Bytes, BytesMut};
@@ -59,11 +62,11 @@ pub struct CheckpointMeta {
 }
 
 /// The checkpoints of one group.
-#[derive(Clone)]
 pub(crate) struct CheckpointFiles {
     files: Arc<dyn Files>,
     dir: PathBuf,
     group: GroupId,
+    has_unadopted: AtomicBool,
 }
 
 impl std::fmt::Debug for CheckpointFiles {
@@ -77,7 +80,7 @@ impl CheckpointFiles {
     pub(crate) fn open(files: Arc<dyn Files>, data_dir: &Path, group: GroupId) -> io::Result<Self> {
         let dir = data_dir.join("checkpoints");
         files.create_dir_all(&dir)?;
-        Ok(Self { files, dir, group })
+        Ok(Self { files, dir, group, has_unadopted: AtomicBool::new(false) })
     }
 
     /// The path of the checkpoint at a log index.
@@ -121,11 +124,22 @@ impl CheckpointFiles {
         let written = write_content(&mut sections)?;
         sections.finish()?;
         handle.sync_data()?;
+        self.has_unadopted.store(true, Ordering::Relaxed);
         self.files.rename(&temporary, &self.path(index))?;
         if !planted::CHECKPOINT_NAME_NOT_SYNCED.is_planted() {
             self.files.sync_dir(&self.dir)?;
         }
         Ok(written)
+    }
+
+    /// Whether the next start may load a checkpoint that the state in memory does not refer to. It
+    /// may even have replaced the file of the adopted one.
+    pub(crate) fn has_unadopted(&self) -> bool {
+        self.has_unadopted.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn note_adoption(&self) {
+        self.has_unadopted.store(false, Ordering::Relaxed);
     }
 
     /// Loads a checkpoint and the id files that it refers to. Also returns how much of each body

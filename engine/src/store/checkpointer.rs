@@ -27,7 +27,6 @@ const RETRY_PAUSE: Duration = Duration::from_secs(10);
 pub(super) struct StoreCheckpointer {
     log: Log,
     checkpoint_bytes: u64,
-    reserve_bytes: u64,
     runs_in_background: bool,
     thread: Mutex<Option<JoinHandle<()>>>,
     job: Arc<CheckpointJob>,
@@ -43,10 +42,13 @@ struct CheckpointJob {
 
 impl CheckpointJob {
     fn run(&self) {
-        let error = self.shard.checkpoint().err();
+        self.note_result(self.shard.checkpoint().err());
+        self.is_running.store(false, Ordering::Release);
+    }
+
+    fn note_result(&self, error: Option<CheckpointError>) {
         let retry_at = self.clock.monotonic().saturating_add(RETRY_PAUSE);
         *self.failure.lock() = error.map(|error| (Arc::new(error), retry_at));
-        self.is_running.store(false, Ordering::Release);
     }
 
     fn is_paused(&self) -> bool {
@@ -65,7 +67,6 @@ impl StoreCheckpointer {
         Self {
             log,
             checkpoint_bytes: options.checkpoint_bytes,
-            reserve_bytes: options.log.reserve_bytes,
             runs_in_background: durability == Durability::Mapped,
             thread: Mutex::new(None),
             job: Arc::new(CheckpointJob { shard, clock, is_running, failure: Mutex::new(None) }),
@@ -78,6 +79,7 @@ impl StoreCheckpointer {
     /// entries, and the checkpoint is retried after a pause. Waiting for more log growth would not
     /// work, because the log may stop growing while space is low.
     pub(super) fn checkpoint_if_due(&self) {
+        self.update_reserve();
         let log_bytes = self.log.retained_bytes(GROUP);
         let due_bytes = self.checkpoint_bytes.max(self.job.shard.checkpoint_file_bytes());
         let is_due = log_bytes >= self.checkpoint_bytes / LOW_SPACE_DIVISOR
@@ -91,7 +93,12 @@ impl StoreCheckpointer {
         let is_long = log_bytes >= BACKGROUND_LOG_BYTES_MIN && self.check_reserve().is_ok();
         if !((self.runs_in_background || is_long) && self.start_thread()) {
             self.job.run();
+            self.update_reserve();
         }
+    }
+
+    pub(super) fn update_reserve(&self) {
+        self.log.reserve_for_checkpoint(self.job.shard.checkpoint_reserve_bytes());
     }
 
     fn start_thread(&self) -> bool {
@@ -106,6 +113,11 @@ impl StoreCheckpointer {
         self.job.shard.checkpoint()?;
         *self.job.failure.lock() = None;
         Ok(())
+    }
+
+    /// Notes how the checkpoints of an automatic compaction have ended.
+    pub(super) fn note_result(&self, error: Option<CheckpointError>) {
+        self.job.note_result(error);
     }
 
     pub(super) fn last_error(&self) -> Option<Arc<CheckpointError>> {
@@ -123,10 +135,10 @@ impl StoreCheckpointer {
 
     /// Fails if less than the reserve is free. The reserve is for commands that free space.
     fn check_reserve(&self) -> Result<(), AppendError> {
-        let Space { free_bytes, level, .. } = self.log.space();
+        let Space { free_bytes, level, reserve_bytes } = self.log.space();
         match level {
             SpaceLevel::Ample => Ok(()),
-            _ => Err(AppendError::DiskFull { needed_bytes: self.reserve_bytes, free_bytes }),
+            _ => Err(AppendError::DiskFull { needed_bytes: reserve_bytes, free_bytes }),
         }
     }
 }

@@ -139,6 +139,10 @@ impl Committer {
         if command_count == 0 {
             return Ok(Vec::new());
         }
+        // The caller may hold the descriptors itself, so it must not wait for one.
+        if self.log.is_short_of_descriptors() {
+            return Err(StoreError::Refused { status: crate::CommandStatus::Overloaded });
+        }
         let mut queue = self.queue.lock();
         let call = queue.next_call;
         queue.next_call += 1;
@@ -188,6 +192,16 @@ impl Committer {
     /// Whether to look at the length of the log and at the free space. Beside a sync that costs little.
     fn is_check_due(&self) -> bool {
         self.tail.is_none() || self.unchecked_bytes.load(Ordering::Relaxed) >= SPACE_CHECK_BYTES
+    }
+
+    /// Makes the next call measure the free space, which other programs use too.
+    pub(super) fn request_space_check(&self) {
+        self.unchecked_bytes.store(SPACE_CHECK_BYTES, Ordering::Relaxed);
+    }
+
+    /// See [`MappedTail::wipe`].
+    pub(super) fn wipe_tail(&self) -> bool {
+        self.tail.as_ref().is_none_or(|tail| tail.lock().wipe(&self.log))
     }
 
     /// See [`StoreCheckpointer::check_space`].

@@ -37,7 +37,8 @@ pub enum StoreOpenError {
 /// Why a call on a store has failed.
 #[derive(Debug, Error)]
 pub enum StoreError {
-    /// The command was refused and nothing has changed.
+    /// The command was refused and nothing has changed. With [`CommandStatus::Overloaded`], the log
+    /// may need a new file while the process has no free file descriptor: try again later.
     #[error("the store refused the command: {status:?}")]
     Refused {
         /// The reason.

@@ -11,6 +11,7 @@ use super::{Options, Store, StoreError, StoreRestoreError, open_shard, refused_e
 use crate::{
     Command, CommandStatus, Erase, EraseReply, ExportError, Reply, Restoration, Shard, Sweep,
     limits::SWEEP_SESSIONS_MAX,
+    log::{AppendError, Space},
 };
 
 impl Store {
@@ -44,6 +45,28 @@ impl Store {
             }
             reply => Err(refused_error(&reply)),
         }
+    }
+
+    /// Removes all deleted and expired data from the files, and gives its space back. An open store
+    /// does that by itself, so only a program that runs for less than ten minutes needs this call.
+    ///
+    /// # Errors
+    /// [`AppendError::DiskFull`] if the disk has no room for the copies of the remaining data.
+    pub fn compact(&self) -> Result<(), StoreError> {
+        if self.upkeep.compact()? {
+            return Ok(());
+        }
+        self.sync()?;
+        let Space { free_bytes, reserve_bytes, .. } = self.committer.log.space();
+        let needed_bytes = reserve_bytes.max(self.shard.live_bytes());
+        Err(AppendError::DiskFull { needed_bytes, free_bytes }.into())
+    }
+
+    /// Does now what the store's thread does once a second: frees expired data, checks the files,
+    /// and compacts if that is due. A store with [`WriterMode::Stepped`](crate::log::WriterMode)
+    /// has no such thread.
+    pub fn step_upkeep(&self) {
+        self.upkeep.run_round(|| false);
     }
 
     /// Writes the whole store as of one moment, while other threads continue to use it.

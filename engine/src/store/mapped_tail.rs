@@ -6,10 +6,10 @@
 //! ```text
 //! from byte 0, each:  length of the payload u32, CRC-32 of the rest u32, log index u64, payload
 //! ```
-//! When the file is full, the log is flushed and writing begins at byte 0 again. The file is never
-//! synced. After a power cut it has any mix of old and new pages, so only consecutive entries count.
+//! When the file is full, the log is flushed and writing begins at byte 0 again. Entries are never
+//! synced here. After a power cut it has any mix of old and new pages, so only consecutive entries count.
 
-use std::{fs::File, io, path::Path};
+use std::{fs::File, io, path::Path, sync::Arc};
 
 use bytes::Bytes;
 use memmap2::MmapMut;
@@ -18,9 +18,10 @@ use super::{GROUP, TERM};
 use crate::{
     EntryPayload, LogId,
     codec::ByteReader,
-    fs::{Files, OpenMode, map::map_writable, read_whole},
+    fs::{FileHandle, Files, OpenMode, map::map_writable, read_whole},
     limits::MAPPED_TAIL_BYTES,
     log::{AppendError, FileError, Log, LogOpenError, Record},
+    os,
     store::StoreOpenError,
 };
 
@@ -28,19 +29,33 @@ const FILE_NAME: &str = "mapped.tail";
 const HEAD_BYTES: usize = 16;
 
 pub(super) struct MappedTail {
-    map: MmapMut,
+    output: TailOutput,
     offset: usize,
+}
+
+enum TailOutput {
+    Map(MmapMut),
+    /// Where an overwrite may need free space, a store to a map would raise SIGBUS on a full disk.
+    /// A system call fails instead. The vector is the memory for one entry.
+    File(Arc<dyn FileHandle>, Vec<u8>),
 }
 
 impl MappedTail {
     pub(super) fn create(files: &dyn Files, dir: &Path) -> Result<Self, StoreOpenError> {
         let path = dir.join(FILE_NAME);
         let create = || {
-            // A write to a hole would end the process if the disk were full.
-            files.open(&path, OpenMode::CreateNew)?.write_at(&vec![0; MAPPED_TAIL_BYTES], 0)?;
-            map_writable(&File::options().read(true).write(true).open(&path)?)
+            // A write to a hole would end the process if the disk were full. With the sync, no
+            // power cut shortens the file.
+            let handle = files.open(&path, OpenMode::CreateNew)?;
+            handle.write_durable(&vec![0; MAPPED_TAIL_BYTES], 0)?;
+            let file = File::options().read(true).write(true).open(&path)?;
+            Ok(if os::overwrites_in_place(&file) {
+                TailOutput::Map(map_writable(&file)?)
+            } else {
+                TailOutput::File(handle, Vec::new())
+            })
         };
-        Ok(Self { map: create().map_err(file_error("map", &path))?, offset: 0 })
+        Ok(Self { output: create().map_err(file_error("map", &path))?, offset: 0 })
     }
 
     /// Appends an entry without waiting for its sync.
@@ -51,18 +66,42 @@ impl MappedTail {
         payload: &Bytes,
     ) -> Result<(), AppendError> {
         let len = HEAD_BYTES + payload.len();
-        if self.offset + len > self.map.len() {
-            log.flush()?;
-            self.offset = 0;
+        if self.offset + len > MAPPED_TAIL_BYTES {
+            self.rewind(log)?;
         }
         log.append_in_background(vec![build_entry(at.index, payload.clone())])?;
-        let record = &mut self.map[self.offset..][..len];
-        record[..4].copy_from_slice(&(payload.len() as u32).to_le_bytes());
-        record[8..HEAD_BYTES].copy_from_slice(&at.index.to_le_bytes());
-        record[HEAD_BYTES..].copy_from_slice(payload);
-        let crc = crc32fast::hash(&record[8..]);
-        record[4..8].copy_from_slice(&crc.to_le_bytes());
+        let written = self.write(len, |record| {
+            record[..4].copy_from_slice(&(payload.len() as u32).to_le_bytes());
+            record[8..HEAD_BYTES].copy_from_slice(&at.index.to_le_bytes());
+            record[HEAD_BYTES..].copy_from_slice(payload);
+            let crc = crc32fast::hash(&record[8..]);
+            record[4..8].copy_from_slice(&crc.to_le_bytes());
+        });
         self.offset += len;
+        // The log has the entry already. So the call succeeds or fails with the log's sync.
+        written.or_else(|_| self.rewind(log))
+    }
+
+    /// Overwrites all entries with zeros. Returns whether that has succeeded.
+    pub(super) fn wipe(&mut self, log: &Log) -> bool {
+        self.rewind(log).is_ok() && self.write(MAPPED_TAIL_BYTES, |bytes| bytes.fill(0)).is_ok()
+    }
+
+    fn rewind(&mut self, log: &Log) -> Result<(), AppendError> {
+        log.flush()?;
+        self.offset = 0;
+        Ok(())
+    }
+
+    fn write(&mut self, len: usize, encode: impl FnOnce(&mut [u8])) -> io::Result<()> {
+        match &mut self.output {
+            TailOutput::Map(map) => encode(&mut map[self.offset..][..len]),
+            TailOutput::File(file, buffer) => {
+                buffer.resize(len, 0);
+                encode(buffer);
+                file.write_at(buffer, self.offset as u64)?;
+            }
+        }
         Ok(())
     }
 }
@@ -70,10 +109,18 @@ impl MappedTail {
 /// Appends the entries that only the tail of an earlier process has, and removes that file.
 pub(super) fn recover(files: &dyn Files, dir: &Path, log: &Log) -> Result<(), StoreOpenError> {
     let path = dir.join(FILE_NAME);
-    let mut reader = match read_whole(files, &path, MAPPED_TAIL_BYTES) {
+    let bytes = match read_whole(files, &path, MAPPED_TAIL_BYTES) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        read => ByteReader::new(read.map_err(file_error("read", &path))?.into()),
+        read => read.map_err(file_error("read", &path))?,
     };
+    // A process that ends while it creates the file leaves only zeros.
+    if bytes.len() < MAPPED_TAIL_BYTES && bytes.iter().any(|byte| *byte != 0) {
+        let what =
+            "the file was truncated; without it, the store opens but may lack the last writes";
+        let (dir, offset) = (dir.to_owned(), bytes.len() as u64);
+        return Err(LogOpenError::Corrupt { dir, file: path, offset, what: what.into() }.into());
+    }
+    let mut reader = ByteReader::new(bytes.into());
     let first = log.group_state(GROUP).last.map_or(1, |last| last.index + 1);
     let entries = std::iter::from_fn(|| read_entry(&mut reader)).skip_while(|it| it.0 < first);
     let missing = entries.zip(first..).take_while(|((index, _), expected)| index == expected);

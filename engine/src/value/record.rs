@@ -142,6 +142,11 @@ impl ValueRecord {
         &self.0[..self.0.len() - self.location().map_or(0, |_| PLACE_BYTES)]
     }
 
+    /// What the value takes in a checkpoint and in a body file.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        (self.0.len() + self.data().map_or(self.data_len(), |_| 0)) as u64
+    }
+
     /// An estimate that includes the indexes, and is the same on all replicas.
     pub(crate) fn memory_bytes(&self) -> u64 {
         (self.0.len() + 2 * self.name().len() + VALUE_OVERHEAD_BYTES) as u64

@@ -1,7 +1,10 @@
 //! The embedded store: durable replies, group commit, restarts, checkpoints, crashes, limits.
 
 mod clocks;
+mod accidents;
+mod disk_use;
 mod mapped;
+mod small_disk;
 mod values;
 
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
@@ -363,4 +366,15 @@ fn a_batch_that_fills_the_disk_returns_the_replies_for_its_stored_messages() {
 
 fn is_disk_full(error: &StoreError) -> bool {
     matches!(error, StoreError::Append(AppendError::DiskFull { .. }))
+}
+
+/// Waits for a thread of the store, for a minute at most.
+fn wait_until(mut is_met: impl FnMut() -> bool) {
+    for _ in 0..6_000 {
+        if is_met() {
+            return;
+        }
+        std::thread::park_timeout(Duration::from_millis(10));
+    }
+    panic!("the condition was never met");
 }

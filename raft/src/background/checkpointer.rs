@@ -24,6 +24,7 @@ use switchboard_engine::log::SpaceLevel;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
+use super::compactor::Compactor;
 use crate::group::Group;
 use crate::group::checkpoint::{PurgeExtent, last_checkpoint, take_checkpoint_and_purge};
 use crate::limits::CHECKPOINT_INTERVAL;
@@ -54,11 +55,11 @@ impl CheckpointPolicy {
     }
 }
 
-/// A group that has applied entries since its last checkpoint.
+/// A group with applied entries in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct CheckpointCandidate {
     group: GroupId,
-    /// Bytes of log that the group has written since its last checkpoint.
+    /// Bytes on disk that the group has written to the log since its last checkpoint.
     written_bytes: u64,
     /// The size of the last checkpoint, or 0 while disk space is short.
     last_checkpoint_bytes: u64,
@@ -117,7 +118,7 @@ impl Checkpointer {
         Self { policy, groups, unpurged_bytes: HashMap::new() }
     }
 
-    pub(crate) async fn run(mut self, stop: CancellationToken) {
+    pub(crate) async fn run(mut self, mut compactor: Compactor, stop: CancellationToken) {
         let mut interval = tokio::time::interval(CHECKPOINT_INTERVAL);
         interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -125,6 +126,9 @@ impl Checkpointer {
                 biased;
                 () = stop.cancelled() => return,
                 _ = interval.tick() => {}
+            }
+            if compactor.step().await {
+                interval.reset_after(CHECKPOINT_INTERVAL / 10);
             }
             if let Some((group, choice, written_bytes)) = self.choose_group() {
                 let purge_all = matches!(choice, CheckpointChoice::HasOldestSegment(_));
@@ -153,8 +157,11 @@ impl Checkpointer {
             // A later checkpoint or an installed snapshot may have purged these bytes since.
             let unpurged = self.unpurged_bytes.entry(group.id()).or_default();
             *unpurged = retained.min(*unpurged);
-            // Without newer entries, a checkpoint would free nothing.
-            if group.shard().applied() > last_checkpoint(group) && !group.must_keep_log() {
+            // Without newer entries, only a purge of what was kept for other replicas frees space.
+            let checkpoint = last_checkpoint(group);
+            let can_free = group.shard().applied() > checkpoint
+                || log.group_state(group.id()).purged < checkpoint;
+            if can_free && !group.must_keep_log() {
                 candidates.push(CheckpointCandidate {
                     group: group.id(),
                     written_bytes: retained - *unpurged,

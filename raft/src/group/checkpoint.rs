@@ -66,6 +66,21 @@ pub(crate) fn take_checkpoint_and_purge(
     })
 }
 
+/// Compacts the group's files, and purges its log up to `last`. Returns whether both are complete.
+pub(crate) fn compact_and_purge(group: &Group, last: Option<LogId>) -> BoxFuture<'_, bool> {
+    Box::pin(async move {
+        let shard = group.shard().clone();
+        let is_compacted =
+            tasks::run_or_panic(move || shard.compact()).await.unwrap_or_else(|error| {
+                tracing::warn!(group = group.id(), %error, "compaction failed and will be retried");
+                false
+            });
+        group.drop_all_unsent_snapshots();
+        let Some(at) = last_checkpoint(group) else { return is_compacted };
+        purge_log(group, at, last.min(Some(at))).await.is_some() && is_compacted
+    })
+}
+
 impl Group {
     /// Takes a checkpoint now and purges the log up to it. If other nodes have replicas, purges the
     /// log only up to the previous checkpoint.

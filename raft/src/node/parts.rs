@@ -10,11 +10,12 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use futures::{StreamExt, TryFutureExt, TryStreamExt, stream};
-use switchboard_engine::META_GROUP;
 use switchboard_engine::log::Log;
+use switchboard_engine::{CompactionSchedule, META_GROUP, hold_data_dir};
 use tokio::sync::{Notify, watch};
 
 use crate::background::checkpointer::{CheckpointPolicy, Checkpointer};
+use crate::background::compactor::{Compactor, mark_newest_segment};
 use crate::background::failure_watch::find_unreadable_format;
 use crate::background::{self, BackgroundTasks, clock_exchange, failure_watch, heartbeats};
 use crate::cells::{CellService, ReportExchange};
@@ -48,13 +49,16 @@ pub(super) struct NodeParts {
 
 impl NodeParts {
     pub(super) fn open(
-        options: NodeOptions,
+        mut options: NodeOptions,
     ) -> BoxFuture<'static, Result<Arc<Self>, NodeOpenError>> {
         Box::pin(async move {
             options.check()?;
             if is_restore_unfinished(&options.data_dir) {
                 return Err(NodeOpenError::RestoreUnfinished);
             }
+            let (files, dir) = (options.files.clone(), options.data_dir.clone());
+            (options.files, options.data_dir) =
+                tasks::run_or_panic(move || hold_data_dir(&files, &dir)).await?;
             let (log, snapshots) = open_files(&options).await?;
             let local = Arc::new(LocalNode::new(options, log));
             let opener = Arc::new(GroupOpener::new(local.clone(), snapshots));
@@ -127,7 +131,9 @@ impl NodeParts {
             group_bytes: options.checkpoint_bytes,
             log_bytes: options.log_bytes_max,
         };
-        tasks.spawn(|stop| Checkpointer::new(policy, groups.clone()).run(stop));
+        let schedule = CompactionSchedule::new(options.clock.clone(), options.checkpoint_bytes);
+        let compactor = Compactor::new(log.clone(), groups.clone(), schedule);
+        tasks.spawn(|stop| Checkpointer::new(policy, groups.clone()).run(compactor, stop));
         tasks.spawn(|stop| {
             background::measure_disk_space(log.clone(), opener.admission().clone(), stop)
         });
@@ -147,8 +153,9 @@ impl NodeParts {
             self.tasks.stop().await;
             let groups = self.groups.all();
             tasks::join_all(groups.iter().map(|group| group.shutdown())).await;
-            let log = self.local.log().clone();
-            match tasks::run_blocking(move || log.flush()).await {
+            let (log, groups) = (self.local.log().clone(), self.groups.clone());
+            let close = move || log.flush().inspect(|()| mark_newest_segment(&log, &groups));
+            match tasks::run_blocking(close).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => tracing::error!(%error, "log could not be synced at shutdown"),
                 Err(error) => tracing::error!(%error, "log panicked at shutdown"),
@@ -182,8 +189,7 @@ async fn open_files(options: &NodeOptions) -> Result<(Log, SnapshotDir), NodeOpe
         if let Some(bytes) = log.stats().cut_at_open {
             tracing::warn!(
                 bytes,
-                "newest log segment was truncated outside of this program; the data after that \
-                 point is lost"
+                "newest log segment was truncated outside of this program, behind its last frame"
             );
         }
         let snapshots = SnapshotDir::open(options.files, &options.data_dir)

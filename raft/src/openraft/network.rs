@@ -22,6 +22,7 @@ use openraft::raft::{
 use openraft::{ErrorSubject, ErrorVerb, OptionalSend, ToStorageResult};
 use parking_lot::Mutex;
 use switchboard_engine::GroupId;
+use switchboard_engine::fs::lacks_descriptors;
 
 use super::append_coalescing::{AppendMessage, CoalescedAppends};
 use super::snapshot::{RaftSnapshot, SnapshotData, SnapshotFile};
@@ -240,6 +241,13 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                 Some(unsent) => Ok(unsent),
                 None => snapshot.snapshot.into_file().await,
             };
+            // A storage error would stop the group, but a lack of space or descriptors passes.
+            if let Err(error) = &file
+                && (lacks_descriptors(error) || error.kind() == std::io::ErrorKind::StorageFull)
+            {
+                tracing::warn!(group = self.factory.group, %error, "snapshot not exported yet");
+                return Err(RPCError::Unreachable(Unreachable::new(error)).into());
+            }
             let file =
                 file.sto_res(|| (ErrorSubject::Snapshot(Some(signature)), ErrorVerb::Read))?;
             let NetworkFactory { transport, group, unsent_snapshots, .. } = &self.factory;

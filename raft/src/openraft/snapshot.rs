@@ -17,8 +17,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use switchboard_engine::Shard;
 use switchboard_engine::fs::{FileHandle, Files, OpenMode};
+use switchboard_engine::{ExportError, Shard};
 
 use super::convert::{decode_stored_membership, to_raft};
 use super::types::{SnapshotMeta, TypeConfig};
@@ -181,7 +181,11 @@ impl SnapshotData {
         match self {
             Self::File(file) => Ok(file),
             Self::Live { shard, dir } => {
-                dir.create(move |writer| shard.export(writer).map_err(io::Error::other)).await
+                let keep_kind = |error| match error {
+                    ExportError::Write(error) => error,
+                    error => io::Error::other(error),
+                };
+                dir.create(move |writer| shard.export(writer).map_err(keep_kind)).await
             }
         }
     }

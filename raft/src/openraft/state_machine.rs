@@ -16,13 +16,15 @@ use futures::stream::Stream;
 use openraft::entry::RaftEntry as _;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{OptionalSend, Snapshot};
+use switchboard_engine::fs::lacks_descriptors;
 use switchboard_engine::{EntryPayload, EntryReader, Shard};
+use tokio::time::sleep;
 
 use super::apply_notifier::ApplyNotifier;
 use super::convert::{decode_stored_membership, payload_to_engine, to_engine, to_raft};
 use super::snapshot::{RaftSnapshot, SnapshotData, SnapshotDir};
 use super::types::{RaftLogId, Replies, SnapshotMeta, StoredMembership, TypeConfig};
-use crate::limits::APPLY_COMMANDS_PER_TURN;
+use crate::limits::{APPLY_COMMANDS_PER_TURN, DESCRIPTOR_RETRY_PAUSE};
 use crate::planted_bugs;
 use crate::tasks;
 
@@ -105,15 +107,15 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     ) -> io::Result<()> {
         let file = snapshot.into_file().await?;
         let (shard, expected) = (self.shard.clone(), meta.clone());
-        let install = tasks::run_blocking(move || {
+        let install = move || {
             let found = file.read_meta()?;
             if found != expected {
                 let message = format!("snapshot file holds {found}, expected {expected}");
                 return Err(io::Error::new(io::ErrorKind::InvalidData, message));
             }
             shard.import(&mut file.reader()?).map_err(io::Error::other)
-        });
-        install.await.map_err(io::Error::other)??;
+        };
+        run_when_descriptors_are_free(install).await?;
         self.notifier.log_time.set_calendar(self.shard.calendar());
         self.notifier.notify_snapshot(self.shard.applied(), self.shard.log_time_ms());
         Ok(())
@@ -121,6 +123,18 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn get_current_snapshot(&mut self) -> io::Result<Option<RaftSnapshot>> {
         self.new_snapshot_builder(false).current_checkpoint()
+    }
+}
+
+/// Runs blocking work, and repeats it while it lacks file descriptors. Any error stops the group.
+async fn run_when_descriptors_are_free(
+    work: impl FnOnce() -> io::Result<()> + Clone + Send + 'static,
+) -> io::Result<()> {
+    loop {
+        match tasks::run_blocking(work.clone()).await.map_err(io::Error::other)? {
+            Err(error) if lacks_descriptors(&error) => sleep(DESCRIPTOR_RETRY_PAUSE).await,
+            result => return result,
+        }
     }
 }
 
@@ -167,8 +181,8 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         // Before the first entry there is no state to checkpoint, and an empty snapshot is correct.
         if self.take_checkpoint && self.shard.applied().is_some() {
             let shard = self.shard.clone();
-            let taken = tasks::run_blocking(move || shard.checkpoint());
-            taken.await.map_err(io::Error::other)?.map_err(io::Error::other)?;
+            let take = move || shard.checkpoint().map(drop).map_err(io::Error::other);
+            run_when_descriptors_are_free(take).await?;
         }
         let current = self.current_checkpoint()?;
         Ok(current.unwrap_or_else(|| Snapshot {

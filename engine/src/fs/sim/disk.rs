@@ -37,6 +37,7 @@ pub(super) struct SimDisk {
     pub(super) fail_write_at: Option<u64>,
     pub(super) capacity: Option<u64>,
     pub(super) refuses_direct_writes: bool,
+    pub(super) is_out_of_descriptors: bool,
     pub(super) watcher: Option<OperationWatcher>,
     /// The source of [`fill_random`](crate::fs::Files::fill_random). It returns the same numbers
     /// after each restart.
@@ -63,6 +64,7 @@ impl SimDisk {
             fail_write_at: None,
             capacity: None,
             refuses_direct_writes: false,
+            is_out_of_descriptors: false,
             watcher: None,
             process_random: Random::new(!seed),
             durable_names: Names::new(),
@@ -72,6 +74,12 @@ impl SimDisk {
 
     pub(super) fn check_is_up(&self) -> io::Result<()> {
         if self.is_down { Err(io::Error::other("the simulated machine is down")) } else { Ok(()) }
+    }
+
+    fn check_descriptors(&self) -> io::Result<()> {
+        self.check_is_up()?;
+        let error = || io::Error::from_raw_os_error(crate::os::NO_DESCRIPTOR);
+        if self.is_out_of_descriptors { Err(error()) } else { Ok(()) }
     }
 
     /// Advances the operation counter. Fails if a crash or an error is scheduled for this
@@ -125,7 +133,7 @@ impl SimDisk {
     }
 
     pub(super) fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
-        self.check_is_up()?;
+        self.check_descriptors()?;
         if !self.dirs.contains(dir) {
             return Err(io::ErrorKind::NotFound.into());
         }
@@ -134,7 +142,7 @@ impl SimDisk {
     }
 
     pub(super) fn open(&mut self, path: &Path, mode: OpenMode) -> io::Result<Arc<Mutex<SimInode>>> {
-        self.check_is_up()?;
+        self.check_descriptors()?;
         match (self.names.get(path), mode) {
             (Some(_), OpenMode::CreateNew) => Err(io::ErrorKind::AlreadyExists.into()),
             (Some(inode), _) => Ok(inode.clone()),
@@ -166,6 +174,7 @@ impl SimDisk {
     }
 
     pub(super) fn sync_dir(&mut self, dir: &Path) -> io::Result<()> {
+        self.check_descriptors()?;
         self.begin_operation(&DiskOperation::new(DiskOperationKind::SyncDir, dir))?;
         let is_inside = |path: &Path| path.parent() == Some(dir);
         let mut still_unsynced = Vec::new();
@@ -222,6 +231,7 @@ impl SimDisk {
         self.process_random = Random::new(!self.seed);
         self.watcher = None;
         self.is_down = false;
+        self.is_out_of_descriptors = false;
         self.locks.clear();
         self.crash_at = None;
         self.fail_sync_at = None;

@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 
+use super::super::frame::LogPlace;
 use super::super::group_state::GroupState;
 use super::super::limits::RECORD_HEADER_BYTES;
 use super::super::record::{GroupChange, split_payload};
@@ -38,21 +39,24 @@ pub(crate) struct GroupIndex {
     pub(super) entries: VecDeque<IndexedEntry>,
     /// Payloads of the last entries.
     pub(super) cached: VecDeque<CachedPayload>,
-    /// Total size of the entries' records in the log.
+    /// The log index of each entry that does not directly follow another entry on disk, and the
+    /// bytes between the two. Mostly that is one gap for each frame.
+    gaps: VecDeque<(u64, u64)>,
+    /// Total size of the entries' records and of the gaps.
     bytes: u64,
 }
 
 impl GroupIndex {
     pub(super) fn new(state: GroupState) -> Self {
         let (entries, cached) = (VecDeque::new(), VecDeque::new());
-        Self { state, first_index: 0, entries, cached, bytes: 0 }
+        Self { state, first_index: 0, entries, cached, gaps: VecDeque::new(), bytes: 0 }
     }
 
     pub(super) fn empty() -> Self {
         Self::new(GroupState::empty())
     }
 
-    /// Bytes that the entries take in the log.
+    /// Bytes that the entries take on disk.
     pub(crate) fn retained_bytes(&self) -> u64 {
         self.bytes
     }
@@ -135,6 +139,7 @@ impl GroupIndex {
         number: u64,
         segment: u64,
         offset: u32,
+        last_end: &mut LogPlace,
     ) {
         if self.cached_payload(index).is_some_and(|cached| cached.entry_number == number)
             && let Some(position) = self.position_of(index)
@@ -142,6 +147,22 @@ impl GroupIndex {
         {
             entry.segment = segment;
             entry.offset = offset;
+            self.count_gap(index, last_end);
+        }
+    }
+
+    /// Counts the bytes between `last_end` and a written entry, and moves `last_end` behind the
+    /// entry.
+    pub(super) fn count_gap(&mut self, index: u64, last_end: &mut LogPlace) {
+        let Some(&IndexedEntry { segment, offset, payload_bytes, .. }) = self.entry(index) else {
+            return;
+        };
+        let from = if last_end.segment == segment { last_end.offset } else { 0 };
+        let gap = u64::from(offset).saturating_sub(from);
+        *last_end = LogPlace { segment, offset: u64::from(offset) + record_bytes(payload_bytes) };
+        if gap > 0 {
+            self.gaps.push_back((index, gap));
+            self.bytes += gap;
         }
     }
 
@@ -165,6 +186,12 @@ impl GroupIndex {
             if self.cached.len() > self.entries.len() {
                 self.evict_oldest(cached_bytes);
             }
+        }
+        while let Some((_, gap)) = self.gaps.pop_back_if(|(index, _)| *index >= end) {
+            self.bytes = self.bytes.saturating_sub(gap);
+        }
+        while let Some((_, gap)) = self.gaps.pop_front_if(|(index, _)| *index < first) {
+            self.bytes = self.bytes.saturating_sub(gap);
         }
     }
 

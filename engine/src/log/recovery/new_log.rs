@@ -10,6 +10,7 @@ use super::super::error::{FileError, LogOpenError};
 use super::super::frame::LogPlace;
 use super::super::frame::buffer::FrameBuffer;
 use super::super::limits::{BLOCK_BYTES, SCAN_BYTES};
+use super::super::newest_mark::NewestMark;
 use super::super::options::LogOptions;
 use super::super::segment::{file_name, list_sequences};
 use super::super::segment_header;
@@ -25,6 +26,9 @@ pub(super) fn create(
     options: &LogOptions,
     segment_pool: &SegmentPool,
 ) -> Result<[u8; 16], LogOpenError> {
+    if let Some(mark) = NewestMark::read(files, dir)? {
+        return Err(missing_disk_id(dir, &dir.join(mark.file_name())));
+    }
     remove_unfinished(files, dir)?;
     let disk_id = match options.disk_id {
         Some(id) => id,
@@ -57,14 +61,15 @@ fn remove_unfinished(files: &dyn Files, dir: &Path) -> Result<(), LogOpenError> 
     let Some(last) = sequences.last() else { return Ok(()) };
     let path = dir.join(file_name(*last));
     if sequences != [1] || has_frames_after_header(files, &path)? {
-        return Err(LogOpenError::Missing {
-            dir: dir.to_path_buf(),
-            file: dir.join(DISK_ID_NAME),
-            what: format!("{} belongs to an existing log", path.display()),
-        });
+        return Err(missing_disk_id(dir, &path));
     }
     files.remove(&path).map_err(|e| FileError::new("remove", &path, e))?;
     Ok(())
+}
+
+pub(crate) fn missing_disk_id(dir: &Path, evidence: &Path) -> LogOpenError {
+    let what = format!("{} belongs to an existing log", evidence.display());
+    LogOpenError::Missing { dir: dir.to_path_buf(), file: dir.join(DISK_ID_NAME), what }
 }
 
 /// Whether the segment has frames after its header. Scans the whole file, because a damaged block

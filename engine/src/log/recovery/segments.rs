@@ -14,10 +14,13 @@
 use super::super::error::{FileError, LogOpenError};
 use super::super::frame::FrameHeader;
 use super::super::frame::scanner::{FrameScanner, LogFrameError, NextFrame};
+use super::super::limits::{BLOCK_BYTES, SEGMENT_BYTES_MIN};
+use super::super::newest_mark::NewestMark;
 use super::super::segment::{SegmentFile, file_name, list_sequences};
 use super::super::segment_header::{self, SegmentHeader};
 use super::directory::LogDirectory;
-use super::torn_tail::check_may_cut;
+use super::torn_tail::{LogEnd, check_may_cut};
+use crate::planted;
 
 /// The segment files of a directory.
 pub(super) struct LogSegments {
@@ -66,6 +69,30 @@ pub(super) fn find(directory: &LogDirectory<'_>) -> Result<LogSegments, LogOpenE
     }
     sealed.reverse();
     Ok(LogSegments { sealed, newest, prepared, retired: sequences })
+}
+
+/// Fails if the log may have gone on after `end`, in a file or a part of a file that is missing. No
+/// crash removes or shortens a segment.
+pub(super) fn check_end_is_whole(
+    directory: &LogDirectory<'_>,
+    newest: &FoundSegment,
+    end: &LogEnd,
+    mark: Option<NewestMark>,
+) -> Result<(), LogOpenError> {
+    let SegmentFile { sequence, path, bytes, .. } = &newest.file;
+    if let Some(mark) = mark.filter(|mark| mark.sequence > *sequence) {
+        let what = format!("{} names it as the newest segment", mark.file_name());
+        return Err(directory.missing_error(&file_name(mark.sequence), what));
+    }
+    let has_unused_block = !end.is_torn && end.offset.saturating_add(BLOCK_BYTES) <= *bytes;
+    let was_closed = mark == Some(NewestMark { sequence: *sequence, closed_at: Some(end.offset) });
+    if has_unused_block || was_closed || planted::SHORT_LOG_OPENS.is_planted() {
+        return Ok(());
+    }
+    newest.original_bytes().map_or(Ok(()), |whole| {
+        let what = format!("the file was truncated, its header says {whole} bytes");
+        Err(directory.corrupt_error(path, *bytes, what))
+    })
 }
 
 /// Finds the newest segment and the prepared file after it, and removes both from `sequences`.
@@ -129,6 +156,10 @@ fn open_segment(
         }
         found @ (NextFrame::Missing | NextFrame::Invalid(_)) => {
             check_may_cut(directory, &path, &mut scanner, found)?;
+            if file.bytes < SEGMENT_BYTES_MIN {
+                let what = "the file was truncated, it is shorter than any segment";
+                return Err(directory.corrupt_error(&path, file.bytes, what));
+            }
             *buffer = scanner.into_buffer();
             return Ok(OpenedFile::WithoutHeader(file));
         }

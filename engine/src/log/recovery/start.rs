@@ -41,6 +41,9 @@ pub(super) fn start(
     if let Some(bytes) = original_bytes {
         restore_size(&mut newest, bytes)?;
     }
+    // The log is about to grow, so its mark must no longer state an end.
+    let marked = segment_pool.mark.reopen();
+    marked.map_err(|e| FileError::new("mark the newest segment in", dir, e))?;
     // An earlier process may have renamed files without a sync of the directory.
     files.sync_dir(dir).map_err(|e| FileError::new("sync", dir, e))?;
     rewrite_last_frame(&newest, &end)?;
@@ -66,6 +69,7 @@ pub(super) fn start(
         queue_changed: Condvar::new(),
         segment_pool,
         truncated_bytes,
+        checkpoint_reserve_bytes: 0.into(),
         writes_direct,
         counters: LogCounters::default(),
         options,

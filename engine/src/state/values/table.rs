@@ -27,6 +27,8 @@ pub(crate) struct ValueTable {
     /// The number of records in each [scope](ValueKey::scope).
     counts: BTreeMap<ValueKey, u64>,
     pub(crate) stats: ValueStats,
+    /// See [`ValueRecord::stored_bytes`].
+    pub(crate) stored_bytes: u64,
     pub(super) next_snapshot: u64,
     /// For each open snapshot, the replaced records of the buckets that it has yet to visit.
     pub(super) snapshots: BTreeMap<u64, Vec<Vec<ValueRecord>>>,
@@ -47,6 +49,7 @@ impl ValueTable {
             expiries: BTreeMap::new(),
             counts: BTreeMap::new(),
             stats: ValueStats::default(),
+            stored_bytes: 0,
             next_snapshot: 0,
             snapshots: BTreeMap::new(),
             watchers: ValueWatchers::default(),
@@ -68,6 +71,7 @@ impl ValueTable {
             self.buckets[key.bucket()].add(record.key(), slot)
         };
         self.stats.memory_bytes += record.memory_bytes();
+        self.stored_bytes += record.stored_bytes();
         if record.expires_at_ms() != NEVER {
             self.expiries.insert(expiry_order(key, &record), record.clone());
         }
@@ -87,6 +91,7 @@ impl ValueTable {
 
     fn retire(&mut self, key: &ValueKey, ValueSlot { record, first_snapshot }: &ValueSlot) {
         self.stats.memory_bytes -= record.memory_bytes();
+        self.stored_bytes -= record.stored_bytes();
         self.expiries.remove(&expiry_order(key, record));
         let snapshots = self.snapshots.range_mut(first_snapshot..);
         for replaced in snapshots.filter_map(|(_, buckets)| buckets.get_mut(key.bucket())) {

@@ -44,7 +44,7 @@ pub(super) fn load(
                 dedup_index = Some(decode_dedup_index(payload).map_err(invalid)?);
             }
             VALUES => load_values(loader.state(at)?, at, payload, |len, location, _| {
-                value_usage.add_record(location.file, len);
+                value_usage.add_value(location, len);
                 Ok::<_, StateLoadError>(location)
             })?,
             DEDUP => {
@@ -122,7 +122,8 @@ fn load_section(
     let decoded = decode_users(&index.payload(head)?, expected, |name, user| match user {
         DecodedUser::Online(session) => loader.add_session(name, session),
         DecodedUser::Other(user) => {
-            usage.add_user(&user);
+            // A checkpoint has no location for an expired message.
+            usage.add_user(&user, 0);
             loader.add_user(name, user);
         }
     });

@@ -6,6 +6,9 @@ use super::point_names::CrashPoint;
 
 /// The crash points of an embedded store.
 pub(crate) const STORE: &[CrashPoint] = &[
+    (Open, "newest mark", "create"),
+    (Open, "newest mark", "rename"),
+    (Work, "newest mark", "rename"),
     (Open, "directory of checkpoints", "sync directory"),
     (Open, "directory of the log", "sync directory"),
     (Open, "directory", "make"),

@@ -200,17 +200,22 @@ fn damage_after_opening_is_found_by_the_read() {
 }
 
 #[test]
-fn a_truncated_newest_segment_is_recovered_up_to_its_end_and_reported() {
-    for size in [4 * BLOCK, 4 * BLOCK + 50, 12 * BLOCK] {
+fn a_truncated_newest_segment_is_refused_unless_the_log_ends_before_the_cut() {
+    // The log ends at block 7.
+    for size in [0, 4 * BLOCK, 4 * BLOCK + 50, 4 * BLOCK + 70, 7 * BLOCK, 8 * BLOCK] {
         let disk = create_log_with_entries(5);
         let file = disk.open(&segment_path(1), OpenMode::Write).unwrap();
         let original_bytes = file.size().unwrap();
         file.set_size(size).unwrap();
+        if size < 8 * BLOCK {
+            let error = open(&disk).unwrap_err();
+            assert!(matches!(error, LogOpenError::Corrupt { offset, .. } if offset == size));
+            assert_eq!(file.size().unwrap(), size, "the file is unchanged");
+            continue;
+        }
         let log = open(&disk).unwrap();
         assert_eq!(log.stats().cut_at_open, Some(size));
-        let last = log.group_state(1).last.unwrap().index;
-        assert_eq!(last, if size < 12 * BLOCK { 1 } else { 4 });
-        assert_eq!(log.read(1, 0..last + 1, usize::MAX).unwrap().len() as u64, last + 1);
+        assert_eq!(read_indexes(&log, 1), [0, 1, 2, 3, 4]);
         drop(log);
         assert_eq!(file.size().unwrap(), original_bytes, "the size is restored");
         assert_eq!(open(&disk).unwrap().stats().cut_at_open, None);

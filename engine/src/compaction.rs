@@ -1,0 +1,112 @@
+//! Decides when the shards of a data directory are compacted (ADR 0056).
+//!
+//! A *compaction* renews the log, and calls [`Shard::compact`] for each shard. Afterwards no file has
+//! data that was deleted before. Checkpoints alone follow the growth of the log, so they free
+//! nothing in a store that is idle or refuses writes.
+//!
+//! | a compaction is due | if |
+//! |---|---|
+//! | for space | at least half of the data is dead; the log counts only while the store is idle |
+//! | for writes | the disk is almost full, and a small part of the data is dead |
+//! | for erasure | [`COMPACTION_INTERVAL`] has passed |
+
+use std::{sync::Arc, time::Duration};
+
+use crate::{
+    Clock, Shard,
+    limits::{
+        COMPACTION_AFTER_OPEN, COMPACTION_DELAY_ROUNDS, COMPACTION_INTERVAL,
+        COMPACTION_PAUSE_FACTOR, COMPACTION_RETRY_ROUNDS_MAX,
+    },
+    log::{Log, SpaceLevel},
+};
+
+/// Dead data below `checkpoint_bytes` divided by this number is left alone while there is space.
+const DEAD_BYTES_DIVISOR: u64 = 8;
+/// On an almost full disk, one dead byte for this many live ones is enough.
+const LOW_SPACE_LIVE_PER_DEAD: u64 = 32;
+
+/// The schedule of one data directory. Its owner calls [`Self::is_due`] once in each
+/// [`UPKEEP_INTERVAL`](crate::limits::UPKEEP_INTERVAL), a *round*, except during a compaction.
+#[derive(Debug)]
+pub struct CompactionSchedule {
+    clock: Arc<dyn Clock>,
+    dead_bytes_min: u64,
+    /// The monotonic time of the next compaction for erasure.
+    deadline: Duration,
+    /// The monotonic time of the last round.
+    round_at: Duration,
+    /// The sum of the shards' applied indexes in the last round.
+    applied: u64,
+    /// The value of `applied` when the last complete compaction began.
+    compacted: Option<u64>,
+    worthwhile_rounds: u32,
+    pause_rounds: u64,
+    /// The pause after the last failure; 0 after a success.
+    retry_rounds: u64,
+}
+
+impl CompactionSchedule {
+    /// The schedule of a directory that has just been opened.
+    #[must_use]
+    pub fn new(clock: Arc<dyn Clock>, checkpoint_bytes: u64) -> Self {
+        let now = clock.monotonic();
+        Self {
+            clock,
+            dead_bytes_min: checkpoint_bytes / DEAD_BYTES_DIVISOR,
+            deadline: now.saturating_add(COMPACTION_AFTER_OPEN),
+            round_at: now,
+            applied: 0,
+            compacted: None,
+            worthwhile_rounds: 0,
+            pause_rounds: 0,
+            retry_rounds: 0,
+        }
+    }
+
+    /// Whether to compact now. If so, call [`Self::finish`] afterwards.
+    pub fn is_due(&mut self, log: &Log, shards: &[Arc<Shard>]) -> bool {
+        self.round_at = self.clock.monotonic();
+        let applied = shards.iter().filter_map(|shard| shard.applied()).map(|at| at.index);
+        let applied = applied.fold(0, u64::wrapping_add);
+        let is_idle = std::mem::replace(&mut self.applied, applied) == applied;
+        if self.pause_rounds > 0 {
+            self.pause_rounds -= 1;
+            return false;
+        }
+        if self.compacted == Some(applied) {
+            self.deadline = self.round_at.saturating_add(COMPACTION_INTERVAL);
+            return false;
+        }
+        let space = log.space();
+        let live: u64 = shards.iter().map(|shard| shard.live_bytes()).sum();
+        let dead: u64 = shards.iter().map(|shard| shard.dead_bytes()).sum();
+        let counts_log = is_idle || space.level != SpaceLevel::Ample;
+        let dead = dead + if counts_log { log.surplus_bytes() } else { 0 };
+        let is_worthwhile = dead > live.max(self.dead_bytes_min);
+        self.worthwhile_rounds = if is_worthwhile { self.worthwhile_rounds + 1 } else { 0 };
+        self.round_at >= self.deadline
+            || match space.level {
+                SpaceLevel::Ample => self.worthwhile_rounds >= COMPACTION_DELAY_ROUNDS,
+                SpaceLevel::Reserve => {
+                    dead > (live / LOW_SPACE_LIVE_PER_DEAD).min(self.dead_bytes_min)
+                }
+                SpaceLevel::Full => true,
+            }
+    }
+
+    /// Notes the end of a compaction. An incomplete one is repeated after a pause.
+    pub fn finish(&mut self, is_complete: bool) {
+        if is_complete {
+            (self.compacted, self.retry_rounds) = (Some(self.applied), 0);
+            self.deadline = self.round_at.saturating_add(COMPACTION_INTERVAL);
+        } else {
+            self.retry_rounds = (2 * self.retry_rounds).clamp(1, COMPACTION_RETRY_ROUNDS_MAX);
+        }
+        // The clock also counts a sleep of the machine, so the pause needs a bound.
+        let seconds = self.clock.monotonic().saturating_sub(self.round_at).as_secs();
+        let pause = seconds.saturating_mul(COMPACTION_PAUSE_FACTOR);
+        self.pause_rounds = pause.min(COMPACTION_INTERVAL.as_secs() / 12) + self.retry_rounds;
+        self.worthwhile_rounds = 0;
+    }
+}

@@ -1,0 +1,127 @@
+//! What the owner of a log does from time to time: it has the files checked, keeps space free for
+//! a checkpoint, and *renews* the log.
+//!
+//! A purged entry stays in its file until other frames overwrite it, which never happens in an idle
+//! log. A renewal removes all that the log has ever held:
+//!
+//! ```text
+//!  begin_renewal ─────────────────────▶ checkpoints and purges ─────▶ finish_renewal
+//!  continues in a segment of zeros      retire the older segments     their files are gone
+//! ```
+
+use std::io;
+use std::sync::atomic::Ordering;
+
+use super::Log;
+use super::error::FileError;
+use super::options::WriterMode;
+use super::segment::{file_name, list_sequences};
+
+impl Log {
+    /// From now on keeps a file that names the newest segment, so that opening notices if that
+    /// segment is missing. Once the file exists, this call is not needed any more.
+    pub fn mark_newest_segment(&self) -> Result<(), FileError> {
+        let shared = self.shared();
+        let newest = shared.index.read().segments.keys().next_back().copied().unwrap_or(0);
+        let created = shared.segment_pool.mark.create_if_missing(newest);
+        created.map_err(|e| FileError::new("mark the newest segment in", &shared.dir, e))
+    }
+
+    /// Closes the log if another program has removed or shortened one of its segments. Otherwise
+    /// the log would go on acknowledging writes that the next start cannot find.
+    pub fn check_files(&self) {
+        let shared = self.shared();
+        let expected: Vec<_> = {
+            let index = shared.index.read();
+            let files = index.segments.values().map(|segment| &segment.file);
+            files.map(|file| (file.sequence, file.handle.clone(), file.bytes)).collect()
+        };
+        // An error proves nothing about the files. The next call tries again.
+        let Ok(found) = list_sequences(&*shared.files, &shared.dir) else { return };
+        for (sequence, handle, bytes) in expected {
+            let (kind, what) = if found.binary_search(&sequence).is_err() {
+                (io::ErrorKind::NotFound, "another program has removed the file")
+            } else if handle.size().is_ok_and(|size| size < bytes) {
+                (io::ErrorKind::UnexpectedEof, "another program has shortened the file")
+            } else {
+                continue;
+            };
+            // The segment may have been retired meanwhile.
+            if shared.index.read().segments.contains_key(&sequence) {
+                let path = shared.dir.join(file_name(sequence));
+                let error = FileError::new("keep", path, io::Error::new(kind, what));
+                return shared.poison(error, Vec::new());
+            }
+        }
+    }
+
+    /// Says how many bytes the next checkpoint needs. If that is more than half of
+    /// [`LogOptions::reserve_bytes`](super::LogOptions), the reserve grows by the difference.
+    pub fn reserve_for_checkpoint(&self, bytes: u64) {
+        self.shared().checkpoint_reserve_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Bytes of all segment files except the two that every log has.
+    pub(crate) fn surplus_bytes(&self) -> u64 {
+        let shared = self.shared();
+        let index = shared.index.read();
+        let sealed = index.segments.values().rev().skip(1).map(|segment| segment.file.bytes);
+        sealed.sum::<u64>() + shared.segment_pool.retired_bytes()
+    }
+
+    /// Whether an append could have to wait until the process has a file descriptor again.
+    pub(crate) fn is_short_of_descriptors(&self) -> bool {
+        let shared = self.shared();
+        if !shared.segment_pool.lacks_descriptors() {
+            return false;
+        }
+        shared.retry_segment_if_stepped();
+        let queue = shared.queue.lock();
+        let left = queue.active_bytes_left.saturating_sub(queue.queued_bytes());
+        left < shared.options.segment_bytes / 2 && shared.segment_pool.lacks_descriptors()
+    }
+
+    /// Continues the log in a segment without old bytes. Each older segment is removed as soon as
+    /// its entries are purged. Returns false if that is not possible now, as on a full disk. Blocks
+    /// the calling thread.
+    #[must_use]
+    pub fn begin_renewal(&self) -> bool {
+        let (shared, pool) = (self.shared(), &self.shared().segment_pool);
+        shared.retry_segment_if_stepped();
+        self.wait_for_pool();
+        // The log must not give up its last spare segment.
+        let has_entries = shared.index.read().oldest_segment().is_some();
+        if shared.queue.lock().closed.is_some() || (has_entries && pool.check_space().is_err()) {
+            return false;
+        }
+        let wiped = pool.wipe_ready();
+        shared.update_segment_status();
+        let Some(sequence) = wiped else { return false };
+        let mut writer = self.handle.writer.lock();
+        if writer.sequence() < sequence
+            && shared.queue.lock().closed.is_none()
+            && let Err(error) = writer.start_next_segment(shared)
+        {
+            shared.poison(error, Vec::new());
+        }
+        writer.sequence() >= sequence
+    }
+
+    /// Waits until the purged segments are removed. Returns whether no file is left from before
+    /// [`Self::begin_renewal`].
+    #[must_use]
+    pub fn finish_renewal(&self) -> bool {
+        if self.flush().is_err() {
+            return false;
+        }
+        self.wait_for_pool();
+        let oldest = self.shared().index.read().segments.keys().next().copied();
+        self.shared().segment_pool.is_renewed(oldest.unwrap_or(0))
+    }
+
+    fn wait_for_pool(&self) {
+        if self.shared().options.writer == WriterMode::Thread {
+            self.shared().segment_pool.wait_until_idle();
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! What an embedded store does without being called. Once a second it frees expired data, checks
+//! its files, and compacts if that is due.
+
+use std::{
+    io,
+    sync::{
+        Arc,
+        mpsc::{self, RecvTimeoutError, Sender},
+    },
+    thread::{self, JoinHandle},
+};
+
+use parking_lot::Mutex;
+
+use super::{Options, committer::Committer};
+use crate::{CheckpointError, CompactionSchedule, Shard, limits::UPKEEP_INTERVAL};
+
+#[derive(Debug)]
+pub(super) struct StoreUpkeep {
+    shard: Arc<Shard>,
+    committer: Arc<Committer>,
+    /// Held during a round and during a compaction.
+    schedule: Mutex<CompactionSchedule>,
+}
+
+impl StoreUpkeep {
+    pub(super) fn new(shard: Arc<Shard>, committer: Arc<Committer>, options: &Options) -> Self {
+        let schedule = CompactionSchedule::new(options.clock.clone(), options.checkpoint_bytes);
+        Self { shard, committer, schedule: Mutex::new(schedule) }
+    }
+
+    pub(super) fn run_round(&self, is_stopping: impl Fn() -> bool) {
+        let (mut schedule, committer) = (self.schedule.lock(), &self.committer);
+        committer.log.check_files();
+        self.free_expired(is_stopping);
+        committer.checkpointer.update_reserve();
+        if schedule.is_due(&committer.log, std::slice::from_ref(&self.shard)) {
+            let compacted = self.compact_once();
+            schedule.finish(matches!(compacted, Ok(true)));
+            committer.checkpointer.note_result(compacted.err());
+        }
+        committer.request_space_check();
+    }
+
+    /// Returns whether the compaction is complete.
+    pub(super) fn compact(&self) -> Result<bool, CheckpointError> {
+        let _guard = self.schedule.lock();
+        self.free_expired(|| false);
+        // On a full disk, the log can be renewed only after its entries are purged.
+        let is_complete = self.compact_once()? || self.compact_once()?;
+        self.committer.checkpointer.note_result(None);
+        Ok(is_complete)
+    }
+
+    /// One tick frees a bounded number of values. If a tick fails, so do the callers' writes, and
+    /// they get the error.
+    fn free_expired(&self, is_stopping: impl Fn() -> bool) {
+        loop {
+            let live_bytes = self.shard.live_bytes();
+            let has_failed = self.committer.tick_if_due().is_err();
+            if has_failed || self.shard.live_bytes() >= live_bytes || is_stopping() {
+                return;
+            }
+        }
+    }
+
+    fn compact_once(&self) -> Result<bool, CheckpointError> {
+        let Committer { log, checkpointer, .. } = &*self.committer;
+        let is_renewing = log.begin_renewal();
+        let compacted = self.shard.compact();
+        checkpointer.update_reserve();
+        Ok(compacted? && is_renewing && self.committer.wipe_tail() && log.finish_renewal())
+    }
+}
+
+/// Runs the rounds. Dropping it waits for a running round, because that keeps the directory locked.
+#[derive(Debug)]
+pub(super) struct UpkeepThread(Option<(Sender<()>, JoinHandle<()>)>);
+
+impl UpkeepThread {
+    pub(super) fn start(upkeep: Arc<StoreUpkeep>) -> io::Result<Self> {
+        let (stop, stopped) = mpsc::channel();
+        let thread = thread::Builder::new().name("store-upkeep".into()).spawn(move || {
+            while stopped.recv_timeout(UPKEEP_INTERVAL) == Err(RecvTimeoutError::Timeout) {
+                upkeep.run_round(|| stopped.try_recv() != Err(mpsc::TryRecvError::Empty));
+            }
+        })?;
+        Ok(Self(Some((stop, thread))))
+    }
+}
+
+impl Drop for UpkeepThread {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.0.take() {
+            drop(stop);
+            drop(thread.join());
+        }
+    }
+}
