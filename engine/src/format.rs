@@ -50,6 +50,8 @@ pub const FORMAT_CELLS: u32 = 5;
 pub const FORMAT_DATES: u32 = 6;
 /// From this format on, a node keeps a file that names the newest segment of its log.
 pub const FORMAT_NEWEST_MARK: u32 = 6;
+/// The first format in which nodes keep a history of their disks, and report it to each other.
+pub const FORMAT_DISK_HISTORY: u32 = 6;
 /// The first format in which body files are compressed.
 pub(crate) const FORMAT_COMPRESSED_BODIES: u32 = 3;
 /// The first format with `AddApiKey` and `RemoveApiKey`.

@@ -159,6 +159,20 @@ impl Log {
         self.shared().disk_id
     }
 
+    /// How far the log is durable. The number grows with each frame, also across restarts. It is
+    /// lower than before only if durable data was lost.
+    #[must_use]
+    pub fn durable_position(&self) -> u64 {
+        let written = &self.shared().counters.durable_position;
+        written.load(std::sync::atomic::Ordering::Relaxed).max(self.position_at_open())
+    }
+
+    /// The [`Self::durable_position`] that recovery found, before anything was written.
+    #[must_use]
+    pub fn position_at_open(&self) -> u64 {
+        self.shared().position_at_open
+    }
+
     /// All groups that ever had a record, ascending, including dropped ones.
     #[must_use]
     pub fn groups(&self) -> Vec<GroupId> {

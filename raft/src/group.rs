@@ -32,6 +32,7 @@ use tokio::time::Instant;
 
 use self::new_replica::NewReplicaMark;
 use self::status::{GroupStatus, ReplicaRole};
+use crate::disk_history::DiskHistory;
 use crate::error::{BarrierError, GroupOpenError, OverloadReason, Overloaded, WaitError};
 use crate::limits::{DEFERRED_WAIT_MAX, HAND_OVER_STALENESS_MS_MAX, OVERLOADED_RETRY_MAX};
 use crate::openraft::GroupRaft;
@@ -69,6 +70,7 @@ pub(crate) struct GroupParts {
     pub(crate) log: Log,
     pub(crate) shard: Arc<Shard>,
     pub(crate) new_replica: NewReplicaMark,
+    pub(crate) disk_history: Arc<DiskHistory>,
     /// Whether the replica may have run before.
     pub(crate) is_restart: bool,
     pub(crate) clocks: Arc<ClusterClocks>,
@@ -93,6 +95,7 @@ pub struct Group {
     admission: Arc<DiskAdmission>,
     freshness: FollowerFreshness,
     new_replica: NewReplicaMark,
+    disk_history: Arc<DiskHistory>,
     transport: Arc<dyn Transport>,
     unsent_snapshots: UnsentSnapshots,
     /// Held during a change of members, so that there is only one change at a time.
@@ -148,6 +151,7 @@ impl Group {
             group: id,
             unsent_snapshots: unsent_snapshots.clone(),
             announced_commit: announced_commit.clone(),
+            disk_history: parts.disk_history.clone(),
         };
         let config = raft_config(format!("group-{id}"))
             .map_err(|error| GroupOpenError::Config { reason: error.to_string() })?;
@@ -171,6 +175,7 @@ impl Group {
             admission,
             freshness: FollowerFreshness::default(),
             new_replica,
+            disk_history: parts.disk_history,
             transport,
             unsent_snapshots,
             membership_lock: tokio::sync::Mutex::default(),

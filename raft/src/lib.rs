@@ -25,6 +25,7 @@
 //! | `read` | barriers, and how stale a follower is |
 //! | `time` | clocks, and the log time that they give |
 //! | `replicas` | bootstrap, placement, lost disks, leaders |
+//! | `disk_history` | finds out that the disk is an older copy |
 //! | `hand_over` | splits shards, or copies them to another cell, while they serve |
 //! | `cells`, `cell_client`, `cell_protocol` | which cluster owns which shard |
 //! | `background` | ticks, checkpoints, clock exchange, failures |
@@ -44,6 +45,7 @@ mod cells;
 #[cfg(test)]
 mod cluster_tests;
 mod deprecated;
+mod disk_history;
 mod error;
 mod group;
 mod hand_over;

@@ -10,6 +10,19 @@ pub use switchboard_engine::limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, SHARDS
 #[allow(deprecated)]
 pub use crate::deprecated::limits::*;
 
+// Older copies of a disk
+
+/// How often a node exchanges disk reports with its peers, and how long it waits for one.
+pub(crate) const DISK_REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause between two exchanges while a peer has not checked this node's disk yet.
+pub(crate) const DISK_REPORT_PAUSE: Duration = Duration::from_millis(100);
+/// How often a node stores how far the logs of its peers have come.
+pub(crate) const DISK_MARKS_SAVE_INTERVAL: Duration = Duration::from_secs(30);
+/// How many of its starts a node remembers. A peer that has missed more of them cannot check it.
+pub(crate) const DISK_RUNS_MAX: usize = 64;
+/// Largest size of the file `disk-history`, which has 48 bytes for each peer.
+pub(crate) const DISK_HISTORY_BYTES_MAX: usize = 1 << 20;
+
 // Proposals
 
 /// Commands in the proposal queue of a shard (configurable). Further proposals are refused.

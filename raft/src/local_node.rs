@@ -2,15 +2,18 @@
 //!
 //! | type | owns |
 //! |---|---|
-//! | [`LocalNode`] | the options and the log; it never changes |
+//! | [`LocalNode`] | the options, the log and the history of the disk |
 //! | [`GroupTable`] | the running groups, and the lock that allows adding or removing one |
 //! | [`GroupOpener`] | what groups share with each other: clocks, disk admission, snapshot files |
+
+use std::sync::Arc;
 
 use switchboard_engine::log::Log;
 use switchboard_engine::{MetaState, NodeInfo};
 
 use self::options::NodeOptions;
 use crate::NodeId;
+use crate::disk_history::DiskHistory;
 use crate::openraft::transport::Transport;
 
 mod group_opener;
@@ -24,11 +27,16 @@ pub(crate) use group_table::GroupTable;
 pub(crate) struct LocalNode {
     options: NodeOptions,
     log: Log,
+    disk_history: Arc<DiskHistory>,
 }
 
 impl LocalNode {
-    pub(crate) fn new(options: NodeOptions, log: Log) -> Self {
-        Self { options, log }
+    pub(crate) fn new(options: NodeOptions, log: Log, disk_history: DiskHistory) -> Self {
+        Self { options, log, disk_history: Arc::new(disk_history) }
+    }
+
+    pub(crate) fn disk_history(&self) -> &Arc<DiskHistory> {
+        &self.disk_history
     }
 
     pub(crate) fn id(&self) -> NodeId {

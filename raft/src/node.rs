@@ -157,6 +157,41 @@ impl Node {
         }
     }
 
+    /// Whether another node has shown that this node runs on an older copy of its disk. The node
+    /// then takes no votes and no entries, also after a restart. It needs an empty disk.
+    #[must_use]
+    pub fn has_old_disk(&self) -> bool {
+        self.parts.local.disk_history().is_old()
+    }
+
+    /// Waits until [`Self::has_old_disk`] is true, and the peers that answer know of it. The process
+    /// should then stop, because its reads and its groups without other voters are outdated.
+    pub fn wait_for_old_disk(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.parts.disk_reports.wait_for_old_disk())
+    }
+
+    /// Records that this node's disk is an older copy, because it does not know the member
+    /// `witness` of its own cluster.
+    pub fn mark_old_disk(&self, witness: NodeId) {
+        self.parts.local.disk_history().mark_old(witness);
+    }
+
+    /// The members that have reported an older copy of their disk, and have no new disk yet.
+    #[must_use]
+    pub fn nodes_with_old_disks(&self) -> Vec<NodeInfo> {
+        let old = self.parts.local.disk_history().old_peers();
+        let mut nodes = self.known_nodes();
+        nodes.retain(|node| old.get(&node.node_id) == Some(&node.disk_id));
+        nodes
+    }
+
+    /// Answers what a peer has passed to
+    /// [`Transport::exchange_disk_reports`](crate::Transport::exchange_disk_reports). Returns `None`
+    /// for an invalid report.
+    pub fn answer_disk_report(&self, report: Bytes) -> BoxFuture<'_, Option<Bytes>> {
+        self.parts.disk_reports.answer(report)
+    }
+
     /// Stops background tasks and groups, and syncs the log.
     ///
     /// Queued proposals fail. Entries in flight may or may not become durable.

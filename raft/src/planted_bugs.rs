@@ -19,6 +19,8 @@ pub const OWN_CLOCK: PlantedBug = PlantedBug("own-clock");
 /// A node that lost its disk stays a voter. The test itself plants this bug: it does not remove the
 /// node.
 pub const LOST_DISK_VOTES: PlantedBug = PlantedBug("lost-disk-votes");
+/// A node on an older copy of its disk votes as if it had forgotten nothing.
+pub const OLD_DISK_VOTES: PlantedBug = PlantedBug("old-disk-votes");
 /// Voters change at once, without joint consensus.
 pub const SKIPPED_JOINT_STEP: PlantedBug = PlantedBug("skipped-joint-step");
 /// An append without entries overtakes entries that were sent before it.

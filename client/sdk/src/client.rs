@@ -112,7 +112,8 @@ impl Client {
     /// Asks a node for the shard map. See `ClusterService.ShardMap`.
     pub async fn shard_map(&self) -> Result<v1::ShardMapResponse, Error> {
         let request = v1::ShardMapRequest {};
-        self.core.call_any_node(ClusterService::ShardMap, RetryPolicy::WhenSlow, request).await
+        let (rpc, policy) = (ClusterService::ShardMap, RetryPolicy::WhenSlow);
+        self.core.call_any_member(rpc, policy, request, |map| map.shards == 0).await
     }
 
     /// Returns what one node knows of the cluster and of itself. See `ClusterService.Status`.

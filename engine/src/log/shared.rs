@@ -33,6 +33,8 @@ pub(super) struct LogShared {
     /// Whether writes of frames bypass the page cache.
     pub(super) writes_direct: bool,
     pub(super) counters: LogCounters,
+    /// Where recovery found the end of the log, as a [`position`].
+    pub(super) position_at_open: u64,
     /// The directory lock. It is kept here so that it is held until the writer's thread ends, even
     /// if a callback drops the last `Log` handle.
     pub(super) _lock: FileLock,
@@ -44,6 +46,13 @@ pub(super) struct LogCounters {
     pub(super) records: AtomicU64,
     pub(super) frame_bytes: AtomicU64,
     pub(super) segments_opened: AtomicU64,
+    /// The [`position`] of the end of the last frame that was synced since the log was opened.
+    pub(super) durable_position: AtomicU64,
+}
+
+/// A place in the log as one number, which grows along the log. Offsets have at most 32 bits.
+pub(super) fn position(segment: u64, offset: u64) -> u64 {
+    segment.saturating_mul(1 << 32).saturating_add(offset)
 }
 
 impl LogCounters {

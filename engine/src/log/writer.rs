@@ -15,6 +15,7 @@
 //! stays lost, even if a second sync succeeds.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use parking_lot::MutexGuard;
 
@@ -30,7 +31,7 @@ use super::segment::{Segment, SegmentFile};
 use super::segment_header;
 use super::segment_output::SegmentOutput;
 use super::segment_pool::NextSegment;
-use super::shared::{LogCounters, LogShared};
+use super::shared::{LogCounters, LogShared, position};
 use crate::planted;
 
 /// The result of [`Log::step`](super::Log::step).
@@ -182,6 +183,8 @@ impl FrameWriter {
         if !planted::WRONG_CHAIN.is_planted() {
             self.last_frame_crc = crc;
         }
+        let end = position(self.sequence(), self.end);
+        shared.counters.durable_position.store(end, Ordering::Relaxed);
         LogCounters::add(&shared.counters.frames, 1);
         LogCounters::add(&shared.counters.records, records.len() as u64);
         LogCounters::add(&shared.counters.frame_bytes, self.end - place.offset);

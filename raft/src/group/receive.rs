@@ -11,12 +11,13 @@ use super::Group;
 use super::new_replica::AppendProgress;
 use crate::openraft::snapshot::{SnapshotData, SnapshotFile};
 use crate::openraft::transport::{PeerRequest, PeerResponse};
-use crate::openraft::types::{RaftVote, TypeConfig};
+use crate::openraft::types::{RaftVote, TypeConfig, vote_parts};
 
 /// Why a request of a peer gets no response. The peer may retry.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
-    /// The group is shut down, or stopped by a storage error.
+    /// The group is shut down, stopped by a storage error, or waits for the sender to check that
+    /// this node's disk is no older copy.
     #[error("group is stopped")]
     Stopped,
     /// The disk has no room for entries or a snapshot. They are refused before openraft gets them,
@@ -39,7 +40,7 @@ impl Group {
 
     fn respond(&self, request: PeerRequest) -> BoxFuture<'_, Result<PeerResponse, ReceiveError>> {
         Box::pin(async move {
-            if self.is_leaving() {
+            if self.is_leaving() || sender_vote(&request).is_some_and(|it| !self.admits(it)) {
                 return Err(ReceiveError::Stopped);
             }
             Ok(match request {
@@ -102,7 +103,7 @@ impl Group {
         file: SnapshotFile,
     ) -> BoxFuture<'_, Result<RaftVote, ReceiveError>> {
         Box::pin(async move {
-            if self.is_leaving() {
+            if self.is_leaving() || !self.admits(&vote) {
                 return Err(ReceiveError::Stopped);
             }
             // Installing needs as much space again, because it copies the snapshot into body files
@@ -115,6 +116,11 @@ impl Group {
             let installed = self.raft().install_full_snapshot(vote, snapshot).await;
             installed.map(|response| response.vote).map_err(|_| ReceiveError::Stopped)
         })
+    }
+
+    /// Whether the leader or candidate with this vote has checked this node's disk.
+    fn admits(&self, vote: &RaftVote) -> bool {
+        self.disk_history.admits(vote_parts(vote).1)
     }
 
     /// Whether this replica may grant a vote at this moment.
@@ -146,5 +152,15 @@ impl Group {
                 group = self.id(), %error, "mark of a new replica could not be removed"
             ),
         }
+    }
+}
+
+/// The vote of the leader or candidate that sends a request; `None` for a mere question.
+fn sender_vote(request: &PeerRequest) -> Option<&RaftVote> {
+    match request {
+        PeerRequest::Append(rpc) | PeerRequest::Heartbeat(rpc) => Some(&rpc.vote),
+        PeerRequest::Vote(rpc) | PeerRequest::PreVote(rpc) => Some(&rpc.vote),
+        PeerRequest::TransferLeader(rpc) => Some(rpc.from_leader()),
+        PeerRequest::Clock | PeerRequest::MayDropReplica { .. } | PeerRequest::IsNewReplica => None,
     }
 }

@@ -162,6 +162,7 @@ impl GroupOpener {
                 shard,
                 is_restart,
                 new_replica,
+                disk_history: self.local.disk_history().clone(),
                 clocks: self.clocks.clone(),
                 transport: options.transport.clone(),
                 snapshots: self.snapshots.clone(),

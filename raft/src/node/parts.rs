@@ -16,9 +16,11 @@ use tokio::sync::{Notify, watch};
 
 use crate::background::checkpointer::{CheckpointPolicy, Checkpointer};
 use crate::background::compactor::{Compactor, mark_newest_segment};
+use crate::background::disk_reports::DiskReports;
 use crate::background::failure_watch::find_unreadable_format;
 use crate::background::{self, BackgroundTasks, clock_exchange, failure_watch, heartbeats};
 use crate::cells::{CellService, ReportExchange};
+use crate::disk_history::DiskHistory;
 use crate::error::{NodeFailure, NodeOpenError};
 use crate::group::Group;
 use crate::hand_over::{CopyInstaller, CopySource, HandOverMonitor, ShardCopier, StepProposer};
@@ -42,6 +44,7 @@ pub(super) struct NodeParts {
     pub(super) placement: Arc<PlacementFollower>,
     pub(super) hand_overs: Arc<HandOverMonitor>,
     pub(super) cells: CellService,
+    pub(super) disk_reports: Arc<DiskReports>,
     /// Set by the failure watch.
     pub(super) failure: watch::Sender<Option<NodeFailure>>,
     tasks: BackgroundTasks,
@@ -56,11 +59,10 @@ impl NodeParts {
             if is_restore_unfinished(&options.data_dir) {
                 return Err(NodeOpenError::RestoreUnfinished);
             }
-            let (files, dir) = (options.files.clone(), options.data_dir.clone());
-            (options.files, options.data_dir) =
-                tasks::run_or_panic(move || hold_data_dir(&files, &dir)).await?;
-            let (log, snapshots) = open_files(&options).await?;
-            let local = Arc::new(LocalNode::new(options, log));
+let (files, dir) = (options.files.clone(), options.data_dir.clone());
+(options.files, options.data_dir) = tasks::run_or_panic(move || hold_data_dir(&files, &dir)).await?;
+let (log, snapshots, disk_history) = open_files(&options).await?;
+let local = Arc::new(LocalNode::new(options, log, disk_history));
             let opener = Arc::new(GroupOpener::new(local.clone(), snapshots));
             let groups = Arc::new(open_groups(&local, &opener).await?);
             for group in groups.all() {
@@ -90,6 +92,7 @@ impl NodeParts {
                 hand_overs.clone(),
                 source.clone(),
             ),
+            disk_reports: DiskReports::new(local.clone(), groups.clone()),
             failure: watch::Sender::new(None),
             tasks: BackgroundTasks::default(),
             hand_overs,
@@ -105,6 +108,7 @@ impl NodeParts {
 
     fn start_replication_tasks(&self) {
         let Self { local, groups, tasks, .. } = self;
+        tasks.spawn(|stop| self.disk_reports.clone().run(stop));
         tasks.spawn(|stop| heartbeats::run(groups.clone(), stop));
         tasks.spawn(|stop| background::propose_ticks(groups.clone(), stop));
         tasks.spawn(|stop| leadership::balance_leaders(local.id(), groups.clone(), stop));
@@ -182,7 +186,9 @@ async fn open_groups(local: &LocalNode, opener: &GroupOpener) -> Result<GroupTab
     Ok(GroupTable::new(meta, groups))
 }
 
-async fn open_files(options: &NodeOptions) -> Result<(Log, SnapshotDir), NodeOpenError> {
+async fn open_files(
+    options: &NodeOptions,
+) -> Result<(Log, SnapshotDir, DiskHistory), NodeOpenError> {
     let options = options.clone();
     tasks::run_or_panic(move || {
         let log = Log::open(options.files.clone(), &options.data_dir, options.log)?;
@@ -192,9 +198,11 @@ async fn open_files(options: &NodeOptions) -> Result<(Log, SnapshotDir), NodeOpe
                 "newest log segment was truncated outside of this program, behind its last frame"
             );
         }
-        let snapshots = SnapshotDir::open(options.files, &options.data_dir)
+        let snapshots = SnapshotDir::open(options.files.clone(), &options.data_dir)
             .map_err(NodeOpenError::Snapshots)?;
-        Ok((log, snapshots))
+        let NodeOptions { node_id, files, data_dir, .. } = options;
+        let disk_history = DiskHistory::open(node_id, log.clone(), files, data_dir)?;
+        Ok((log, snapshots, disk_history))
     })
     .await
 }

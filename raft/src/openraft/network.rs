@@ -29,6 +29,7 @@ use super::snapshot::{RaftSnapshot, SnapshotData, SnapshotFile};
 use super::transport::{PeerRequest, PeerResponse, Transport, TransportError};
 use super::types::{RaftVote, SnapshotMeta, TypeConfig};
 use crate::NodeId;
+use crate::disk_history::DiskHistory;
 use crate::limits::APPENDS_IN_FLIGHT_MAX;
 use crate::tasks;
 
@@ -40,6 +41,7 @@ pub(crate) struct NetworkFactory {
     pub(crate) group: GroupId,
     pub(crate) unsent_snapshots: UnsentSnapshots,
     pub(crate) announced_commit: AnnouncedCommit,
+    pub(crate) disk_history: Arc<DiskHistory>,
 }
 
 /// The highest commit index that a replica has sent to a peer. The index is raised before the
@@ -150,7 +152,12 @@ impl PeerNetwork {
         request: PeerRequest,
         option: &RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        match self.call(request, Some(option.hard_ttl())).await {
+        // A candidate votes for itself, so its disk must be checked like that of any voter.
+        let response = match self.factory.disk_history.admits(self.target) {
+            true => self.call(request, Some(option.hard_ttl())).await,
+            false => Err(TransportError::Unreachable(self.target)),
+        };
+        match response {
             Ok(PeerResponse::Vote(response)) => Ok(response),
             other => Err(self.to_call_error(other, RPCTypes::Vote, option.hard_ttl())),
         }

@@ -173,6 +173,17 @@ pub trait Transport: Send + Sync + 'static {
         Box::pin(async move { Err(TransportError::Unreachable(to)) })
     }
 
+    /// Calls [`Node::answer_disk_report`](crate::Node::answer_disk_report) on a peer. Resolves with
+    /// `None` if the peer does not know this call. Without this method, a node on an older copy of
+    /// its disk is not noticed.
+    fn exchange_disk_reports(
+        &self,
+        _to: NodeId,
+        _report: Bytes,
+    ) -> BoxFuture<'static, Result<Option<Bytes>, TransportError>> {
+        Box::pin(async { Ok(None) })
+    }
+
     /// Calls [`Node::answer_cell`](crate::Node::answer_cell) on the node of any cell that has this
     /// address. The call fails when the connection is lost. Without this method, a cluster cannot
     /// be a cell.

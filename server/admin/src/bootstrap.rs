@@ -17,11 +17,12 @@ use tonic::Status;
 
 use crate::{
     cluster::{
+        addresses::{change_addresses, has_new_addresses},
         members::{Members, identified_member},
         upgrade::Upgrades,
     },
     errors,
-    placement::PlacementLock,
+    placement::{Placement, PlacementLock},
 };
 
 /// Creates a cluster.
@@ -54,8 +55,23 @@ impl Bootstrap {
         })
     }
 
+    /// Creates a cluster, or gives the nodes of this node's cluster new addresses.
+    pub(crate) async fn init_cluster(
+        &self,
+        request: v1::InitClusterRequest,
+        placement: &Placement,
+    ) -> Result<v1::InitClusterResponse, Status> {
+        match self.peers.membership().filter(|it| has_new_addresses(it, &request.peers)) {
+            Some(membership) => {
+                let record = |change| placement.request_change(change);
+                change_addresses(&self.members, &membership, &request.peers, record).await
+            }
+            None => self.bootstrap_cluster(request).await,
+        }
+    }
+
     /// Creates a cluster from this node and the other nodes in the request.
-    pub(crate) async fn bootstrap_cluster(
+    async fn bootstrap_cluster(
         &self,
         request: v1::InitClusterRequest,
     ) -> Result<v1::InitClusterResponse, Status> {
@@ -112,7 +128,8 @@ impl Bootstrap {
             }
         }
         tracing::info!(shards, members = membership.members.len(), "cluster created");
-        Ok(v1::InitClusterResponse { cluster_id: hex(&membership.cluster_id), shards })
+        let cluster_id = hex(&membership.cluster_id);
+        Ok(v1::InitClusterResponse { cluster_id, shards, ..Default::default() })
     }
 
     /// Asks each node of a new cluster for its identity. Fails if one belongs to another cluster.
@@ -132,6 +149,9 @@ impl Bootstrap {
                 self.members.identify_node(*node_id, address).await?
             };
             let member = identified_member(*node_id, address, &response)?;
+            if response.is_claimed {
+                return Err(errors::address_claimed(*node_id));
+            }
             let is_free = response.cluster_id.is_empty();
             if !is_free && own_cluster.as_ref().is_none_or(|id| *id != response.cluster_id) {
                 return Err(errors::already_in_cluster(*node_id));

@@ -1,5 +1,6 @@
 //! What a cluster has besides its shards: members, cells, a storage format and API keys.
 
+pub(crate) mod addresses;
 pub(crate) mod api_keys;
 pub(crate) mod cells;
 pub(crate) mod members;

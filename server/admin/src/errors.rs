@@ -36,6 +36,31 @@ pub(crate) fn already_in_cluster(node: u64) -> Status {
     status(Code::FailedPrecondition, "ALREADY_IN_CLUSTER", message, None)
 }
 
+pub(crate) fn address_claimed(node: u64) -> Status {
+    let message = format!(
+        "node {node} has an empty disk, but a running cluster knows its address. If it has lost \
+         its disk, run `switchboard node add {node} ADDRESS --lost-disk` at a node of that cluster"
+    );
+    status(Code::FailedPrecondition, "ALREADY_IN_CLUSTER", message, None)
+}
+
+pub(crate) fn not_the_member(node: u64, address: &str) -> Status {
+    let message = format!(
+        "the node at {address} does not have the disk with which node {node} joined this cluster: \
+         leave it out of --peers, and add it afterwards with `switchboard node add`"
+    );
+    status(Code::FailedPrecondition, "OTHER_DISK", message, None)
+}
+
+pub(crate) fn addresses_not_recorded(cause: &Status, unreachable: &[u64]) -> Status {
+    let message = format!(
+        "the new addresses are not recorded: {}. This needs a majority of the nodes; no answer \
+         came from nodes {unreachable:?}. Start them and repeat the command",
+        cause.message()
+    );
+    status(Code::FailedPrecondition, "VOTES", message, None)
+}
+
 /// The member list for a new cluster has a duplicate or does not include this node.
 pub(crate) fn invalid_members(node: u64) -> Status {
     let message = format!("the members must include this node, {node}, and name each node once");

@@ -40,6 +40,9 @@ pub const MAILBOX_SEARCH_REUSE: Duration = Duration::from_secs(5);
 /// Pause between two requests to other nodes for a newer membership.
 pub const MEMBERSHIP_REFRESH_PAUSE: Duration = Duration::from_secs(1);
 
+/// How long nodes with new addresses may take to elect a leader and record the addresses.
+pub(crate) const NEW_ADDRESSES_TIMEOUT: Duration = Duration::from_secs(60);
+
 // Placement
 
 /// How often the mover checks each move.

@@ -53,6 +53,7 @@ pub use self::{
         peers::{
             PeerNodes,
             handshake::{HandshakeError, PROTOCOL, reported_formats},
+            identity::AddressClaim,
             membership::{Membership, MembershipFileError},
         },
         replicas::{Replicas, activity::ActivityHistory},

@@ -213,6 +213,8 @@ pub const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause between two attempts to connect. It is short, because requests wait for a node that
 /// restarts.
 pub const PEER_DIAL_PAUSE: Duration = Duration::from_millis(100);
+/// A cluster that has not called for this time no longer claims the address of a node.
+pub(crate) const ADDRESS_CLAIM_AGE_MAX: Duration = Duration::from_secs(5);
 /// Interval of pings on an idle connection to another node.
 pub const PEER_PING_INTERVAL: Duration = Duration::from_secs(1);
 /// A connection whose ping is not answered within this time is closed.

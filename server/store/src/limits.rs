@@ -14,6 +14,11 @@ pub const READINESS_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a starting node that serves half of the shards waits for the others, before it is
 /// ready.
 pub(crate) const ALL_SHARDS_WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long a new node with `single` listens for a cluster that knows its address.
+pub(crate) const FOUNDING_WAIT: Duration = Duration::from_millis(400);
+/// How often a node with `single` checks whether another cluster has called it.
+pub(crate) const CLAIM_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const _: () = assert!(FOUNDING_WAIT.as_millis() > 3 * PEER_DIAL_PAUSE.as_millis());
 /// How often a running node checks whether its log has failed.
 pub const LOG_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// Time for calls in flight to complete during a shutdown.

@@ -1,10 +1,11 @@
 //! Starting, running and stopping a store process.
 
 mod api_key_file;
+mod identity;
 mod open_node;
 mod readiness;
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use axum::Router;
 use futures::future::BoxFuture;
@@ -53,6 +54,31 @@ pub enum StoreStartError {
     /// The certificate for the Redis protocol cannot be used.
     #[error(transparent)]
     RespCertificate(#[from] IdentityError),
+    /// Another node has seen a later state of this node's disk.
+    #[error(
+        "{} is an older copy of the disk of node {node_id}, which has forgotten votes and entries: \
+         move it away, start the node with an empty directory, and run `switchboard node add \
+         {node_id} ADDRESS --lost-disk`", .data.display()
+    )]
+    OldDisk {
+        /// This node.
+        node_id: u64,
+        /// The data directory.
+        data: PathBuf,
+    },
+    /// The node runs with `single`, but another cluster has called it as a member.
+    #[error(
+        "{} holds a second cluster at the address of node {node_id} of another one. Remove the \
+         setting `single`. To rejoin the other cluster, also move the directory away, and run \
+         `switchboard node add {node_id} ADDRESS --lost-disk`. To keep this one, stop the other \
+         cluster's nodes", .data.display()
+    )]
+    SecondCluster {
+        /// This node.
+        node_id: u64,
+        /// The data directory.
+        data: PathBuf,
+    },
     /// A server cannot be set up.
     #[error("the store cannot serve: {reason}")]
     Serve {
@@ -68,6 +94,7 @@ impl StoreStartError {
     pub fn is_configuration_error(&self) -> bool {
         matches!(self, Self::Credentials(error) if error.is_configuration_error())
             || matches!(self, Self::RespCertificate(error) if is_wrong_content(error))
+            || matches!(self, Self::SecondCluster { .. })
     }
 
     /// Whether another process uses the data directory.
@@ -97,6 +124,8 @@ pub struct StoreServer {
     store: Arc<StoreNode>,
     api_keys: Arc<ApiKeys>,
     readiness: Readiness,
+    /// The node is a cluster of `single` at an address that another cluster may know.
+    yields_to_claims: bool,
     grpc: JoinHandle<Result<(), tonic::transport::Error>>,
 }
 
@@ -119,12 +148,16 @@ pub struct Environment {
     pub pages: Router,
     /// Where a chat in the same process finds the store, and passes it messages in memory.
     pub local: InProcessNetwork,
+    /// How long a new node with `single` listens for a cluster that knows its address. `None`: no
+    /// cluster can know it.
+    pub founding_wait: Option<Duration>,
 }
 
 impl Default for Environment {
     fn default() -> Self {
         let (clock, files) = (Arc::new(SystemClock::new()), Arc::new(RealFiles));
-        Self { clock, files, pages: Router::new(), local: InProcessNetwork::default() }
+        let (pages, local) = (Router::new(), InProcessNetwork::default());
+        Self { clock, files, pages, local, founding_wait: Some(limits::FOUNDING_WAIT) }
     }
 }
 
@@ -171,10 +204,17 @@ async fn launch(
     let accepted = AcceptedCallers { credentials, insecure: config.insecure };
     let credentials = accepted.credentials.clone();
     let peers = PeerNodes::open(config.node_id, config.formats, config.data.clone(), credentials)?;
-    let node = open_node::open_node(&config, &environment, &peers, grpc_address).await?;
+    // No cluster knows a port that the system has just chosen.
+    let has_fixed_address = config.listen.port() != 0 || !config.advertise.is_empty();
+    let founding_wait = environment.founding_wait.filter(|_| config.single && has_fixed_address);
+    let defers = founding_wait.is_some();
+    let node = open_node::open_node(&config, &environment, &peers, grpc_address, defers).await?;
     let store = StoreNode::start(node, peers, node_options(&config), &environment.local);
     let readiness = Readiness::new();
     let admin = Admin::start(&store, &readiness, http_address, config.shards);
+    if config.single {
+        admin.statuses.note_single_setting();
+    }
     let api = http_router(&store, local_access, http_routes(&admin));
     let pages = console::router(admin.statuses.clone()).merge(api).merge(environment.pages);
     http::serve(http_listener, &readiness, pages, &store.shutdown)
@@ -186,7 +226,32 @@ async fn launch(
     if let Some(resp) = resp {
         addresses.push(("store-resp", resp.start(&store).map_err(|error| serve_error(&error))?));
     }
-    Ok(StoreServer { addresses, store, api_keys: admin.api_keys.clone(), readiness, grpc })
+    let api_keys = admin.api_keys.clone();
+    let server =
+        StoreServer { addresses, store, api_keys, readiness, yields_to_claims: defers, grpc };
+    drop(admin);
+    match founding_wait.filter(|_| open_node::is_new(server.store.replicas.raft())) {
+        Some(wait) => found_unless_claimed(server, &config, wait).await,
+        None => Ok(server),
+    }
+}
+
+/// Creates a one-node cluster, unless a cluster calls within `wait`. The node then waits to be added.
+async fn found_unless_claimed(
+    mut server: StoreServer,
+    config: &StoreConfig,
+    wait: Duration,
+) -> Result<StoreServer, StoreStartError> {
+    if identity::is_claimed_within(&server.store, wait).await {
+        server.yields_to_claims = false;
+        return Ok(server);
+    }
+    let founded = open_node::open_single_node_cluster(server.store.replicas.raft(), config).await;
+    if let Err(error) = founded {
+        server.shutdown().await;
+        return Err(error);
+    }
+    Ok(server)
 }
 
 fn node_options(config: &StoreConfig) -> StoreNodeOptions {
@@ -224,9 +289,23 @@ impl StoreServer {
     }
 
     /// Resolves when this node belongs to a cluster in which every shard has a leader, or 10 s
-    /// after half of them have one.
+    /// after half of them have one, and its replicas have caught up.
     pub async fn ready(&self) {
         readiness::wait_until_ready(&self.store).await;
+    }
+
+    /// Like [`Self::ready`], but fails if the node turns out to be on an older copy of its disk, and
+    /// so never becomes ready.
+    ///
+    /// # Errors
+    /// What the operator has to do.
+    pub async fn ready_or_refused(&self) -> Result<(), StoreFailure> {
+        tokio::select! {
+            () = self.ready() => Ok(()),
+            conflict = identity::wait_for_conflict(&self.store, false) => {
+                Err(StoreFailure { reason: conflict.to_string() })
+            }
+        }
     }
 
     /// Resolves when the store cannot continue, for example because its disk failed.
@@ -235,6 +314,9 @@ impl StoreServer {
             failure = self.store.replicas.raft().wait_for_failure() => failure.to_string(),
             () = wait_for_log_failure(self.store.replicas.raft()) => {
                 "the log is closed after a failed write or sync".to_owned()
+            }
+            conflict = identity::wait_for_conflict(&self.store, self.yields_to_claims) => {
+                conflict.to_string()
             }
             ended = &mut self.grpc => format!("the gRPC server ended: {ended:?}"),
         };

@@ -3780,6 +3780,10 @@ pub struct InitClusterResponse {
     pub cluster_id: ::prost::alloc::string::String,
     #[prost(uint32, tag = "2")]
     pub shards: u32,
+    /// If the request gave new addresses to an existing cluster: the nodes that did not answer, and
+    /// keep their old addresses.
+    #[prost(uint64, repeated, tag = "3")]
+    pub unreachable_node_ids: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListNodesRequest {}
@@ -9023,6 +9027,9 @@ pub struct IdentifyResponse {
     pub members: ::prost::alloc::vec::Vec<Member>,
     #[prost(uint64, tag = "8")]
     pub members_as_of: u64,
+    /// The node belongs to no cluster, but a running cluster calls it as one of its own.
+    #[prost(bool, tag = "9")]
+    pub is_claimed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Member {
@@ -9044,6 +9051,9 @@ pub struct JoinRequest {
     /// Index of the meta group entry that `members` is from. 0: from the bootstrap of the cluster.
     #[prost(uint64, tag = "4")]
     pub as_of: u64,
+    /// The node is a member already, and `members` are those that have new addresses.
+    #[prost(bool, tag = "5")]
+    pub has_new_addresses: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinResponse {}
@@ -9087,7 +9097,7 @@ pub struct PeerCalls {
 pub struct PeerCall {
     #[prost(uint64, tag = "1")]
     pub id: u64,
-    #[prost(oneof = "peer_call::Call", tags = "2, 3")]
+    #[prost(oneof = "peer_call::Call", tags = "2, 3, 4")]
     pub call: ::core::option::Option<peer_call::Call>,
 }
 /// Nested message and enum types in `PeerCall`.
@@ -9098,6 +9108,10 @@ pub mod peer_call {
         Raft(super::RaftCall),
         #[prost(message, tag = "3")]
         Forwarded(super::ForwardedCall),
+        /// Encoded by `raft/src/disk_history/report.rs`. `raft` of the answer is the report of the
+        /// called node. Sent from format 6 on.
+        #[prost(bytes, tag = "4")]
+        DiskReport(::prost::bytes::Bytes),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

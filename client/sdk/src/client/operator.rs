@@ -25,13 +25,17 @@ impl Client {
     /// Returns the status that each node reports about itself.
     pub async fn list_nodes(&self) -> Result<Vec<v1::list_nodes_response::Node>, Error> {
         let request = v1::ListNodesRequest {};
-        Ok(self.core.call_any_node(ClusterService::ListNodes, AfterFailure, request).await?.nodes)
+        let rpc = ClusterService::ListNodes;
+        let list = self.core.call_any_member(rpc, AfterFailure, request, |it| it.nodes.is_empty());
+        Ok(list.await?.nodes)
     }
 
     /// Lists the replicas of each shard.
     pub async fn list_shards(&self) -> Result<Vec<v1::list_shards_response::Shard>, Error> {
         let request = v1::ListShardsRequest {};
-        Ok(self.core.call_any_node(ClusterService::ListShards, AfterFailure, request).await?.shards)
+        let rpc = ClusterService::ListShards;
+        let list = self.core.call_any_member(rpc, AfterFailure, request, |it| it.shards.is_empty());
+        Ok(list.await?.shards)
     }
 
     /// Transfers the leadership of a shard to the replica on `to_node_id`, and waits until it

@@ -45,6 +45,28 @@ impl ClientCore {
         self.call_with_retries(policy, call, CallTarget::AnyNode).await.map(AnyResponse::into_typed)
     }
 
+    /// Like [`Self::call_any_node`], but asks the next node while `is_empty` shows that the answer
+    /// is from a node without a cluster, such as one that has lost its disk.
+    pub(crate) async fn call_any_member<M: UnaryMethod>(
+        &self,
+        _: M,
+        policy: RetryPolicy,
+        request: M::Request,
+        is_empty: fn(&M::Response) -> bool,
+    ) -> Result<M::Response, Error> {
+        let (request, mut nodes_left) = (Arc::new(request), self.routes().nodes().len());
+        loop {
+            let call = OutgoingCall::unary::<M>(request.clone());
+            let response = self.call_with_retries(policy, call, CallTarget::AnyNode).await?;
+            let response: M::Response = response.into_typed();
+            nodes_left -= 1;
+            if nodes_left == 0 || !is_empty(&response) {
+                return Ok(response);
+            }
+            self.routes().any(0).health.avoid();
+        }
+    }
+
     /// Calls the leader of a user's shard. `user` finds that user in the request.
     pub(crate) async fn call_shard_leader<M: UnaryMethod>(
         &self,

@@ -11,7 +11,7 @@ use super::super::options::LogOptions;
 use super::super::segment::{Segment, SegmentFile};
 use super::super::segment_output::{SegmentOutput, should_write_directly};
 use super::super::segment_pool::SegmentPool;
-use super::super::shared::{LogCounters, LogShared};
+use super::super::shared::{LogCounters, LogShared, position};
 use super::super::writer::FrameWriter;
 use super::RecoveredLog;
 use super::torn_tail::LogEnd;
@@ -72,6 +72,7 @@ pub(super) fn start(
         checkpoint_reserve_bytes: 0.into(),
         writes_direct,
         counters: LogCounters::default(),
+        position_at_open: position(writer.sequence(), end.offset),
         options,
         _lock: lock,
     };

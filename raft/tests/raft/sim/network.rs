@@ -74,6 +74,14 @@ pub enum SimMessage {
         content: Bytes,
         answer: oneshot::Sender<Bytes>,
     },
+    /// A report about a disk, or the response to one. The call fails at once if it is lost.
+    DiskReport {
+        from: NodeId,
+        to: NodeId,
+        is_response: bool,
+        content: Bytes,
+        answer: oneshot::Sender<Option<Bytes>>,
+    },
     ClientRequest {
         to: NodeId,
         request: ClientRequest,
@@ -93,6 +101,7 @@ impl SimMessage {
             | Self::Snapshot { from, to, .. }
             | Self::HandOverPoll { from, to, .. }
             | Self::Cell { from, to, .. }
+            | Self::DiskReport { from, to, .. }
             | Self::SnapshotInstalled { from, to, .. } => Some((*from, *to)),
             Self::ClientRequest { .. } | Self::ClientResponse { .. } => None,
         }
@@ -107,6 +116,7 @@ impl SimMessage {
             | Self::SnapshotInstalled { call, .. } => Some(*call),
             Self::HandOverPoll { .. }
             | Self::Cell { .. }
+            | Self::DiskReport { .. }
             | Self::ClientRequest { .. }
             | Self::ClientResponse { .. } => None,
         }
@@ -137,6 +147,7 @@ impl SimMessage {
                 format!("{from}>{to} poll {successor}")
             }
             Self::Cell { from, to, content, .. } => format!("{from}>{to} cell {}", content.len()),
+            Self::DiskReport { from, to, .. } => format!("{from}>{to} disk report"),
             Self::ClientRequest { to, request } => format!("client>{to} {request:?}"),
             Self::ClientResponse { from, response } => format!("{from}>client {response:?}"),
         }
@@ -411,6 +422,16 @@ impl Transport for SimTransport {
             answer,
         });
         Box::pin(async { response.await.map_err(std::io::Error::other) })
+    }
+
+    fn exchange_disk_reports(
+        &self,
+        to: NodeId,
+        content: Bytes,
+    ) -> BoxFuture<'static, Result<Option<Bytes>, TransportError>> {
+        let (from, (answer, response)) = (self.from, oneshot::channel());
+        self.network.send(SimMessage::DiskReport { from, to, is_response: false, content, answer });
+        Box::pin(wait_for_response(to, Duration::MAX, response))
     }
 
     fn hand_over_progress(

@@ -33,6 +33,7 @@ mod cells;
 mod disk_replacement;
 mod fault_injection;
 mod message_delivery;
+mod old_disk;
 mod phases;
 mod slow_links;
 mod splits;

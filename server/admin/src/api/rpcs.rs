@@ -20,7 +20,7 @@ rpc_table! {
         answer: Ok(admin.statuses.status()),
     }
     ClusterService::InitCluster for [Operator] {
-        serve: admin.bootstrap.bootstrap_cluster(request).await,
+        serve: admin.bootstrap.init_cluster(request, &admin.placement).await,
     }
     ClusterService::ListNodes for [Operator] {
         serve: {

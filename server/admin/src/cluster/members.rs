@@ -50,6 +50,7 @@ impl Members {
             format_oldest: formats.oldest,
             format_newest: formats.newest,
             members: membership.as_ref().map(|m| m.to_messages()).unwrap_or_default(),
+            is_claimed: cluster_id.is_none() && self.peers.address_claim().is_some(),
             members_as_of: membership.map_or(0, |membership| membership.as_of),
         }
     }
@@ -75,6 +76,9 @@ impl Members {
         if !known.is_empty() && known != request.cluster_id {
             return refused(HandshakeError::OtherCluster);
         }
+        if request.has_new_addresses {
+            return self.redirect(&membership).await;
+        }
         // A node with log entries but no saved membership already belongs to another cluster. It
         // may not have applied the entry with that cluster's id yet.
         let has_entries = self.replicas.raft().log().group_state(META_GROUP).last.is_some();
@@ -85,6 +89,41 @@ impl Members {
             .set_membership(membership, self.replicas.raft().disk_id())
             .await
             .map_err(|error| errors::from_membership_file_error(&error))
+    }
+
+    pub(crate) fn shard_count(&self) -> u32 {
+        self.replicas.shard_count().unwrap_or(0)
+    }
+
+    /// Checks that the member `node_id` answers at `address`, with its own disk.
+    pub(crate) async fn find_member(
+        &self,
+        membership: &Membership,
+        node_id: NodeId,
+        address: &str,
+    ) -> Result<NodeInfo, Status> {
+        let response = self.identify_node(node_id, address).await?;
+        let found = identified_member(node_id, address, &response)?;
+        let is_member = response.cluster_id == membership.cluster_id.as_slice()
+            && membership.member(node_id).is_some_and(|it| it.disk_id == found.disk_id);
+        is_member.then_some(found).ok_or_else(|| errors::not_the_member(node_id, address))
+    }
+
+    /// Has this node and all nodes of `moved` call each other at the addresses in `moved`.
+    pub(crate) async fn redirect_all(&self, moved: Membership) -> Result<(), Status> {
+        for member in moved.members.iter().filter(|it| it.node_id != self.replicas.node_id()) {
+            self.send_members(member, &moved, true).await?;
+        }
+        self.redirect(&moved).await
+    }
+
+    /// Each node checks the addresses itself, because one may be valid on a single machine only.
+    async fn redirect(&self, moved: &Membership) -> Result<(), Status> {
+        for member in &moved.members {
+            self.find_member(moved, member.node_id, &member.address).await?;
+        }
+        self.peers.redirect(&moved.members, self.replicas.raft().disk_id());
+        Ok(())
     }
 
     /// Connects to the node at an address. The node need not be a member of this cluster.
@@ -118,12 +157,22 @@ impl Members {
         member: &NodeInfo,
         membership: &Membership,
     ) -> Result<(), Status> {
+        self.send_members(member, membership, false).await
+    }
+
+    async fn send_members(
+        &self,
+        member: &NodeInfo,
+        membership: &Membership,
+        has_new_addresses: bool,
+    ) -> Result<(), Status> {
         let mut client = self.connect(member.node_id, &member.address).await?;
         let request = v1::JoinRequest {
             protocol: PROTOCOL,
             cluster_id: membership.cluster_id.to_vec().into(),
             members: membership.to_messages(),
             as_of: membership.as_of,
+            has_new_addresses,
         };
         client.join(request).await.map(drop)
     }

@@ -1,6 +1,15 @@
 //! The status of this node, of the other nodes, and of the shards on them.
 
-use std::{collections::BTreeSet, future::ready, net::SocketAddr, sync::Arc, time::Instant};
+use std::{
+    collections::BTreeSet,
+    future::ready,
+    net::SocketAddr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Instant,
+};
 
 use futures::future::join_all;
 use switchboard_api::v1::{self, list_nodes_response, list_shards_response as list};
@@ -21,6 +30,7 @@ pub struct NodeStatuses {
     audit: AuditTrail,
     http_address: SocketAddr,
     started_at: Instant,
+    has_single_setting: AtomicBool,
 }
 
 impl NodeStatuses {
@@ -40,7 +50,13 @@ impl NodeStatuses {
             audit: AuditTrail::default(),
             http_address,
             started_at,
+            has_single_setting: AtomicBool::new(false),
         })
+    }
+
+    /// Records that the node runs with `single`, which is an alarm once it has other members.
+    pub fn note_single_setting(&self) {
+        self.has_single_setting.store(true, Ordering::Relaxed);
     }
 
     /// The latest actions of operators.
@@ -103,6 +119,18 @@ impl NodeStatuses {
     pub(super) fn alarms(&self) -> Vec<(&'static str, String)> {
         let mut alarms = self.peers.alarms();
         alarms.extend(self.replicas.explain_inactive_cell().map(|text| ("cell", text.to_owned())));
+        if self.has_single_setting.load(Ordering::Relaxed) && !self.peers.is_alone() {
+            let text = "this node has other members, but still the setting `single`, with which it \
+                        may found a second cluster if it loses its disk: remove it and restart";
+            alarms.push(("single", text.to_owned()));
+        }
+        for NodeInfo { node_id, address, .. } in self.replicas.raft().nodes_with_old_disks() {
+            let text = format!(
+                "node {node_id} is on an older copy of its disk: start it with an empty directory, \
+                 and run `switchboard node add {node_id} {address} --lost-disk`"
+            );
+            alarms.push(("old_disk", text));
+        }
         let own = self
             .replicas
             .raft()

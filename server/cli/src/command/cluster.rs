@@ -33,7 +33,7 @@ pub(crate) enum ClusterCommand {
     Upgrade(ClusterUpgradeArgs),
 }
 
-/// Create a cluster of new store nodes; repeat the command if it was interrupted
+/// Create a cluster of new store nodes, or give a cluster new addresses; repeat the command if it was interrupted
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard cluster init --store 10.0.0.1:7400 \\
@@ -42,7 +42,10 @@ pub(crate) enum ClusterCommand {
       --peers 1=127.0.0.1:7400,2=127.0.0.1:7500,3=127.0.0.1:7600 --shards 4
 
 Each node must be running as `switchboard store --data DIR --node-id N` with its own N. The node
-given by --store must be one of the peers.")]
+given by --store must be one of the peers.
+
+If the nodes already form a cluster, the command tells them their new addresses, and changes
+nothing else. A majority of the nodes must answer.")]
 pub(crate) struct ClusterInitArgs {
     /// All members as ID=HOST:PORT, each with the address that it advertises
     #[arg(
@@ -113,6 +116,12 @@ impl ClusterInitArgs {
             // The client keeps trying for a long time, because the node may still be starting.
             () = self.store.warn_if_unreachable() => init.await?,
         };
+        for node in &created.unreachable_node_ids {
+            switchboard_process::telemetry::print(&format!(
+                "node {node} does not answer, and keeps its old address: when it runs again, use \
+                 `switchboard node add {node} ADDRESS`"
+            ));
+        }
         let (cluster_id, shards) = (created.cluster_id, created.shards);
         let created = CreatedCluster { cluster_id, shards, nodes };
         let row = row![created.cluster_id, created.nodes, created.shards];

@@ -108,6 +108,7 @@ async fn serve(config: &DevConfig, data: &Path) -> Result<(), CommandError> {
     let web_chat_servers = web_chat::RunningServers::default();
     let mut environment = Environment::default();
     environment.pages = web_chat::router(&web_chat_servers);
+    environment.founding_wait = None;
     let local = environment.local.clone();
     let mut store = start_store(store_config, environment, ServerLayout::Dev).await?;
     let store_address = address_of(store.addresses(), "store-grpc")

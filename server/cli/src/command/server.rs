@@ -123,6 +123,12 @@ pub(crate) trait RunningServer {
     /// Resolves once the server is ready.
     async fn ready(&self);
 
+    /// Like [`Self::ready`], but fails with the reason if the server will never be ready.
+    async fn ready_or_refused(&self) -> Result<(), String> {
+        self.ready().await;
+        Ok(())
+    }
+
     /// Resolves when the server has failed, with the reason.
     async fn wait(&mut self) -> String;
 
@@ -139,6 +145,10 @@ impl RunningServer for switchboard_store::StoreServer {
 
     async fn ready(&self) {
         self.ready().await;
+    }
+
+    async fn ready_or_refused(&self) -> Result<(), String> {
+        self.ready_or_refused().await.map_err(|failure| failure.reason)
     }
 
     async fn wait(&mut self) -> String {
@@ -221,7 +231,9 @@ pub(crate) async fn run_server<S: RunningServer>(
     on_start(&server.addresses());
     announce_addresses(&server);
     let serve = async {
-        server.ready().await;
+        if let Err(reason) = server.ready_or_refused().await {
+            return reason;
+        }
         ready();
         server.wait().await
     };

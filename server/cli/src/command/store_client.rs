@@ -41,7 +41,7 @@ impl StoreArgs {
     }
 
     /// The first address.
-    pub(crate) fn first_address(&self) -> &str {
+    fn first_address(&self) -> &str {
         self.store.first().map(String::as_str).unwrap_or_default()
     }
 
@@ -146,10 +146,23 @@ impl StoreArgs {
         ));
     }
 
-    /// Opens a channel to the first node in `--store`, for calls that must reach that particular
-    /// node.
-    pub(crate) async fn first_channel(&self) -> Result<Channel, CommandError> {
+    async fn first_channel(&self) -> Result<Channel, CommandError> {
         channel(self.first_address(), &self.credentials()?).await
+    }
+
+    /// Opens a channel to the first node in `--store` that answers and belongs to a cluster, for
+    /// calls that must all reach one node. Also returns its address.
+    pub(crate) async fn member_channel(&self) -> Result<(Channel, &str), CommandError> {
+        let credentials = self.credentials()?;
+        for address in self.store.iter().filter(|_| self.store.len() > 1) {
+            let Ok(channel) = channel(address, &credentials).await else { continue };
+            let mut node = ClusterServiceClient::new(channel.clone());
+            let map = tokio::time::timeout(CALL_TIMEOUT, node.shard_map(ShardMapRequest {})).await;
+            if map.is_ok_and(|map| map.is_ok_and(|map| map.get_ref().shards > 0)) {
+                return Ok((channel, address));
+            }
+        }
+        Ok((self.first_channel().await?, self.first_address()))
     }
 }
 

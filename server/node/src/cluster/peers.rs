@@ -14,6 +14,7 @@
 
 pub(crate) mod cells;
 pub(crate) mod handshake;
+pub(crate) mod identity;
 mod link;
 pub(crate) mod membership;
 mod queue;
@@ -49,6 +50,7 @@ use tonic::{Status, Streaming, transport::Channel};
 
 use self::{
     cells::CellConnections,
+    identity::{AddressClaim, NewAddresses},
     link::{PeerLink, PeerTarget},
     membership::{Membership, MembershipFileError},
     snapshot::PartialSnapshots,
@@ -77,6 +79,8 @@ pub struct PeerNodes {
     /// The streams that other nodes keep open to this one.
     pub(crate) inbound: Arc<InboundStreams>,
     is_unreachable: AtomicBool,
+    /// The lock is held for one access.
+    claim: Mutex<Option<AddressClaim>>,
     /// Held while a membership is saved and applied, because all saves use the same temporary file.
     saving: tokio::sync::Mutex<()>,
 }
@@ -98,6 +102,7 @@ struct PeerTable {
     /// `None` until this node belongs to a cluster.
     membership: Option<Arc<Membership>>,
     links: BTreeMap<NodeId, Arc<PeerLinks>>,
+    new_addresses: NewAddresses,
 }
 
 /// The connections to one node.
@@ -135,6 +140,7 @@ impl PeerNodes {
             membership_invalidated: Notify::new(),
             inbound: Arc::default(),
             is_unreachable: AtomicBool::new(false),
+            claim: Mutex::default(),
             saving: tokio::sync::Mutex::default(),
         }))
     }
@@ -155,7 +161,7 @@ impl PeerNodes {
     }
 
     /// Whether requests can be forwarded to a node at the moment.
-    pub(crate) fn is_connected(&self, node: NodeId) -> bool {
+    pub fn is_connected(&self, node: NodeId) -> bool {
         self.with_request_link(node, |link| link.is_open().then_some(())).is_ok()
     }
 
@@ -206,14 +212,15 @@ impl PeerNodes {
     pub fn connect(&self, disk_id: [u8; 16]) {
         let mut table = self.table.write();
         let Some(membership) = table.membership.clone() else { return };
-        table.links.retain(|node, links| {
-            let is_current = membership.member(*node) == Some(&links.member);
+        let members = identity::apply_new_addresses(&membership.members, &mut table.new_addresses);
+        table.links.retain(|_, links| {
+            let is_current = members.contains(&links.member);
             if !is_current {
                 links.stop.cancel();
             }
             is_current
         });
-        for member in membership.members.iter().filter(|member| member.node_id != self.node_id) {
+        for member in members.iter().filter(|member| member.node_id != self.node_id) {
             table.links.entry(member.node_id).or_insert_with(|| {
                 let hello = handshake::build_hello(
                     &membership,
@@ -352,6 +359,23 @@ impl Transport for PeerNodes {
         request: Bytes,
     ) -> BoxFuture<'static, std::io::Result<Bytes>> {
         Box::pin(self.call_node_of_cell(address, request))
+    }
+
+    fn exchange_disk_reports(
+        &self,
+        to: NodeId,
+        report: Bytes,
+    ) -> BoxFuture<'static, Result<Option<Bytes>, TransportError>> {
+        let call = peer_call::Call::DiskReport(report);
+        let pending = self.links(to).and_then(|links| links.urgent.call(call));
+        Box::pin(async move {
+            match pending.ok_or(TransportError::Unreachable(to))?.await {
+                Some(peer_answer::Answer::Raft(report)) => Ok(Some(report)),
+                // An older release does not know the call.
+                Some(_) => Ok(None),
+                None => Err(TransportError::Broken(to)),
+            }
+        })
     }
 
     fn hand_over_progress(

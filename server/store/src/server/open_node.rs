@@ -8,15 +8,17 @@ use switchboard_node::{PeerNodes, set_rules};
 use switchboard_process::event_loops;
 use switchboard_raft::{BootstrapError, Node, NodeOptions};
 
-use super::{Environment, StoreStartError};
+use super::{Environment, StoreStartError, identity};
 use crate::config::StoreConfig;
 
-/// Opens the data directory. `address` is where the gRPC server listens.
+/// Opens the data directory. `address` is where the gRPC server listens. With `defers_founding`,
+/// a new node creates no cluster yet.
 pub(super) async fn open_node(
     config: &StoreConfig,
     environment: &Environment,
     peers: &Arc<PeerNodes>,
     address: SocketAddr,
+    defers_founding: bool,
 ) -> Result<Node, StoreStartError> {
     let advertised = match config.advertise.as_str() {
         "" => address.to_string(),
@@ -35,8 +37,12 @@ pub(super) async fn open_node(
     options.log_bytes_max = config.log_bytes_max;
     options.log.segment_bytes = config.segment_bytes;
     let node = Node::open(options).await?;
+    if let Err(error) = identity::check_disk(&node, config.single) {
+        node.shutdown().await;
+        return Err(error);
+    }
     peers.connect(node.disk_id());
-    if peers.membership().is_some() {
+    if peers.membership().is_some() || (defers_founding && is_new(&node)) {
         return Ok(node);
     }
     match open_single_node_cluster(&node, config).await {
@@ -48,14 +54,17 @@ pub(super) async fn open_node(
     }
 }
 
+pub(super) fn is_new(node: &Node) -> bool {
+    node.log().group_state(META_GROUP).last.is_none() && node.shard_count().is_none()
+}
+
 /// Creates or reopens a one-node cluster. Does nothing on a new node that is to join a larger
 /// cluster.
-async fn open_single_node_cluster(
+pub(super) async fn open_single_node_cluster(
     node: &Node,
     config: &StoreConfig,
 ) -> Result<(), StoreStartError> {
-    let is_new = node.log().group_state(META_GROUP).last.is_none() && node.shard_count().is_none();
-    if is_new && !config.single {
+    if is_new(node) && !config.single {
         tracing::info!("no cluster yet: waiting for `switchboard cluster init`");
         return Ok(());
     }

@@ -313,7 +313,7 @@ async fn a_bootstrap_cannot_be_completed_on_another_node() {
     }
     for (peer, _) in &mut peers[..2] {
         let (cluster_id, members) = (vec![7; 16].into(), members.clone());
-        peer.join(v1::JoinRequest { protocol: 1, cluster_id, members, as_of: 0 })
+        peer.join(v1::JoinRequest { protocol: 1, cluster_id, members, ..Default::default() })
             .await
             .expect("the node joins");
     }
@@ -425,6 +425,12 @@ async fn a_node_that_lost_its_disk_is_refused_until_it_is_readmitted() {
             && moves.is_ok_and(|moves| moves.into_inner().moves.is_empty())
             && map.placement.iter().all(|shard| shard.replica_node_ids.len() == 3)
     };
+    nodes.stores[2].server.ready().await;
+    let mut readmitted = nodes.stores[2].cluster.clone();
+    let map = readmitted.shard_map(v1::ShardMapRequest {}).await.unwrap().into_inner();
+    let status = readmitted.status(v1::StatusRequest {}).await.unwrap().into_inner();
+    let filled = status.shards.iter().filter(|shard| shard.applied_index > 0);
+    assert_eq!(filled.count(), map.shards as usize, "a ready node has all its replicas");
     wait_until("node 3 has all replicas again", is_whole).await;
     send(&mut nodes.stores[2], "bob", 20).await;
     nodes.assert_equal_replicas().await;

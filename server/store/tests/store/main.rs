@@ -11,6 +11,7 @@ mod gateways;
 mod harness;
 mod http_access;
 mod http_api;
+mod identity;
 mod in_process;
 mod json_schema;
 mod limits;

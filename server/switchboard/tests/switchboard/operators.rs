@@ -448,3 +448,26 @@ fn a_back_end_revokes_and_erases_users_while_the_leader_is_dead() {
         stores[leader - 1].restart().unwrap();
     }
 }
+
+#[test]
+fn commands_work_while_the_first_node_is_down_or_has_an_empty_disk() {
+    use crate::support::{run, start_cluster, text};
+
+    let dir = tempfile::tempdir().unwrap();
+    let mut stores = start_cluster(dir.path(), 1);
+    let addresses = switchboard_harness::store_addresses(&stores);
+    let succeeds = |args: &[&str], expected: &str| {
+        switchboard_harness::wait_until(&args.join(" "), || {
+            let output = run([args, &["--store", &addresses]].concat());
+            output.status.success() && text(&output.stdout).contains(expected)
+        });
+    };
+    let (first, second) = (dir.path().join("first.sbb"), dir.path().join("second.sbb"));
+    stores[0].kill().unwrap();
+    succeeds(&["backup", "create", first.to_str().unwrap()], "first.sbb");
+    std::fs::remove_dir_all(dir.path().join("store-1")).unwrap();
+    stores[0].respawn().unwrap();
+    stores[0].wait_listening(2).unwrap();
+    succeeds(&["backup", "create", second.to_str().unwrap()], "second.sbb");
+    succeeds(&["node", "list"], &stores[2].arg("--listen"));
+}

@@ -90,6 +90,18 @@ impl Simulation {
                     });
                 });
             }
+            SimMessage::DiskReport { is_response: true, content, answer, .. } => {
+                drop(answer.send(Some(content)));
+            }
+            SimMessage::DiskReport { from, to, content, answer, .. } => {
+                let process = &self.processes[to as usize - 1];
+                let Some(node) = process.node() else { return };
+                process.spawn(async move {
+                    let Some(content) = node.answer_disk_report(content).await else { return };
+                    let (from, to, is_response) = (to, from, true);
+                    network.send(SimMessage::DiskReport { from, to, is_response, content, answer });
+                });
+            }
             SimMessage::ClientRequest { to, request } => {
                 let process = &self.processes[to as usize - 1];
                 let (client, number) = (request.client, request.number);

@@ -27,7 +27,8 @@ const FAILED_NODES_MAX: usize = 8;
 
 /// Asks the node given by `--store` which nodes have which groups.
 pub(super) async fn list_sources(store: &StoreArgs) -> Result<BackupSources, CommandError> {
-    let mut client = ClusterServiceClient::new(store.first_channel().await?);
+    let (channel, address) = store.member_channel().await?;
+    let mut client = ClusterServiceClient::new(channel);
     let responses = async {
         let chosen = client.status(v1::StatusRequest {}).await?.into_inner().node_id;
         let nodes = client.list_nodes(v1::ListNodesRequest {}).await?.into_inner().nodes;
@@ -36,7 +37,7 @@ pub(super) async fn list_sources(store: &StoreArgs) -> Result<BackupSources, Com
     };
     let responses = responses.await;
     let (chosen, nodes, shards) = responses.map_err(|status| backup_error(status.message()))?;
-    Ok(BackupSources::new(chosen, store.first_address(), nodes, shards))
+    Ok(BackupSources::new(chosen, address, nodes, shards))
 }
 
 /// Writes every group to `out`.

@@ -24,12 +24,12 @@ struct StoreLoadArgs {
 }
 
 impl StoreLoadArgs {
-    /// Connects to the store. If `unary` is set, all connections go to the first node in `--store`.
+    /// Connects to the store. If `unary` is set, all connections go to one node of `--store`.
     async fn connect(&self, unary: bool) -> Result<Vec<StoreConnection>, CommandError> {
         let mut connections = Vec::new();
         for _ in 0..self.batch.connections {
             connections.push(if unary {
-                StoreConnection::Unary(self.store.first_channel().await?)
+                StoreConnection::Unary(self.store.member_channel().await?.0)
             } else {
                 StoreConnection::Stream(self.store.connect().await?)
             });

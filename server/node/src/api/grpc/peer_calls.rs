@@ -8,6 +8,7 @@ use switchboard_api::v1::{
     self, PeerAnswer, PeerAnswers, PeerCall, PeerCalls, forwarded_answer::Answer, forwarded_call,
     peer_answer, peer_call::Call,
 };
+use switchboard_engine::NodeState;
 use switchboard_raft::PeerRequest;
 use switchboard_transport::IncomingMessages;
 use tokio::{sync::mpsc, task::coop::unconstrained};
@@ -174,6 +175,9 @@ fn start_call<F: Future + Unpin>(call: &mut F) -> Option<F::Output> {
 async fn answer_call(store: &StoreNode, call: PeerCall, is_from_other_cell: bool) -> PeerAnswer {
     let answer = match call.call {
         Some(Call::Raft(raft)) if !is_from_other_cell => answer_raft(store, raft).await,
+        Some(Call::DiskReport(report)) if !is_from_other_cell => {
+            store.replicas.raft().answer_disk_report(report).await.map(peer_answer::Answer::Raft)
+        }
         Some(Call::Forwarded(v1::ForwardedCall { call: Some(call) })) => Some(
             peer_answer::Answer::Forwarded(answer_forwarded(store, call, is_from_other_cell).await),
         ),
@@ -204,8 +208,28 @@ pub(super) fn check_peer(store: &StoreNode, hello: Option<&v1::PeerHello>) -> Re
     check_hello(&hello, membership.as_deref(), node_id, disk_id, active_format).map_err(|error| {
         // The membership of one of the two nodes may be outdated.
         store.peers.invalidate_membership();
+        if membership.is_none() && hello.to_node_id == node_id {
+            learn_from_refused_member(store, &hello);
+        }
         errors::from_handshake_error(error.reason(), &error)
     })
+}
+
+/// A cluster calls this node as its member, but this node knows no other nodes.
+fn learn_from_refused_member(store: &StoreNode, hello: &v1::PeerHello) {
+    let (raft, caller) = (store.replicas.raft(), hello.from_node_id);
+    if hello.to_disk_id != raft.disk_id().as_slice() {
+        return store.peers.record_claim(caller, false);
+    }
+    // A node is recorded before it is invited, so only an older copy of this disk can lack it.
+    let is_forgotten = store.replicas.read_meta(|meta| {
+        meta.cluster().is_some_and(|it| hello.cluster_id == it.cluster_id.as_slice())
+            && meta.nodes().all(|node| node.node_id != caller)
+            && meta.placement().role(caller).state != NodeState::Removed
+    });
+    if is_forgotten {
+        raft.mark_old_disk(caller);
+    }
 }
 
 /// A node that cannot reach its own leaders refuses, so that the caller uses another one.
@@ -215,6 +239,9 @@ fn check_other_cell(store: &StoreNode, hello: &v1::PeerHello) -> Result<(), Stat
             map.is_active() && hello.cluster_id == map.cell(map.own).cluster_id[..]
         })
     });
+    if store.replicas.shard_count().is_none() {
+        store.peers.record_claim(hello.from_node_id, true);
+    }
     let can_serve = is_meant
         && hello.protocol == PROTOCOL
         && store.replicas.is_up_to_date(store.replicas.meta());

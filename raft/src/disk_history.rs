@@ -1,0 +1,233 @@
+//! Finds out that this node runs on an older copy of its disk, such as a restored snapshot of a
+//! virtual machine.
+//!
+//! The copy has the right disk id, but lacks votes and entries that majorities have relied on. Only
+//! the other nodes can show this:
+//!
+//! ```text
+//!  each start is a run ─▶ peers store "run r has reached log position p"
+//!      ─▶ after a restart, a peer sends this mark back ─┬─ the disk has it: they may vote together
+//!                                                       └─ it does not: the disk is old, for good
+//! ```
+//! Marks are exchanged once a second. A leader also names the last entry that the node has
+//! acknowledged, which covers the time since the last mark.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `runs` | runs and marks, and the rule that compares them |
+//! | `file` | how they are stored |
+//! | `report` | how they are sent |
+
+mod file;
+mod report;
+mod runs;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::RwLock;
+use switchboard_engine::DecodeError;
+use switchboard_engine::fs::Files;
+use switchboard_engine::log::{Log, LogOpenError};
+use tokio::sync::Notify;
+
+use self::file::HistoryFile;
+pub(crate) use self::report::AcknowledgedEntry;
+use self::report::DiskReport;
+use crate::{NodeId, planted_bugs, tasks};
+
+/// The runs of this node on its disk, and what it has seen of the disks of its peers.
+pub(crate) struct DiskHistory {
+    node_id: NodeId,
+    log: Log,
+    files: Arc<dyn Files>,
+    data_dir: PathBuf,
+    /// False for a disk without earlier runs. No peer has to check such a disk before it votes.
+    has_earlier_runs: bool,
+    /// The lock is never held during I/O.
+    state: RwLock<HistoryState>,
+    /// What the file contains, or `None` until it has this run. Held while the file is written.
+    saved: Arc<tokio::sync::Mutex<Option<HistoryFile>>>,
+    /// Notified when reports should be exchanged at once.
+    exchange_requests: Notify,
+}
+
+struct HistoryState {
+    file: HistoryFile,
+    is_run_saved: bool,
+    /// The peers that have found nothing missing on this disk, in this run.
+    checked_by: BTreeSet<NodeId>,
+    /// The peers that were refused since the last exchange, because they have not checked yet.
+    refused: BTreeSet<NodeId>,
+    /// The peers that have reported an older copy of their disk, with the id of that disk.
+    old_peers: BTreeMap<NodeId, [u8; 16]>,
+}
+
+impl DiskHistory {
+    /// Reads the history and begins a run, which is stored with the first report. Blocks the
+    /// calling thread.
+    pub(crate) fn open(
+        node_id: NodeId,
+        log: Log,
+        files: Arc<dyn Files>,
+        data_dir: PathBuf,
+    ) -> Result<Self, LogOpenError> {
+        let stored = HistoryFile::read(&*files, &data_dir)?;
+        let has_earlier_runs = stored.is_some();
+        let mut file = stored.unwrap_or_default();
+        let mut run_id = [0; 8];
+        files.fill_random(&mut run_id).map_err(|it| file::fault("create", &data_dir, it))?;
+        file.runs.begin(u64::from_le_bytes(run_id), log.position_at_open());
+        let state = RwLock::new(HistoryState {
+            file,
+            is_run_saved: false,
+            checked_by: BTreeSet::new(),
+            refused: BTreeSet::new(),
+            old_peers: BTreeMap::new(),
+        });
+        let (saved, exchange_requests) = Default::default();
+        Ok(Self {
+            node_id,
+            log,
+            files,
+            data_dir,
+            has_earlier_runs,
+            state,
+            saved,
+            exchange_requests,
+        })
+    }
+
+    /// Whether this node may exchange votes and entries with `peer`. If not, it asks that peer.
+    pub(crate) fn admits(&self, peer: NodeId) -> bool {
+        let state = self.state.read();
+        if state.file.is_old {
+            return false;
+        }
+        if !self.has_earlier_runs || state.checked_by.contains(&peer) {
+            return true;
+        }
+        drop(state);
+        if self.state.write().refused.insert(peer) {
+            self.exchange_requests.notify_one();
+        }
+        false
+    }
+
+    /// Whether the file exists, so that the cluster has a format with reports.
+    pub(crate) fn is_in_use(&self) -> bool {
+        self.has_earlier_runs || self.state.read().is_run_saved
+    }
+
+    pub(crate) fn is_old(&self) -> bool {
+        self.state.read().file.is_old
+    }
+
+    /// Records that this disk is an older copy. [`Self::save`] makes that permanent.
+    pub(crate) fn mark_old(&self, witness: NodeId) {
+        if planted_bugs::OLD_DISK_VOTES.is_planted() {
+            return;
+        }
+        if !std::mem::replace(&mut self.state.write().file.is_old, true) {
+            tracing::error!(witness, "another node has seen a later state of this node's disk");
+            self.exchange_requests.notify_one();
+        }
+    }
+
+    pub(crate) fn old_peers(&self) -> BTreeMap<NodeId, [u8; 16]> {
+        self.state.read().old_peers.clone()
+    }
+
+    pub(crate) fn is_checked_by(&self, peer: NodeId) -> bool {
+        self.state.read().checked_by.contains(&peer)
+    }
+
+    /// Admits a peer that keeps no marks, such as one of an older release.
+    pub(crate) fn admit_unchecked(&self, peer: NodeId) {
+        self.state.write().checked_by.insert(peer);
+    }
+
+    pub(crate) fn take_refused(&self) -> BTreeSet<NodeId> {
+        std::mem::take(&mut self.state.write().refused)
+    }
+
+    pub(crate) async fn wait_for_exchange_request(&self) {
+        self.exchange_requests.notified().await;
+    }
+
+    /// Drops the marks of nodes that have left the cluster.
+    pub(crate) fn forget_peers(&self, is_removed: impl Fn(NodeId) -> bool) {
+        self.state.write().file.marks.retain(|node, _| !is_removed(*node));
+    }
+
+    /// The report for `peer`. `acknowledged` is what that peer has confirmed to this node's leaders.
+    pub(crate) fn write_report(&self, peer: NodeId, acknowledged: Vec<AcknowledgedEntry>) -> Bytes {
+        let state = self.state.read();
+        let report = DiskReport {
+            from: self.node_id,
+            disk_id: self.log.disk_id(),
+            is_old: state.file.is_old,
+            // After a crash, a mark of a run that is not stored would prove the disk old.
+            runs: if state.is_run_saved { state.file.runs.clone() } else { Default::default() },
+            position: self.log.durable_position(),
+            receiver_mark: state.file.marks.get(&peer).copied(),
+            acknowledged,
+        };
+        report.encode()
+    }
+
+    /// Checks this disk against a peer's report, and takes that peer's mark from it. Returns the
+    /// peer. `lacks` tells whether this node has lost an entry.
+    pub(crate) fn read_report(
+        &self,
+        bytes: Bytes,
+        lacks: &dyn Fn(&AcknowledgedEntry) -> bool,
+    ) -> Result<NodeId, DecodeError> {
+        let report = DiskReport::decode(bytes)?;
+        let (peer, position) = (report.from, self.log.durable_position());
+        let own_mark = report.receiver_mark.filter(|it| it.disk_id == self.log.disk_id());
+        let is_behind = |mark| !self.state.read().file.runs.has_reached(&mark, position);
+        // Without a mark, the entries may be those of an earlier disk of this node.
+        if own_mark.is_some_and(|it| is_behind(it) || report.acknowledged.iter().any(lacks)) {
+            self.mark_old(peer);
+        }
+        let mut state = self.state.write();
+        state.checked_by.insert(peer);
+        if report.is_old {
+            state.old_peers.insert(peer, report.disk_id);
+            return Ok(peer);
+        }
+        state.old_peers.remove(&peer);
+        // An older copy must not replace the mark that exposes it. Neither must a delayed report.
+        let known = state.file.marks.get(&peer).filter(|it| it.disk_id == report.disk_id);
+        if known.is_none_or(|it| report.runs.has_reached(it, report.position))
+            && let Some(mark) = report.runs.mark(report.disk_id, report.position)
+        {
+            state.file.marks.insert(peer, mark);
+        }
+        Ok(peer)
+    }
+
+    /// Writes the file if it lacks a run of this node or of a peer, or the finding that the disk is
+    /// old. With `includes_positions`, also if a peer has advanced.
+    ///
+    /// A failure is only logged, because a node with a full disk must still be able to vote.
+    pub(crate) async fn save(&self, includes_positions: bool) {
+        let mut saved = self.saved.clone().lock_owned().await;
+        let file = self.state.read().file.clone();
+        let is_current = |saved: &HistoryFile| {
+            if includes_positions { *saved == file } else { saved.has_same_runs(&file) }
+        };
+        if !saved.as_ref().is_some_and(is_current) {
+            let (files, dir) = (self.files.clone(), self.data_dir.clone());
+            // The lock moves along, because the write goes on if this future is dropped.
+            let write = move || file.write(&*files, &dir).map(|()| *saved = Some(file));
+            if let Err(error) = tasks::run_or_panic(write).await {
+                return tracing::debug!(%error, "history of the disk could not be written");
+            }
+        }
+        self.state.write().is_run_saved = true;
+    }
+}

@@ -1,0 +1,133 @@
+//! Runs in which a node returns on an older copy of its disk, at the worst moment: the only other
+//! node that has the latest entries is cut off.
+
+use switchboard_engine::fs::sim::SimFiles;
+use switchboard_engine::fs::{Files, write_atomic};
+use switchboard_engine::{Command, FORMAT_DISK_HISTORY, MetaState, RaiseFormat};
+use switchboard_raft::planted_bugs;
+
+use super::{SimConfig, Simulation};
+use crate::sim::faults::{FaultMix, FaultSchedule, SimFault};
+use crate::sim::invariants::{CheckResult, check_history, violation};
+use crate::sim::process::{NORMAL_SYNC_MS_MAX, NodeCrash};
+use crate::sim::{format_repeat_command, number_from_env, seeds_from_env};
+
+const NODES: usize = 3;
+/// Long enough for an election, and for two exchanges of disk reports.
+const PHASE_MS: u64 = 2_500;
+
+impl Simulation {
+    fn run_old_disk_phases(&mut self) -> CheckResult {
+        self.create_cluster()?;
+        self.run_until("the format has disk reports", |it| {
+            let leader = it.leader_index(0).and_then(|leader| it.replica(leader, 0));
+            if let Some(meta) = leader.filter(|_| it.now_ms().is_multiple_of(200)) {
+                let raise = RaiseFormat { to: FORMAT_DISK_HISTORY };
+                drop(meta.propose(vec![Command::RaiseFormat(raise)]));
+            }
+            let format = |node| it.replica(node, 0).map(|it| it.shard().meta(MetaState::format));
+            (0..NODES).all(|node| format(node) == Some(FORMAT_DISK_HISTORY))
+        })?;
+        self.survive_crashes_without_old_disks()?;
+
+        let old = self.random.below(NODES as u64) as usize;
+        let (lagging, current) = ((old + 1) % NODES, (old + 2) % NODES);
+        let copy = copy_disk(&self.processes[old].disk, self.random.next());
+        self.run_clients(PHASE_MS)?;
+        self.inject(SimFault::Isolate { node: lagging, prefer_leader: false, neighbour: None });
+        self.run_clients(PHASE_MS)?;
+        let now_ms = self.now_ms();
+        self.processes[old].crash(NodeCrash::PowerCut, now_ms);
+        self.processes[old].disk = copy;
+        self.network.heal();
+        self.inject(SimFault::Isolate { node: current, prefer_leader: false, neighbour: None });
+        self.run_clients(PHASE_MS)?;
+        if !self.has_old_disk(old) {
+            return violation("identity", "an older copy of a disk is not noticed");
+        }
+
+        // The process exits, and the operator gives the node an empty disk.
+        self.network.heal();
+        self.run_until("the old disk is replaced", |it| {
+            it.lose_disk(old);
+            it.lost_disk.is_some()
+        })?;
+        self.recover()?;
+        check_history(&self.history).map(drop)
+    }
+
+    /// No crash, partition or torn write may look like an older copy.
+    fn survive_crashes_without_old_disks(&mut self) -> CheckResult {
+        let (seed, start_ms) = (self.random.next(), self.now_ms());
+        let mut schedule = FaultSchedule::new(seed, NODES as u64, start_ms, self.config.fault_mix);
+        while self.now_ms() < start_ms + self.config.fault_ms {
+            match schedule.next_due(self.now_ms()) {
+                None | Some(SimFault::ChangeVoters { .. } | SimFault::LoseDisk { .. }) => {}
+                Some(fault) => self.inject(fault),
+            }
+            self.step(true)?;
+        }
+        for process in &self.processes {
+            *process.sync_ms_max.lock() = NORMAL_SYNC_MS_MAX;
+            process.disk.crash_at(u64::MAX);
+        }
+        if let Some(node) = (0..NODES).find(|node| self.has_old_disk(*node)) {
+            return violation("identity", format!("the current disk of node {node} counts as old"));
+        }
+        self.recover()
+    }
+
+    fn has_old_disk(&self, index: usize) -> bool {
+        self.processes[index].node().is_some_and(|node| node.has_old_disk())
+    }
+
+    fn run_clients(&mut self, ms: u64) -> CheckResult {
+        (0..ms).try_for_each(|_| self.step(true))
+    }
+}
+
+/// A snapshot of the disk of a running machine.
+fn copy_disk(disk: &SimFiles, seed: u64) -> SimFiles {
+    let copy = SimFiles::new(seed);
+    for path in disk.paths() {
+        let (dir, name) = (path.parent().unwrap(), path.file_name().unwrap().to_str().unwrap());
+        copy.create_dir_all(dir).unwrap();
+        write_atomic(&copy, dir, name, &disk.content(&path).unwrap()).unwrap();
+    }
+    copy
+}
+
+fn run_with_old_disk(config: SimConfig) -> CheckResult {
+    let _guard = switchboard_raft::simulation::enter(config.seed);
+    let mut simulation = Simulation::new(config);
+    simulation.processes.truncate(NODES);
+    let result = simulation.run_old_disk_phases();
+    for process in &mut simulation.processes {
+        process.crash(NodeCrash::Kill, u64::MAX);
+    }
+    result
+}
+
+fn config(seed: u64, fault_ms: u64) -> SimConfig {
+    SimConfig { seed, fault_ms, fault_mix: FaultMix::Even, trust_replaced_disks: false }
+}
+
+#[test]
+fn an_older_copy_of_a_disk_loses_no_entry() {
+    for seed in seeds_from_env() {
+        let config = config(seed, number_from_env("SWITCHBOARD_SIM_MS", 3_000));
+        if let Err(violation) = run_with_old_disk(config) {
+            panic!("{violation}\n{}", format_repeat_command("an_older_copy", config));
+        }
+    }
+}
+
+#[test]
+fn letting_an_older_copy_of_a_disk_vote_is_found() {
+    let _guard = planted_bugs::OLD_DISK_VOTES.plant();
+    let invariants = ["leader completeness", "state machine safety", "election safety"];
+    let is_found = |seed| {
+        run_with_old_disk(config(seed, 0)).is_err_and(|it| invariants.contains(&it.invariant))
+    };
+    assert!((1..=10).any(is_found));
+}

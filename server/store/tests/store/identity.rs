@@ -1,0 +1,128 @@
+//! A node knows who it is: after a lost disk, on an older copy of its disk, and at a new address.
+
+use std::path::Path;
+
+use switchboard_api::v1;
+use switchboard_store::{Environment, StoreConfig, StoreStartError};
+
+use crate::{
+    cluster::{TestStores, fetch_message_ids, restart, send},
+    harness::{address, member_config, start_configured},
+    retries::{DEADLINE, wait_until},
+};
+
+/// Stops the node at this position, and returns the configuration that starts it again.
+async fn stop(nodes: &mut TestStores, at: usize) -> StoreConfig {
+    let stopped = nodes.stores.remove(at);
+    let listen = address(&stopped.server, "store-grpc");
+    stopped.server.shutdown().await;
+    StoreConfig { listen, ..member_config(nodes.dirs[at].path(), at as u64 + 1) }
+}
+
+fn copy_dir(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).unwrap();
+    for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
+        match entry.file_type().unwrap().is_dir() {
+            true => copy_dir(&entry.path(), &to.join(entry.file_name())),
+            false => drop(std::fs::copy(entry.path(), to.join(entry.file_name())).unwrap()),
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_member_with_single_and_an_empty_disk_founds_no_cluster() {
+    let mut nodes = TestStores::start().await;
+    let empty = tempfile::tempdir().unwrap();
+    let config =
+        StoreConfig { single: true, data: empty.path().into(), ..stop(&mut nodes, 0).await };
+    let mut environment = Environment::default();
+    environment.founding_wait = Some(DEADLINE);
+    let server = switchboard_store::start_with(config.clone(), environment).await.unwrap();
+    let url = format!("http://{}", config.listen);
+    let mut node = v1::cluster_service_client::ClusterServiceClient::connect(url).await.unwrap();
+    assert_eq!(node.shard_map(v1::ShardMapRequest {}).await.unwrap().into_inner().shards, 0);
+    let peers = vec![v1::NodeInfo { node_id: 1, address: config.listen.to_string() }];
+    let refused = node.init_cluster(v1::InitClusterRequest { peers, shards: 1 }).await.unwrap_err();
+    assert!(refused.message().contains("--lost-disk"), "{refused:?}");
+    drop(node);
+    server.shutdown().await;
+    nodes.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_cluster_stops_when_the_first_one_calls() {
+    let mut nodes = TestStores::start().await;
+    stop(&mut nodes, 2).await;
+    let second = stop(&mut nodes, 1).await;
+    let empty = tempfile::tempdir().unwrap();
+    let config =
+        StoreConfig { single: true, data: empty.path().into(), ..stop(&mut nodes, 0).await };
+    let mut founded = start_configured(config.clone()).await.unwrap().server;
+    founded.ready().await;
+    nodes.stores.push(start_configured(second).await.unwrap());
+    let failure = tokio::time::timeout(DEADLINE, founded.wait()).await.expect("the node stops");
+    assert!(failure.reason.contains("second cluster"), "{failure}");
+    founded.shutdown().await;
+    let refused = switchboard_store::start(config).await.unwrap_err();
+    assert!(matches!(refused, StoreStartError::SecondCluster { .. }), "{refused}");
+    nodes.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_on_an_older_copy_of_its_disk_is_refused() {
+    let mut nodes = TestStores::start().await;
+    let (config, copy) = (stop(&mut nodes, 2).await, tempfile::tempdir().unwrap());
+    copy_dir(&config.data, copy.path());
+    nodes.stores.push(start_configured(config).await.unwrap());
+    // A node is ready only after leaders have checked its disk, and so know its new run.
+    restart(&mut nodes, 2, |_| {}).await;
+    send(&mut nodes.stores[2], "bob", 1).await;
+    nodes.assert_equal_replicas().await;
+
+    let config = StoreConfig { data: copy.path().into(), ..stop(&mut nodes, 2).await };
+    let mut old = start_configured(config.clone()).await.unwrap().server;
+    let failure = tokio::time::timeout(DEADLINE, old.wait()).await.expect("the node stops");
+    assert!(failure.reason.contains("older copy"), "{failure}");
+    wait_until("another node has an alarm", async || {
+        let listed = nodes.stores[0].cluster.list_nodes(v1::ListNodesRequest {}).await.unwrap();
+        let statuses = listed.into_inner().nodes.into_iter().filter_map(|node| node.status);
+        statuses.flat_map(|it| it.alarms).any(|it| it.contains("node 3 is on an older copy"))
+    })
+    .await;
+    old.shutdown().await;
+    let refused = switchboard_store::start(config).await.unwrap_err();
+    assert!(matches!(refused, StoreStartError::OldDisk { node_id: 3, .. }), "{refused}");
+    assert_eq!(fetch_message_ids(&mut nodes.stores[0], "bob").await, [1]);
+    nodes.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_is_told_new_addresses_while_one_node_is_down() {
+    let mut nodes = TestStores::start().await;
+    send(&mut nodes.stores[0], "bob", 1).await;
+    let down = stop(&mut nodes, 2).await.listen;
+    // The old ports stay taken, so the nodes get other ones.
+    let old = [stop(&mut nodes, 1).await.listen, stop(&mut nodes, 0).await.listen];
+    let _taken = old.map(std::net::TcpListener::bind);
+    let mut peers = vec![v1::NodeInfo { node_id: 3, address: down.to_string() }];
+    for (node_id, dir) in (1..=2).zip(&nodes.dirs) {
+        let store = start_configured(member_config(dir.path(), node_id)).await.unwrap();
+        let address = address(&store.server, "store-grpc").to_string();
+        peers.push(v1::NodeInfo { node_id, address });
+        nodes.stores.push(store);
+    }
+    let request = v1::InitClusterRequest { peers, shards: 0 };
+    let told = nodes.stores[1].cluster.init_cluster(request).await.unwrap().into_inner();
+    assert_eq!((told.shards, told.unreachable_node_ids), (4, vec![3]));
+    let mut cluster = nodes.stores[0].cluster.clone();
+    let second = address(&nodes.stores[1].server, "store-grpc").to_string();
+    wait_until("the addresses are recorded", async || {
+        let map = cluster.shard_map(v1::ShardMapRequest {}).await.unwrap().into_inner();
+        map.nodes.iter().any(|node| node.address == second)
+    })
+    .await;
+    let ready = nodes.stores[0].server.ready();
+    tokio::time::timeout(DEADLINE, ready).await.expect("the node is ready");
+    assert_eq!(fetch_message_ids(&mut nodes.stores[0], "bob").await, [1]);
+    nodes.shutdown().await;
+}
