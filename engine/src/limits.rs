@@ -36,6 +36,15 @@ pub const ADDRESS_BYTES_MAX: usize = 256;
 pub const GENERATION_MAX: u8 = 127;
 /// Highest log index in a position.
 pub const LOG_INDEX_MAX: u64 = (1 << 40) - 1;
+/// A restore takes its generation from the date, and each generation lasts this long: 199 days.
+pub(crate) const GENERATION_PERIOD_MS: u64 = 1 << 34;
+/// The lowest generation that comes from a date, in April 2022. The highest ends in 2087.
+pub const DATED_GENERATION_MIN: u8 = 8;
+/// A restore skips this many log indexes for each millisecond of its generation. A group that
+/// appends fewer entries on average stays below the start of every later restore.
+pub(crate) const RESTORE_INDEXES_PER_MS: u64 = 32;
+// At least half of all indexes are left after a restore.
+const _: () = assert!(GENERATION_PERIOD_MS * RESTORE_INDEXES_PER_MS <= LOG_INDEX_MAX.div_ceil(2));
 /// Maximum number of commands in an entry.
 pub const ENTRY_COMMANDS_MAX: usize = 65_535;
 /// Length of an entry before its first command: version, timestamp and number of commands.

@@ -102,3 +102,9 @@ pub const NO_DESCRIPTOR_IS_FATAL: PlantedBug = PlantedBug("no-descriptor-is-fata
 pub const SHORT_LOG_OPENS: PlantedBug = PlantedBug("short-log-opens");
 /// A compaction leaves body files alone.
 pub const DEAD_BODIES_STAY: PlantedBug = PlantedBug("dead-bodies-stay");
+/// A restore continues after its backup, and ignores that the backup may have been restored before.
+pub const RESTORE_WITHOUT_DATE: PlantedBug = PlantedBug("restore-without-date");
+/// A restored copy keeps the values by which the original owns the storage of files.
+pub const COPY_OWNS_FILES: PlantedBug = PlantedBug("copy-owns-files");
+/// A backup leaves no note for the gateways, which then delete files that it refers to.
+pub const BACKUP_NOT_NOTED: PlantedBug = PlantedBug("backup-not-noted");

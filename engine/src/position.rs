@@ -14,12 +14,21 @@
 //! The top bit is always 0, so that a position fits a signed 64-bit integer.
 //!
 //! The generation is part of the replicated state. It is raised when the log of a shard begins
-//! again, for example after a restore. So new positions are higher than all earlier ones, even if
-//! the log index starts at a lower number.
+//! again, so new positions are higher than all earlier ones, even if the log index starts at a
+//! lower number. A restore takes both from the date: see [`Position::after_restore`].
 
 use std::fmt;
 
-use crate::limits::{GENERATION_MAX, LOG_INDEX_MAX};
+use crate::{
+    limits::{
+        DATED_GENERATION_MIN, GENERATION_MAX, GENERATION_PERIOD_MS, LOG_INDEX_MAX,
+        RESTORE_INDEXES_PER_MS,
+    },
+    planted,
+};
+
+/// The periods of Unix time before generation 0.
+const PERIODS_BEFORE_GENERATIONS: u64 = 88;
 
 /// The position of a command: generation, log index, and place in the entry. 0 means no position.
 ///
@@ -47,6 +56,35 @@ impl Position {
         }
         let high = (generation as u64) << (Self::PLACE_BITS + Self::INDEX_BITS);
         Some(Self(high | (index << Self::PLACE_BITS) | place as u64))
+    }
+
+    /// Where the log continues if a backup that ends at `last` is restored at `unix_ms`. `None` if
+    /// no generation is left.
+    ///
+    /// A backup does not know what happened after it was made, so the result comes from the date. It
+    /// is above all positions since any earlier restore, if both clocks were right and no group has
+    /// averaged 32,000 entries a second in between. If the date gives no position above `last`, the
+    /// result is in the generation after `last`.
+    ///
+    /// ```
+    /// use switchboard_engine::Position;
+    /// let monday = Position::new(0, 5_000, 0).expect("in range");
+    /// let first = Position::after_restore(monday, 1_800_000_000_000);
+    /// let second = Position::after_restore(monday, 1_800_000_060_000);
+    /// assert!(Some(monday) < first && first < second);
+    /// ```
+    #[must_use]
+    pub fn after_restore(last: Self, unix_ms: u64) -> Option<Self> {
+        if planted::RESTORE_WITHOUT_DATE.is_planted() {
+            return Self::new(last.generation() + 1, last.index(), 0);
+        }
+        let index = (unix_ms % GENERATION_PERIOD_MS + 1) * RESTORE_INDEXES_PER_MS;
+        let generation = (unix_ms / GENERATION_PERIOD_MS).checked_sub(PERIODS_BEFORE_GENERATIONS);
+        let dated = generation
+            .and_then(|it| u8::try_from(it).ok())
+            .filter(|it| *it >= DATED_GENERATION_MIN)
+            .and_then(|it| Self::new(it, index, 0));
+        dated.filter(|it| *it > last).or(Self::new(last.generation() + 1, index, 0))
     }
 
     /// Converts a number from a peer or a file. `None` if its top bit is set.
@@ -108,7 +146,47 @@ mod tests {
         assert_eq!(Position::clamped(u64::MAX).get(), i64::MAX as u64);
     }
 
+    #[test]
+    fn a_restore_with_an_impossible_date_takes_the_next_generation() {
+        let last = Position::new(2, 9_000, 0).expect("in range");
+        for unix_ms in [0, 946_684_800_000, 4_102_444_800_000, u64::MAX] {
+            assert_eq!(Position::after_restore(last, unix_ms).map(Position::generation), Some(3));
+        }
+        assert_eq!(Position::after_restore(Position::clamped(u64::MAX), 1_800_000_000_000), None);
+    }
+
     proptest! {
+        #[test]
+        fn a_restore_begins_above_its_backup_whatever_the_clock_says(
+            generation in 0..GENERATION_MAX,
+            index in 0..=LOG_INDEX_MAX,
+            unix_ms in 0..5_000_000_000_000_u64,
+        ) {
+            let last = Position::new(generation, index, u16::MAX).expect("in range");
+            let start = Position::after_restore(last, unix_ms).expect("a generation is left");
+            prop_assert!(start > last && start.index() <= LOG_INDEX_MAX.div_ceil(2));
+        }
+
+        #[test]
+        fn a_restore_begins_above_all_earlier_positions_in_any_order_of_backups(
+            lives in prop::collection::vec(
+                (any::<prop::sample::Index>(), prop_oneof![1..99_u64, 1..1_u64 << 34], 0..32_u64),
+                1..30,
+            ),
+        ) {
+            let mut highest = Position::new(1, 77, 0).expect("in range");
+            let (mut unix_ms, mut backups) = (1_800_000_000_000, vec![highest]);
+            for (backup, length_ms, entries_per_ms) in lives {
+                let start = Position::after_restore(*backup.get(&backups), unix_ms);
+                let start = start.expect("a generation is left");
+                prop_assert!(start > highest, "{start} after {highest}");
+                let index = start.index() + length_ms * entries_per_ms;
+                highest = Position::new(start.generation(), index, u16::MAX).expect("in range");
+                backups.extend([start, highest]);
+                unix_ms += length_ms;
+            }
+        }
+
         #[test]
         fn positions_are_ordered_by_generation_then_index_then_place(
             a in (0..=GENERATION_MAX, 0..=LOG_INDEX_MAX, any::<u16>()),

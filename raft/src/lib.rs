@@ -87,7 +87,8 @@ pub use propose::replies::PendingReplies;
 pub use read::barrier::Consistency;
 pub use read::staleness::Staleness;
 pub use restore::{
-    RestoreError, RestoreOptions, RestoredCluster, VerifiedGroup, VerifyError, restore, verify,
+    RestoreError, RestoreOptions, RestoredCluster, ValueCounts, VerifiedGroup, VerifyError,
+    restore, restore_with_values, verify, verify_with_values,
 };
 pub use shard_of::shard_of;
 

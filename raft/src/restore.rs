@@ -5,14 +5,13 @@
 //!           (checksummed)      + a vote for the term of its last entry
 //! ```
 //! Each restored group has one voter, which is the node that will be started on the directory. The
-//! cluster gets a new id, and positions (epochs and seqs) get a higher generation. Log ids continue
-//! from the backup: each group gets a stored vote for the term of its last entry, so that no later
-//! entry has a lower term.
+//! cluster gets a new id, and all logs continue at a position that comes from the date. Each group
+//! gets a stored vote for the term of its last entry, so that no later entry has a lower term.
 //!
 //! A marker file is in the directory until everything is durable, and no node starts while it is
 //! there. The directory itself is never replaced: it may be a mount point, and keeps its owner.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::DirEntry;
 use std::io::{self, Read};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -24,7 +23,8 @@ use switchboard_engine::backup::{BackupError, BackupReader, Manifest, Part};
 use switchboard_engine::fs::{Files, RealFiles};
 use switchboard_engine::log::{AppendError, Log, LogOpenError, LogOptions, Record};
 use switchboard_engine::{
-    GroupId, ImportError, Restoration, Shard, ShardOpenError, ShardOptions, ShardStats,
+    Clock as _, GroupId, ImportError, LogId, Position, Restoration, Shard, ShardOpenError,
+    ShardOptions, ShardStats, SystemClock,
 };
 
 use crate::NodeId;
@@ -96,8 +96,8 @@ pub struct RestoreOptions {
     pub data_dir: PathBuf,
     /// The node that will be started on the data directory.
     pub node_id: NodeId,
-    /// The generation of all new positions. Default: the highest generation in the backup, plus
-    /// one.
+    /// The generation of all new positions, above the highest one in the backup. Default: that of
+    /// [`Position::after_restore`].
     pub generation: Option<u8>,
 }
 
@@ -123,6 +123,9 @@ pub struct RestoredCluster {
     pub groups: Vec<VerifiedGroup>,
 }
 
+/// The number of values in each group of a backup.
+pub type ValueCounts = BTreeMap<GroupId, u64>;
+
 /// Reads a whole backup, and checks its structure, its checksums and the state of every group.
 ///
 /// `on_progress` gets the number of bytes read, after each group.
@@ -131,17 +134,28 @@ pub struct RestoredCluster {
 /// See [`VerifyError`]. Damage is reported with its offset.
 pub fn verify(
     input: &mut dyn Read,
-    mut on_progress: impl FnMut(u64),
+    on_progress: impl FnMut(u64),
 ) -> Result<(Manifest, Vec<VerifiedGroup>), VerifyError> {
+    verify_with_values(input, on_progress).map(|(manifest, groups, _)| (manifest, groups))
+}
+
+/// Like [`verify`], and also counts the values.
+///
+/// # Errors
+/// See [`VerifyError`].
+pub fn verify_with_values(
+    input: &mut dyn Read,
+    mut on_progress: impl FnMut(u64),
+) -> Result<(Manifest, Vec<VerifiedGroup>, ValueCounts), VerifyError> {
     let mut backup = BackupReader::new(input)?;
-    let mut groups = Vec::new();
+    let (mut groups, mut values) = (Vec::new(), ValueCounts::new());
     while let Some(mut reader) = backup.next_part()? {
         let part = reader.part();
-        let verified = Shard::verify_export(part.group, &mut reader);
+        let verified = Shard::verify_export_with_values(part.group, &mut reader);
         if let Some(failure) = reader.take_failure() {
             return Err(failure.into());
         }
-        let (header, stats) = verified
+        let (header, stats, value_stats) = verified
             .map_err(|source| VerifyError::Group { group: part.group, source: source.into() })?;
         if header.at != Some(part.at) || header.generation != part.generation {
             return Err(VerifyError::StateMismatch { group: part.group });
@@ -149,8 +163,9 @@ pub fn verify(
         on_progress(reader.bytes_read());
         reader.finish()?;
         groups.push(VerifiedGroup { part, stats });
+        values.insert(part.group, value_stats.values);
     }
-    Ok((backup.manifest().clone(), groups))
+    Ok((backup.manifest().clone(), groups, values))
 }
 
 /// Verifies a backup and restores it into a new data directory. Blocks the calling thread.
@@ -160,26 +175,77 @@ pub fn verify(
 /// # Errors
 /// See [`RestoreError`].
 pub fn restore(
+    open: impl FnMut() -> io::Result<Box<dyn Read>>,
+    options: &RestoreOptions,
+    on_progress: impl FnMut(u64),
+) -> Result<RestoredCluster, RestoreError> {
+    restore_with_values(open, options, on_progress).map(|(restored, _)| restored)
+}
+
+/// Like [`restore`], and also counts the values in the backup.
+///
+/// # Errors
+/// See [`RestoreError`].
+pub fn restore_with_values(
     mut open: impl FnMut() -> io::Result<Box<dyn Read>>,
     options: &RestoreOptions,
     mut on_progress: impl FnMut(u64),
-) -> Result<RestoredCluster, RestoreError> {
+) -> Result<(RestoredCluster, ValueCounts), RestoreError> {
     let dir = &options.data_dir;
     let at = |path: &Path, source| RestoreError::Directory { path: path.to_owned(), source };
     check_empty(dir)?;
-    let (_, groups) = verify(&mut open().map_err(|e| at(dir, e))?, &mut on_progress)?;
-    let highest = groups.iter().map(|group| group.part.generation).max().unwrap_or(0);
-    let generation = options.generation.unwrap_or_else(|| highest.saturating_add(1));
+    let (_, groups, values) =
+        verify_with_values(&mut open().map_err(|e| at(dir, e))?, &mut on_progress)?;
+    let start = choose_start(&groups, options.generation, SystemClock.unix_ms())?;
     let mut cluster_id = [0; 16];
     RealFiles.fill_random(&mut cluster_id).map_err(|error| at(dir, error))?;
-    let identity = ClusterIdentity { node_id: options.node_id, generation, cluster_id };
+    let identity = ClusterIdentity { node_id: options.node_id, start, cluster_id };
     let mut input = open().map_err(|error| at(dir, error))?;
     // A node may have been started on the directory while the backup was verified.
     check_empty(dir)?;
     create_marker(dir).map_err(|error| at(dir, error))?;
-    let manifest = restore_groups(&identity, &mut input, dir, &mut on_progress)?;
+    let files: Arc<dyn Files> = Arc::new(RealFiles);
+    let log = Log::open(files.clone(), dir, LogOptions::default())?;
+    let manifest = restore_groups(&identity, &mut input, &log, &files, dir, &mut on_progress)?;
     remove_marker(dir).map_err(|error| at(dir, error))?;
-    Ok(RestoredCluster { manifest, cluster_id, generation, groups })
+    Ok((RestoredCluster { manifest, cluster_id, generation: start.generation(), groups }, values))
+}
+
+/// Like [`restore`], with the disk, the clock and the id of a simulated node.
+///
+/// # Errors
+/// See [`RestoreError`].
+#[cfg(feature = "simulation")]
+pub fn restore_node(backup: &[u8], node: &crate::NodeOptions) -> Result<(), RestoreError> {
+    let (_, groups) = verify(&mut &backup[..], |_| {})?;
+    let start = choose_start(&groups, None, node.clock.unix_ms())?;
+    let cluster_id = u128::from(start.get()).to_le_bytes();
+    let identity = ClusterIdentity { node_id: node.node_id, start, cluster_id };
+    let log = Log::open(node.files.clone(), &node.data_dir, node.log.clone())?;
+    restore_groups(&identity, &mut &backup[..], &log, &node.files, &node.data_dir, &mut |_| {})?;
+    Ok(())
+}
+
+/// The position after which the logs of all groups continue.
+fn choose_start(
+    groups: &[VerifiedGroup],
+    generation: Option<u8>,
+    unix_ms: u64,
+) -> Result<Position, VerifyError> {
+    let ends = groups.iter().map(|it| (it.part.generation, it.part.at.index, it.part.group));
+    let (found, index, group) = ends.max().unwrap_or_default();
+    let last = Position::new(found, index, u16::MAX);
+    let dated = last.and_then(|last| Position::after_restore(last, unix_ms));
+    let start = match generation {
+        Some(asked) if asked > found => dated.and_then(|it| Position::new(asked, it.index(), 0)),
+        Some(_) => None,
+        None => dated,
+    };
+    let asked = generation.unwrap_or(found.saturating_add(1));
+    start.ok_or(VerifyError::Group {
+        group,
+        source: ImportError::Generation { found, asked }.into(),
+    })
 }
 
 /// Whether a restore into `dir` is running or was interrupted.
@@ -217,7 +283,7 @@ fn remove_marker(dir: &Path) -> io::Result<()> {
 /// The values that a restored cluster does not take from the backup.
 struct ClusterIdentity {
     node_id: NodeId,
-    generation: u8,
+    start: Position,
     cluster_id: [u8; 16],
 }
 
@@ -226,7 +292,7 @@ impl ClusterIdentity {
         let voters = BTreeSet::from([self.node_id]);
         let membership = Membership::new_with_defaults(vec![voters], []);
         Restoration {
-            generation: self.generation,
+            generation: self.start.generation(),
             membership: encode_membership(&membership),
             cluster_id: self.cluster_id,
         }
@@ -236,17 +302,18 @@ impl ClusterIdentity {
 fn restore_groups(
     identity: &ClusterIdentity,
     input: &mut dyn Read,
+    log: &Log,
+    files: &Arc<dyn Files>,
     dir: &Path,
     on_progress: &mut dyn FnMut(u64),
 ) -> Result<Manifest, RestoreError> {
-    let files: Arc<dyn Files> = Arc::new(RealFiles);
-    let log = Log::open(files.clone(), dir, LogOptions::default())?;
+    let index = identity.start.index();
     let mut backup = BackupReader::new(input).map_err(VerifyError::from)?;
     while let Some(mut reader) = backup.next_part().map_err(VerifyError::from)? {
         let part = reader.part();
         let options = ShardOptions::default();
         let shard = Shard::open(log.clone(), files.clone(), dir, part.group, options)?;
-        let restored = shard.restore(&mut reader, &identity.to_restoration());
+        let restored = shard.restore_at(&mut reader, &identity.to_restoration(), index);
         if let Some(failure) = reader.take_failure() {
             return Err(VerifyError::from(failure).into());
         }
@@ -257,7 +324,7 @@ fn restore_groups(
         let vote = RaftVote::new(part.at.term, identity.node_id);
         let vote = Record::Vote { group: part.group, bytes: encode_vote(&vote) };
         // The log starts after the checkpoint, as it does after the installation of a snapshot.
-        let purge = Record::Purge { group: part.group, upto: part.at };
+        let purge = Record::Purge { group: part.group, upto: LogId::new(part.at.term, index) };
         log.append_wait(vec![vote, purge])?;
     }
     let manifest = backup.manifest().clone();

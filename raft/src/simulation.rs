@@ -18,6 +18,7 @@ pub(crate) use watch::OrderedWatch;
 
 pub use crate::deprecated::simulation::*;
 pub use crate::openraft::runtime::RaftRuntime as SimRuntime;
+pub use crate::restore::restore_node;
 
 thread_local! {
     /// The state of the random number generator, while this thread runs a simulation.

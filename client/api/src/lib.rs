@@ -8,6 +8,7 @@
 pub mod back_end_copy;
 mod deprecated;
 pub mod direct_receipt;
+pub mod file_storage;
 pub mod files;
 pub mod frame;
 pub mod franking;

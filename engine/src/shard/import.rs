@@ -14,9 +14,8 @@ use bytes::Bytes;
 
 use super::{CheckpointError, ImportError, Shard, export};
 use crate::{
-    CheckpointMeta, GroupId, LogId, ShardStats,
+    CheckpointMeta, GroupId, LogId, Position, ShardStats, ValueStats,
     codec::ByteReader,
-    limits::GENERATION_MAX,
     state::{GroupHeader, MessageLocation, ReplicatedState, StateSnapshot},
     storage::{
         sections::SectionReader,
@@ -48,8 +47,8 @@ impl ExportHeader {
 /// What changes in the state of a backup when it is restored into a new cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restoration {
-    /// The generation of all new positions. It must exceed the backup's generation, so that new
-    /// positions are higher than any in the old cluster.
+    /// The generation of all new positions. For [`Shard::restore`] it must exceed the backup's
+    /// generation, so that new positions are higher than any in the old cluster.
     pub generation: u8,
     /// The new voters and learners of the group, encoded like the payload of a membership entry.
     pub membership: Bytes,
@@ -93,9 +92,21 @@ impl Shard {
         group: GroupId,
         input: &mut dyn Read,
     ) -> Result<(ExportHeader, ShardStats), ImportError> {
+        Self::verify_export_with_values(group, input).map(|(header, stats, _)| (header, stats))
+    }
+
+    /// Like [`Self::verify_export`], and also counts the values.
+    ///
+    /// # Errors
+    /// See [`ImportError`].
+    pub fn verify_export_with_values(
+        group: GroupId,
+        input: &mut dyn Read,
+    ) -> Result<(ExportHeader, ShardStats, ValueStats), ImportError> {
         let state =
             reader::read_state(group, input, |_| Ok(()), |_, _, _| Ok(MessageLocation::Expired))?;
-        Ok((ExportHeader::from_group_header(&state.header()), state.stats()))
+        let values = state.values.table.lock().stats;
+        Ok((ExportHeader::from_group_header(&state.header()), state.stats(), values))
     }
 
     /// Replaces the whole state with an export of the same group and makes the new state durable.
@@ -139,6 +150,12 @@ impl Shard {
         self.imports.load(Ordering::Relaxed)
     }
 
+    /// No position that the shard has assigned is higher.
+    #[must_use]
+    pub fn last_position(&self) -> Position {
+        Position::clamped(self.state.load().header().last_position())
+    }
+
     /// Restores a backup into a group that has not applied any entry. The restored state gets a new
     /// generation and membership, and is made durable. The names of gateway and chat processes
     /// remain registered, but all their incarnations have ended. The nodes of the old cluster are
@@ -151,17 +168,46 @@ impl Shard {
         input: &mut dyn Read,
         restoration: &Restoration,
     ) -> Result<(), ImportError> {
+        self.restore_with(input, restoration, None)
+    }
+
+    /// Like [`Self::restore`], but the log continues after `index` and not after the backup's last
+    /// entry. The generation may stay the same if the index is higher. [`Position::after_restore`]
+    /// chooses both.
+    ///
+    /// # Errors
+    /// See [`ImportError`], which also says which state is in use after an error.
+    pub fn restore_at(
+        &self,
+        input: &mut dyn Read,
+        restoration: &Restoration,
+        index: u64,
+    ) -> Result<(), ImportError> {
+        self.restore_with(input, restoration, Some(index))
+    }
+
+    fn restore_with(
+        &self,
+        input: &mut dyn Read,
+        restoration: &Restoration,
+        index: Option<u64>,
+    ) -> Result<(), ImportError> {
         let _guard = self.checkpoint_lock.lock();
         if let Some(applied) = self.applied() {
             return Err(ImportError::Behind { at: None, applied });
         }
         let Restoration { generation, membership, cluster_id } = restoration;
         self.import_with(self.group, input, |state| {
-            let found = state.header().generation;
-            if *generation <= found || *generation > GENERATION_MAX {
-                return Err(ImportError::Generation { found, asked: *generation });
+            let header = state.header();
+            let index = index.unwrap_or(header.applied.ok_or(CheckpointError::Empty)?.index);
+            let start = Position::new(*generation, index, 0);
+            if start.is_none_or(|it| it.get() <= header.last_position()) {
+                return Err(ImportError::Generation {
+                    found: header.generation,
+                    asked: *generation,
+                });
             }
-            state.reset_after_restore(*generation, membership.clone(), *cluster_id);
+            state.reset_after_restore(*generation, index, membership.clone(), *cluster_id);
             Ok(())
         })
     }

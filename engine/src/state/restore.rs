@@ -11,6 +11,11 @@ use super::{
     user_map::BulkLoader,
     users::{DeviceRecord, MessageLocation, QueuedMessage, UserRecord},
 };
+use crate::{LogId, ValueKey, planted};
+
+/// The values in this namespace say which cluster owns the storage of files. A restored copy must
+/// not inherit them.
+const STORAGE_NAMESPACE: &[u8] = b"switchboard.storage";
 
 impl ReplicatedState {
     /// Returns a loader that adds users in the order of a checkpoint, bucket by bucket.
@@ -32,16 +37,23 @@ impl ReplicatedState {
         *self.meta.get_mut() = Arc::new(meta);
     }
 
-    /// Gives a restored state a new generation, membership and cluster id. The last applied log id
-    /// stays, so the new log continues after it.
+    /// Gives a restored state a new generation, membership and cluster id. The new log continues
+    /// after `index`, in the term of the backup.
     pub(crate) fn reset_after_restore(
         &self,
         generation: u8,
+        index: u64,
         membership: Bytes,
         cluster_id: [u8; 16],
     ) {
+        if let Ok(namespace) = ValueKey::new(b"", STORAGE_NAMESPACE, b"")
+            && !planted::COPY_OWNS_FILES.is_planted()
+        {
+            self.values.table.lock().remove_namespace(&namespace);
+        }
         let mut header = self.header.write();
         header.generation = generation;
+        header.applied = header.applied.map(|at| LogId::new(at.term, index));
         header.hand_over.take_if(|it| it.is_move());
         header.membership = header.applied.map(|at| (at, membership));
         let mut meta = self.meta.write();

@@ -9,9 +9,8 @@ use bytes::Bytes;
 
 use super::{Options, Store, StoreError, StoreRestoreError, open_shard, refused_error};
 use crate::{
-    Command, CommandStatus, Erase, EraseReply, ExportError, Reply, Restoration, Shard, Sweep,
-    limits::SWEEP_SESSIONS_MAX,
-    log::{AppendError, Space},
+Command, CommandStatus, Erase, EraseReply, ExportError, ExportHeader, ImportError, Position,
+Reply, Restoration, Shard, Sweep, limits::SWEEP_SESSIONS_MAX, log::{AppendError, Space},
 };
 
 impl Store {
@@ -75,21 +74,27 @@ impl Store {
     }
 
     /// Creates a store from a backup, in a directory that has none. New versions, epochs and seqs are
-    /// higher than all of the store that was backed up.
+    /// higher than all of the store that was backed up, and of the stores that were restored before.
+    /// [`Position::after_restore`] has the conditions.
     pub fn restore(
         dir: impl AsRef<Path>,
         options: Options,
         mut backup: impl Read + Seek,
     ) -> Result<Self, StoreRestoreError> {
         let start = backup.stream_position()?;
-        let generation = Shard::read_export_header(&mut backup)?.generation.saturating_add(1);
+        let ExportHeader { generation, at, .. } = Shard::read_export_header(&mut backup)?;
+        let last = Position::new(generation, at.map_or(0, |it| it.index), u16::MAX);
+        let next = last.and_then(|it| Position::after_restore(it, options.clock.unix_ms()));
+        let asked = generation.saturating_add(1);
+        let next = next.ok_or(ImportError::Generation { found: generation, asked })?;
         backup.seek(std::io::SeekFrom::Start(start))?;
         let (log, shard) = open_shard(dir.as_ref(), &options)?;
         if shard.applied().is_some() {
             return Err(StoreRestoreError::NotEmpty(dir.as_ref().to_owned()));
         }
+        let generation = next.generation();
         let restoration = Restoration { generation, membership: Bytes::new(), cluster_id: [0; 16] };
-        shard.restore(&mut backup, &restoration)?;
+        shard.restore_at(&mut backup, &restoration, next.index())?;
         drop((log, shard));
         Ok(Self::open(dir, options)?)
     }

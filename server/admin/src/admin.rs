@@ -66,7 +66,7 @@ impl Admin {
         let probes = Probes::new(replicas, peers);
         let comparison = ReplicaComparison::new(replicas, leaders, forwarder);
         let mailbox_search = MailboxSearch::new(replicas);
-        let backups = Backups::new(replicas, &read_points, shutdown);
+        let backups = Backups::new(replicas, &node.values, &read_points, shutdown);
         let cells = CellCommands::new(replicas, &read_points);
         let upgrades = Upgrades::new(replicas, forwarder, &read_points, &statuses);
         let api_keys = ApiKeys::new(replicas, forwarder);

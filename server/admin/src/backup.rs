@@ -10,6 +10,8 @@
 //! is exported, no checkpoint of it can be made. So a client that reads too slowly is disconnected,
 //! and a node serves one backup at a time.
 
+mod note;
+
 use std::{
     io::{self, Write},
     sync::Arc,
@@ -18,7 +20,7 @@ use std::{
 use bytes::BytesMut;
 use switchboard_api::v1::{self, backup_response::Content};
 use switchboard_engine::{GroupId, META_GROUP, Shard, ShardRange};
-use switchboard_node::{Replicas, ResponseStream, StreamSender};
+use switchboard_node::{Replicas, ResponseStream, StreamSender, Values};
 use switchboard_process::Shutdown;
 use switchboard_raft::Group;
 use tokio::{
@@ -28,11 +30,13 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
+use self::note::BackupNote;
 use crate::{cluster::read_points::ReadPoints, errors, limits};
 
 /// Exports and verifies the replicas on this node.
 pub(crate) struct Backups {
     replicas: Arc<Replicas>,
+    values: Arc<Values>,
     read_points: Arc<ReadPoints>,
     shutdown: Shutdown,
     /// Limits the number of concurrent backups and verifications.
@@ -42,11 +46,13 @@ pub(crate) struct Backups {
 impl Backups {
     pub(crate) fn new(
         replicas: &Arc<Replicas>,
+        values: &Arc<Values>,
         read_points: &Arc<ReadPoints>,
         shutdown: &Shutdown,
     ) -> Arc<Self> {
         Arc::new(Self {
             replicas: replicas.clone(),
+            values: values.clone(),
             read_points: read_points.clone(),
             shutdown: shutdown.clone(),
             permits: Arc::new(Semaphore::new(limits::BACKUPS_MAX)),
@@ -95,12 +101,14 @@ impl Backups {
         };
         let first = v1::BackupResponse { content: Some(Content::Manifest(manifest)) };
         messages.send(Ok(first)).await.map_err(|_| errors::shutting_down())?;
+        let mut note = BackupNote::new(&self.replicas, &self.values);
         for group in groups {
+            let warning = note.renew().await.unwrap_or_default();
             self.read_points.catch_up_with_leader(&group).await?;
             let id = group.id();
             let (shard, export) = (group.shard().clone(), GroupExport::new(id, messages.clone()));
             let exported = tokio::task::spawn_blocking(move || export.run(&shard)).await;
-            let end = exported.map_err(|error| errors::internal(error.to_string()))?.map_err(
+            let bytes = exported.map_err(|error| errors::internal(error.to_string()))?.map_err(
                 |error| {
                     tracing::warn!(group = id, %error, "group not backed up");
                     errors::backup_failed(id, &error)
@@ -114,6 +122,8 @@ impl Backups {
             if self.all_groups() != all_groups || group.shard().range() == ShardRange::NONE {
                 return Err(errors::cell_busy());
             }
+            let end = Content::End(v1::backup_response::PartEnd { bytes, warning });
+            let end = v1::BackupResponse { content: Some(end) };
             messages.send(Ok(end)).await.map_err(|_| errors::shutting_down())?;
         }
         Ok(())
@@ -220,14 +230,11 @@ impl GroupExport {
         Self { group, messages, runtime: Handle::current(), chunk: BytesMut::new(), bytes: 0 }
     }
 
-    /// Returns the message that ends the part, without sending it.
-    fn run(mut self, shard: &Shard) -> io::Result<v1::BackupResponse> {
+    /// Returns the number of bytes sent.
+    fn run(mut self, shard: &Shard) -> io::Result<u64> {
         shard.export(&mut self).map_err(io::Error::other)?;
         self.send_chunk()?;
-        let bytes = self.bytes;
-        Ok(v1::BackupResponse {
-            content: Some(Content::End(v1::backup_response::PartEnd { bytes })),
-        })
+        Ok(self.bytes)
     }
 
     /// Sends the buffered bytes as a chunk. Before the first chunk, sends the log id from the

@@ -79,6 +79,8 @@ pub const BACKUP_CHUNKS_AHEAD_MAX: usize = 4;
 /// A backup is aborted if its client reads nothing for this time, because a running export blocks
 /// the shard's checkpoints.
 pub const BACKUP_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a running backup renews its note for the gateways. They allow for five minutes.
+pub const BACKUP_NOTE_INTERVAL: Duration = Duration::from_secs(60);
 /// Maximum number of concurrent probes on one node. Two would distort each other's results.
 pub const PROBES_MAX: usize = 1;
 /// Default number of syncs in a probe.

@@ -6,16 +6,19 @@
 //! ```
 //! A file exists while the store has its record, or while a backup index lists it. Records and
 //! indexes are values, so erasing a user removes them, and records expire. The sweep then deletes
-//! the chunks.
+//! the chunks, once no recent backup of the store refers to them.
 
 mod backups;
 mod chunks;
+mod deletion;
 mod directory;
 mod name;
 mod ownership;
 mod records;
 mod s3;
 mod sweep;
+#[cfg(test)]
+mod tests;
 
 use std::{
     io::{self, ErrorKind},
@@ -37,6 +40,8 @@ pub(crate) struct FileService {
     records: FileRecords,
     chunks: ChunkStore,
     retention: Duration,
+    /// How long a backup of the store keeps its files.
+    backup_life: Duration,
     slots: PerLane<Semaphore>,
 }
 
@@ -50,6 +55,7 @@ impl FileService {
             },
             chunks: ChunkStore::new(config)?,
             retention: Duration::from_secs(86_400) * config.retention_days,
+            backup_life: Duration::from_secs(86_400) * config.backup_days,
             slots: PerLane::new(|_| Semaphore::new(FILE_REQUESTS_IN_FLIGHT_MAX)),
         })
     }
@@ -93,7 +99,7 @@ impl FileService {
             (Operation::Delete, false) => {
                 let name = own?;
                 self.records.delete(&name).await?;
-                self.chunks.delete(&name).await?;
+                self.discard(&[name]).await?;
             }
         }
         Ok(response)
@@ -109,17 +115,18 @@ impl FileService {
             Some(known) if known == bytes => {}
             Some(_) => return Err(FileRequestError::Invalid("the file exists with another size")),
         }
-        // Resuming an upload restarts the retention period.
-        self.records.admit(name, bytes, self.retention).await?;
         let mut durable = vec![0; bytes.div_ceil(SEALED_CHUNK_BYTES as u64) as usize];
         let stored = self.chunks.list_chunks(name).await?;
-        if stored.iter().all(|index| *index < durable.len()) {
+        if stored.is_empty() {
+            self.note_upload(name).await?;
+        } else if stored.iter().all(|index| *index < durable.len()) {
             stored.into_iter().for_each(|index| durable[index] = 1);
-        } else {
-            // These chunks belong to a larger, expired file with the same id. No quota counts them,
-            // so delete them.
-            self.chunks.delete(name).await?;
+        } else if !self.discard(std::slice::from_ref(name)).await? {
+            // The chunks belong to a larger file with the same id, and no quota counts them.
+            return Err(FileRequestError::Invalid("the id belongs to a deleted file"));
         }
+        // Resuming an upload restarts the retention period.
+        self.records.admit(name, bytes, self.retention).await?;
         Ok(durable.into())
     }
 

@@ -139,6 +139,13 @@ pub(crate) const FILE_QUOTA_BYTES_MIN: u64 = 256 * 1024;
 pub(crate) const UNLISTED_PART_LIFE: Duration = Duration::from_secs(86_400);
 /// How long a reservation of quota lasts if the gateway dies before it admits the file.
 pub(crate) const FILE_RESERVATION_LIFE: Duration = Duration::from_secs(300);
+/// How long the age of a file is known. An older file counts as part of every backup.
+pub(crate) const UPLOAD_NOTE_LIFE: Duration = Duration::from_secs(86_400);
+/// A shard is exported at most this long after the store has noted the backup. The store renews its
+/// note once a minute.
+pub(crate) const BACKUP_NOTE_LAG_MAX: Duration = Duration::from_secs(300);
+/// How long a deletion by a device waits for other cells. Then it leaves the chunks to the sweep.
+pub(crate) const FILE_DELETION_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Records of files in one request to the store.
 pub(crate) const FILE_RECORDS_PER_CALL_MAX: usize = 1_024;
 pub(crate) const S3_TIMEOUT: Duration = Duration::from_secs(30);

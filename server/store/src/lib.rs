@@ -26,5 +26,6 @@ pub use switchboard_node::{
 };
 /// For verifying and restoring backups without a running store.
 pub use switchboard_raft::{
-    RestoreError, RestoreOptions, RestoredCluster, VerifiedGroup, VerifyError, restore, verify,
+    RestoreError, RestoreOptions, RestoredCluster, ValueCounts, VerifiedGroup, VerifyError,
+    restore, restore_with_values, verify, verify_with_values,
 };

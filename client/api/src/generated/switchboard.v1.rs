@@ -3727,6 +3727,9 @@ pub struct ShardStatus {
     /// Log time of the last applied entry, Unix milliseconds.
     #[prost(uint64, tag = "14")]
     pub log_time_ms: u64,
+    /// In all namespaces. Expired values count until they are freed.
+    #[prost(uint64, tag = "18")]
+    pub values: u64,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StatusResponse {
@@ -3853,6 +3856,8 @@ pub mod list_shards_response {
         /// The Raft group, as named in backups and logs. 0 stands for `shard + 1`.
         #[prost(uint32, tag = "7")]
         pub group: u32,
+        #[prost(uint64, tag = "8")]
+        pub values: u64,
     }
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4017,10 +4022,13 @@ pub mod backup_response {
         #[prost(uint32, tag = "4")]
         pub generation: u32,
     }
-    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct PartEnd {
         #[prost(uint64, tag = "1")]
         pub bytes: u64,
+        /// If not empty: why the backup, though whole, may lose the files that it refers to.
+        #[prost(string, tag = "2")]
+        pub warning: ::prost::alloc::string::String,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Content {

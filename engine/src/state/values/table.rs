@@ -138,6 +138,14 @@ impl ValueTable {
         records.into_iter().map(remove).sum()
     }
 
+    /// Removes the values of a namespace without a user, which lie in all buckets.
+    pub(crate) fn remove_namespace(&mut self, namespace: &ValueKey) {
+        let records = (0..VALUE_BUCKETS).flat_map(|bucket| self.range(bucket, namespace, None));
+        for key in records.map(ValueRecord::key).collect::<Vec<_>>() {
+            self.remove(&key, ValueChange::Deleted);
+        }
+    }
+
     /// Removes the values outside of `own` from a bucket. Returns how many records it had.
     pub(crate) fn trim_bucket(&mut self, bucket: usize, own: ShardRange) -> usize {
         let slots = self.buckets.get(bucket).into_iter().flat_map(ValueBucket::slots);

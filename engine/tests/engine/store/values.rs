@@ -127,3 +127,24 @@ fn a_gateway_and_a_user_are_removed_and_a_backup_brings_them_back() {
     assert_eq!(*restored.values().of_user("bob").get("photo").unwrap().unwrap(), [5; 9_000]);
     assert_eq!(fetch_bodies(&restored, &bob), ["hello"]);
 }
+
+#[test]
+fn versions_rise_in_any_order_of_restored_backups() {
+    let (mut store, clock) = start();
+    let (mut backups, mut highest) = (Vec::new(), 0);
+    // The log index begins again after a year, in a higher generation.
+    let year = 365 * 86_400 * SECOND;
+    let lives = [(0, SECOND), (1, SECOND), (0, SECOND), (2, year), (0, SECOND), (0, SECOND)];
+    for (life, (next_backup, length)) in (0..).zip(lives) {
+        let version = store.put("large", [life; 9_000], None).unwrap();
+        assert!(version > highest, "life {life}: {version} after {highest}");
+        let mut backup = Vec::new();
+        store.back_up(&mut backup).unwrap();
+        backups.push(backup);
+        highest = store.put("lost", "v", None).unwrap();
+        clock.advance(length);
+        let options = options(&SimFiles::new(life.into()), &clock);
+        store = Store::restore("/store", options, Cursor::new(&backups[next_backup])).unwrap();
+        assert_eq!(*store.get("large").unwrap().unwrap(), [next_backup as u8; 9_000]);
+    }
+}

@@ -100,7 +100,7 @@ impl NodeProcess {
         error.filter(|_| !self.disk.is_down())
     }
 
-    fn options(&self) -> NodeOptions {
+    pub fn options(&self) -> NodeOptions {
         let mut options = NodeOptions::new(DATA_DIR, self.id, format!("node-{}", self.id));
         options.files = Arc::new(self.disk.clone());
         options.clock = Arc::new(self.clock.clone());

@@ -35,6 +35,7 @@ mod fault_injection;
 mod message_delivery;
 mod old_disk;
 mod phases;
+mod restores;
 mod slow_links;
 mod splits;
 mod values;

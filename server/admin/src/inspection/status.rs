@@ -73,7 +73,9 @@ impl NodeStatuses {
     pub fn status(&self) -> v1::StatusResponse {
         let shards = self.replicas.local_shards().into_iter().map(|(shard, group)| {
             let (raft, mut state) = (group.status(), group.shard().stats());
+            let mut values = group.shard().value_stats().values;
             if self.replicas.shares_replica(shard, &group) {
+                values = 0;
                 (state.users, state.sessions, state.messages, state.message_bytes) = (0, 0, 0, 0);
             }
             v1::ShardStatus {
@@ -91,6 +93,7 @@ impl NodeStatuses {
                 message_bytes: state.message_bytes,
                 dedup_horizon_ms: state.dedup_horizon_ms,
                 log_time_ms: state.log_time_ms,
+                values,
             }
         });
         let shards = shards.collect();
@@ -262,6 +265,7 @@ impl NodeStatuses {
                 term: status.map_or(0, |status| status.term),
                 messages: status.map_or(0, |status| status.messages),
                 sessions: status.map_or(0, |status| status.sessions),
+                values: status.map_or(0, |status| status.values),
                 replicas,
             }
         });

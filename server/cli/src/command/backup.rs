@@ -1,5 +1,6 @@
-//! `backup create|verify|restore`
+//! `backup create|verify|restore|claim-files`
 
+mod claim_files;
 mod collect;
 mod create;
 mod restore;
@@ -20,7 +21,7 @@ use switchboard_output::{
     format::{format_id, format_with_causes},
     object, progress_style, row, table,
 };
-use switchboard_store::VerifiedGroup;
+use switchboard_store::{ValueCounts, VerifiedGroup};
 
 use super::block_on;
 
@@ -37,6 +38,7 @@ pub(crate) enum BackupCommand {
     Create(create::BackupCreateArgs),
     Verify(BackupVerifyArgs),
     Restore(restore::BackupRestoreArgs),
+    ClaimFiles(claim_files::BackupClaimFilesArgs),
 }
 
 impl BackupCommand {
@@ -45,6 +47,7 @@ impl BackupCommand {
             BackupCommand::Create(create) => block_on(create.run(output)),
             BackupCommand::Verify(verify) => verify.run(output),
             BackupCommand::Restore(restore) => restore.run(output),
+            BackupCommand::ClaimFiles(claim) => block_on(claim.run(output)),
         }
     }
 }
@@ -55,13 +58,17 @@ fn format_group(group: u32) -> String {
 }
 
 /// Formats the groups of a backup both as JSON objects and as a table.
-fn describe_groups(groups: &[VerifiedGroup]) -> (Vec<impl Serialize + use<>>, Table) {
-    let mut table = table(["group", "index", "generation", "users", "messages"]);
+fn describe_groups(
+    groups: &[VerifiedGroup],
+    values: &ValueCounts,
+) -> (Vec<impl Serialize + use<>>, Table) {
+    let mut table = table(["group", "index", "generation", "users", "messages", "values"]);
     let describe = |VerifiedGroup { part, stats }: &VerifiedGroup| {
         let (group, index, generation) = (part.group, part.at.index, part.generation);
         let (users, messages) = (stats.users, stats.messages);
-        table.add_row(row![format_group(group), index, generation, users, messages]);
-        object! { group, index, generation, users, messages }
+        let values = values.get(&group).copied().unwrap_or_default();
+        table.add_row(row![format_group(group), index, generation, users, messages, values]);
+        object! { group, index, generation, users, messages, values }
     };
     (groups.iter().map(describe).collect(), table)
 }
@@ -110,20 +117,21 @@ impl BackupVerifyArgs {
         let bar = new_progress_bar(Some(0)).with_message("verifying");
         let mut input =
             open_backup(&self.file, &bar).context(format_args!("cannot open {file}"))?;
-        let verified = switchboard_store::verify(&mut input, |_| {});
+        let verified = switchboard_store::verify_with_values(&mut input, |_| {});
         bar.finish_and_clear();
-        let (manifest, parts) = verified.map_err(|error| {
+        let (manifest, parts, values) = verified.map_err(|error| {
             let error = format_with_causes(&error);
             CommandError::new(format!("{file} is not a valid backup: {error}"))
                 .with_help("use another backup; no part of this one can be restored")
         })?;
-        let (groups, table) = describe_groups(&parts);
+        let (groups, table) = describe_groups(&parts, &values);
         let backup = object! {
             cluster_id: format_id(&manifest.cluster_id),
             shards: manifest.shards,
             created_at_ms: manifest.created_at_ms,
             made_by: manifest.made_by,
             messages: count_messages(&parts),
+            values: values.values().sum::<u64>(),
             groups,
         };
         output.print(&backup, |_| table)

@@ -31,6 +31,9 @@ settings! {
         /// How long an attachment is kept, days; 31 to 3,650. A message waits for 30 days, and is
         /// then repeated once.
         pub retention_days: u32 = 62,
+        /// How long the files that a backup of the store refers to are kept after that backup, days;
+        /// 0 to 365. No device can read a file that is only kept for a backup.
+        pub backup_days: u32 = 7,
         /// How often files that have expired or whose user was erased are deleted, ms; 100 to
         /// 604,800,000. They cannot be read meanwhile.
         pub sweep_ms: u64 = 3_600_000,
@@ -40,6 +43,7 @@ settings! {
 impl AttachmentsConfig {
     pub(super) fn validate(&self, insecure: bool, faults: &mut Faults) {
         faults.check_range("attachments.retention_days", self.retention_days, 31, 3_650);
+        faults.check_range("attachments.backup_days", self.backup_days, 0, 365);
         faults.check_range("attachments.sweep_ms", self.sweep_ms, 100, 604_800_000);
         if let Some(url) = &self.s3_url {
             faults.check_url("attachments.s3_url", url, insecure);

@@ -86,10 +86,11 @@ impl FileService {
             let is_replaced = self.load_index(user).await?.1 != version;
             return Err(if is_replaced { Outcome::Conflict.into() } else { error.into() });
         }
-        for name in old.parts_not_in(&new, user) {
-            self.records.delete(&name).await?;
-            self.chunks.delete(&name).await?;
+        let replaced = old.parts_not_in(&new, user);
+        for name in &replaced {
+            self.records.delete(name).await?;
         }
+        self.discard(&replaced).await?;
         Ok(FileResponse::default())
     }
 
@@ -109,6 +110,9 @@ impl FileService {
     ) -> Result<(), FileRequestError> {
         let bytes = data.len() as u64;
         self.records.reserve(name, bytes).await?;
+        if self.chunks.list_chunks(name).await?.is_empty() {
+            self.note_upload(name).await?;
+        }
         self.chunks.write(name, 0, data).await?;
         self.records.admit(name, bytes, UNLISTED_PART_LIFE).await
     }

@@ -94,11 +94,13 @@ impl ChunkStore {
     }
 
     pub(super) async fn delete(&self, name: &FileName) -> io::Result<()> {
+        self.delete_folder(&name.folder()).await
+    }
+
+    pub(super) async fn delete_folder(&self, folder: &str) -> io::Result<()> {
         match self {
-            Self::Directory { root, .. } => {
-                on_disk(root.join(name.folder()), directory::delete).await
-            }
-            Self::S3(bucket) => bucket.delete(&name.folder()).await,
+            Self::Directory { root, .. } => on_disk(root.join(folder), directory::delete).await,
+            Self::S3(bucket) => bucket.delete(folder).await,
         }
     }
 }

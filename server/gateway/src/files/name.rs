@@ -19,7 +19,7 @@ impl FileName {
         Ok(Self { owner, id, is_backup })
     }
 
-    fn kind(&self) -> &'static str {
+    pub(super) fn kind(&self) -> &'static str {
         if self.is_backup { "backup" } else { "attachment" }
     }
 
@@ -43,7 +43,7 @@ impl FileName {
     }
 }
 
-fn format_hex(bytes: &[u8]) -> String {
+pub(super) fn format_hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 

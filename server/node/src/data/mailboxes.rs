@@ -76,9 +76,7 @@ impl Mailboxes {
         // Clients learn a position only after a leader has applied it. After the barrier, this
         // leader has applied what all earlier leaders had applied. So a position beyond its last
         // applied entry is invalid.
-        let min_position = Position::clamped(request.min_position);
-        let applied = group.shard().applied().map_or(0, |log_id| log_id.index);
-        if min_position.index() > applied {
+        if Position::clamped(request.min_position) > group.shard().last_position() {
             check_owner(&group, &device.user)?;
             return Err(errors::unknown_position(request.min_position));
         }

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use switchboard_api::v1::{self, ItemStatus, backup_response::Content, register_request::Kind};
-use switchboard_engine::LogId;
 use switchboard_engine::backup::{BackupWriter, Manifest, Part};
+use switchboard_engine::{LogId, Position};
 use switchboard_store::{RestoreError, RestoreOptions, restore, verify};
 
 use crate::harness::{TestStore, assert_status, config, device, message, start};
@@ -106,7 +106,7 @@ async fn a_backup_under_load_restores_every_message() {
     let (_, parts) = verify(&mut &bytes[..], |_| {}).expect("sound");
     assert_eq!(parts.len(), 5);
     let data = dir.path().join("new");
-    assert_eq!(restore_into(&bytes, &data).expect("restored").generation, 1);
+    let generation = restore_into(&bytes, &data).expect("restored").generation;
     let refused = restore_into(&bytes, &data);
     assert!(matches!(refused, Err(RestoreError::NotEmpty { .. })), "{refused:?}");
 
@@ -120,6 +120,7 @@ async fn a_backup_under_load_restores_every_message() {
     assert!(again.0 == gateway.0 && again.1 > later.1, "{again:?} after {later:?}");
     let next = store.enqueue(message("alice", "user-0", 8_888_888, b"next")).await;
     assert!(next.stored[0].seq > last_seq);
+    assert_eq!(Position::clamped(next.stored[0].seq).generation(), generation);
     // Duplicates of restored messages are detected.
     let repeated = store.enqueue(message("alice", "user-0", 0, b"body 0")).await;
     assert_status(repeated.status, ItemStatus::Duplicate);
@@ -128,6 +129,53 @@ async fn a_backup_under_load_restores_every_message() {
     let mut store = start(&data).await;
     assert_eq!(store.fetch(device("user-0", 1)).await.messages.len(), 6);
     store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn positions_rise_and_devices_notice_each_restore_in_any_order_of_backups() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = start(&dir.path().join("first")).await;
+    let (mut backups, mut highest, mut generations) = (Vec::new(), 0, Vec::new());
+    for (life, next_backup) in [0, 1, 0, 2, 0].into_iter().enumerate() {
+        let gateway = store.register("gateway-1", Kind::Gateway).await;
+        let claimed = store.claim(gateway, device("bob", 1), 1).await;
+        assert!(claimed.epoch > highest, "life {life}: {} after {highest}", claimed.epoch);
+        let generation = claimed.mailbox_history.expect("the format has it").generation;
+        assert!(!generations.contains(&generation), "{generation} after {generations:?}");
+        generations.push(generation);
+        let request = v1::FetchRequest {
+            device: Some(device("bob", 1)),
+            min_position: highest,
+            ..<_>::default()
+        };
+        store.mailboxes.fetch(request).await.expect("an earlier position is known");
+
+        backups.push(back_up(&mut store).await);
+        highest = store.enqueue(message("alice", "bob", life as u64, b"lost")).await.stored[0].seq;
+        store.server.shutdown().await;
+        let data = dir.path().join(life.to_string());
+        restore_into(&backups[next_backup], &data).expect("restored");
+        store = start(&data).await;
+    }
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_named_generation_is_used_if_it_is_above_that_of_the_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = start(&dir.path().join("old")).await;
+    let bytes = back_up(&mut store).await;
+    store.server.shutdown().await;
+    let data_dir = dir.path().join("new");
+    let restore_with = |generation| {
+        let options = RestoreOptions { data_dir: data_dir.clone(), node_id: 1, generation };
+        restore(|| Ok(Box::new(std::io::Cursor::new(bytes.clone()))), &options, |_| {})
+    };
+    for generation in [0, 128] {
+        let refused = restore_with(Some(generation)).unwrap_err().to_string();
+        assert!(refused.contains("invalid generation") && !data_dir.exists(), "{refused}");
+    }
+    assert_eq!(restore_with(Some(2)).expect("restored").generation, 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]

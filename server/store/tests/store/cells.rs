@@ -191,7 +191,7 @@ async fn a_restored_cell_serves_only_what_it_owns_today() {
     wait_until("the split has spread", async || list(&lost).await.cells[1].shards == [2, 3, 6, 7])
         .await;
 
-    restore_into(&backup, &dir.path().join("b")).unwrap();
+    let generation = restore_into(&backup, &dir.path().join("b")).unwrap().generation;
     let mut b = start(dir.path(), "b").await;
     assert!(is_unavailable(&mut b, &leaves).await);
     assert_refused(&b, resume("b", false), "still running").await;
@@ -202,7 +202,7 @@ async fn a_restored_cell_serves_only_what_it_owns_today() {
         assert_eq!(fetch_message_ids(&mut a, user).await, expected, "{user}");
     }
     let seq = single(b.fetch(device(&arrives, 1)).await.messages).seq;
-    assert_eq!(switchboard_engine::Position::clamped(seq).generation(), 1);
+    assert_eq!(switchboard_engine::Position::clamped(seq).generation(), generation);
 
     let mut lost = start(dir.path(), "lost").await;
     wait_until("the old cluster stops serving", async || {
@@ -291,11 +291,12 @@ async fn a_backup_from_before_the_second_cell_needs_its_address_and_never_repeat
     let backup = back_up(&mut a).await;
     join(&a, &b).await;
     move_shard(&a, 1, "b").await;
-    for generation in [1, 2] {
+    let mut generation = 0;
+    for name in ["a-1", "a-2"] {
         a.server.shutdown().await;
-        let name = format!("a-{generation}");
-        restore_into(&backup, &dir.path().join(&name)).unwrap();
-        a = start(dir.path(), &name).await;
+        let restored = restore_into(&backup, &dir.path().join(name)).unwrap();
+        generation = u32::from(restored.generation).max(generation + 1);
+        a = start(dir.path(), name).await;
         assert_refused(&a, resume("a", false), "--cell-store").await;
         let address = address(&b.server, "store-grpc").to_string();
         let request = Change::Resume(Resume { name: "a".into(), address, force: false });

@@ -19,6 +19,7 @@ mod released;
 mod replay_cluster;
 mod replay_kills;
 mod repository;
+mod restores;
 mod saved_files;
 mod scripts;
 mod shutdown;

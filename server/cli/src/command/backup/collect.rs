@@ -191,6 +191,9 @@ impl PartialBackup<'_> {
             }
             (Content::End(end), Some(IncompleteGroup { group, bytes })) if end.bytes == bytes => {
                 writer.end_part()?;
+                if !end.warning.is_empty() {
+                    self.bar.suspend(|| eprintln!("warning: {}", end.warning));
+                }
                 self.missing.remove(&group);
                 let total = self.groups.len();
                 let done = total.saturating_sub(self.missing.len());

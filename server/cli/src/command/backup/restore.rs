@@ -3,25 +3,26 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use switchboard_output::format::{format_id, format_with_causes};
+use switchboard_engine::{Clock as _, SystemClock};
+use switchboard_output::format::{format_id, format_time, format_with_causes};
 use switchboard_output::{CommandError, OutputFormat, object};
 use switchboard_store::RestoreOptions;
 
 use super::{count_messages, describe_groups, new_progress_bar, open_backup};
 
+/// A backup may seem this much newer than the restore without a warning.
+const CLOCK_SKEW_MS_MAX: u64 = 5_000;
+
 /// Create the data directory of a new cluster's first node from a backup
 ///
-/// Verifies the backup first. The directory must be missing or empty. The new cluster has a higher
-/// generation, so that all its positions (epochs and seqs) are above the positions of the old
-/// cluster. Gateways and chats register again.
+/// Verifies the backup first. The directory must be missing or empty. Versions, epochs and seqs
+/// continue above those of the old cluster and of all earlier restores. They come from the date, so
+/// the clock of this machine must be right. Gateways and chats register again. The new cluster
+/// deletes no attachments until `backup claim-files`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard backup restore /backup/monday.sbb --data ./store-data
   switchboard store --data ./store-data --node-id 1 --single
-
-To restore the same backup again after the first restored cluster was in use:
-  switchboard backup restore /backup/monday.sbb --data ./store-data \\
-      --generation 2
 
 To restore a cluster of several nodes, run this command on only one of them.")]
 pub(crate) struct BackupRestoreArgs {
@@ -39,8 +40,8 @@ pub(crate) struct BackupRestoreArgs {
         value_parser = clap::value_parser!(u64).range(1..)
     )]
     node_id: u64,
-    /// Generation of the new cluster; must be higher than the generation of every cluster that has
-    /// used this data [default: the generation of the backup plus 1]
+    /// Generation of the new cluster, if a clock is or was wrong; choose one above that of every
+    /// cluster that has used this data [default: from the date]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=127))]
     generation: Option<u8>,
 }
@@ -60,18 +61,27 @@ impl BackupRestoreArgs {
             bar.set_message(if times_opened == 1 { "verifying" } else { "restoring" });
             open_backup(&self.file, &bar)
         };
-        let restored = switchboard_store::restore(open, &options, |_| {});
+        let restored = switchboard_store::restore_with_values(open, &options, |_| {});
         bar.finish_and_clear();
-        let restored = restored.map_err(|error| {
+        let (restored, values) = restored.map_err(|error| {
             let (file, error) = (self.file.display(), format_with_causes(&error));
             CommandError::new(format!("cannot restore {file}: {error}"))
         })?;
-        let (groups, table) = describe_groups(&restored.groups);
+        let created_at_ms = restored.manifest.created_at_ms;
+        if self.generation.is_none() && SystemClock.unix_ms() + CLOCK_SKEW_MS_MAX < created_at_ms {
+            eprintln!(
+                "warning: the backup is from {}, which is in this machine's future. If its clock is \
+                 wrong, correct it and restore again, or versions may be lower than earlier ones",
+                format_time(created_at_ms)
+            );
+        }
+        let (groups, table) = describe_groups(&restored.groups, &values);
         let (data, node_id, generation) =
             (self.data.display().to_string(), self.node_id, restored.generation);
         let next_step = format!(
             "restored with generation {generation}; start the node with `switchboard store --data \
-             {data} --node-id {node_id} --single`. A cell then needs `switchboard cell resume`"
+             {data} --node-id {node_id} --single`. A cell then needs `switchboard cell resume`. \
+             Unless this is a trial, end with `switchboard backup claim-files`"
         );
         let result = object! {
             data,
@@ -80,6 +90,7 @@ impl BackupRestoreArgs {
             restored_from_cluster_id: format_id(&restored.manifest.cluster_id),
             generation,
             messages: count_messages(&restored.groups),
+            values: values.values().sum::<u64>(),
             groups,
         };
         output.print(&result, |_| format!("{table}\n{next_step}"))

@@ -32,14 +32,16 @@ impl ShardListArgs {
             eprintln!("cannot list moves: {}", CommandError::from(error).message());
             Vec::new()
         });
-        let columns = ["shard", "leader", "term", "messages", "sessions", "replicas", "move"];
+        let columns =
+            ["shard", "leader", "term", "messages", "sessions", "values", "replicas", "move"];
         output.print_list(columns, shards.into_iter().map(|shard| to_json_and_row(shard, &moves)))
     }
 }
 
 /// Formats a shard both as a JSON object and as a table row.
-fn to_json_and_row(listed: Shard, moves: &[v1::MoveInfo]) -> (impl Serialize + use<>, [String; 7]) {
-    let Shard { shard, leader_node_id: leader, term, messages, sessions, replicas, .. } = listed;
+fn to_json_and_row(listed: Shard, moves: &[v1::MoveInfo]) -> (impl Serialize + use<>, [String; 8]) {
+    let Shard { shard, leader_node_id: leader, term, messages, sessions, values, replicas, .. } =
+        listed;
     let mut statuses = moves.iter().map(MoveStatus::from);
     let current_move = statuses.find(|status| status.replica.shard == shard);
     let replica_texts = replicas.iter().map(|replica| match replica.reachable {
@@ -52,6 +54,7 @@ fn to_json_and_row(listed: Shard, moves: &[v1::MoveInfo]) -> (impl Serialize + u
         term,
         messages,
         sessions,
+        values,
         replica_texts.collect::<Vec<_>>().join(", "),
         current_move.as_ref().map_or_else(String::new, describe_move)
     ];
@@ -60,7 +63,9 @@ fn to_json_and_row(listed: Shard, moves: &[v1::MoveInfo]) -> (impl Serialize + u
         object! { node_id, reachable, last_log_index, applied_index }
     };
     let replicas: Vec<_> = replicas.into_iter().map(replica).collect();
-    (object! { shard, leader, term, messages, sessions, replicas, r#move: current_move }, row)
+    let json =
+        object! { shard, leader, term, messages, sessions, values, replicas, r#move: current_move };
+    (json, row)
 }
 
 fn describe_move(status: &MoveStatus) -> String {

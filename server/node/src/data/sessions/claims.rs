@@ -11,7 +11,8 @@ use switchboard_api::{
 use switchboard_engine::{
     Claim, ClaimReply, ClaimWithToken, Command, DeviceId, FORMAT_LISTED_DEVICES,
     FORMAT_PUSH_TOKENS, FORMAT_REVOCATIONS, ForgetPushToken, Position, Release, Reply, Session,
-    Shard, Unregister, limits::SHORT_PUSH_TOKEN_BYTES_MAX,
+    Shard, Unregister,
+    limits::{DATED_GENERATION_MIN, SHORT_PUSH_TOKEN_BYTES_MAX},
 };
 use tonic::Status;
 
@@ -85,7 +86,7 @@ impl Sessions {
                 let status = group.shard().key_status(&device);
                 result.one_time_keys = status.one_time_keys.into();
                 result.device_list_version = status.device_list_version;
-                result.mailbox_history = mailbox_history(group.shard(), &device, result.epoch);
+                result.mailbox_history = self.mailbox_history(group.shard(), &device, result.epoch);
                 let access = group.shard().access_status(&device.user, group.shard().log_time_ms());
                 result.access_version = access.version;
                 result.refuses_direct_receipts = access.excludes_users;
@@ -222,16 +223,35 @@ impl Sessions {
             ..v1::claim_response::Result::default()
         }
     }
-}
 
-fn mailbox_history(shard: &Shard, device: &DeviceId, epoch: u64) -> Option<v1::MailboxHistory> {
-    let stored = shard.mailbox_history(device);
-    let history = stored.unwrap_or_default();
-    (shard.format() >= FORMAT_LISTED_DEVICES).then(|| v1::MailboxHistory {
-        generation: Position::clamped(epoch).generation().into(),
-        losses: history.losses,
-        acknowledged_epoch: history.acknowledged_epoch,
-        acknowledged_seq: history.acknowledged_seq,
-        has_keys: stored.is_some(),
-    })
+    fn mailbox_history(
+        &self,
+        shard: &Shard,
+        device: &DeviceId,
+        epoch: u64,
+    ) -> Option<v1::MailboxHistory> {
+        let stored = shard.mailbox_history(device);
+        let history = stored.unwrap_or_default();
+        (shard.format() >= FORMAT_LISTED_DEVICES).then(|| v1::MailboxHistory {
+            generation: self.restore_number(Position::clamped(epoch).generation()),
+            losses: history.losses,
+            acknowledged_epoch: history.acknowledged_epoch,
+            acknowledged_seq: history.acknowledged_seq,
+            has_keys: stored.is_some(),
+        })
+    }
+
+    /// A number that changes with each restore. Two restores can take the same generation from the
+    /// date, but each gets a new cluster id. Cells keep the id of their first cluster, so that a
+    /// move looks like no restore; a resumed cell gets a higher generation instead.
+    fn restore_number(&self, generation: u8) -> u32 {
+        if generation < DATED_GENERATION_MIN {
+            return generation.into();
+        }
+        let id = self.replicas.read_meta(|meta| {
+            meta.cells().map(|map| map.id).or(meta.cluster().map(|it| it.cluster_id))
+        });
+        let [first, second, third, ..] = id.unwrap_or_default();
+        u32::from_le_bytes([generation, first, second, third])
+    }
 }

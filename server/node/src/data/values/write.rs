@@ -41,7 +41,8 @@ impl Values {
         self.answer_with_retries(v1::WriteValuesRequest { writes }, is_temporary, answer_here).await
     }
 
-    pub(crate) async fn write_value(&self, write: ValueWrite) -> Result<WriteResult, Status> {
+    /// Makes one write at the leader of its shard, in whichever cell that is.
+    pub async fn write_value(&self, write: ValueWrite) -> Result<WriteResult, Status> {
         Ok(self.write_values(vec![write]).await?.pop().unwrap_or_default())
     }
 

@@ -1,0 +1,51 @@
+//! Tells the gateways of a backup, so that they keep the files that it refers to.
+
+use std::sync::Arc;
+
+use switchboard_api::{file_storage::note_backup, v1::WriteOutcome};
+use switchboard_engine::{FORMAT_VALUES, planted};
+use switchboard_node::{Replicas, Values};
+use tokio::time::Instant;
+
+use crate::limits::BACKUP_NOTE_INTERVAL;
+
+/// The note of one running backup.
+pub(super) struct BackupNote {
+    replicas: Arc<Replicas>,
+    values: Arc<Values>,
+    attempted_at: Option<Instant>,
+}
+
+impl BackupNote {
+    pub(super) fn new(replicas: &Arc<Replicas>, values: &Arc<Values>) -> Self {
+        Self { replicas: replicas.clone(), values: values.clone(), attempted_at: None }
+    }
+
+    /// Writes the note unless it is fresh. Call it before each export. A failure gives a warning and
+    /// does not end the backup, because a store with a full disk needs its backup most.
+    pub(super) async fn renew(&mut self) -> Option<String> {
+        let is_fresh = self.attempted_at.is_some_and(|at| at.elapsed() < BACKUP_NOTE_INTERVAL);
+        if is_fresh || !self.may_have_files() || planted::BACKUP_NOT_NOTED.is_planted() {
+            return None;
+        }
+        self.attempted_at = Some(Instant::now());
+        let reason = match self.values.write_value(note_backup()).await {
+            Ok(result) if result.outcome() == WriteOutcome::Applied => return None,
+            Ok(result) => result.refusal().unwrap_or(result.status().as_str_name()).to_owned(),
+            Err(status) => status.message().to_owned(),
+        };
+        tracing::warn!(reason, "backup not noted for the gateways");
+        Some(format!(
+            "gateways may delete files that this backup refers to, because the store cannot tell \
+             them of it ({reason}): back up again when the store accepts writes"
+        ))
+    }
+
+    fn may_have_files(&self) -> bool {
+        self.replicas.read_meta(|meta| {
+            let has_gateways = meta.gateways().next().is_some()
+                || meta.other_gateways().any(|(_, cell)| cell.last_incarnation != 0);
+            has_gateways && meta.format() >= FORMAT_VALUES
+        })
+    }
+}
