@@ -11,6 +11,9 @@ use crate::{
 /// The place of a cell in [`CellMap::cells`].
 pub type CellId = u8;
 
+/// Set in the encoded phase if a list of removed cells follows the map.
+const HAS_REMOVED_CELLS: u8 = 0x80;
+
 /// One cell's copy of the map, and its own part in moves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -21,7 +24,7 @@ pub struct CellMap {
     pub own: CellId,
     /// Of the own cell.
     pub phase: CellPhase,
-    /// Only the first cell appends to this list.
+    /// Only the first remaining cell appends to this list. A removed cell keeps its place.
     pub cells: Vec<CellInfo>,
     /// As many as the own cell has split them into.
     pub shards: Vec<ShardOwner>,
@@ -44,6 +47,8 @@ pub enum CellPhase {
     Restored,
     /// A restored cluster has taken its place.
     Replaced,
+    /// `cell remove` has taken it out.
+    Removed,
 }
 
 /// What a cell says of itself.
@@ -62,6 +67,8 @@ pub struct CellInfo {
     pub addresses: Vec<String>,
     /// Where devices reach its gateways.
     pub device_urls: Vec<String>,
+    /// Final. The entry then has a generation that none of the cell's shards has exceeded.
+    pub is_removed: bool,
 }
 
 /// Which cell serves a shard.
@@ -112,6 +119,7 @@ impl CellInfo {
             shards: reader.u32()?,
             addresses: reader.strings("address", ADDRESS_BYTES_MAX)?,
             device_urls: reader.strings("URL", ADDRESS_BYTES_MAX)?,
+            is_removed: false,
         })
     }
 }
@@ -143,9 +151,22 @@ impl CellMap {
         &self.cells[usize::from(id)]
     }
 
-    /// All cells but the own one.
+    /// The cells that are not removed.
+    pub fn remaining(&self) -> impl Iterator<Item = (CellId, &CellInfo)> {
+        (0..=CellId::MAX).zip(&self.cells).filter(|(_, it)| !it.is_removed)
+    }
+
+    /// The remaining cells without the own one.
     pub fn others(&self) -> impl Iterator<Item = (CellId, &CellInfo)> {
-        (0..=CellId::MAX).zip(&self.cells).filter(|(id, _)| *id != self.own)
+        self.remaining().filter(|(id, _)| *id != self.own)
+    }
+
+    /// The ids of the removed cells. A map that has any needs
+    /// [`FORMAT_CELL_REMOVAL`](crate::FORMAT_CELL_REMOVAL).
+    #[must_use]
+    pub fn removed(&self) -> Vec<CellId> {
+        let removed = (0..=CellId::MAX).zip(&self.cells).filter(|(_, it)| it.is_removed);
+        removed.map(|(id, _)| id).collect()
     }
 
     /// The owner of the shard in which `range` begins. The range may be from a map of another size.
@@ -197,7 +218,9 @@ impl CellMap {
     /// `docs/file-format.md` has the layout.
     pub fn encode(&self, out: &mut BytesMut) {
         out.put_slice(&self.id);
-        out.put_slice(&[self.own, self.phase as u8]);
+        let removed = self.removed();
+        let flag = if removed.is_empty() { 0 } else { HAS_REMOVED_CELLS };
+        out.put_slice(&[self.own, self.phase as u8 | flag]);
         put_count(out, self.cells.len());
         self.cells.iter().for_each(|cell| cell.encode(out));
         put_count(out, self.shards.len());
@@ -214,28 +237,42 @@ impl CellMap {
                 put_strings(out, sources);
             }
         }
+        if !removed.is_empty() {
+            put_count(out, removed.len());
+            out.put_slice(&removed);
+        }
     }
 
     /// # Errors
     /// Also if the map names a cell or a shard that it does not have.
     pub fn decode(reader: &mut ByteReader) -> Result<Self, DecodeError> {
-        use CellPhase::{Joining, Replaced, Restored, Serving};
+        use CellPhase::{Joining, Removed, Replaced, Restored, Serving};
         let at = reader.offset();
         let invalid = || DecodeError::Range { what: "map of cells", at };
         let decode_owner = |reader: &mut ByteReader| {
             let (cell, version, group) = (reader.u8()?, reader.u32()?, reader.u32()?);
             Ok(ShardOwner { cell, version, group: (group != 0).then_some(group) })
         };
-        let phases = [Serving, Joining, Restored, Replaced];
-        let map = Self {
-            id: reader.array()?,
-            own: reader.u8()?,
-            phase: *phases.get(usize::from(reader.u8()?)).ok_or_else(invalid)?,
+        let phases = [Serving, Joining, Restored, Replaced, Removed];
+        let (id, own, phase) = (reader.array()?, reader.u8()?, reader.u8()?);
+        let mut map = Self {
+            id,
+            own,
+            phase: *phases.get(usize::from(phase & !HAS_REMOVED_CELLS)).ok_or_else(invalid)?,
             cells: reader.list(2 + 16 + 8 + 3 * 4, CellInfo::decode)?,
             shards: reader.list(1 + 4 + 4, decode_owner)?,
             departure: reader.optional("departure", CellMove::decode)?,
             arrival: reader.optional("arrival", CellMove::decode)?,
         };
+        if phase & HAS_REMOVED_CELLS != 0 {
+            let removed = reader.list(1, ByteReader::u8)?;
+            for id in &removed {
+                map.cells.get_mut(usize::from(*id)).ok_or_else(invalid)?.is_removed = true;
+            }
+            if removed.is_empty() || removed != map.removed() {
+                return Err(invalid());
+            }
+        }
         map.is_valid().then_some(map).ok_or_else(invalid)
     }
 }

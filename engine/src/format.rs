@@ -16,7 +16,7 @@
 //! | 4 | `SetListedDevices`, the history of a mailbox, waiting messages for a first device |
 //! | | the recipient in the hash of a message id |
 //! | 5 | `Access`, `EnqueueFromUser`, one-time keys in reserve, `WriteValue`, `Split`, `HandOver` |
-//! | 6 | `CorrectDate` |
+//! | 6 | `CorrectDate`, removed cells |
 
 /// The oldest format that this build reads.
 pub const FORMAT_OLDEST: u32 = 1;
@@ -52,6 +52,8 @@ pub const FORMAT_DATES: u32 = 6;
 pub const FORMAT_NEWEST_MARK: u32 = 6;
 /// The first format in which nodes keep a history of their disks, and report it to each other.
 pub const FORMAT_DISK_HISTORY: u32 = 6;
+/// The first format in which a cell can be removed, and asks the others before it serves.
+pub const FORMAT_CELL_REMOVAL: u32 = 6;
 /// The first format in which body files are compressed.
 pub(crate) const FORMAT_COMPRESSED_BODIES: u32 = 3;
 /// The first format with `AddApiKey` and `RemoveApiKey`.

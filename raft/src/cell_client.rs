@@ -28,7 +28,7 @@ impl CellClient {
     }
 
     /// Sends a request to the node of `cell` that answered last. Whenever a node fails or is slow,
-    /// sends the request to another node too.
+    /// sends the request to another node too. An error names the cluster that it is about.
     pub(crate) fn call<'a>(
         &'a self,
         cell: &'a CellInfo,
@@ -61,16 +61,33 @@ impl CellClient {
                         (_, Err(CellError::Unavailable(message))) => reason = message,
                         (index, response) => {
                             contacts.lock().insert(cell.name.clone(), index);
-                            return Some(response);
+                            let side = describe_side(cell, &cell.addresses[index]);
+                            let context = format!("{side} answers");
+                            return Some(response.map_err(|it| it.with_context(context)));
                         }
                     }
                 }
             });
             let response = answered.await.ok().flatten();
             response.unwrap_or_else(|| {
-                Err(CellError::Unavailable(format!("cell {}: {reason}", cell.name)))
+                let side = describe_side(cell, &cell.addresses.join(", "));
+                Err(CellError::Unavailable(reason).with_context(side))
             })
         })
+    }
+}
+
+/// A cluster that is known only by an address.
+pub(crate) fn cluster_at(address: &str) -> CellInfo {
+    let mut cluster = CellInfo::default();
+    cluster.addresses = vec![address.to_owned()];
+    cluster
+}
+
+fn describe_side(cell: &CellInfo, address: &str) -> String {
+    match cell.name.as_str() {
+        "" => format!("the cluster at {address}"),
+        name => format!("cell {name}"),
     }
 }
 

@@ -6,7 +6,7 @@
 //! ```
 
 use bytes::{BufMut, Bytes, BytesMut};
-use switchboard_engine::codec::{ByteReader, put_bytes_with_u16_len, put_strings};
+use switchboard_engine::codec::{ByteReader, put_bytes_with_u16_len, put_count, put_strings};
 use switchboard_engine::{CellGateways, CellMap, DecodeError, GroupId};
 
 const VERSION: u8 = 1;
@@ -31,6 +31,15 @@ impl CellError {
     pub(crate) fn unavailable(cause: impl std::fmt::Display) -> Self {
         Self::Unavailable(cause.to_string())
     }
+
+    /// Puts `context` before the text, such as the cluster that the text comes from.
+    pub(crate) fn with_context(self, context: impl std::fmt::Display) -> Self {
+        match self {
+            Self::Unavailable(text) => Self::Unavailable(format!("{context}: {text}")),
+            Self::Busy(text) => Self::Busy(format!("{context}: {text}")),
+            Self::Refused(text) => Self::Refused(format!("{context}: {text}")),
+        }
+    }
 }
 
 impl From<DecodeError> for CellError {
@@ -54,9 +63,11 @@ pub enum CellChange {
     BeginMove { shard: u32, to: String },
     /// Undoes a move that is not decided.
     AbortMove { shard: u32 },
-    /// Lets this restored cluster serve as the cell; with `force`, although other cells do not answer.
-    /// `address` is empty, or a node of another cell.
+    /// Lets this cluster serve as the cell, after a restore or an outage; with `force`, although other
+    /// cells do not answer. `address` is empty, or has nodes of other cells, separated by commas.
     Resume { name: String, address: String, force: bool },
+    /// Takes empty cells out; with `force` also lost ones, whose shards start empty.
+    Remove { names: Vec<String>, force: bool },
 }
 
 /// What the leader of a cell's meta group tells others.
@@ -67,6 +78,10 @@ pub struct CellReport {
     pub map: CellMap,
     /// Why nodes make no copy of the arriving shard.
     pub failures: Vec<String>,
+    /// True while the sender [waits for the other cells](crate::Node::is_waiting_for_cells).
+    pub is_waiting: bool,
+    /// True if the sender's format has removed cells. Like `is_waiting`, it is only in answers.
+    pub(crate) knows_removal: bool,
     pub(crate) arrival: ArrivalStage,
     pub(crate) gateways: CellGateways,
 }
@@ -95,6 +110,13 @@ pub(crate) enum CellRequest {
     Inventory,
     /// For a node with the predecessor of this group.
     Copy(GroupId, CopyPart),
+    /// For the leader of the meta group of the cluster with this id, which removes its own cell if
+    /// that is empty.
+    Leave([u8; 16]),
+    /// Succeeds if the node belongs to the cluster with this id, and may serve.
+    CheckConfirmed([u8; 16]),
+    /// Makes a node of the cluster with this id create empty replicas of these groups.
+    CreateReplicas([u8; 16], Vec<GroupId>),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -124,12 +146,31 @@ impl CellReport {
                 .get(usize::from(reader.u8()?))
                 .unwrap_or(&Stalled),
             gateways: CellGateways::decode(reader)?,
+            ..Self::default()
         })
+    }
+
+    /// From format 6 on, an answer ends with a flag. Release 0.3.0 does not read that far.
+    pub(crate) fn to_answer(&self) -> Bytes {
+        let mut out = BytesMut::new();
+        self.encode(&mut out);
+        if self.knows_removal {
+            out.put_u8(self.is_waiting.into());
+        }
+        out.freeze()
+    }
+
+    pub(crate) fn from_answer(answer: Bytes) -> Result<Self, DecodeError> {
+        let reader = &mut ByteReader::new(answer);
+        let mut report = Self::decode(reader)?;
+        report.knows_removal = reader.remaining() > 0;
+        report.is_waiting = report.knows_removal && reader.bool("waiting flag")?;
+        Ok(report)
     }
 }
 
 impl CellChange {
-    /// Every change has the same fields on the wire: kind, number, name, address and URLs.
+    /// Every change has the same fields on the wire: kind, number, name, address and texts.
     pub(crate) fn fields(&self) -> (u8, u32, &str, &str, &[String]) {
         match self {
             Self::Init { name, device_urls } => (1, 0, name, "", device_urls),
@@ -138,6 +179,7 @@ impl CellChange {
             Self::BeginMove { shard, to } => (4, *shard, to, "", &[]),
             Self::AbortMove { shard } => (5, *shard, "", "", &[]),
             Self::Resume { name, address, force } => (6, (*force).into(), name, address, &[]),
+            Self::Remove { names, force } => (7, (*force).into(), "", "", names),
         }
     }
 
@@ -162,12 +204,18 @@ impl CellChange {
             4 => Self::BeginMove { shard: number, to: name },
             5 => Self::AbortMove { shard: number },
             6 => Self::Resume { name, address, force: number != 0 },
+            7 => Self::Remove { names: device_urls, force: number != 0 },
             tag => return Err(DecodeError::Tag { what: "change of cells", tag, at }),
         })
     }
 }
 
 impl CellRequest {
+    /// Whether only the leader of the meta group answers the request.
+    pub(crate) fn is_for_leader(&self) -> bool {
+        matches!(self, Self::Report(_) | Self::Change(..) | Self::CheckEmpty | Self::Leave(_))
+    }
+
     pub(crate) fn encode(&self, is_forwarded: bool) -> Bytes {
         let mut out = BytesMut::from(&[VERSION, is_forwarded.into()][..]);
         match self {
@@ -192,6 +240,13 @@ impl CellRequest {
                 out.put_u32_le(*successor);
                 from.into_iter().for_each(|it| out.put_u64_le(it));
             }
+            Self::Leave(cluster) => out.put_slice(&[&[8], &cluster[..]].concat()),
+            Self::CheckConfirmed(cluster) => out.put_slice(&[&[9], &cluster[..]].concat()),
+            Self::CreateReplicas(cluster, groups) => {
+                out.put_slice(&[&[10], &cluster[..]].concat());
+                put_count(&mut out, groups.len());
+                groups.iter().for_each(|id| out.put_u32_le(*id));
+            }
         }
         out.freeze()
     }
@@ -209,6 +264,9 @@ impl CellRequest {
             5 => Self::Copy(reader.u32()?, CopyPart::Snapshot(reader.u64()?)),
             6 => Self::Copy(reader.u32()?, CopyPart::Hash),
             7 => Self::Copy(reader.u32()?, CopyPart::Entries(reader.u64()?)),
+            8 => Self::Leave(reader.array()?),
+            9 => Self::CheckConfirmed(reader.array()?),
+            10 => Self::CreateReplicas(reader.array()?, reader.list(4, ByteReader::u32)?),
             tag => return Err(DecodeError::Tag { what: "request of a cell", tag, at }),
         };
         reader.expect_end().map(|()| (request, is_forwarded))

@@ -16,16 +16,22 @@
 //! | `map` | reads the map, and commits its changes |
 //! | `reports` | builds reports, and records what follows from them |
 //! | `exchange` | the task of the meta group's leader |
-//! | `changes`, `resume` | what operators ask for |
+//! | `confirmation` | keeps a cell that has been down from serving before it has asked the others |
+//! | `changes`, `resume`, `removal` | what operators ask for |
+//! | `lost_shards` | starts the shards empty whose data no cell has |
 //! | `service` | answers requests |
 
 mod changes;
+mod confirmation;
 mod exchange;
+mod lost_shards;
 mod map;
+mod removal;
 mod reports;
 mod resume;
 mod rules;
 mod service;
 
+pub(crate) use confirmation::CellConfirmation;
 pub(crate) use exchange::ReportExchange;
 pub(crate) use service::CellService;

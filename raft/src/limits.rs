@@ -169,6 +169,11 @@ pub(crate) const CELL_STEP_PAUSE: Duration = Duration::from_millis(25);
 pub(crate) const CELL_REPORT_WAIT_MAX: Duration = Duration::from_secs(3);
 /// A change may need two rounds of reports.
 pub(crate) const CELL_CHANGE_WAIT_MAX: Duration = Duration::from_secs(7);
+/// A node asks the other cells again after this time without contact to its meta group. It is longer
+/// than an election, and shorter than an operator needs to replace a cell.
+pub(crate) const CELL_OUTAGE_MAX: Duration = Duration::from_secs(10);
+/// The pause between two attempts of a node to learn whether its cell may serve.
+pub(crate) const CELL_CONFIRMATION_PAUSE: Duration = Duration::from_millis(100);
 /// A request also goes to the next node of a cell after this time.
 pub(crate) const CELL_NEXT_NODE_AFTER: Duration = Duration::from_millis(500);
 /// A move that makes no copies for this long is aborted, because its shard's log cannot be purged.

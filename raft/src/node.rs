@@ -270,13 +270,22 @@ impl Node {
         self.parts.cells.map().get()
     }
 
-    /// Requests the report of every cell of `map`, including this node's cell. Changes nothing.
+    /// True if this node serves no shard, because its cell has been down and has not heard from every
+    /// other cell since. It may have been replaced or removed meanwhile.
+    #[must_use]
+    pub fn is_waiting_for_cells(&self) -> bool {
+        let groups = &self.parts.groups;
+        !groups.is_confirmed() && groups.read_meta(|meta| groups.is_waiting_for_cells(meta))
+    }
+
+    /// Requests the report of every cell of `map`, including this node's cell. Changes nothing. The
+    /// result for a removed cell is an error.
     pub async fn ask_cells(&self, map: &CellMap) -> Vec<Result<CellReport, CellError>> {
         self.parts.cells.reporter().ask_cells(map).await
     }
 
     /// Returns when the change is durable in the cell that decides it. Safe to repeat. After
-    /// [`CellChange::Resume`], the result has the shards that were not in the backup.
+    /// [`CellChange::Resume`] and [`CellChange::Remove`], the result has the shards that start empty.
     pub fn change_cells(&self, change: CellChange) -> BoxFuture<'_, Result<Vec<u32>, CellError>> {
         self.parts.cells.change(change)
     }

@@ -31,3 +31,11 @@ pub const STALE_SUCCESSOR: PlantedBug = PlantedBug("stale-successor");
 pub const READ_AFTER_SEAL: PlantedBug = PlantedBug("read-after-seal");
 /// A cell drops a shard as soon as it has decided the new owner.
 pub const DROP_BEFORE_TAKEOVER: PlantedBug = PlantedBug("drop-before-takeover");
+/// A cell that has been down serves without asking the others.
+pub const RETURN_WITHOUT_ASKING: PlantedBug = PlantedBug("return-without-asking");
+/// The empty shard that replaces a lost one gives out the lost one's positions again.
+pub const LOST_SHARD_REPEATS: PlantedBug = PlantedBug("lost-shard-repeats");
+/// A restored cell keeps the shards that have left it since its backup.
+pub const RESUME_WITH_OLD_MAP: PlantedBug = PlantedBug("resume-with-old-map");
+/// A cell lets itself be removed while it has shards.
+pub const LEAVE_WITH_SHARDS: PlantedBug = PlantedBug("leave-with-shards");

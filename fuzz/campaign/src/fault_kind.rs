@@ -57,6 +57,8 @@ pub(super) enum FaultKind {
     SplitShards,
     /// Half of the shards move to a second cell and back, while processes of both are killed
     MoveCells,
+    /// Of three cells beside the cluster, one is restored, one lost and one removed; old ones return
+    LoseCells,
     /// A backup is made, verified, and restored beside the cluster
     Backup,
     /// The leaderships of all shards are transferred
@@ -110,6 +112,7 @@ impl FaultKind {
                 | Self::MoveShard
                 | Self::SplitShards
                 | Self::MoveCells
+                | Self::LoseCells
                 | Self::Backup
         )
     }
@@ -125,6 +128,7 @@ impl FaultKind {
             | FailingDisk | FlippedBit | DamagedSegment | LostDisk => "disks",
             ReplaceNode | GrowShrink | MoveShard | SplitShards | MoveCells | Backup
             | TransferLeaders | Flood => "operations",
+            LoseCells => "operations",
             Upgrade => "upgrade",
         }
     }

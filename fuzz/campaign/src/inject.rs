@@ -1,6 +1,7 @@
 //! Injects faults. Each function causes one fault, waits, undoes it, and returns its description.
 
 mod backup;
+mod cell_accidents;
 mod cell_moves;
 mod checkpoint_cut;
 mod dead_gateway;
@@ -76,6 +77,7 @@ impl ServerFaultInjector<'_> {
             FaultKind::MoveShard => self.move_shard(),
             FaultKind::SplitShards => self.split_shards(),
             FaultKind::MoveCells => self.move_between_cells(),
+            FaultKind::LoseCells => self.lose_cells(),
             FaultKind::Backup => self.back_up_and_restore(),
             FaultKind::TransferLeaders => self.transfer_leaders(),
             FaultKind::Flood => self.flood_mailbox(),

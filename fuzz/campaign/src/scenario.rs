@@ -23,6 +23,8 @@ pub(crate) enum Scenario {
     SplitShards,
     /// 4 shards become 64, and half of them move to a second cell and back, all under kills
     MoveCells,
+    /// Of three cells, one is restored, one is lost and one is removed, and old clusters return
+    LoseCells,
     /// One node has a damaged log segment, one loses its disk, and both are rebuilt
     LostDisk,
     /// The cluster is backed up under traffic, and the backup is restored
@@ -62,6 +64,7 @@ impl Scenario {
                 &[(SplitShards, Any)],
                 &[(MoveCells, Any)],
             ],
+            Self::LoseCells => &[&[(LoseCells, Any)]],
             Self::LostDisk => &[&[(DamagedSegment, Any)], &[(LostDisk, Any)]],
             Self::Backup => &[&[(Backup, Any)]],
             Self::StoreKills => {
@@ -88,7 +91,7 @@ impl Scenario {
     /// The number of rounds without `--short`.
     pub(crate) fn default_rounds(self) -> usize {
         match self {
-            Self::MoveCells => 1,
+            Self::MoveCells | Self::LoseCells => 1,
             Self::Mixed | Self::GrowShrink | Self::SplitShards | Self::LostDisk | Self::Backup => 2,
             Self::MoveShard | Self::StoreKills | Self::ProcessKills | Self::DeviceAccidents => 5,
             Self::Linearizability => 15,

@@ -11,7 +11,7 @@ use switchboard_engine::{
 use super::map::ReplicatedMap;
 use super::reports::CellReporter;
 use super::rules::MapDraft;
-use crate::cell_client::CellClient;
+use crate::cell_client::{CellClient, cluster_at};
 use crate::cell_protocol::CellError::{self, Busy, Refused};
 use crate::cell_protocol::CellRequest;
 use crate::limits::CELL_REPORT_WAIT_MAX;
@@ -63,20 +63,23 @@ impl<'a> CellEditor<'a> {
     ) -> Result<(), CellError> {
         let mut cell = new_cell(name, urls);
         cell.addresses = vec![address];
+        let cluster = cluster_at(&cell.addresses[0]);
         let is_known = find_cell(&self.map.get()?, &cell.name).is_ok();
         if !is_known {
+            self.check_map_is_current()?;
             let id =
-                self.client.call(&cell, &CellRequest::CheckEmpty, CELL_REPORT_WAIT_MAX).await?;
+                self.client.call(&cluster, &CellRequest::CheckEmpty, CELL_REPORT_WAIT_MAX).await?;
             cell.cluster_id = ByteReader::new(id).array()?;
             self.map
                 .change(|MapDraft { map, .. }| {
                     if map.cells.len() == CELLS_MAX {
-                        return Err(Refused(format!("too many cells: the limit is {CELLS_MAX}")));
+                        return Err(Refused(format!(
+                            "too many cells: the limit is {CELLS_MAX}, with the removed ones"
+                        )));
                     }
                     if map
-                        .cells
-                        .iter()
-                        .all(|it| it.name != cell.name && it.cluster_id != cell.cluster_id)
+                        .remaining()
+                        .all(|(_, it)| it.name != cell.name && it.cluster_id != cell.cluster_id)
                     {
                         map.cells.push(cell.clone());
                     }
@@ -84,11 +87,40 @@ impl<'a> CellEditor<'a> {
                 })
                 .await?;
         }
-        self.reporter.exchange_reports(&cell).await.map(drop).map_err(|error| match error {
-            Refused(_) if is_known => {
-                Refused(format!("the name {} is taken: choose another one", cell.name))
+        let answer = self.reporter.exchange_reports(&cluster).await.and_then(|report| {
+            let (address, found) = (&cell.addresses[0], &report.map.cell(report.map.own).name);
+            if *found != cell.name {
+                return Err(Refused(format!("the cluster at {address} is cell {found}")));
             }
+            let is_active = report.map.is_active();
+            check_serving(&report.map).or_else(|error| is_active.then_some(()).ok_or(error))
+        });
+        answer.map_err(|error| match error {
+            Refused(_) if is_known => error.with_context(format!(
+                "the name {} is taken until `switchboard cell remove` frees it",
+                cell.name
+            )),
             other => other,
+        })
+    }
+
+    /// A cell that may have missed decisions takes none that could contradict them.
+    fn check_map_is_current(&self) -> Result<(), CellError> {
+        let map = self.map.get()?;
+        let own = map.cell(map.own);
+        self.groups.read_meta(|meta| {
+            if self.groups.is_waiting_for_cells(meta) {
+                let text = format!("cell {} has been down, and waits for the others", own.name);
+                return Err(CellError::Unavailable(text));
+            }
+            let is_heard = |id| meta.other_gateways().any(|it| it.0 == id);
+            match map.others().find(|(id, _)| own.generation() > 0 && !is_heard(*id)) {
+                Some((_, silent)) => Err(CellError::Unavailable(format!(
+                    "cell {} has not heard from cell {} since its restore",
+                    own.name, silent.name
+                ))),
+                None => Ok(()),
+            }
         })
     }
 
@@ -97,7 +129,7 @@ impl<'a> CellEditor<'a> {
         let id = self.groups.read_meta(check_can_become_cell)?;
         if self.reporter.take_inventory().await?.has_data {
             return Err(Refused(
-                "the new cluster has data: only an empty one can be added".to_owned(),
+                "this cluster has data: only an empty one can be added".to_owned(),
             ));
         }
         Ok(id)
@@ -139,19 +171,26 @@ impl<'a> CellEditor<'a> {
         }
         check_no_move(map.departure.as_ref())?;
         let theirs = self.reporter.exchange_reports(map.cell(partner)).await?.map;
+        self.check_map_is_current()?;
         self.map
             .change(|MapDraft { meta, map, .. }| {
                 if is_under_way(map) {
                     return Ok(());
                 }
                 check_serving(&theirs)?;
+                check_serving(map)?;
+                find_cell(map, to)?;
                 check_no_move(theirs.arrival.as_ref().or(map.departure.as_ref()))?;
                 check_no_move(map.arrival.as_ref().filter(|it| it.range() == range))?;
                 check_settled(meta)?;
                 check_equal_counts(map, partner, range.shards())?;
                 let owner = map.owner(range);
                 if owner.cell != map.own || owner.group.is_none() {
-                    return Err(CellError::unavailable("this cell does not have the shard"));
+                    return Err(CellError::unavailable(format!(
+                        "cell {} does not have shard {}",
+                        map.cell(map.own).name,
+                        range.shard()
+                    )));
                 }
                 let mut moving = CellMove::default();
                 (moving.partner, moving.successor) = (partner, next_group(map, range)?);
@@ -193,7 +232,7 @@ pub(super) fn next_group(map: &CellMap, range: ShardRange) -> Result<u32, CellEr
 }
 
 pub(super) fn find_cell(map: &CellMap, name: &str) -> Result<CellId, CellError> {
-    let found = map.cells.iter().position(|it| it.name == name).map(|id| id as CellId);
+    let found = map.remaining().find(|(_, it)| it.name == name).map(|(id, _)| id);
     found.ok_or_else(|| Refused(format!("there is no cell {name}: see `switchboard cell list`")))
 }
 
@@ -202,17 +241,23 @@ pub(super) fn check_serving(map: &CellMap) -> Result<(), CellError> {
     match map.phase {
         CellPhase::Serving => Ok(()),
         CellPhase::Joining => Err(Busy(format!("cell {name} is still joining"))),
-        CellPhase::Restored => Err(Refused(format!(
-            "cell {name} is restored from a backup: run `switchboard cell resume` there"
-        ))),
-        _ => Err(Refused(format!("a restored cluster has replaced this one as cell {name}"))),
+        CellPhase::Restored => {
+            Err(Refused(format!("cell {name} is restored from a backup, and has not resumed")))
+        }
+        CellPhase::Replaced => {
+            Err(Refused(format!("a restored cluster has replaced this one as cell {name}")))
+        }
+        _ => Err(Refused(format!("cell {name} was removed, and cannot return with its data"))),
     }
 }
 
 /// Returns the cluster's id.
 fn check_can_become_cell(meta: &MetaState) -> Result<[u8; 16], CellError> {
     if let Some(map) = meta.cells() {
-        return Err(Refused(format!("the cluster is already cell {}", map.cell(map.own).name)));
+        if !map.is_active() {
+            check_serving(map)?;
+        }
+        return Err(Refused(format!("this cluster is already cell {}", map.cell(map.own).name)));
     }
     if meta.format() < FORMAT_CELLS {
         return Err(Refused(format!(
@@ -230,7 +275,7 @@ fn check_can_become_cell(meta: &MetaState) -> Result<[u8; 16], CellError> {
     check_settled(meta).map(|()| meta.cluster().map(|it| it.cluster_id).unwrap_or_default())
 }
 
-fn check_settled(meta: &MetaState) -> Result<(), CellError> {
+pub(super) fn check_settled(meta: &MetaState) -> Result<(), CellError> {
     let is_settled = meta.split().is_none() && meta.is_placement_settled();
     is_settled
         .then_some(())
@@ -252,4 +297,13 @@ fn check_equal_counts(map: &CellMap, partner: CellId, shards: u32) -> Result<(),
     concerned.find(|it| it.shards != shards).map_or(Ok(()), |cell| {
         Err(Busy(format!("cell {} counts {} shards, not {shards}", cell.name, cell.shards)))
     })
+}
+
+/// The shards that a cell owns, gives away or takes, as far as `map` knows.
+pub(super) fn list_shards_at(map: &CellMap, cell: CellId) -> Vec<u32> {
+    let is_moving = |shard| {
+        map.moves().any(|it| it.range().shard() == shard && [map.own, it.partner].contains(&cell))
+    };
+    let shards = (0..).zip(&map.shards);
+    shards.filter(|(shard, it)| it.cell == cell || is_moving(*shard)).map(|it| it.0).collect()
 }

@@ -43,8 +43,8 @@ impl ReportExchange {
                     let exchanges = join_all(map.others().map(|(id, _)| self.exchange_with(id)));
                     tokio::select! {
                         biased;
-                        () = self.lead_own_cell(map.cells.len()) => {}
-                        _ = exchanges, if map.cells.len() > 1 => {}
+                        () = self.lead_own_cell(&map) => {}
+                        _ = exchanges, if map.others().next().is_some() => {}
                     }
                 }
                 tokio::select! {
@@ -115,9 +115,11 @@ impl ReportExchange {
         }
     }
 
-    /// Returns when the leadership ends or a cell is added.
-    async fn lead_own_cell(&self, cells: usize) {
-        while let Some(map) = self.map_if_leader().filter(|map| map.cells.len() == cells) {
+    /// Returns when the leadership ends or a cell is added or removed.
+    async fn lead_own_cell(&self, before: &CellMap) {
+        let has_same_cells =
+            |map: &CellMap| map.others().map(|it| it.0).eq(before.others().map(|it| it.0));
+        while let Some(map) = self.map_if_leader().filter(has_same_cells) {
             let pause =
                 self.prepare_pause(map.arrival.is_some() || map.phase == CellPhase::Joining);
             if let Err(error) = self.take_own_steps(&map).await {
@@ -151,7 +153,7 @@ impl ReportExchange {
                 Ok(())
             })
             .await?;
-        let most = map.cells.iter().map(|it| it.shards).max().unwrap_or(0);
+        let most = map.remaining().map(|(_, it)| it.shards).max().unwrap_or(0);
         if can_split && Some(most) > self.groups.shard_count() {
             self.map.commit(Command::Split(SplitCommand::Begin(most))).await?;
         }

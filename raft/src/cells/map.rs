@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use switchboard_engine::{CellCommand, CellMap, Command, CommandStatus, Reply};
+use switchboard_engine::{
+    CellCommand, CellMap, Command, CommandStatus, FORMAT_CELL_REMOVAL, Reply,
+};
 
 use super::rules::MapDraft;
 use crate::cell_protocol::CellError;
@@ -26,11 +28,7 @@ impl ReplicatedMap {
     /// This node's copy of the map. Fails if the cluster is not a cell.
     pub(crate) fn get(&self) -> Result<CellMap, CellError> {
         let map = self.meta.shard().meta(|meta| meta.cells().cloned());
-        map.ok_or_else(|| {
-            CellError::Refused(
-                "this cluster is not a cell: see `switchboard cell init` and `cell add`".to_owned(),
-            )
-        })
+        map.ok_or_else(|| CellError::Refused("this cluster is not a cell".to_owned()))
     }
 
     /// Whether `map` describes the same set of cells as this node's map.
@@ -53,6 +51,9 @@ impl ReplicatedMap {
                 let map = meta.cells().cloned().unwrap_or_default();
                 let mut draft = MapDraft { meta, map, nodes: Vec::new() };
                 change(&mut draft)?;
+                if meta.format() < FORMAT_CELL_REMOVAL && !draft.map.removed().is_empty() {
+                    return Err(format_too_old(&draft.map.cell(draft.map.own).name));
+                }
                 if draft.map.is_active() {
                     draft.describe_own_cell();
                 }
@@ -84,4 +85,11 @@ impl ReplicatedMap {
             }
         })
     }
+}
+
+pub(super) fn format_too_old(cell: &str) -> CellError {
+    CellError::Refused(format!(
+        "cell {cell} needs format {FORMAT_CELL_REMOVAL} to record a removed cell: run \
+         `switchboard cluster upgrade` there"
+    ))
 }

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use switchboard_engine::codec::ByteReader;
-use switchboard_engine::{CellCommand, CellInfo, CellMap, Command};
+use switchboard_engine::{CellCommand, CellInfo, CellMap, CellPhase, Command, FORMAT_CELL_REMOVAL};
 
 use super::map::ReplicatedMap;
+use super::rules::{list_addresses, speaks_for_its_cell};
 use crate::cell_client::{CellClient, call_address};
 use crate::cell_protocol::{ArrivalStage, CellError, CellReport, CellRequest};
 use crate::hand_over::{HandOverMonitor, are_copies_ready, has_working_majority};
@@ -43,12 +43,15 @@ impl CellReporter {
         Self { local, groups, map, client, monitor }
     }
 
-    /// Asks every cell of `map`, also the own one, and changes nothing.
+    /// Asks every remaining cell of `map`, also the own one, and changes nothing.
     pub(crate) fn ask_cells<'a>(
         &'a self,
         map: &'a CellMap,
     ) -> BoxFuture<'a, Vec<Result<CellReport, CellError>>> {
-        join_all(map.cells.iter().map(|cell| self.request_report(cell, None)))
+        join_all(map.cells.iter().map(async |cell| match cell.is_removed {
+            true => Err(CellError::Refused(format!("cell {} is removed", cell.name))),
+            false => self.request_report(cell, None).await,
+        }))
     }
 
     /// Requests the report of `cell`, and sends `own` along. If `cell` has no name, any cell may
@@ -60,14 +63,15 @@ impl CellReporter {
     ) -> Result<CellReport, CellError> {
         let response =
             self.client.call(cell, &CellRequest::Report(own), CELL_REPORT_WAIT_MAX).await?;
-        let report = CellReport::decode(&mut ByteReader::new(response))?;
+        let report = CellReport::from_answer(response)?;
         if !self.map.belongs_to(&report.map)
             || !["", &report.map.cell(report.map.own).name].contains(&cell.name.as_str())
         {
-            return Err(CellError::Refused(format!(
-                "another cluster answers at {}",
-                cell.addresses.join(", ")
-            )));
+            let (addresses, found) = (cell.addresses.join(", "), report.map.cell(report.map.own));
+            return Err(CellError::Refused(match self.map.belongs_to(&report.map) {
+                true => format!("cell {} answers at {addresses}, not {}", found.name, cell.name),
+                false => format!("the cluster at {addresses} belongs to other cells"),
+            }));
         }
         Ok(report)
     }
@@ -83,6 +87,30 @@ impl CellReporter {
         })
     }
 
+    /// Exchanges reports with every other cell. If it succeeds, each of them knows what this cell knew
+    /// before, and none has a newer cluster for this cell or has removed it.
+    pub(super) async fn exchange_with_all(&self) -> Result<(), CellError> {
+        let before = self.map.get()?;
+        let answers = join_all(before.others().map(|(_, it)| self.exchange_reports(it))).await;
+        let map = self.map.get()?;
+        let own = map.cell(map.own).cluster_id;
+        let agrees = |theirs: &CellMap| {
+            speaks_for_its_cell(theirs, &map)
+                && theirs.others().any(|(id, it)| (id, it.cluster_id) == (map.own, own))
+        };
+        let has_agreed =
+            |id| answers.iter().flatten().any(|it| it.map.own == id && agrees(&it.map));
+        match map.others().find(|(id, _)| !has_agreed(*id)) {
+            None if map.is_active() => Ok(()),
+            None => Err(CellError::unavailable("this cell has stopped serving")),
+            Some((_, cell)) => {
+                Err(answers.into_iter().find_map(Result::err).unwrap_or_else(|| {
+                    CellError::Unavailable(format!("cell {} does not serve", cell.name))
+                }))
+            }
+        }
+    }
+
     /// Builds this cell's report. The stage of an arrival is included only if the reader
     /// `needs_stage`, because asking a dead node for its progress takes long.
     pub(super) async fn build_report(
@@ -92,9 +120,21 @@ impl CellReporter {
         let (map, gateways) = (self.map.get()?, self.groups.read_meta(|meta| meta.own_gateways()));
         let arrival = map.arrival.clone().filter(|_| needs_stage(&map));
         let mut report = CellReport { map, gateways, ..CellReport::default() };
+        self.groups.read_meta(|meta| {
+            report.is_waiting = self.groups.is_waiting_for_cells(meta);
+            report.knows_removal = meta.format() >= FORMAT_CELL_REMOVAL;
+            if report.map.phase == CellPhase::Restored {
+                report.map.cells[usize::from(report.map.own)].addresses = list_addresses(meta);
+            }
+        });
         let Some(arrival) = arrival else { return Ok(report) };
         let replicas = self.monitor.poll_nodes(arrival.successor).await;
         let is_wanted = |id| id == u64::from(arrival.successor);
+        if !report.map.is_decided(arrival.successor) && replicas.iter().any(|(_, it)| it.is_done) {
+            // The seal proves the decision, which may have been lost with the old owner.
+            let owner = &mut report.map.shards[arrival.range().shard() as usize];
+            (owner.cell, owner.version) = (report.map.own, arrival.version());
+        }
         if replicas.iter().any(|(_, it)| it.has_taken_over) {
             report.arrival = ArrivalStage::TakenOver;
         } else if report.map.is_decided(arrival.successor) {
@@ -118,7 +158,8 @@ impl CellReporter {
     /// Updates the map and the known gateways from the report of another cell.
     pub(super) async fn absorb(&self, report: &CellReport) -> Result<(), CellError> {
         if !self.map.belongs_to(&report.map) {
-            return Err(CellError::Refused("the cluster belongs to other cells".to_owned()));
+            self.map.get()?;
+            return Err(CellError::Refused("this cluster belongs to other cells".to_owned()));
         }
         let (cell, told) = (report.map.own, &report.gateways);
         let mut is_news = false;

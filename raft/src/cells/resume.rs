@@ -1,32 +1,41 @@
-//! Lets a cluster that was restored from a backup take the place of a lost cell.
+//! Lets a cluster serve as its cell: one that was restored from a backup, or one that has been down
+//! and waits for a cell that does not answer.
 //!
 //! Shards may have moved since the backup, so the other cells are asked first. A shard that has
 //! left is dropped. One that has arrived is not in the backup, and starts empty.
 
-use switchboard_engine::limits::GENERATION_MAX;
-use switchboard_engine::{
-    CellInfo, CellMap, CellPhase, ClusterInfo, Command, Init, InitCluster, Position, ShardRange,
-    SplitCommand,
-};
+use std::collections::BTreeMap;
 
-use super::changes::{check_serving, next_group};
+use switchboard_engine::{CellId, CellInfo, CellMap, CellPhase, Command, Init, SplitCommand};
+
+use super::changes::check_serving;
+use super::lost_shards::{LostShards, end_orphaned_arrival};
 use super::map::ReplicatedMap;
 use super::reports::CellReporter;
-use super::rules::MapDraft;
+use super::rules::{MapDraft, first_version_of, merge_cells, speaks_for_its_cell};
+use crate::cell_client::cluster_at;
 use crate::cell_protocol::CellError::{self, Busy, Refused};
-use crate::cell_protocol::{ArrivalStage, CellReport};
+use crate::cell_protocol::CellReport;
 use crate::local_node::GroupTable;
-use crate::replicas::bootstrap::Bootstrap;
+use crate::planted_bugs;
+use crate::tasks::join_all;
 
-const UNHEARD_HELP: &str = "name a node of a running cell with `--cell-store`, or add `--force` if no shard has \
-                            moved since the backup";
+const ADDRESS_HELP: &str = "`--cell-store` names nodes of other cells at their present addresses";
 
-/// Brings the map of a restored cell up to date.
+/// Brings the map of a cell up to date, on the leader of the meta group.
 pub(super) struct CellResumption<'a> {
     groups: &'a GroupTable,
     map: &'a ReplicatedMap,
     reporter: &'a CellReporter,
-    bootstrap: &'a Bootstrap,
+    lost_shards: LostShards<'a>,
+}
+
+/// What the other cells have answered.
+struct CellSurvey {
+    /// At most one for each remaining cell, which serves or is restored.
+    reports: Vec<CellReport>,
+    /// Why each of the other cells has no report.
+    failures: Vec<CellError>,
 }
 
 impl<'a> CellResumption<'a> {
@@ -34,30 +43,155 @@ impl<'a> CellResumption<'a> {
         groups: &'a GroupTable,
         map: &'a ReplicatedMap,
         reporter: &'a CellReporter,
-        bootstrap: &'a Bootstrap,
+        lost_shards: LostShards<'a>,
     ) -> Self {
-        Self { groups, map, reporter, bootstrap }
+        Self { groups, map, reporter, lost_shards }
     }
 
     /// Returns the shards that start empty.
     pub(super) async fn run(
         &self,
         name: &str,
-        address: &str,
+        addresses: &str,
         force: bool,
     ) -> Result<Vec<u32>, CellError> {
-        let map = self.map.get()?;
-        let own = &map.cell(map.own).name;
+        let before = self.map.get().map_err(|error| {
+            Refused(format!("{error}: only a backup from after cell {name} had joined can resume"))
+        })?;
+        let own = &before.cell(before.own).name;
         if own != name {
             return Err(Refused(format!(
                 "this cluster is cell {own}: give a node of {name} as `--store`"
             )));
         }
-        if map.phase != CellPhase::Restored {
-            check_serving(&map)?;
+        let CellSurvey { reports, failures } = self.survey(before.clone(), addresses).await?;
+        if let Some(error) = failures.first().filter(|_| !force) {
+            return Err(Refused(format!(
+                "{error}; that cell may know other owners of the shards of {name}. Repeat the \
+                 command when it is back; {ADDRESS_HELP}"
+            )));
         }
-        let reports = self.hear_all_cells(map.clone(), address, force).await?;
-        let generation = self.raise_generation(&map, &reports).await?;
+        let mut generation = 0;
+        if before.phase == CellPhase::Restored {
+            if reports.is_empty() && !force {
+                return Err(Refused(format!(
+                    "the backup of {name} knows no other cell, but one may have been added since; \
+                     {ADDRESS_HELP}"
+                )));
+            }
+            self.check_original_is_down(&before, &reports).await?;
+            generation = self.raise_generation(&before, &reports).await?;
+            self.follow_splits(&before, &reports).await?;
+        }
+        self.map.change(|draft| catch_up(draft, &before, &reports, generation)).await?;
+        // This cluster serves only after the others have recorded it. From then on, they turn the
+        // lost cluster away.
+        let cells = reports.iter().map(|it| it.map.cell(it.map.own));
+        let told = join_all(cells.map(|cell| self.reporter.exchange_reports(cell))).await;
+        check_serving(&self.map.get()?)?;
+        told.into_iter().try_for_each(|answer| answer.map(drop))?;
+        self.groups.set_confirmed(true);
+        // A cell that has not answered may have the data of a shard that seems lost.
+        if !failures.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.lost_shards.recreate(&reports, |_| false).await
+    }
+
+    /// Asks the other cells, also those that were added or restored after `map` was written.
+    async fn survey(&self, mut map: CellMap, addresses: &str) -> Result<CellSurvey, CellError> {
+        check_can_resume(&map)?;
+        let clusters: Vec<_> =
+            addresses.split(',').filter(|it| !it.is_empty()).map(cluster_at).collect();
+        let given =
+            join_all(clusters.iter().map(|it| self.reporter.request_report(it, None))).await;
+        // One of several nodes may be down. A refusal shows a wrong address.
+        let is_any_up = given.iter().any(Result::is_ok);
+        let mut errors = given.iter().filter_map(|it| it.as_ref().err());
+        if let Some(error) = errors.find(|it| !is_any_up || matches!(it, Refused(_))) {
+            return Err(error.clone());
+        }
+        let mut heard: Vec<_> = given.into_iter().flatten().collect();
+        // The addresses at which each cell was asked, and why it did not answer.
+        let mut asked = BTreeMap::new();
+        loop {
+            heard.iter().for_each(|it| merge_cells(&mut map, &it.map));
+            check_can_resume(&map)?;
+            let is_due = |(id, cell): &(CellId, &CellInfo)| {
+                asked.get(id).is_none_or(|(addresses, _)| *addresses != cell.addresses)
+            };
+            let due: Vec<_> = map.others().filter(is_due).collect();
+            if due.is_empty() {
+                break;
+            }
+            let answers = due.iter().map(|(_, cell)| self.reporter.request_report(cell, None));
+            for ((id, cell), answer) in due.iter().zip(join_all(answers).await) {
+                asked.insert(*id, (cell.addresses.clone(), answer.as_ref().err().cloned()));
+                heard.extend(answer);
+            }
+        }
+        let mut survey = CellSurvey { reports: Vec::new(), failures: Vec::new() };
+        for (id, cell) in map.others() {
+            let of_cell = || heard.iter().rev().filter(|it| it.map.own == id);
+            let serving = of_cell().find(|it| speaks_for_its_cell(&it.map, &map));
+            match serving.or_else(|| of_cell().find(|it| it.map.phase == CellPhase::Restored)) {
+                Some(report) => survey.reports.push(report.clone()),
+                None => survey.failures.push(asked.remove(&id).and_then(|it| it.1).unwrap_or_else(
+                    || Refused(format!("cell {}: only a replaced cluster answers", cell.name)),
+                )),
+            }
+        }
+        Ok(survey)
+    }
+
+    /// Asks at every address that the backup or another cell has for this cell.
+    async fn check_original_is_down(
+        &self,
+        map: &CellMap,
+        reports: &[CellReport],
+    ) -> Result<(), CellError> {
+        let maps = reports.iter().map(|it| &it.map).chain([map]);
+        let entries = maps.filter_map(|it| it.cells.get(usize::from(map.own)));
+        let mut addresses: Vec<_> = entries.flat_map(|it| &it.addresses).collect();
+        addresses.sort_unstable();
+        addresses.dedup();
+        let clusters: Vec<_> = addresses.iter().map(|it| cluster_at(it)).collect();
+        let answers = join_all(clusters.iter().map(|it| self.reporter.request_report(it, None)));
+        let is_original = |it: &CellReport| it.map.own == map.own && it.map.is_active();
+        match answers.await.iter().position(|it| it.as_ref().is_ok_and(is_original)) {
+            Some(index) => Err(Refused(format!(
+                "cell {} is still running at {}, so this copy cannot take its place",
+                map.cell(map.own).name,
+                addresses[index]
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Gives all groups a generation that no shard has had, and returns it.
+    async fn raise_generation(
+        &self,
+        map: &CellMap,
+        reports: &[CellReport],
+    ) -> Result<u8, CellError> {
+        let maps = reports.iter().map(|it| &it.map).chain([map]);
+        let cells: Vec<_> = maps.flat_map(|it| it.cells.iter().cloned()).collect();
+        let generation = self.lost_shards.raise_generation(&cells).await?;
+        for id in map.shards.iter().filter_map(|it| it.group) {
+            let group = self.groups.get(id);
+            let group =
+                group.ok_or_else(|| Busy("the restored node must lead all groups".to_owned()))?;
+            if group.shard().last_position().generation() < generation {
+                // An initialized shard takes only the generation from this command.
+                let init = Init { generation, dedup_key: [0; 16], rules: group.shard().rules() };
+                let replies = group.propose(vec![Command::Init(init)]);
+                replies.map_err(CellError::unavailable)?.await.map_err(CellError::unavailable)?;
+            }
+        }
+        Ok(generation)
+    }
+
+    async fn follow_splits(&self, map: &CellMap, reports: &[CellReport]) -> Result<(), CellError> {
         // A shard that waits for this cell can arrive only with the numbers of its old owner.
         let maps = || reports.iter().map(|it| &it.map);
         let waiting =
@@ -67,181 +201,48 @@ impl<'a> CellResumption<'a> {
         if shards > map.shards.len() {
             self.map.commit(Command::Split(SplitCommand::Begin(shards as u32))).await?;
         }
-        self.map.change(|draft| catch_up(draft, &reports, generation)).await?;
-        self.recreate_lost_shards(&reports, generation).await
-    }
-
-    /// Returns a generation that no shard has had. Since the backup, a shard may have visited
-    /// another cell, and may have been restored there.
-    async fn raise_generation(
-        &self,
-        map: &CellMap,
-        reports: &[CellReport],
-    ) -> Result<u8, CellError> {
-        let (cluster, version) = self.groups.read_meta(|meta| (meta.cluster(), meta.version()));
-        let ClusterInfo { cluster_id, shards } =
-            cluster.ok_or_else(|| CellError::unavailable("no cluster"))?;
-        let others =
-            reports.iter().flat_map(|it| &it.map.cells).filter(|it| it.cluster_id != cluster_id);
-        let own = Position::clamped(version).generation();
-        let generation = others.map(|it| it.generation() + 1).fold(own, u8::max);
-        if generation > GENERATION_MAX {
-            return Err(Refused(format!(
-                "the cells have reached the limit of {GENERATION_MAX} restores"
-            )));
-        }
-        if generation > own && map.phase == CellPhase::Restored {
-            for id in map.shards.iter().filter_map(|it| it.group) {
-                let group = self
-                    .groups
-                    .get(id)
-                    .ok_or_else(|| Busy("the restored node must lead all groups".to_owned()))?;
-                // An initialized shard takes only the generation from this command.
-                let init = Command::Init(Init {
-                    generation,
-                    dedup_key: [0; 16],
-                    rules: group.shard().rules(),
-                });
-                group
-                    .propose(vec![init])
-                    .map_err(CellError::unavailable)?
-                    .await
-                    .map_err(CellError::unavailable)?;
-            }
-            self.map
-                .commit(Command::InitCluster(InitCluster { cluster_id, shards, generation }))
-                .await?;
-        }
-        Ok(generation)
-    }
-
-    /// Returns the reports of the other cells, also of those that were added or restored after the
-    /// backup.
-    async fn hear_all_cells(
-        &self,
-        mut map: CellMap,
-        address: &str,
-        force: bool,
-    ) -> Result<Vec<CellReport>, CellError> {
-        if !address.is_empty() {
-            let mut unknown = CellInfo::default();
-            unknown.addresses = vec![address.to_owned()];
-            learn_cells(&mut map, &self.reporter.request_report(&unknown, None).await?);
-        }
-        let answers = loop {
-            let (answers, asked) = (self.reporter.ask_cells(&map).await, map.cells.clone());
-            answers.iter().flatten().for_each(|report| learn_cells(&mut map, report));
-            if map.cells.iter().map(|it| &it.addresses).eq(asked.iter().map(|it| &it.addresses)) {
-                break answers;
-            }
-        };
-        let mut reports = Vec::new();
-        for (id, answer) in answers.into_iter().enumerate() {
-            match (id == usize::from(map.own), answer) {
-                (true, Ok(it)) if it.map.is_active() && !self.map.get()?.is_active() => {
-                    return Err(Refused(
-                        "the cell of this backup is still running: stop it first".to_owned(),
-                    ));
-                }
-                (false, Ok(report)) => reports.push(report),
-                (false, Err(error)) if !force => {
-                    return Err(Refused(format!("{error}; {UNHEARD_HELP}")));
-                }
-                _ => {}
-            }
-        }
-        if reports.is_empty() && !force {
-            return Err(Refused(format!("the backup knows no other cell; {UNHEARD_HELP}")));
-        }
-        Ok(reports)
-    }
-
-    async fn recreate_lost_shards(
-        &self,
-        reports: &[CellReport],
-        generation: u8,
-    ) -> Result<Vec<u32>, CellError> {
-        let map = self.map.get()?;
-        let mut lost = Vec::new();
-        for range in (0..).map_while(|shard| ShardRange::new(shard, map.shards.len() as u32)) {
-            let owner = map.owner(range);
-            let is_offered =
-                reports.iter().flat_map(|it| &it.map.departure).any(|it| it.range().covers(range));
-            if owner.cell != map.own || owner.group.is_some() || is_offered {
-                continue;
-            }
-            let group = next_group(&map, range)?;
-            self.bootstrap
-                .create_lone_shard(group, generation)
-                .await
-                .map_err(CellError::unavailable)?;
-            self.map
-                .change(|draft| {
-                    if draft.map.owner(range) != owner || draft.map.shards.len() != map.shards.len()
-                    {
-                        return Err(CellError::unavailable("the map has changed meanwhile"));
-                    }
-                    draft.set_owner(range, map.own, owner.version + 1);
-                    draft.map.shards[range.shard() as usize].group = Some(group);
-                    draft.nodes = vec![self.groups.meta().node_id()];
-                    Ok(())
-                })
-                .await?;
-            tracing::warn!(shard = range.shard(), "shard is not in the backup, and starts empty");
-            lost.push(range.shard());
-        }
-        Ok(lost)
+        Ok(())
     }
 }
 
-fn learn_cells(map: &mut CellMap, report: &CellReport) {
-    let theirs = &report.map.cells;
-    let newer =
-        map.cells.iter_mut().zip(theirs).filter(|(known, told)| told.version > known.version);
-    newer.for_each(|(known, told)| known.clone_from(told));
-    map.cells.extend(theirs.iter().skip(map.cells.len()).cloned());
+fn check_can_resume(map: &CellMap) -> Result<(), CellError> {
+    if map.phase == CellPhase::Restored { Ok(()) } else { check_serving(map) }
 }
 
+/// `before` is the map from before `reports` were requested.
 fn catch_up(
     draft: &mut MapDraft<'_>,
+    before: &CellMap,
     reports: &[CellReport],
     generation: u8,
 ) -> Result<(), CellError> {
-    if draft.meta.split().is_some() {
-        return Err(Busy("the shards are being split as in the other cells".to_owned()));
+    let (own, is_restored) = (draft.map.own, draft.map.phase == CellPhase::Restored);
+    if is_restored {
+        if draft.meta.split().is_some() {
+            return Err(Busy("the shards are being split as in the other cells".to_owned()));
+        }
+        draft.map.phase = CellPhase::Serving;
+        draft.map.cells[usize::from(own)].version = first_version_of(generation);
+        draft.describe_own_cell();
     }
-    if draft.map.phase != CellPhase::Restored {
-        return Ok(());
+    reports.iter().for_each(|it| merge_cells(&mut draft.map, &it.map));
+    check_serving(&draft.map)?;
+    if is_restored && planted_bugs::RESUME_WITH_OLD_MAP.is_planted() {
+        draft.map.shards.iter_mut().filter(|it| it.cell == own).for_each(|it| it.version += 100);
     }
-    let own = draft.map.own;
-    draft.map.phase = CellPhase::Serving;
-    draft.map.cells[usize::from(own)].version =
-        Position::new(generation, 0, 0).map_or(0, Position::get);
-    draft.describe_own_cell();
-    for CellReport { map, arrival, .. } in reports {
-        let decided =
-            map.arrival.as_ref().filter(|it| it.partner == own && map.is_decided(it.successor));
-        match (decided, arrival) {
-            (None, _) | (_, ArrivalStage::TakenOver) => {}
-            // The seal was lost with the cell, so the shard comes back.
-            (Some(it), ArrivalStage::Unsealed) => {
-                draft.set_owner(it.range(), own, it.version() + 1)
-            }
-            (Some(it), _) => {
-                return Err(Busy(format!(
-                    "cell {} is taking over shard {}",
-                    map.cell(map.own).name,
-                    it.range().shard()
-                )));
-            }
+    // The backup of another restored cell also knows of moves.
+    reports.iter().for_each(|it| draft.merge_owners(&it.map));
+    for report in reports {
+        // A cell that serves has moves of its own, which the lost cluster has not begun.
+        let is_orphaned = report.map.arrival.as_ref().is_some_and(|it| {
+            let is_old = before.is_decided(it.successor) && before.departure.is_none();
+            it.partner == own && (is_restored || is_old)
+        });
+        if is_orphaned {
+            end_orphaned_arrival(draft, report)?;
         }
     }
-    for mut report in reports.iter().cloned() {
-        // The backup of another restored cell also knows of moves.
-        if report.map.phase == CellPhase::Restored {
-            report.map.phase = CellPhase::Serving;
-        }
-        draft.absorb(&report);
-    }
+    draft.release_groups();
+    reports.iter().for_each(|report| _ = draft.absorb(report));
     Ok(())
 }

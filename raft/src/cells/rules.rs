@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use switchboard_engine::{CellId, CellMap, CellPhase, MetaState, NodeState, ShardRange};
+use switchboard_engine::{
+    CellId, CellInfo, CellMap, CellMove, CellPhase, MetaState, NodeState, Position, ShardRange,
+};
 
 use crate::cell_protocol::{ArrivalStage, CellReport};
 use crate::limits::{CELL_ADDRESSES_MAX, CELL_ARRIVAL_REPLICAS};
@@ -20,12 +22,17 @@ impl MapDraft<'_> {
     /// Returns false if the sender does not speak for its cell.
     pub(super) fn absorb(&mut self, report: &CellReport) -> bool {
         let theirs = &report.map;
-        if !theirs.is_active() || !self.map.is_active() {
+        let can_report = theirs.is_active() || theirs.phase == CellPhase::Removed;
+        // A restored cell notes only the cells, so that `resume` finds them.
+        if !can_report || !(self.map.is_active() || self.map.phase == CellPhase::Restored) {
             return false;
         }
-        self.merge_cells(theirs);
-        let is_current = self.map.cell(theirs.own).cluster_id == theirs.cell(theirs.own).cluster_id;
-        if !is_current || !self.map.is_active() || theirs.own == self.map.own {
+        merge_cells(&mut self.map, theirs);
+        if !self.map.is_active() {
+            return false;
+        }
+        self.abort_departure_to_removed_cell();
+        if !speaks_for_its_cell(theirs, &self.map) {
             return false;
         }
         self.merge_owners(theirs);
@@ -37,24 +44,7 @@ impl MapDraft<'_> {
         true
     }
 
-    fn merge_cells(&mut self, theirs: &CellMap) {
-        let map = &mut self.map;
-        for (id, (known, told)) in map.cells.iter_mut().zip(&theirs.cells).enumerate() {
-            let is_same = known.cluster_id == told.cluster_id;
-            if id == usize::from(map.own) {
-                if !is_same && told.generation() >= known.generation() {
-                    map.phase = CellPhase::Replaced;
-                }
-            } else if told.version > known.version
-                && (is_same || told.generation() > known.generation())
-            {
-                known.clone_from(told);
-            }
-        }
-        map.cells.extend(theirs.cells.iter().skip(map.cells.len()).cloned());
-    }
-
-    fn merge_owners(&mut self, theirs: &CellMap) {
+    pub(super) fn merge_owners(&mut self, theirs: &CellMap) {
         let (own_count, their_count) = (self.map.shards.len(), theirs.shards.len());
         for (shard, known) in self.map.shards.iter_mut().enumerate() {
             let parts = &theirs.shards[shard * their_count / own_count..]
@@ -76,15 +66,16 @@ impl MapDraft<'_> {
         if theirs.shards.len() <= map.shards.len() {
             return;
         }
-        map.departure.take_if(|it| {
-            it.partner == theirs.own && theirs.owner(it.range()).version > it.version()
-        });
+        // Any cell speaks for a removed partner.
+        let removed = map.removed();
+        let is_told = |it: &CellMove| it.partner == theirs.own || removed.contains(&it.partner);
+        map.departure.take_if(|it| is_told(it) && theirs.owner(it.range()).version > it.version());
         // The partner has aborted this move: to complete it, it would have needed this cell to confirm.
-        if let Some(moving) = map.arrival.clone().filter(|it| it.partner == theirs.own)
+        if let Some(moving) = map.arrival.clone().filter(is_told)
             && theirs.is_decided(moving.successor)
             && !map.is_decided(moving.successor)
         {
-            self.set_owner(moving.range(), theirs.own, moving.version());
+            self.set_owner(moving.range(), moving.partner, moving.version());
         }
     }
 
@@ -120,6 +111,22 @@ impl MapDraft<'_> {
         true
     }
 
+    pub(super) fn abort_departure_to_removed_cell(&mut self) {
+        if self.map.departure.as_ref().is_some_and(|it| self.map.cell(it.partner).is_removed) {
+            self.abort_departure();
+        }
+    }
+
+    /// Gives the cell's entry the highest generation of all, because shards take theirs along.
+    pub(super) fn mark_removed(&mut self, cell: CellId) {
+        let own = Position::clamped(self.meta.version()).generation();
+        let generation = self.map.cells.iter().map(CellInfo::generation).fold(own, u8::max);
+        let entry = &mut self.map.cells[usize::from(cell)];
+        if !std::mem::replace(&mut entry.is_removed, true) {
+            entry.version = entry.version.max(first_version_of(generation));
+        }
+    }
+
     /// A restored cell does not know the move that the lost one had begun.
     fn abort_forgotten_departure(&mut self, theirs: &CellMap) {
         let map = &self.map;
@@ -140,7 +147,7 @@ impl MapDraft<'_> {
     }
 
     /// Ends the moves that a later decision has overtaken, and gives up the groups of other cells' shards.
-    fn release_groups(&mut self) {
+    pub(super) fn release_groups(&mut self) {
         let map = &mut self.map;
         map.departure =
             map.departure.take().filter(|it| map.owner(it.range()).version <= it.version());
@@ -177,7 +184,9 @@ impl MapDraft<'_> {
         }
         map.shards[shard].group = None;
         // Copies of a sealed shard could end at different entries, so only one is made.
-        let nodes = choose_nodes(meta, if is_late { 1 } else { CELL_ARRIVAL_REPLICAS });
+        let mut nodes = rank_nodes(meta);
+        nodes.truncate(if is_late { 1 } else { CELL_ARRIVAL_REPLICAS });
+        nodes.sort_unstable();
         let is_free =
             map.arrival.is_none() && meta.split().is_none() && meta.is_placement_settled();
         if is_free && map.phase == CellPhase::Serving && !nodes.is_empty() {
@@ -191,8 +200,7 @@ impl MapDraft<'_> {
         let (meta, own) = (self.meta, self.map.own);
         let cell = &mut self.map.cells[usize::from(own)];
         cell.cluster_id = meta.cluster().map(|it| it.cluster_id).unwrap_or_default();
-        cell.addresses =
-            meta.nodes().take(CELL_ADDRESSES_MAX).map(|it| it.address.clone()).collect();
+        cell.addresses = list_addresses(meta);
         cell.shards = if self.map.phase == CellPhase::Joining { 0 } else { meta.shards() };
         if meta.cells().is_none_or(|before| before.cell(own) != cell) {
             cell.version = cell.version.max(meta.version());
@@ -205,8 +213,58 @@ impl MapDraft<'_> {
     }
 }
 
-/// Prefers different zones, and then the nodes with the fewest replicas.
-fn choose_nodes(meta: &MetaState, count: usize) -> Vec<NodeId> {
+/// Takes the newer entries from `theirs`, and notices if the own cell is replaced or removed.
+pub(super) fn merge_cells(map: &mut CellMap, theirs: &CellMap) {
+    let sender = map.cells.get(usize::from(theirs.own));
+    if sender.is_some_and(|it| it.is_removed) {
+        return;
+    }
+    let is_replaced = sender.is_some_and(|known| {
+        let told = theirs.cell(theirs.own);
+        known.cluster_id != told.cluster_id && known.generation() >= told.generation()
+    });
+    let is_active = map.is_active();
+    for (id, (known, told)) in map.cells.iter_mut().zip(&theirs.cells).enumerate() {
+        let is_same = known.cluster_id == told.cluster_id;
+        let is_own = id == usize::from(map.own);
+        if told.is_removed {
+            // What a replaced cluster has removed does not count.
+            if !is_replaced && (!known.is_removed || told.version > known.version) {
+                known.clone_from(told);
+                if is_own {
+                    map.phase = CellPhase::Removed;
+                }
+            }
+        } else if is_own {
+            if is_active && !is_same && told.generation() >= known.generation() {
+                map.phase = CellPhase::Replaced;
+            }
+        } else if !known.is_removed
+            && told.version > known.version
+            && (is_same || told.generation() > known.generation())
+        {
+            known.clone_from(told);
+        }
+    }
+    map.cells.extend(theirs.cells.iter().skip(map.cells.len()).cloned());
+}
+
+/// Whether the sender of `theirs` is the cluster that `map` has for another, remaining cell.
+pub(super) fn speaks_for_its_cell(theirs: &CellMap, map: &CellMap) -> bool {
+    let sender = (theirs.own, theirs.cell(theirs.own).cluster_id);
+    theirs.is_active() && map.others().any(|(id, it)| (id, it.cluster_id) == sender)
+}
+
+pub(super) fn first_version_of(generation: u8) -> u64 {
+    Position::new(generation, 0, 0).map_or(0, Position::get)
+}
+
+pub(super) fn list_addresses(meta: &MetaState) -> Vec<String> {
+    meta.nodes().take(CELL_ADDRESSES_MAX).map(|it| it.address.clone()).collect()
+}
+
+/// The nodes for new replicas, the best first: in different zones, and then with the fewest replicas.
+pub(super) fn rank_nodes(meta: &MetaState) -> Vec<NodeId> {
     let placement = meta.placement();
     let mut nodes: Vec<_> = meta.nodes().map(|it| it.node_id).collect();
     nodes.retain(|id| placement.role(*id).state == NodeState::Active);
@@ -216,14 +274,12 @@ fn choose_nodes(meta: &MetaState, count: usize) -> Vec<NodeId> {
         |id| (*in_zone.entry(placement.role(id).zone).and_modify(|it| *it += 1).or_default(), id);
     let mut ranked: Vec<_> = nodes.into_iter().map(rank).collect();
     ranked.sort_by_key(|(rank, _)| *rank);
-    let mut chosen: Vec<_> = ranked.into_iter().take(count).map(|(_, id)| id).collect();
-    chosen.sort_unstable();
-    chosen
+    ranked.into_iter().map(|(_, id)| id).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use switchboard_engine::{CellInfo, CellMove, ShardOwner};
+    use switchboard_engine::ShardOwner;
 
     use super::*;
 

@@ -2,13 +2,15 @@
 
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures::future::BoxFuture;
-use switchboard_engine::limits::{ADDRESS_BYTES_MAX, NAME_BYTES_MAX};
-use switchboard_engine::{CellId, CellMap, META_GROUP, ShardRange};
+use switchboard_engine::limits::{ADDRESS_BYTES_MAX, CELLS_MAX, NAME_BYTES_MAX};
+use switchboard_engine::{CellId, CellMap, CellPhase, FORMAT_CELL_REMOVAL, META_GROUP, ShardRange};
 
 use super::changes::{CellEditor, check_serving, find_cell};
-use super::map::ReplicatedMap;
+use super::lost_shards::LostShards;
+use super::map::{ReplicatedMap, format_too_old};
+use super::removal::{CellRemoval, find_heir};
 use super::reports::CellReporter;
 use super::resume::CellResumption;
 use crate::cell_client::{CellClient, call_address};
@@ -18,7 +20,6 @@ use crate::hand_over::{CopySource, HandOverMonitor};
 use crate::limits::{CELL_CHANGE_WAIT_MAX, CELL_DEVICE_URLS_MAX};
 use crate::local_node::{GroupOpener, GroupTable, LocalNode};
 use crate::read::barrier::Consistency;
-use crate::replicas::bootstrap::Bootstrap;
 
 /// Answers requests about cells, or forwards them.
 pub(crate) struct CellService {
@@ -29,6 +30,8 @@ pub(crate) struct CellService {
     client: Arc<CellClient>,
     reporter: Arc<CellReporter>,
     source: Arc<CopySource>,
+    /// Held during `resume` and `remove`, which would undo each other's steps.
+    recovery_lock: tokio::sync::Mutex<()>,
 }
 
 impl CellService {
@@ -48,7 +51,8 @@ impl CellService {
             client.clone(),
             monitor,
         ));
-        Self { local, groups, opener, map, client, reporter, source }
+        let recovery_lock = tokio::sync::Mutex::default();
+        Self { local, groups, opener, map, client, reporter, source, recovery_lock }
     }
 
     pub(crate) fn map(&self) -> &Arc<ReplicatedMap> {
@@ -63,27 +67,46 @@ impl CellService {
         CellEditor::new(&self.groups, &self.map, &self.client, &self.reporter)
     }
 
+    fn lost_shards(&self) -> LostShards<'_> {
+        LostShards::new(&self.local, &self.groups, &self.opener, &self.map)
+    }
+
+    fn removal(&self) -> CellRemoval<'_> {
+        CellRemoval::new(&self.map, &self.client, &self.reporter, self.lost_shards())
+    }
+
     /// Takes the request of an operator to the cell that decides it.
     pub(crate) fn change(&self, change: CellChange) -> BoxFuture<'_, Result<Vec<u32>, CellError>> {
         Box::pin(async move {
             check_change(&change)?;
             let shards = self.groups.shard_count().unwrap_or(0);
             let request = CellRequest::Change(change.clone(), shards);
+            let mut decider = None;
             if !matches!(change, CellChange::Init { .. } | CellChange::Resume { .. }) {
                 let map = self.map.get()?;
-                if let CellChange::BeginMove { to, .. } = &change {
-                    find_cell(&map, to)?;
+                let own = &map.cell(map.own).name;
+                match &change {
+                    CellChange::BeginMove { to, .. } => drop(find_cell(&map, to)?),
+                    // The command was repeated at the cell that it has removed.
+                    CellChange::Remove { names, .. }
+                        if map.phase == CellPhase::Removed && names.iter().all(|it| it == own) =>
+                    {
+                        return Ok(Vec::new());
+                    }
+                    CellChange::Remove { .. }
+                        if self.groups.read_meta(|meta| meta.format()) < FORMAT_CELL_REMOVAL =>
+                    {
+                        return Err(format_too_old(own));
+                    }
+                    _ => {}
                 }
-                let decider = find_decider(&map, &change, shards)?;
-                if decider != map.own {
-                    return self
-                        .client
-                        .call(map.cell(decider), &request, CELL_CHANGE_WAIT_MAX)
-                        .await
-                        .map(|_| Vec::new());
-                }
+                let id = find_decider(&map, &change, shards)?;
+                decider = (id != map.own).then(|| map.cell(id).clone());
             }
-            let shards = self.answer(request, false).await?;
+            let shards = match &decider {
+                Some(cell) => self.client.call(cell, &request, CELL_CHANGE_WAIT_MAX).await?,
+                None => self.answer(request, false).await?,
+            };
             Ok(shards.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect())
         })
     }
@@ -109,7 +132,16 @@ impl CellService {
                     "the node has no cluster: see `switchboard cluster init`",
                 ));
             }
-            if !matches!(request, CellRequest::Inventory | CellRequest::Copy(..)) {
+            if let CellRequest::Leave(id)
+            | CellRequest::CheckConfirmed(id)
+            | CellRequest::CreateReplicas(id, _) = &request
+                && self
+                    .groups
+                    .read_meta(|meta| meta.cluster().is_none_or(|it| it.cluster_id != *id))
+            {
+                return Err(CellError::unavailable("the node belongs to another cluster"));
+            }
+            if request.is_for_leader() {
                 let leader = self
                     .groups
                     .meta()
@@ -137,6 +169,14 @@ impl CellService {
                 CellRequest::Change(change, shards) => self.decide(change, shards).await,
                 CellRequest::CheckEmpty => Ok(self.editor().check_empty().await?.to_vec().into()),
                 CellRequest::Copy(successor, part) => self.source.read(successor, part).await,
+                CellRequest::Leave(_) => self.removal().leave().await.map(|()| Bytes::new()),
+                CellRequest::CheckConfirmed(_) => {
+                    let may_serve = self.map.get()?.is_active() && self.groups.is_confirmed();
+                    may_serve.then(Bytes::new).ok_or_else(|| CellError::unavailable("not yet"))
+                }
+                CellRequest::CreateReplicas(_, ids) => {
+                    self.lost_shards().create_replicas(&ids).await.map(|()| Bytes::new())
+                }
                 CellRequest::Inventory => {
                     let has_replicas =
                         !self.opener.stored_groups().is_empty() || self.groups.all().len() > 1;
@@ -158,9 +198,7 @@ impl CellService {
             let open = map.arrival.as_ref().filter(|it| !map.is_decided(it.successor));
             theirs.is_none_or(|theirs| open.is_some_and(|it| it.partner == theirs.map.own))
         };
-        let mut out = BytesMut::new();
-        self.reporter.build_report(&needs_stage).await?.encode(&mut out);
-        Ok(out.freeze())
+        Ok(self.reporter.build_report(&needs_stage).await?.to_answer())
     }
 
     async fn decide(&self, change: CellChange, shards: u32) -> Result<Bytes, CellError> {
@@ -185,12 +223,18 @@ impl CellService {
                 self.editor().abort_departure(find_range(shard, shards)?).await
             }
             CellChange::Resume { name, address, force } => {
-                let bootstrap =
-                    Bootstrap::new(self.local.clone(), self.groups.clone(), self.opener.clone());
-                let resumption =
-                    CellResumption::new(&self.groups, &self.map, &self.reporter, &bootstrap);
-                let lost = resumption.run(&name, &address, force).await?;
-                return Ok(lost.into_iter().flat_map(u32::to_le_bytes).collect());
+                let _lock = self.recovery_lock.lock().await;
+                let resumption = CellResumption::new(
+                    &self.groups,
+                    &self.map,
+                    &self.reporter,
+                    self.lost_shards(),
+                );
+                return resumption.run(&name, &address, force).await.map(encode_shards);
+            }
+            CellChange::Remove { names, force } => {
+                let _lock = self.recovery_lock.lock().await;
+                return self.removal().run(&names, force).await.map(encode_shards);
             }
             CellChange::Set { device_urls, .. } => {
                 self.map
@@ -208,13 +252,21 @@ impl CellService {
 /// Each fact has one cell that decides it, so operators on both sides of a partition cannot
 /// disagree.
 fn find_decider(map: &CellMap, change: &CellChange, shards: u32) -> Result<CellId, CellError> {
-    check_serving(map)?;
+    if !(matches!(change, CellChange::Remove { .. }) && map.is_active()) {
+        check_serving(map)?;
+    }
     match change {
         CellChange::Init { .. } | CellChange::Resume { .. } => Ok(map.own),
-        CellChange::Add { name, .. } => Ok(if find_cell(map, name).is_ok() { map.own } else { 0 }),
+        CellChange::Add { name, .. } if find_cell(map, name).is_ok() => Ok(map.own),
+        CellChange::Add { .. } => find_heir(map, &[]),
+        CellChange::Remove { names, .. } => find_heir(map, names),
         CellChange::Set { name, .. } => find_cell(map, name),
         CellChange::BeginMove { shard, .. } | CellChange::AbortMove { shard } => {
-            Ok(map.owner(find_range(*shard, shards)?).cell)
+            let owner = map.owner(find_range(*shard, shards)?).cell;
+            let name = &map.cell(owner).name;
+            find_cell(map, name).ok().filter(|id| *id == owner).ok_or_else(|| {
+                Refused(format!("shard {shard} has no owner until the removal of {name} has ended"))
+            })
         }
     }
 }
@@ -224,23 +276,42 @@ fn find_range(shard: u32, shards: u32) -> Result<ShardRange, CellError> {
         .ok_or_else(|| Refused(format!("there is no shard {shard}: the cells have {shards}")))
 }
 
+fn encode_shards(shards: Vec<u32>) -> Bytes {
+    shards.into_iter().flat_map(u32::to_le_bytes).collect()
+}
+
 fn check_change(change: &CellChange) -> Result<(), CellError> {
     let (_, _, name, address, urls) = change.fields();
-    let is_name = (1..=NAME_BYTES_MAX).contains(&name.len())
-        && name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it));
-    if !is_name && !matches!(change, CellChange::AbortMove { .. }) {
-        let rule = format!("must be 1 to {NAME_BYTES_MAX} letters, digits, `-`, `_` or `.`");
+    let addresses: Vec<_> = match change {
+        CellChange::AbortMove { .. } => return Ok(()),
+        CellChange::Remove { names, .. } if (1..=CELLS_MAX).contains(&names.len()) => {
+            return names.iter().try_for_each(|it| check_name(it));
+        }
+        CellChange::Remove { .. } => {
+            return Err(Refused(format!("invalid number of names: must be 1 to {CELLS_MAX}")));
+        }
+        CellChange::Resume { .. } => address.split(',').collect(),
+        _ => vec![address],
+    };
+    check_name(name)?;
+    let texts = urls.iter().map(String::as_str).chain(addresses.iter().copied());
+    if urls.len() > CELL_DEVICE_URLS_MAX
+        || addresses.len() > CELLS_MAX
+        || address.len() > usize::from(u16::MAX)
+        || texts.map(str::len).max() > Some(ADDRESS_BYTES_MAX)
+    {
         return Err(Refused(format!(
-            "invalid name `{:.80}`: {rule}",
-            name.escape_debug().to_string()
-        )));
-    }
-    let longest = urls.iter().map(String::len).fold(address.len(), usize::max);
-    if urls.len() > CELL_DEVICE_URLS_MAX || longest > ADDRESS_BYTES_MAX {
-        let limits = format!("{CELL_DEVICE_URLS_MAX} URLs, and {ADDRESS_BYTES_MAX} bytes for each");
-        return Err(Refused(format!(
-            "addresses are too many or too long: the limits are {limits}"
+            "addresses are too many or too long: the limits are {CELL_DEVICE_URLS_MAX} URLs, \
+             {CELLS_MAX} nodes, and {ADDRESS_BYTES_MAX} bytes for each"
         )));
     }
     Ok(())
+}
+
+fn check_name(name: &str) -> Result<(), CellError> {
+    let is_name = (1..=NAME_BYTES_MAX).contains(&name.len())
+        && name.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_.".contains(&it));
+    let rule = format!("must be 1 to {NAME_BYTES_MAX} letters, digits, `-`, `_` or `.`");
+    let shown = name.escape_debug().to_string();
+    is_name.then_some(()).ok_or_else(|| Refused(format!("invalid name `{shown:.80}`: {rule}")))
 }

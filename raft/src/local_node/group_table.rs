@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::RwLock;
-use switchboard_engine::{GroupId, HandOverPhase, META_GROUP, MetaState, NodeInfo};
+use switchboard_engine::{
+    FORMAT_CELL_REMOVAL, GroupId, HandOverPhase, META_GROUP, MetaState, NodeInfo,
+};
 
 use crate::group::Group;
 use crate::shard_of::shard_of;
@@ -16,6 +19,8 @@ pub(crate) struct GroupTable {
     shards: RwLock<ShardGroups>,
     /// Held by the [`GroupTableWriter`].
     writer_lock: tokio::sync::Mutex<()>,
+    /// True while this node knows that its cell has not been replaced or removed during an outage.
+    is_confirmed: AtomicBool,
 }
 
 /// The groups of a node, without the meta group.
@@ -40,7 +45,8 @@ pub(crate) struct GroupTableWriter<'a> {
 impl GroupTable {
     pub(crate) fn new(meta: Arc<Group>, by_id: BTreeMap<GroupId, Arc<Group>>) -> Self {
         let shards = RwLock::new(ShardGroups { by_id, ..ShardGroups::default() });
-        let table = Self { meta, shards, writer_lock: tokio::sync::Mutex::default() };
+        let (writer_lock, is_confirmed) = Default::default();
+        let table = Self { meta, shards, writer_lock, is_confirmed };
         table.update_shard_table();
         table
     }
@@ -61,6 +67,22 @@ impl GroupTable {
     /// The number of shards, or `None` before the cluster is bootstrapped.
     pub(crate) fn shard_count(&self) -> Option<u32> {
         Some(self.read_meta(MetaState::shards)).filter(|shards| *shards > 0)
+    }
+
+    pub(crate) fn is_confirmed(&self) -> bool {
+        self.is_confirmed.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_confirmed(&self, is_confirmed: bool) {
+        self.is_confirmed.store(is_confirmed, Ordering::Release);
+        self.update_shard_table();
+    }
+
+    /// Whether look-ups by shard find nothing, because the other cells have to be asked first.
+    pub(crate) fn is_waiting_for_cells(&self, meta: &MetaState) -> bool {
+        !self.is_confirmed()
+            && meta.format() >= FORMAT_CELL_REMOVAL
+            && meta.cells().is_some_and(|map| map.is_active() && map.others().next().is_some())
     }
 
     pub(crate) fn all_shards(&self) -> Arc<[Arc<Group>]> {
@@ -104,7 +126,8 @@ impl GroupTable {
         let mut groups = self.shards.write();
         let mut by_shard: Vec<Option<Arc<Group>>> = Vec::new();
         self.read_meta(|meta| {
-            for (shard, id) in meta.shard_groups().filter(|(shard, _)| meta.serves(*shard)) {
+            let is_waiting = self.is_waiting_for_cells(meta);
+            for (shard, id) in meta.shard_groups().filter(|it| !is_waiting && meta.serves(it.0)) {
                 by_shard.resize(shard as usize, None);
                 let predecessor = by_shard.last().filter(|_| meta.is_pending_successor(id));
                 by_shard.push(groups.by_id.get(&id).cloned().or_else(|| predecessor?.clone()));

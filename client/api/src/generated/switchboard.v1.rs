@@ -12040,7 +12040,7 @@ pub mod gateway_event_service_server {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeCellsRequest {
-    #[prost(oneof = "change_cells_request::Change", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "change_cells_request::Change", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub change: ::core::option::Option<change_cells_request::Change>,
 }
 /// Nested message and enum types in `ChangeCellsRequest`.
@@ -12074,19 +12074,29 @@ pub mod change_cells_request {
     pub struct Resume {
         #[prost(string, tag = "1")]
         pub name: ::prost::alloc::string::String,
-        /// Go on although other cells do not answer.
+        /// Go on although other cells do not answer. If one of them knows a newer owner of a shard, what
+        /// this cell writes to that shard will be lost.
         #[prost(bool, tag = "2")]
         pub force: bool,
-        /// A node of another cell, if the backup has no working address of one.
+        /// Nodes of other cells whose addresses this cell does not know, separated by commas.
         #[prost(string, tag = "3")]
         pub address: ::prost::alloc::string::String,
+    }
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Remove {
+        /// All other cells must answer.
+        #[prost(string, repeated, tag = "1")]
+        pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+        /// The cells are lost: give up the data of their shards.
+        #[prost(bool, tag = "2")]
+        pub force: bool,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Change {
         /// Makes this cluster the first cell, which owns all shards.
         #[prost(message, tag = "1")]
         Init(Settings),
-        /// Adds an empty cluster. The first cell decides this.
+        /// Adds an empty cluster. The first cell that is not removed decides this.
         #[prost(message, tag = "2")]
         Add(Add),
         /// Replaces the URLs of a cell.
@@ -12098,14 +12108,17 @@ pub mod change_cells_request {
         /// The shard whose move is to be undone.
         #[prost(uint32, tag = "5")]
         AbortMove(u32),
-        /// Lets this cluster, which is restored from a backup, take the place of the lost cell.
+        /// Lets this cluster serve as the cell, after a restore from a backup or after an outage.
         #[prost(message, tag = "6")]
         Resume(Resume),
+        /// Takes cells out for good. The first cell that remains decides this.
+        #[prost(message, tag = "7")]
+        Remove(Remove),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeCellsResponse {
-    /// After `resume`: the shards that were not in the backup, and start empty.
+    /// After `resume` or `remove`: the shards that this call has started empty.
     #[prost(uint32, repeated, tag = "1")]
     pub lost_shards: ::prost::alloc::vec::Vec<u32>,
 }
@@ -12162,6 +12175,10 @@ pub mod cell_status {
         Restored = 3,
         /// Another cluster was restored from its backup and has taken its place.
         Replaced = 4,
+        /// Listed only by the cell itself, and while a removal has not given its shards a new owner.
+        Removed = 5,
+        /// It has been down, and serves once every other cell has answered, or after `resume`.
+        Waiting = 6,
     }
     impl State {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -12175,6 +12192,8 @@ pub mod cell_status {
                 Self::Joining => "JOINING",
                 Self::Restored => "RESTORED",
                 Self::Replaced => "REPLACED",
+                Self::Removed => "REMOVED",
+                Self::Waiting => "WAITING",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -12185,6 +12204,8 @@ pub mod cell_status {
                 "JOINING" => Some(Self::Joining),
                 "RESTORED" => Some(Self::Restored),
                 "REPLACED" => Some(Self::Replaced),
+                "REMOVED" => Some(Self::Removed),
+                "WAITING" => Some(Self::Waiting),
                 _ => None,
             }
         }

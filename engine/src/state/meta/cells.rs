@@ -129,6 +129,10 @@ impl MetaState {
                 self.placement.replicas.insert(shard, nodes.unwrap_or_default());
             }
         }
+        for cell in map.removed() {
+            let all_ended = CellGateways { version: u64::MAX, ..CellGateways::default() };
+            self.other_gateways.insert(cell, all_ended);
+        }
         self.cells = Some(map.clone());
         CommandStatus::Ok
     }
@@ -146,6 +150,8 @@ impl MetaState {
     pub(super) fn reset_cell_after_restore(&mut self) {
         let Some(map) = &mut self.cells else { return };
         (map.phase, map.departure, map.arrival) = (CellPhase::Restored, None, None);
+        // The first report of a cell brings its entry back, and so shows that it has been heard.
+        self.other_gateways.retain(|cell, _| map.cell(*cell).is_removed);
         for (shard, owner) in (0..).zip(&mut map.shards) {
             if owner.cell != map.own || owner.group.is_none() {
                 owner.group = None;

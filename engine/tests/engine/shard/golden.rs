@@ -229,6 +229,30 @@ fn the_bytes_of_a_split_in_an_entry_and_in_exports_are_stable() {
 }
 
 #[test]
+fn the_bytes_of_a_removed_cell_are_stable_and_its_gateways_have_ended() {
+    use switchboard_engine::{CellCommand, CellGateways, CellMap, CellPhase, codec::ByteReader};
+    let (mut map, mut gateways) = (Box::<CellMap>::default(), CellGateways::default());
+    (map.cells, map.shards) = (vec![Default::default(); 2], vec![Default::default(); 2]);
+    (gateways.version, gateways.live) = (9, [(1 << 24, (8, "g:1".into()))].into());
+    let (meta, mut driver) = super::splits::create_cluster();
+    for is_removed in [false, true] {
+        map.cells[1].is_removed = is_removed;
+        let based_on = meta.shard.meta(|it| it.version());
+        let set_map = CellCommand::SetMap { based_on, map: map.clone(), nodes: vec![] };
+        let commands = [set_map, CellCommand::SetGateways(1, gateways.clone())];
+        driver.propose(&[&meta], &commands.map(Command::Cell));
+        assert_eq!(meta.shard.meta(|it| it.has_ended(1 << 24, 8)), is_removed);
+    }
+    (map.own, map.phase) = (1, CellPhase::Removed);
+    let mut bytes = bytes::BytesMut::new();
+    map.encode(&mut bytes);
+    let decode = |bytes: &[u8]| CellMap::decode(&mut ByteReader::new(bytes.to_vec().into()));
+    assert_eq!(decode(&bytes), Ok(*map));
+    assert!(decode(&[&bytes[..bytes.len() - 1], &[2]].concat()).is_err(), "there is no cell 2");
+    assert_golden("removed-cell-v6.hex", &bytes, include_str!("golden/removed-cell-v6.hex"));
+}
+
+#[test]
 fn the_bytes_of_cells_in_an_entry_and_in_exports_are_stable() {
     use switchboard_engine::{CellCommand, CellGateways, CellMap};
     let successor = ShardRange::new(0, 2).unwrap().group_at_version(1).unwrap();

@@ -80,6 +80,15 @@ impl Bootstrap {
         })
     }
 
+    /// Gives further voters to a shard that this node leads alone. They must have empty replicas.
+    pub(crate) async fn add_voters(
+        &self,
+        group: &Group,
+        voters: &BTreeSet<NodeId>,
+    ) -> Result<(), ClusterBootstrapError> {
+        make_voters(group, voters, Instant::now() + BOOTSTRAP_WAIT_MAX).await
+    }
+
     /// The nodes with a replica of a shard, if this node is one of them and no replica is being
     /// moved.
     fn settled_replicas(&self, shard: u32) -> Option<BTreeSet<NodeId>> {

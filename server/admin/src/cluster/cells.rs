@@ -50,6 +50,7 @@ impl CellCommands {
             Change::Resume(it) => {
                 CellChange::Resume { name: it.name, address: it.address, force: it.force }
             }
+            Change::Remove(it) => CellChange::Remove { names: it.names, force: it.force },
         };
         self.replicas.shard_count().ok_or_else(errors::not_initialized)?;
         self.read_points.catch_up_with_leader(self.replicas.meta()).await?;
@@ -70,11 +71,17 @@ impl CellCommands {
                 *known = std::cmp::max_by_key(*known, told, |it| it.version);
             }
         }
+        let is_waiting = self.replicas.raft().is_waiting_for_cells();
+        let cells = (0..=CellId::MAX).zip(&reports).filter_map(|(id, report)| {
+            let mut cell = describe_cell(&map, id, report.as_ref());
+            if id == map.own && is_waiting {
+                cell.set_state(State::Waiting);
+            }
+            let is_gone = map.cell(id).is_removed && id != map.own && cell.shards.is_empty();
+            (!is_gone).then_some(cell)
+        });
         Ok(v1::ListCellsResponse {
-            cells: (0..=CellId::MAX)
-                .zip(&reports)
-                .map(|(id, it)| describe_cell(&map, id, it.as_ref()))
-                .collect(),
+            cells: cells.collect(),
             own_name: map.cell(map.own).name.clone(),
             moves: describe_moves(&map, &reports),
         })
@@ -85,6 +92,10 @@ fn describe_cell(map: &CellMap, id: CellId, report: Option<&CellReport>) -> v1::
     let theirs = if id == map.own { Some(map) } else { report.map(|it| &it.map) };
     let cell = theirs.map_or(map.cell(id), |it| it.cell(it.own));
     let state = match theirs.map(|it| it.phase) {
+        _ if cell.is_removed => State::Removed,
+        Some(CellPhase::Serving) if id != map.own && report.is_some_and(|it| it.is_waiting) => {
+            State::Waiting
+        }
         Some(CellPhase::Serving) => State::Serving,
         Some(CellPhase::Joining) => State::Joining,
         Some(CellPhase::Restored) => State::Restored,

@@ -121,7 +121,7 @@ impl NodeStatuses {
     /// text.
     pub(super) fn alarms(&self) -> Vec<(&'static str, String)> {
         let mut alarms = self.peers.alarms();
-        alarms.extend(self.replicas.explain_inactive_cell().map(|text| ("cell", text.to_owned())));
+        alarms.extend(self.replicas.explain_idle_cell().map(|text| ("cell", text)));
         if self.has_single_setting.load(Ordering::Relaxed) && !self.peers.is_alone() {
             let text = "this node has other members, but still the setting `single`, with which it \
                         may found a second cluster if it loses its disk: remove it and restart";

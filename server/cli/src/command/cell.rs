@@ -1,13 +1,14 @@
-//! `cell init|add|set|list|move|resume`
+//! `cell init|add|set|list|move|resume|remove`
 
+mod losses;
 mod progress;
 
 use clap::{Args, Subcommand};
-use switchboard_api::v1::change_cells_request::{Add, Change, Move, Resume, Settings};
-use switchboard_api::v1::{CellMove, CellStatus, ListCellsResponse};
+use switchboard_api::v1::change_cells_request::{Add, Change, Move, Remove, Resume, Settings};
+use switchboard_api::v1::{CellMove, CellStatus};
 use switchboard_output::{CommandError, OutputFormat, object, row, table};
 
-use self::progress::{CALL_TIMEOUT, CellOperation, describe_move};
+use self::progress::{CALL_TIMEOUT, CellOperation, CellOutcome, describe_move};
 use crate::command::store_client::{StoreArgs, wait_for_ctrl_c};
 
 /// Spread the shards over several clusters, the cells
@@ -58,16 +59,29 @@ pub(crate) enum CellCommand {
         #[command(flatten)]
         store: StoreArgs,
     },
-    /// Let a cluster that is restored from a backup take the place of the lost cell
+    /// Let a restored cluster take the place of a lost cell, or a cell serve after an outage
     #[command(after_help = "Examples:\n  switchboard cell resume --name us --store 10.1.0.9:7400")]
     Resume {
-        /// The lost cell
+        /// The cell. No other cluster of that name may run
         #[arg(long)]
         name: String,
-        /// A node of another cell, if the backup has no working address of one
-        #[arg(long, value_name = "ADDRESS")]
-        cell_store: Option<String>,
-        /// Go on although other cells do not answer. Safe only if no shard has moved since the backup
+        /// Nodes of other cells that have new addresses
+        #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
+        cell_store: Vec<String>,
+        /// Go on although other cells do not answer. If one of them knows a newer owner of a shard,
+        /// what this cell writes to that shard will be lost
+        #[arg(long)]
+        force: bool,
+        #[command(flatten)]
+        store: StoreArgs,
+    },
+    /// Take an empty cell out for good
+    #[command(after_help = "Examples:\n  switchboard cell remove --name us")]
+    Remove {
+        /// The cell; once for each. All other cells must answer
+        #[arg(long, required = true)]
+        name: Vec<String>,
+        /// The cell is lost and stays down: give up its data, and start its shards empty
         #[arg(long)]
         force: bool,
         #[command(flatten)]
@@ -106,25 +120,27 @@ impl CellCommand {
                 (store, Some(Change::BeginMove(Move { shard, to })))
             }
             Self::Move { shard, store, .. } => (store, Some(Change::AbortMove(shard))),
-            Self::Resume { name, cell_store, force, store } => (
-                store,
-                Some(Change::Resume(Resume {
-                    name,
-                    force,
-                    address: cell_store.unwrap_or_default(),
-                })),
-            ),
+            Self::Resume { name, cell_store, force, store } => {
+                (store, Some(Change::Resume(Resume { name, force, address: cell_store.join(",") })))
+            }
+            Self::Remove { name: names, force, store } => {
+                (store, Some(Change::Remove(Remove { names, force })))
+            }
         };
         let client = store.connect_with_timeout(CALL_TIMEOUT).await?;
-        let Some(change) = change else { return print_cells(&client.list_cells().await?, output) };
+        let Some(change) = change else {
+            let cells = client.list_cells().await?;
+            return print_cells(&CellOutcome { cells, ..CellOutcome::default() }, output);
+        };
         tokio::select! {
-            cells = CellOperation::new(client, change).run() => print_cells(&cells?, output),
+            outcome = CellOperation::new(client, change).run() => print_cells(&outcome?, output),
             () = wait_for_ctrl_c() => Err(CommandError::new("interrupted").with_help(progress::REPEAT_HELP)),
         }
     }
 }
 
-fn print_cells(list: &ListCellsResponse, output: OutputFormat) -> Result<(), CommandError> {
+fn print_cells(outcome: &CellOutcome, output: OutputFormat) -> Result<(), CommandError> {
+    let CellOutcome { cells: list, lost_shards, warnings } = outcome;
     let mut rows = table(["cell", "state", "shards", "generation", "device URLs"]);
     let cells = list.cells.iter().map(|cell| {
         let CellStatus { name, shards, addresses, device_urls, generation, .. } = cell;
@@ -135,14 +151,14 @@ fn print_cells(list: &ListCellsResponse, output: OutputFormat) -> Result<(), Com
     let cells: Vec<_> = cells.collect();
     let moves = list.moves.iter().map(|CellMove { shard, from, to, is_decided, failures }| object! { shard, from, to, is_decided, failures });
     let text = if cells.is_empty() {
-        "This cluster is not a cell. `switchboard cell init` makes it the first one.".to_owned()
+        "This cluster is not a cell.".to_owned()
     } else {
         list.moves
             .iter()
             .fold(rows.to_string(), |text, it| format!("{text}\n{}", describe_move(it)))
     };
-    output
-        .print(&object! { cell: &list.own_name, cells, moves: moves.collect::<Vec<_>>() }, |_| text)
+    let moves: Vec<_> = moves.collect();
+    output.print(&object! { cell: &list.own_name, cells, moves, lost_shards, warnings }, |_| text)
 }
 
 /// For example `0-3, 7`.

@@ -223,8 +223,10 @@ impl Replicas {
     pub fn other_cell_of(&self, shard: u32) -> Option<CellId> {
         self.read_meta(|meta| {
             let map = meta.cells().filter(|map| map.is_active())?;
-            Some(map.shards.get(shard as usize)?.cell).filter(|cell| *cell != map.own)
+            let owner = map.shards.get(shard as usize)?.cell;
+            (owner != map.own && !map.cell(owner).is_removed).then_some(owner)
         })
+        .filter(|_| !self.raft.is_waiting_for_cells())
     }
 
     /// The phase of this cell; `None` if the cluster is not a cell.
@@ -232,17 +234,43 @@ impl Replicas {
         self.read_meta(|meta| meta.cells().map(|map| map.phase))
     }
 
-    /// Why this cell serves no requests, if it is restored or replaced.
+    /// Why this cell serves no requests, if it is restored, replaced or removed.
     pub fn explain_inactive_cell(&self) -> Option<&'static str> {
         match self.cell_phase()? {
-            CellPhase::Restored => {
-                Some("this restored cell serves nobody until `switchboard cell resume`")
-            }
+            CellPhase::Restored => Some(
+                "this cell is a restored copy, and serves nobody: see `switchboard cell resume --help`",
+            ),
             CellPhase::Replaced => {
                 Some("a restored cluster has replaced this cell: stop its nodes")
             }
+            CellPhase::Removed => Some("this cell was removed: stop its nodes"),
             _ => None,
         }
+    }
+
+    /// Why this cell serves no requests, or none for some shards that no other cell serves either.
+    pub fn explain_idle_cell(&self) -> Option<String> {
+        if let Some(reason) = self.explain_inactive_cell() {
+            return Some(reason.to_owned());
+        }
+        if self.raft.is_waiting_for_cells() {
+            let reason = "this cell has been down, and serves nobody until every other cell has \
+                          answered: see `switchboard cell list`";
+            return Some(reason.to_owned());
+        }
+        let map = self.raft.cell_map().ok()?;
+        (0..).zip(&map.shards).find_map(|(shard, owner): (u32, _)| {
+            let (cell, is_own) = (map.cell(owner.cell), owner.cell == map.own);
+            let command = match cell.is_removed {
+                true => "remove",
+                false => (is_own && owner.group.is_none()).then_some("resume")?,
+            };
+            Some(format!(
+                "no cell has shard {shard}: when all cells answer, repeat `switchboard cell \
+                 {command} --name {}`",
+                cell.name
+            ))
+        })
     }
 
     /// The shards that this cluster serves.

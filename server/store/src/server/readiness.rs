@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use switchboard_engine::NodeState;
+use switchboard_engine::{CellPhase, NodeState};
 use switchboard_node::StoreNode;
 use switchboard_process::Readiness;
 use switchboard_raft::Group;
@@ -41,13 +41,8 @@ pub(super) async fn keep_up_to_date(store: Arc<StoreNode>, readiness: Readiness)
                 led_at = Instant::now();
             }
             store.values.update_lost_shards();
-            let is_replaced =
-                store.replicas.cell_phase() == Some(switchboard_engine::CellPhase::Replaced);
-            readiness.set(
-                led_at.elapsed() < limits::LEADERLESS_MAX
-                    && !is_replaced
-                    && !store.replicas.raft().has_old_disk(),
-            );
+let is_replaced = matches!(store.replicas.cell_phase(), Some(CellPhase::Replaced | CellPhase::Removed));
+readiness.set(led_at.elapsed() < limits::LEADERLESS_MAX && !is_replaced && !store.replicas.raft().has_old_disk());
             sleep(limits::READINESS_INTERVAL).await;
         }
     };
@@ -58,6 +53,7 @@ fn is_every_group_led(store: &StoreNode) -> bool {
     let count = u32::try_from(store.replicas.shard_table().len()).unwrap_or(0);
     let is_led = |shard| store.leaders.leader_of(shard).is_some();
     count > 0
+        && !store.replicas.raft().is_waiting_for_cells()
         && store.replicas.own_shards().into_iter().all(is_led)
         && store
             .replicas
@@ -70,7 +66,9 @@ fn is_every_group_led(store: &StoreNode) -> bool {
 fn serves_half_of_the_shards(store: &StoreNode) -> bool {
     let shards = store.replicas.own_shards();
     let served = shards.iter().filter(|shard| store.leaders.serves_shard(**shard)).count();
-    !store.replicas.shard_table().is_empty() && 2 * served >= shards.len()
+    !store.replicas.shard_table().is_empty()
+        && !store.replicas.raft().is_waiting_for_cells()
+        && 2 * served >= shards.len()
 }
 
 /// Whether this node has each replica that the cluster counts on, and follows its leader closely.

@@ -27,13 +27,13 @@ use crate::{
     values::{connect, write_at},
 };
 
-async fn start(dir: &Path, name: &str) -> TestStore {
+pub(crate) async fn start(dir: &Path, name: &str) -> TestStore {
     start_configured(StoreConfig { single: true, ..member_config(&dir.join(name), 1) })
         .await
         .unwrap()
 }
 
-fn user_in(shard: u32) -> String {
+pub(crate) fn user_in(shard: u32) -> String {
     (0..1_000).map(|n| format!("user-{n}")).find(|it| shard_of(it.as_bytes(), 4) == shard).unwrap()
 }
 
@@ -41,29 +41,36 @@ fn settings(name: &str) -> Settings {
     Settings { name: name.into(), ..Default::default() }
 }
 
-fn add(name: &str, store: &TestStore) -> Change {
+pub(crate) fn add(name: &str, store: &TestStore) -> Change {
     Change::Add(Add {
         settings: Some(settings(name)),
         address: address(&store.server, "store-grpc").to_string(),
     })
 }
 
-fn begin_move(shard: u32, to: &str) -> Change {
+pub(crate) fn begin_move(shard: u32, to: &str) -> Change {
     Change::BeginMove(Move { shard, to: to.into() })
 }
 
-fn resume(name: &str, force: bool) -> Change {
+pub(crate) fn resume(name: &str, force: bool) -> Change {
     Change::Resume(Resume { name: name.into(), force, ..Default::default() })
 }
 
-/// Repeats the request until it is carried out or refused for good.
-async fn change(store: &TestStore, change: Change) -> Result<(), String> {
+pub(crate) async fn change(store: &TestStore, change: Change) -> Result<(), String> {
+    change_with_losses(store, change).await.map(drop)
+}
+
+/// Repeats the request until it is carried out or refused for good. Returns the shards that start empty.
+pub(crate) async fn change_with_losses(
+    store: &TestStore,
+    change: Change,
+) -> Result<Vec<u32>, String> {
     let mut cells = CellServiceClient::new(store.channel.clone());
     wait_for("an answer", async || {
-        let Err(status) =
-            cells.change(v1::ChangeCellsRequest { change: Some(change.clone()) }).await
-        else {
-            return Some(Ok(()));
+        let request = v1::ChangeCellsRequest { change: Some(change.clone()) };
+        let status = match cells.change(request).await {
+            Ok(response) => return Some(Ok(response.into_inner().lost_shards)),
+            Err(status) => status,
         };
         let is_busy = status.get_details_error_info().is_some_and(|it| it.reason == "CELL_BUSY");
         (status.code() != Code::Unavailable && !is_busy).then(|| Err(status.message().to_owned()))
@@ -71,22 +78,22 @@ async fn change(store: &TestStore, change: Change) -> Result<(), String> {
     .await
 }
 
-async fn assert_refused(store: &TestStore, request: Change, words: &str) {
+pub(crate) async fn assert_refused(store: &TestStore, request: Change, words: &str) {
     let message = change(store, request).await.unwrap_err();
     assert!(message.contains(words), "{message}");
 }
 
-async fn list(store: &TestStore) -> v1::ListCellsResponse {
+pub(crate) async fn list(store: &TestStore) -> v1::ListCellsResponse {
     let mut cells = CellServiceClient::new(store.channel.clone());
     retry_unavailable(async || cells.list(v1::ListCellsRequest {}).await).await.into_inner()
 }
 
-async fn join(a: &TestStore, b: &TestStore) {
+pub(crate) async fn join(a: &TestStore, b: &TestStore) {
     change(a, Change::Init(settings("a"))).await.unwrap();
     change(a, add("b", b)).await.unwrap();
 }
 
-async fn wait_for_owner(store: &TestStore, shard: u32, cell: &str) {
+pub(crate) async fn wait_for_owner(store: &TestStore, shard: u32, cell: &str) {
     wait_until("the move has ended", async || {
         let list = list(store).await;
         list.moves.is_empty()
@@ -98,7 +105,7 @@ async fn wait_for_owner(store: &TestStore, shard: u32, cell: &str) {
     .await;
 }
 
-async fn move_shard(store: &TestStore, shard: u32, to: &str) {
+pub(crate) async fn move_shard(store: &TestStore, shard: u32, to: &str) {
     change(store, begin_move(shard, to)).await.unwrap();
     wait_for_owner(store, shard, to).await;
 }
@@ -110,7 +117,7 @@ async fn count_sessions(store: &TestStore, user: &str) -> Option<usize> {
     (result.status() == ItemStatus::Ok).then_some(result.sessions.len())
 }
 
-async fn is_unavailable(store: &mut TestStore, user: &str) -> bool {
+pub(crate) async fn is_unavailable(store: &mut TestStore, user: &str) -> bool {
     let request = v1::EnqueueRequest { items: vec![message("alice", user, 99, b"")] };
     match store.mailboxes.enqueue(request).await {
         Ok(it) => single(it.into_inner().results).status() == ItemStatus::Unavailable,
@@ -205,9 +212,9 @@ async fn a_restored_cell_serves_only_what_it_owns_today() {
     assert_eq!(switchboard_engine::Position::clamped(seq).generation(), generation);
 
     let mut lost = start(dir.path(), "lost").await;
-    wait_until("the old cluster stops serving", async || {
+    wait_until("the old cluster knows", async || {
+        assert!(is_unavailable(&mut lost, &stays).await);
         list(&lost).await.cells[1].state() == v1::cell_status::State::Replaced
-            && is_unavailable(&mut lost, &stays).await
     })
     .await;
     for store in [a, b, lost] {

@@ -1,6 +1,7 @@
 //! Tests of the store over loopback sockets, through the generated clients.
 
 mod backup;
+mod cell_accidents;
 mod cells;
 mod cluster;
 mod console;

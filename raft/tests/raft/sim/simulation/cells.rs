@@ -1,11 +1,15 @@
-//! Runs with two cells of three nodes. Operators at all nodes move shards, abort moves and split the shards,
+//! Runs with two or three cells of three nodes. Operators at all nodes move shards, abort moves and split the shards,
 //! while faults are injected and clients use mailboxes and values.
+
+mod accidents;
+mod probes;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use switchboard_engine::{
-    CellMap, CellPhase, Command, FORMAT_CELLS, META_GROUP, RaiseFormat, SplitCommand, planted,
+    CellMap, CellPhase, Command, FORMAT_CELLS, FORMAT_NEWEST, META_GROUP, RaiseFormat,
+    SplitCommand, planted,
 };
 use switchboard_raft::{CellChange, planted_bugs};
 
@@ -18,14 +22,20 @@ use crate::sim::{
     DEFAULT_FAULT_MS, fault_mix_from_env, format_repeat_command, number_from_env, seeds_from_env,
 };
 
-const CELLS: [&str; 2] = ["a", "b"];
-const NODES: u64 = 6;
+const CELLS: [&str; 3] = ["a", "b", "c"];
+/// The nodes of all three cells.
+const NODES: u64 = 9;
 /// How many seeds are tried for each planted bug.
 const SEEDS_MAX: u64 = 20;
 
 type Disturbance<T> = fn(&mut Simulation) -> Result<T, Violation>;
 
 impl Simulation {
+    /// Without the spare machines.
+    fn count_nodes_of_cells(&self) -> usize {
+        self.node_count().min(NODES) as usize
+    }
+
     fn run_cell_phases<T>(&mut self, disturb: Disturbance<T>) -> Result<T, Violation> {
         self.create_cells()?;
         let outcome = disturb(self)?;
@@ -43,35 +53,35 @@ impl Simulation {
         self.check_values().map(|()| outcome)
     }
 
+    /// Two cells have the first format with cells, and three have the newest.
     fn create_cells(&mut self) -> CheckResult {
+        let nodes = self.count_nodes_of_cells();
+        let format = if nodes < NODES as usize { FORMAT_CELLS } else { FORMAT_NEWEST };
         self.run_until("all nodes are open", |it| {
-            it.processes.iter().all(|it| it.node().is_some())
+            it.processes[..nodes].iter().all(|it| it.node().is_some())
         })?;
-        for (cell, processes) in self.processes.chunks(3).enumerate() {
+        for (cell, processes) in self.processes[..nodes].chunks(3).enumerate() {
             let members: Vec<_> =
                 processes.iter().filter_map(|it| Some(it.node()?.node_info())).collect();
             let node = processes[0].node().expect("open");
             processes[0].spawn(async move {
                 node.bootstrap_cluster([cell as u8; 16], 2, &members).await.expect("no fault yet");
                 node.add_cluster_members().await.expect("no fault yet");
-                drop(
-                    node.meta()
-                        .propose(vec![Command::RaiseFormat(RaiseFormat { to: FORMAT_CELLS })]),
-                );
+                drop(node.meta().propose(vec![Command::RaiseFormat(RaiseFormat { to: format })]));
                 let init = CellChange::Init { name: CELLS[0].into(), device_urls: vec![] };
-                let add = CellChange::Add {
-                    name: CELLS[1].into(),
+                let add = |cell: usize| CellChange::Add {
+                    name: CELLS[cell].into(),
                     device_urls: vec![],
-                    address: "node-5".into(),
+                    address: format!("node-{}", 3 * cell + 2),
                 };
-                for change in [init, add] {
+                for change in [init, add(1), add(2)].into_iter().take(nodes / 3) {
                     while cell == 0 && node.change_cells(change.clone()).await.is_err() {
                         tokio::time::sleep(Duration::from_millis(50)).await;
                     }
                 }
             });
         }
-        self.run_until("both cells serve", |it| it.do_cells_agree())?;
+        self.run_until("all cells serve", |it| it.do_cells_agree())?;
         self.flush_logs();
         Ok(())
     }
@@ -79,12 +89,13 @@ impl Simulation {
     /// Returns how many groups have served a shard.
     fn move_under_faults(&mut self) -> Result<usize, Violation> {
         let (seed, start_ms) = (self.random.next(), self.now_ms());
-        let mut schedule = FaultSchedule::new(seed, NODES, start_ms + 500, self.config.fault_mix);
+        let mut schedule =
+            FaultSchedule::new(seed, self.node_count(), start_ms + 500, self.config.fault_mix);
         let mut seen = BTreeSet::new();
         while self.now_ms() < start_ms + self.config.fault_ms {
             self.groups = self.list_groups();
             seen.extend(self.groups.iter().copied());
-            let node = self.random.below(NODES) as usize;
+            let node = self.random.below(self.node_count()) as usize;
             let group = self.groups.get(self.random.below(4) as usize).copied().unwrap_or(0);
             match schedule.next_due(self.now_ms()) {
                 Some(
@@ -94,7 +105,7 @@ impl Simulation {
                 ) => {
                     self.inject(SimFault::Checkpoint { node, group });
                 }
-                Some(SimFault::LoseDisk { .. }) => self.separate_cells(),
+                Some(SimFault::LoseDisk { .. }) => self.separate_cell(node / 3),
                 Some(fault) => self.inject(fault),
                 None if self.random.one_in(400) => {
                     self.end_meta_lag();
@@ -110,7 +121,7 @@ impl Simulation {
     }
 
     fn end_meta_lag(&self) {
-        (1..=NODES).for_each(|node| self.network.include(node, META_GROUP));
+        (1..=self.node_count()).for_each(|node| self.network.include(node, META_GROUP));
     }
 
     /// Cuts one node off from its meta group during a move, and then splits the moved shard.
@@ -122,16 +133,21 @@ impl Simulation {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         });
-        self.run_until("the last node knows the move", |it| it.list_maps()[5].arrival.is_some())?;
-        self.network.exclude(NODES, META_GROUP);
+        self.run_until("the last node of b knows the move", |it| {
+            it.list_maps()[5].arrival.is_some()
+        })?;
+        self.network.exclude(6, META_GROUP);
         self.run_until("the move has ended", |it| it.list_maps()[3].arrival.is_none())?;
         let meta = self.replica(3, META_GROUP).expect("open");
         drop(meta.propose(vec![Command::Split(SplitCommand::Begin(4))]).expect("the leader"));
         (0..1_000).try_for_each(|_| self.step(true))
     }
 
-    fn separate_cells(&self) {
-        for (a, b) in (1..=3).flat_map(|a| (4..=NODES).map(move |b| (a, b))) {
+    /// Cuts the first cluster of a cell off from all other nodes.
+    fn separate_cell(&self, cell: usize) {
+        let (inside, outside): (Vec<_>, Vec<_>) =
+            (1..=self.node_count()).partition(|id| (id - 1) / 3 == cell as u64);
+        for (a, b) in inside.iter().flat_map(|a| outside.iter().map(move |b| (*a, *b))) {
             self.network.cut_link(a, b);
             self.network.cut_link(b, a);
         }
@@ -140,10 +156,11 @@ impl Simulation {
     fn act_as_operator(&mut self, index: usize) {
         let Some(node) = self.processes[index].node() else { return };
         let shard = self.random.below(node.shard_count().unwrap_or(1).into()) as u32;
+        let cells = self.count_nodes_of_cells() / 3;
         let change = match self.random.below(10) {
             0 => return drop(node.meta().propose(vec![Command::Split(SplitCommand::Begin(4))])),
             1..4 => CellChange::AbortMove { shard },
-            other => CellChange::BeginMove { shard, to: CELLS[other as usize % 2].into() },
+            other => CellChange::BeginMove { shard, to: CELLS[other as usize % cells].into() },
         };
         self.processes[index].spawn(async move { drop(node.change_cells(change).await) });
     }
@@ -184,20 +201,23 @@ impl Simulation {
     fn do_cells_agree(&self) -> bool {
         let maps = self.list_maps();
         let owners = |map: &CellMap| map.shards.iter().map(|it| it.cell).collect::<Vec<_>>();
-        maps.len() == NODES as usize
+        maps.len() == self.count_nodes_of_cells()
             && self.list_groups().len() == maps[0].shards.len()
             && maps.iter().all(|it| {
                 it.phase == CellPhase::Serving
+                    && it.cells.len() == maps.len() / 3
                     && it.moves().count() == 0
                     && owners(it) == owners(&maps[0])
             })
     }
 }
 
+/// Every third seed has three cells.
 fn run_with_cells<T>(config: SimConfig, disturb: Disturbance<T>) -> Result<T, Violation> {
     let _guard = switchboard_raft::simulation::enter(config.seed);
     let mut it = Simulation::new(config);
-    it.processes = (1..=NODES)
+    let nodes = if config.seed.is_multiple_of(3) { NODES } else { 6 };
+    it.processes = (1..=nodes)
         .map(|id| NodeProcess::new(id, it.random.next(), &it.time, &it.network, &[]))
         .collect();
     it.groups.clear();
@@ -255,7 +275,7 @@ fn planted_bugs_of_a_move_between_cells_are_found() {
         (planted_bugs::DROP_BEFORE_TAKEOVER, &["recovery"]),
     ] {
         let _guard = bug.plant();
-        let is_found = (1..=SEEDS_MAX).any(|seed| {
+        let is_found = (1..=SEEDS_MAX).filter(|seed| !seed.is_multiple_of(3)).any(|seed| {
             let result = run_with_cells(short_run(seed), Simulation::move_under_faults);
             println!("{bug:?}, seed {seed}: {:?}", result.as_ref().map_err(|it| it.invariant));
             result.is_err_and(|it| invariants.contains(&it.invariant))

@@ -18,7 +18,7 @@ pub(super) async fn describe(admin: Arc<Admin>) -> ApiResult {
     );
     let (nodes, shards) = (nodes.nodes, shards.shards);
     let is_healthy = admin.replicas.shard_count().is_some()
-        && admin.replicas.explain_inactive_cell().is_none()
+        && admin.replicas.explain_idle_cell().is_none()
         && shards.iter().all(|shard| shard.leader_node_id != 0)
         && nodes.iter().all(|node| node.status.is_some());
     Ok(json!({

@@ -80,7 +80,7 @@ impl BackupRestoreArgs {
             (self.data.display().to_string(), self.node_id, restored.generation);
         let next_step = format!(
             "restored with generation {generation}; start the node with `switchboard store --data \
-             {data} --node-id {node_id} --single`. A cell then needs `switchboard cell resume`. \
+             {data} --node-id {node_id} --single`. The copy of a cell serves nobody yet. \
              Unless this is a trial, end with `switchboard backup claim-files`"
         );
         let result = object! {

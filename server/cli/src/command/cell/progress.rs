@@ -2,11 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use switchboard_api::v1::change_cells_request::{Add, Change, Move};
+use switchboard_api::v1::change_cells_request::{Add, Change, Move, Remove, Resume};
 use switchboard_api::v1::{CellMove, ListCellsResponse, cell_status::State};
 use switchboard_output::CommandError;
 use switchboard_process::telemetry;
 use switchboard_sdk::{Client, Error};
+
+use super::losses::{describe_forced_removal, describe_forced_resume};
 
 /// A node may wait for another cell, which waits for a third.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -19,6 +21,24 @@ pub(super) struct CellOperation {
     client: Client,
     change: Change,
     shown: String,
+}
+
+/// The cells after a change, and what the change has cost.
+#[derive(Default)]
+pub(super) struct CellOutcome {
+    pub(super) cells: ListCellsResponse,
+    /// The shards that start empty.
+    pub(super) lost_shards: Vec<u32>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl CellOutcome {
+    fn warn(&mut self, warnings: impl IntoIterator<Item = String>) {
+        for warning in warnings {
+            telemetry::print(&format!("warning: {warning}"));
+            self.warnings.push(warning);
+        }
+    }
 }
 
 /// What a list of the cells says about a change.
@@ -35,12 +55,25 @@ impl CellOperation {
         Self { client, change, shown: String::new() }
     }
 
-    pub(super) async fn run(mut self) -> Result<ListCellsResponse, CommandError> {
-        for shard in self.request().await? {
-            telemetry::print(&format!(
-                "warning: shard {shard} is not in the backup, and starts empty"
-            ));
+    pub(super) async fn run(mut self) -> Result<CellOutcome, CommandError> {
+        let mut outcome = CellOutcome::default();
+        if let Change::Remove(Remove { names, force: true }) = &self.change {
+            outcome.warn(describe_forced_removal(&self.client.list_cells().await?, names));
         }
+        let lost_shards = self.request().await?;
+        let cause = match self.change {
+            Change::Resume(_) => "is not in the backup",
+            _ => "was lost with its cell",
+        };
+        outcome.warn(lost_shards.iter().map(|it| format!("shard {it} {cause}, and starts empty")));
+        outcome.cells = self.wait_until_complete().await?;
+        if let Change::Resume(Resume { force: true, .. }) = self.change {
+            outcome.warn(describe_forced_resume(&outcome.cells));
+        }
+        Ok(CellOutcome { lost_shards, ..outcome })
+    }
+
+    async fn wait_until_complete(&mut self) -> Result<ListCellsResponse, CommandError> {
         let mut heard_at = Instant::now();
         loop {
             let line = match self.client.list_cells().await.map(|list| (self.judge(&list), list)) {
@@ -63,7 +96,7 @@ impl CellOperation {
         }
     }
 
-    /// Returns the shards that a restore has lost.
+    /// Returns the shards that start empty.
     async fn request(&mut self) -> Result<Vec<u32>, Error> {
         let mut heard_at = Instant::now();
         loop {
@@ -105,6 +138,7 @@ impl CellOperation {
                     wait_for(&owner.name).or((owner.name != *to).then_some(CellProgress::Aborted))
                 }),
             },
+            Change::Resume(it) => wait_for(&it.name),
             _ => None,
         }
         .unwrap_or(CellProgress::Complete)

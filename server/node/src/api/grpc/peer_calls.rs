@@ -243,6 +243,7 @@ fn check_other_cell(store: &StoreNode, hello: &v1::PeerHello) -> Result<(), Stat
         store.peers.record_claim(hello.from_node_id, true);
     }
     let can_serve = is_meant
+        && !store.replicas.raft().is_waiting_for_cells()
         && hello.protocol == PROTOCOL
         && store.replicas.is_up_to_date(store.replicas.meta());
     can_serve.then_some(()).ok_or_else(|| errors::not_yet("this node does not serve that cell"))
