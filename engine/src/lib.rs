@@ -25,8 +25,8 @@ mod clock;
 #[doc(hidden)]
 pub mod codec;
 pub mod command;
-mod dates;
 mod compaction;
+mod dates;
 mod deprecated;
 mod device;
 mod format;
@@ -101,10 +101,13 @@ pub mod replication {
             SetDeviceList, SetListedDevices, SetNode, SetNodeState, SetPlacement, SplitCommand,
             Sweep, Unregister, ValueCondition, ValueOperation, WriteValue,
         },
-compaction::CompactionSchedule, dates::{Calendar, CorrectDate},
-format::{FORMAT_ACCESS, FORMAT_API_KEYS, FORMAT_CELL_REMOVAL, FORMAT_CELLS, FORMAT_DATES, FORMAT_DEVICE_KEYS, FORMAT_DISK_HISTORY,
-FORMAT_FULL_RECEIPT_LIMITS, FORMAT_LISTED_DEVICES, FORMAT_NEWEST, FORMAT_NEWEST_MARK, FORMAT_OLDEST,
-FORMAT_PUSH_TOKENS, FORMAT_REVOCATIONS, FORMAT_SPLITS, FORMAT_VALUES, Formats,
+        compaction::CompactionSchedule,
+        dates::{Calendar, CorrectDate},
+        format::{
+            FORMAT_ACCESS, FORMAT_API_KEYS, FORMAT_CELL_REMOVAL, FORMAT_CELLS, FORMAT_DATES,
+            FORMAT_DEVICE_KEYS, FORMAT_DISK_HISTORY, FORMAT_FULL_RECEIPT_LIMITS,
+            FORMAT_LISTED_DEVICES, FORMAT_NEWEST, FORMAT_NEWEST_MARK, FORMAT_OLDEST,
+            FORMAT_PUSH_TOKENS, FORMAT_REVOCATIONS, FORMAT_SPLITS, FORMAT_VALUES, Formats,
         },
         log_id::{EntryPayload, GroupId, LogId, META_GROUP, group_of_shard},
         position::Position,

@@ -9,8 +9,10 @@ use bytes::Bytes;
 
 use super::{Options, Store, StoreError, StoreRestoreError, open_shard, refused_error};
 use crate::{
-Command, CommandStatus, Erase, EraseReply, ExportError, ExportHeader, ImportError, Position,
-Reply, Restoration, Shard, Sweep, limits::SWEEP_SESSIONS_MAX, log::{AppendError, Space},
+    Command, CommandStatus, Erase, EraseReply, ExportError, ExportHeader, ImportError, Position,
+    Reply, Restoration, Shard, Sweep,
+    limits::SWEEP_SESSIONS_MAX,
+    log::{AppendError, Space},
 };
 
 impl Store {

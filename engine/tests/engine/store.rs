@@ -1,7 +1,7 @@
 //! The embedded store: durable replies, group commit, restarts, checkpoints, crashes, limits.
 
-mod clocks;
 mod accidents;
+mod clocks;
 mod disk_use;
 mod mapped;
 mod small_disk;

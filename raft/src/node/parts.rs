@@ -59,10 +59,11 @@ impl NodeParts {
             if is_restore_unfinished(&options.data_dir) {
                 return Err(NodeOpenError::RestoreUnfinished);
             }
-let (files, dir) = (options.files.clone(), options.data_dir.clone());
-(options.files, options.data_dir) = tasks::run_or_panic(move || hold_data_dir(&files, &dir)).await?;
-let (log, snapshots, disk_history) = open_files(&options).await?;
-let local = Arc::new(LocalNode::new(options, log, disk_history));
+            let (files, dir) = (options.files.clone(), options.data_dir.clone());
+            (options.files, options.data_dir) =
+                tasks::run_or_panic(move || hold_data_dir(&files, &dir)).await?;
+            let (log, snapshots, disk_history) = open_files(&options).await?;
+            let local = Arc::new(LocalNode::new(options, log, disk_history));
             let opener = Arc::new(GroupOpener::new(local.clone(), snapshots));
             let groups = Arc::new(open_groups(&local, &opener).await?);
             for group in groups.all() {

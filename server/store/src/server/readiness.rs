@@ -41,8 +41,15 @@ pub(super) async fn keep_up_to_date(store: Arc<StoreNode>, readiness: Readiness)
                 led_at = Instant::now();
             }
             store.values.update_lost_shards();
-let is_replaced = matches!(store.replicas.cell_phase(), Some(CellPhase::Replaced | CellPhase::Removed));
-readiness.set(led_at.elapsed() < limits::LEADERLESS_MAX && !is_replaced && !store.replicas.raft().has_old_disk());
+            let is_replaced = matches!(
+                store.replicas.cell_phase(),
+                Some(CellPhase::Replaced | CellPhase::Removed)
+            );
+            readiness.set(
+                led_at.elapsed() < limits::LEADERLESS_MAX
+                    && !is_replaced
+                    && !store.replicas.raft().has_old_disk(),
+            );
             sleep(limits::READINESS_INTERVAL).await;
         }
     };
