@@ -16,7 +16,7 @@ use crate::{
     Clock, Shard,
     limits::{
         COMPACTION_AFTER_OPEN, COMPACTION_DELAY_ROUNDS, COMPACTION_INTERVAL,
-        COMPACTION_PAUSE_FACTOR, COMPACTION_RETRY_ROUNDS_MAX,
+        COMPACTION_PAUSE_FACTOR, COMPACTION_PAUSE_ROUNDS_MAX, COMPACTION_RETRY_ROUNDS_MAX,
     },
     log::{Log, SpaceLevel},
 };
@@ -106,7 +106,7 @@ impl CompactionSchedule {
         // The clock also counts a sleep of the machine, so the pause needs a bound.
         let seconds = self.clock.monotonic().saturating_sub(self.round_at).as_secs();
         let pause = seconds.saturating_mul(COMPACTION_PAUSE_FACTOR);
-        self.pause_rounds = pause.min(COMPACTION_INTERVAL.as_secs() / 12) + self.retry_rounds;
+        self.pause_rounds = pause.min(COMPACTION_PAUSE_ROUNDS_MAX) + self.retry_rounds;
         self.worthwhile_rounds = 0;
     }
 }

@@ -206,6 +206,8 @@ pub const COMPACTION_INTERVAL: std::time::Duration = std::time::Duration::from_s
 pub const COMPACTION_DELAY_ROUNDS: u32 = 5;
 /// The pause after a compaction is this many times as long as the compaction.
 pub(crate) const COMPACTION_PAUSE_FACTOR: u64 = 10;
+/// Longest pause after a compaction, in rounds.
+pub(crate) const COMPACTION_PAUSE_ROUNDS_MAX: u64 = 3_600;
 /// The pause after a compaction doubles with each failure in a row, up to this many rounds.
 pub(crate) const COMPACTION_RETRY_ROUNDS_MAX: u64 = 600;
 /// Maximum number of checkpoints in one compaction of a shard. A full disk needs several.

@@ -81,6 +81,7 @@ pub(crate) use recovery::{missing_disk_id, read_disk_id};
 
 use self::append_queue::QueuedAppend;
 use self::index::GroupIndex;
+use self::segment_pool::NextSegmentStatus;
 use self::shared::LogShared;
 use self::writer::FrameWriter;
 #[allow(deprecated)]
@@ -243,7 +244,12 @@ impl Log {
     /// In `WriterMode::Stepped`, writes one frame of queued records. Otherwise does nothing.
     pub fn step(&self) -> LogStep {
         match self.shared().options.writer {
-            WriterMode::Stepped => self.handle.writer.lock().step(self.shared()),
+            WriterMode::Stepped => {
+                if self.shared().queue.lock().next_segment != NextSegmentStatus::Ready {
+                    self.shared().retry_segment_if_stepped();
+                }
+                self.handle.writer.lock().step(self.shared())
+            }
             WriterMode::Thread => LogStep::Idle,
         }
     }

@@ -61,6 +61,10 @@ impl NewestMarkFile {
         Self { files, dir: dir.to_owned(), current: Mutex::new(found) }
     }
 
+    pub(super) fn exists(&self) -> bool {
+        self.current.lock().is_some()
+    }
+
     pub(super) fn create_if_missing(&self, sequence: u64) -> io::Result<()> {
         let mut current = self.current.lock();
         if current.is_none() {

@@ -27,6 +27,11 @@ impl Log {
         created.map_err(|e| FileError::new("mark the newest segment in", &shared.dir, e))
     }
 
+    /// False for a log that only releases up to 0.3.0 have opened.
+    pub(crate) fn has_newest_mark(&self) -> bool {
+        self.shared().segment_pool.mark.exists()
+    }
+
     /// Closes the log if another program has removed or shortened one of its segments. Otherwise
     /// the log would go on acknowledging writes that the next start cannot find.
     pub fn check_files(&self) {

@@ -7,10 +7,12 @@ use std::{
 
 use bytes::Bytes;
 
-use super::{Options, Store, StoreError, StoreRestoreError, open_shard, refused_error};
+use super::{
+    Options, Store, StoreError, StoreOpenError, StoreRestoreError, open_shard, refused_error,
+};
 use crate::{
     Command, CommandStatus, Erase, EraseReply, ExportError, ExportHeader, ImportError, Position,
-    Reply, Restoration, Shard, Sweep,
+    Reply, Restoration, Shard, Sweep, hold_data_dir,
     limits::SWEEP_SESSIONS_MAX,
     log::{AppendError, Space},
 };
@@ -90,9 +92,12 @@ impl Store {
         let asked = generation.saturating_add(1);
         let next = next.ok_or(ImportError::Generation { found: generation, asked })?;
         backup.seek(std::io::SeekFrom::Start(start))?;
-        let (log, shard) = open_shard(dir.as_ref(), &options)?;
+        let held = hold_data_dir(&options.files, dir.as_ref());
+        let (files, dir) = held.map_err(StoreOpenError::from)?;
+        let options = Options { files, ..options };
+        let (log, shard) = open_shard(&dir, &options)?;
         if shard.applied().is_some() {
-            return Err(StoreRestoreError::NotEmpty(dir.as_ref().to_owned()));
+            return Err(StoreRestoreError::NotEmpty(dir));
         }
         let generation = next.generation();
         let restoration = Restoration { generation, membership: Bytes::new(), cluster_id: [0; 16] };

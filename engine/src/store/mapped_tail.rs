@@ -113,8 +113,10 @@ pub(super) fn recover(files: &dyn Files, dir: &Path, log: &Log) -> Result<(), St
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         read => read.map_err(file_error("read", &path))?,
     };
-    // A process that ends while it creates the file leaves only zeros.
-    if bytes.len() < MAPPED_TAIL_BYTES && bytes.iter().any(|byte| *byte != 0) {
+    // A process that ends while it creates the file leaves only zeros. Release 0.3.0 did not sync the
+    // new file, so a power cut could shorten it at any time.
+    let is_short = bytes.len() < MAPPED_TAIL_BYTES && bytes.iter().any(|byte| *byte != 0);
+    if is_short && log.has_newest_mark() {
         let what =
             "the file was truncated; without it, the store opens but may lack the last writes";
         let (dir, offset) = (dir.to_owned(), bytes.len() as u64);

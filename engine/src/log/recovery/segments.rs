@@ -79,19 +79,25 @@ pub(super) fn check_end_is_whole(
     end: &LogEnd,
     mark: Option<NewestMark>,
 ) -> Result<(), LogOpenError> {
+    if planted::SHORT_LOG_OPENS.is_planted() {
+        return Ok(());
+    }
     let SegmentFile { sequence, path, bytes, .. } = &newest.file;
     if let Some(mark) = mark.filter(|mark| mark.sequence > *sequence) {
         let what = format!("{} names it as the newest segment", mark.file_name());
         return Err(directory.missing_error(&file_name(mark.sequence), what));
     }
     let has_unused_block = !end.is_torn && end.offset.saturating_add(BLOCK_BYTES) <= *bytes;
-    let was_closed = mark == Some(NewestMark { sequence: *sequence, closed_at: Some(end.offset) });
-    if has_unused_block || was_closed || planted::SHORT_LOG_OPENS.is_planted() {
-        return Ok(());
-    }
-    newest.original_bytes().map_or(Ok(()), |whole| {
+    let closed_at = mark.filter(|mark| mark.sequence == *sequence).and_then(|mark| mark.closed_at);
+    let is_end_known = has_unused_block || closed_at == Some(end.offset);
+    if let Some(whole) = newest.original_bytes().filter(|_| !is_end_known) {
         let what = format!("the file was truncated, its header says {whole} bytes");
-        Err(directory.corrupt_error(path, *bytes, what))
+        return Err(directory.corrupt_error(path, *bytes, what));
+    }
+    // A program that sets the size of a copy first leaves zeros if it is interrupted.
+    closed_at.filter(|closed_at| *closed_at > end.offset).map_or(Ok(()), |closed_at| {
+        let what = format!("there is no valid frame, but the log was closed at offset {closed_at}");
+        Err(directory.corrupt_error(path, end.offset, what))
     })
 }
 

@@ -95,6 +95,17 @@ fn a_closed_log_may_lose_its_unused_end_but_not_one_frame() {
 }
 
 #[test]
+fn a_closed_log_whose_end_reads_as_zeros_is_refused() {
+    let files = SimFiles::new(1);
+    let options = options(&files, &Arc::new(ManualClock::at_unix_ms(START_MS)));
+    Store::open("/store", options.clone()).unwrap().put("key", "value", None).unwrap();
+    shorten(&files, &segment(1), |_| 2 * 4096);
+    shorten(&files, &segment(1), |_| options.log.segment_bytes);
+    let error = Store::open("/store", options).unwrap_err().to_string();
+    assert!(error.contains("0000000000000001.log is corrupt at offset 8192"), "{error}");
+}
+
+#[test]
 fn a_segment_that_is_removed_or_shortened_under_an_open_store_stops_its_writes() {
     for is_removed in [true, false] {
         let (files, options, _) = create_closed_store();
@@ -120,7 +131,10 @@ fn a_shortened_mapped_tail_is_reported() {
     drop(store);
     let tail = std::fs::File::options().write(true).open(dir.path().join("mapped.tail"));
     tail.unwrap().set_len(500).unwrap();
-    assert!(Store::open(&dir, options).unwrap_err().to_string().contains("mapped.tail"));
+    assert!(Store::open(&dir, options.clone()).unwrap_err().to_string().contains("mapped.tail"));
+    // Release 0.3.0 has no mark, and a power cut could shorten its tail.
+    std::fs::remove_file(dir.path().join("0000000000000001.newest")).unwrap();
+    Store::open(&dir, options).unwrap();
 }
 
 #[test]
