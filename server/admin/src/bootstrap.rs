@@ -98,8 +98,7 @@ impl Bootstrap {
                 Membership { cluster_id, as_of: 0, members }
             }
         };
-        let saved =
-            self.peers.set_membership(membership.clone(), self.replicas.raft().disk_id()).await;
+        let saved = self.peers.set_membership(membership.clone(), self.replicas.raft()).await;
         saved.map_err(|error| errors::from_membership_file_error(&error))?;
         let bootstrapped = self.replicas.raft().bootstrap_cluster(
             membership.cluster_id,

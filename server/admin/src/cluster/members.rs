@@ -86,7 +86,7 @@ impl Members {
             return refused(HandshakeError::OtherCluster);
         }
         self.peers
-            .set_membership(membership, self.replicas.raft().disk_id())
+            .set_membership(membership, self.replicas.raft())
             .await
             .map_err(|error| errors::from_membership_file_error(&error))
     }
@@ -183,11 +183,14 @@ impl Members {
         let mut applied = self.replicas.meta().watch_applied();
         loop {
             applied.borrow_and_update();
-            if let Some(membership) = self.changed_membership() {
-                self.save_membership(membership).await;
-            }
+            let is_saved = match self.changed_membership() {
+                Some(membership) => self.save_membership(membership).await,
+                None => true,
+            };
             tokio::select! {
                 () = token.cancelled() => return,
+                // A lack of space or of file descriptors passes.
+                () = tokio::time::sleep(limits::MEMBERSHIP_REFRESH_PAUSE), if !is_saved => {}
                 changed = applied.changed() => if changed.is_err() { return },
             }
         }
@@ -236,12 +239,13 @@ impl Members {
         }
     }
 
-    async fn save_membership(&self, membership: Membership) {
-        if let Err(error) =
-            self.peers.set_membership(membership, self.replicas.raft().disk_id()).await
-        {
+    /// Returns false after a failure, which it logs.
+    async fn save_membership(&self, membership: Membership) -> bool {
+        let saved = self.peers.set_membership(membership, self.replicas.raft()).await;
+        if let Err(error) = &saved {
             tracing::error!(%error, "cannot save the members of the cluster");
         }
+        saved.is_ok()
     }
 
     /// The membership according to the meta group, if it differs from the current one. While a

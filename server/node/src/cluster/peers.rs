@@ -61,7 +61,6 @@ use crate::{errors, limits};
 pub struct PeerNodes {
     node_id: NodeId,
     formats: Formats,
-    data_dir: PathBuf,
     credentials: Credentials,
     /// Stops all peer connections. Cancelled only after the server has shut down, because calls
     /// that are still draining need the other nodes.
@@ -128,7 +127,6 @@ impl PeerNodes {
         Ok(Arc::new(Self {
             node_id,
             formats,
-            data_dir,
             credentials,
             stop: CancellationToken::new(),
             table: RwLock::new(PeerTable { membership, ..PeerTable::default() }),
@@ -192,18 +190,19 @@ impl PeerNodes {
     pub async fn set_membership(
         &self,
         membership: Membership,
-        disk_id: [u8; 16],
+        node: &switchboard_raft::Node,
     ) -> Result<(), MembershipFileError> {
         let _saving = self.saving.lock().await;
         if self.membership().is_some_and(|current| current.as_of > membership.as_of) {
             return Ok(());
         }
-        let (data_dir, saved) = (self.data_dir.clone(), membership.clone());
-        tokio::task::spawn_blocking(move || saved.save(&data_dir))
+        let (files, dir) = (node.options().files.clone(), node.options().data_dir.clone());
+        let saved = membership.clone();
+        tokio::task::spawn_blocking(move || saved.save(&*files, &dir))
             .await
             .map_err(MembershipFileError::Task)??;
         self.table.write().membership = Some(Arc::new(membership));
-        self.connect(disk_id);
+        self.connect(node.disk_id());
         self.members_changed.send_replace(());
         Ok(())
     }

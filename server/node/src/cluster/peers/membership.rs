@@ -12,15 +12,14 @@
 //! the one with the higher index is newer. The file is replaced as a whole (temporary file, sync,
 //! rename) before the node acts as a member.
 
-use std::{
-    fs::{self, File},
-    io::{self, Write},
-    path::Path,
-};
+use std::{fs, io, path::Path};
 
 use serde::{Deserialize, Serialize};
 use switchboard_api::v1;
-use switchboard_engine::NodeInfo;
+use switchboard_engine::{
+    NodeInfo,
+    fs::{Files, write_atomic},
+};
 use switchboard_raft::NodeId;
 
 use crate::convert::hex;
@@ -119,16 +118,9 @@ impl Membership {
     }
 
     /// Saves the membership durably.
-    pub(crate) fn save(&self, data_dir: &Path) -> Result<(), MembershipFileError> {
-        let write = || {
-            let temporary = data_dir.join(format!(".{FILE_NAME}"));
-            let mut file = File::create(&temporary)?;
-            file.write_all(&self.to_json()?)?;
-            file.sync_all()?;
-            fs::rename(&temporary, data_dir.join(FILE_NAME))?;
-            File::open(data_dir)?.sync_all()
-        };
-        write().map_err(MembershipFileError::Io)
+    pub(crate) fn save(&self, files: &dyn Files, dir: &Path) -> Result<(), MembershipFileError> {
+        let written = self.to_json().and_then(|json| write_atomic(files, dir, FILE_NAME, &json));
+        written.map_err(MembershipFileError::Io)
     }
 
     fn to_json(&self) -> io::Result<Vec<u8>> {
@@ -187,7 +179,7 @@ mod tests {
     fn a_saved_membership_is_loaded_again() {
         let dir = tempfile::tempdir().unwrap();
         assert!(Membership::load(dir.path()).unwrap().is_none());
-        membership().save(dir.path()).unwrap();
+        membership().save(&switchboard_engine::fs::RealFiles, dir.path()).unwrap();
         let loaded = Membership::load(dir.path()).unwrap().expect("the file exists");
         assert!(loaded.has_same_members(&membership()) && loaded.as_of == 7);
         assert_eq!(membership().member(3).map(|member| member.node_id), Some(3));
