@@ -21,6 +21,8 @@ pub const OWN_CLOCK: PlantedBug = PlantedBug("own-clock");
 pub const LOST_DISK_VOTES: PlantedBug = PlantedBug("lost-disk-votes");
 /// A node on an older copy of its disk votes as if it had forgotten nothing.
 pub const OLD_DISK_VOTES: PlantedBug = PlantedBug("old-disk-votes");
+/// A node accepts entries although its disk is full.
+pub const FULL_DISK_ACCEPTS: PlantedBug = PlantedBug("full-disk-accepts");
 /// Voters change at once, without joint consensus.
 pub const SKIPPED_JOINT_STEP: PlantedBug = PlantedBug("skipped-joint-step");
 /// An append without entries overtakes entries that were sent before it.

@@ -69,6 +69,9 @@ pub(crate) fn take_checkpoint_and_purge(
 /// Compacts the group's files, and purges its log up to `last`. Returns whether both are complete.
 pub(crate) fn compact_and_purge(group: &Group, last: Option<LogId>) -> BoxFuture<'_, bool> {
     Box::pin(async move {
+        if group.must_keep_log() {
+            return false;
+        }
         let shard = group.shard().clone();
         let is_compacted =
             tasks::run_or_panic(move || shard.compact()).await.unwrap_or_else(|error| {

@@ -25,6 +25,7 @@ impl DiskAdmission {
     /// Notes the measured free space.
     pub(crate) fn set_level(&self, level: SpaceLevel) {
         let level = match level {
+            _ if crate::planted_bugs::FULL_DISK_ACCEPTS.is_planted() => 0,
             SpaceLevel::Ample => 0,
             SpaceLevel::Reserve => 1,
             SpaceLevel::Full => 2,

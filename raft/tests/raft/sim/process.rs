@@ -157,6 +157,7 @@ impl NodeProcess {
         if !self.disk.is_down() {
             // The disk fails before the tasks are dropped, so that their destructors cannot write.
             // In a real crash, destructors do not run.
+            self.disk.set_out_of_descriptors(false);
             self.disk.crash_at(self.disk.operations() + 1);
             let _ = self.disk.sync_dir(Path::new(DATA_DIR));
         }

@@ -30,6 +30,7 @@ use crate::sim::trace::EventTrace;
 use crate::sim::value_clients::ValueClients;
 
 mod cells;
+mod disk_accidents;
 mod disk_replacement;
 mod fault_injection;
 mod message_delivery;

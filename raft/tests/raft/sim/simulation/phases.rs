@@ -22,12 +22,12 @@ use crate::sim::service::{device, find_replica, serve};
 const CONDITION_WAIT_MS_MAX: u64 = 30_000;
 
 impl Simulation {
-    /// Starts the nodes, creates every group with three voters, and initializes the shards.
+    /// Starts the nodes, creates each group with up to three voters, and initializes the shards.
     pub(super) fn create_cluster(&mut self) -> CheckResult {
         self.run_until("all nodes are open", |simulation| {
             simulation.processes.iter().all(|process| process.node().is_some())
         })?;
-        let voters = BTreeSet::from([1, 2, 3]);
+        let voters = BTreeSet::from_iter(1..=self.node_count().min(3));
         for (index, id) in (0..voters.len()).flat_map(|index| GROUPS.map(|id| (index, id))) {
             let Some(group) = self.replica(index, id) else { continue };
             let voters = voters.clone();
