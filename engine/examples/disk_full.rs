@@ -7,12 +7,15 @@
 //! `AppendError::DiskFull`. Reads, acks and purges must still succeed. As soon as there is space,
 //! the store must accept messages again, without a restart. After a restart, all messages must
 //! still be there.
+//!
+//! With `--mapped`, another program takes the last block under a store with `Durability::Mapped`. The
+//! script does this on btrfs, where even an overwrite needs space. The store must return an error.
 
-use std::{error::Error, fs, path::Path};
+use std::{error::Error, fs, io::Write, path::Path};
 
 use bytes::Bytes;
 use switchboard_engine::{
-    DeviceId, Enqueue, MessageKind, Options, Store, StoreError,
+    DeviceId, Durability, Enqueue, MessageKind, Options, Store, StoreError,
     log::{AppendError, LogOptions},
 };
 
@@ -24,6 +27,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     let dir =
         std::env::args().nth(1).ok_or("usage: disk_full DIR, with DIR on a small file system")?;
     let (dir, ballast) = (Path::new(&dir).join("store"), Path::new(&dir).join("ballast"));
+    if std::env::args().any(|argument| argument == "--mapped") {
+        return fill_under_mapped_store(&dir, &ballast);
+    }
     let mut store = open(&dir)?;
     let mut next = 0;
     for round in 1..=ROUNDS {
@@ -71,6 +77,27 @@ fn main() -> Result<(), Box<dyn Error>> {
         "a file of {} MiB filled the disk, and its removal made the store accept messages again",
         taken.len() >> 20
     );
+    Ok(())
+}
+
+fn fill_under_mapped_store(dir: &Path, ballast: &Path) -> Result<(), Box<dyn Error>> {
+    // Without a reserve, the store does not refuse the writes before it tries them.
+    let log = LogOptions { segment_bytes: 1 << 20, reserve_bytes: 0, ..LogOptions::default() };
+    let options = Options { log, ..Options::default() };
+    let store = Store::open_with(dir, options.clone(), Durability::Mapped)?;
+    store.put("kept", "value", None)?;
+    store.sync()?;
+    let mut file = fs::File::create(ballast)?;
+    for bytes in [1 << 20, 4096] {
+        while file.write_all(&vec![1; bytes]).and_then(|()| file.sync_all()).is_ok() {}
+    }
+    let error = (0..100_000u32).find_map(|n| store.put(n.to_le_bytes(), [7; 4_000], None).err());
+    println!("a mapped store on a full disk: {}", error.ok_or("no write was refused")?);
+    drop((store, file));
+    fs::remove_file(ballast)?;
+    fs::File::open(dir)?.sync_all()?;
+    let store = Store::open_with(dir, options, Durability::Mapped)?;
+    assert_eq!(store.get("kept")?.as_deref(), Some(&b"value"[..]));
     Ok(())
 }
 

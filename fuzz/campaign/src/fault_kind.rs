@@ -37,6 +37,10 @@ pub(super) enum FaultKind {
     LostWrites,
     /// The disk of a store has little or no free space
     FullDisk,
+    /// A store gets no new file descriptors while its log grows
+    NoDescriptors,
+    /// A file of a stopped store is cut short or removed, and later put back
+    ShortenedFile,
     /// Each write and sync of a store is delayed
     SlowDisk,
     /// Each read and write of a store's disk fails, and the store has to exit
@@ -129,6 +133,7 @@ impl FaultKind {
             ReplaceNode | GrowShrink | MoveShard | SplitShards | MoveCells | Backup
             | TransferLeaders | Flood => "operations",
             LoseCells => "operations",
+            NoDescriptors | ShortenedFile => "disks",
             Upgrade => "upgrade",
         }
     }

@@ -6,6 +6,7 @@ mod cell_moves;
 mod checkpoint_cut;
 mod dead_gateway;
 mod disks;
+mod files;
 mod flipped_bit;
 mod network;
 mod operations;
@@ -67,6 +68,8 @@ impl ServerFaultInjector<'_> {
             FaultKind::Blackout => self.cut_all_power(),
             FaultKind::LostWrites => self.lose_writes(),
             FaultKind::FullDisk => self.fill_disk(),
+            FaultKind::NoDescriptors => self.take_descriptors(),
+            FaultKind::ShortenedFile => self.shorten_file(),
             FaultKind::SlowDisk => self.slow_down_disk(),
             FaultKind::FailingDisk => self.fail_disk(),
             FaultKind::FlippedBit => self.flip_bit(),

@@ -23,6 +23,7 @@ const WORKING_DIR: &str = "/dev/shm";
 const TOOLS: &[(&str, &str)] = &[
     ("unshare", "util-linux"),
     ("nsenter", "util-linux"),
+    ("prlimit", "util-linux"),
     ("timeout", "coreutils"),
     ("losetup", "mount"),
     ("mkfs.ext4", "e2fsprogs"),

@@ -27,6 +27,8 @@ pub(crate) enum Scenario {
     LoseCells,
     /// One node has a damaged log segment, one loses its disk, and both are rebuilt
     LostDisk,
+    /// A disk is full, a store lacks file descriptors, and a file is cut short
+    DiskAccidents,
     /// The cluster is backed up under traffic, and the backup is restored
     Backup,
     /// Store nodes are killed and restarted
@@ -66,6 +68,9 @@ impl Scenario {
             ],
             Self::LoseCells => &[&[(LoseCells, Any)]],
             Self::LostDisk => &[&[(DamagedSegment, Any)], &[(LostDisk, Any)]],
+            Self::DiskAccidents => {
+                &[&[(FullDisk, Any)], &[(NoDescriptors, Any)], &[(ShortenedFile, Any)]]
+            }
             Self::Backup => &[&[(Backup, Any)]],
             Self::StoreKills => {
                 &[&[(Kill, Stores)], &[(Kill, Stores)], &[(Kill, Stores)], &[(Restart, Stores)]]
@@ -94,6 +99,7 @@ impl Scenario {
             Self::MoveCells | Self::LoseCells => 1,
             Self::Mixed | Self::GrowShrink | Self::SplitShards | Self::LostDisk | Self::Backup => 2,
             Self::MoveShard | Self::StoreKills | Self::ProcessKills | Self::DeviceAccidents => 5,
+            Self::DiskAccidents => 5,
             Self::Linearizability => 15,
         }
     }

@@ -18,15 +18,15 @@ use crate::testbed::{StoreDisk, TestHost};
 /// Size of the head of a frame, before its records.
 const FRAME_HEAD_BYTES: u64 = 64;
 /// The size of a log segment in the testbed.
-const SEGMENT_MIB: usize = 4;
+pub(super) const SEGMENT_MIB: usize = 4;
 /// A store may have purged its sealed segments just before it is killed.
 const SEALING_ATTEMPTS_MAX: usize = 5;
 
 /// A line of `switchboard log inspect --frames`.
 #[derive(Deserialize)]
-struct InspectedFrame {
-    segment: u64,
-    offset: u64,
+pub(super) struct InspectedFrame {
+    pub(super) segment: u64,
+    pub(super) offset: u64,
     records: Vec<InspectedRecord>,
 }
 
@@ -107,7 +107,7 @@ impl ServerFaultInjector<'_> {
     }
 
     /// Lists the frames in the log of a stopped store, oldest first.
-    fn inspect_frames(&self, host: TestHost) -> Result<Vec<InspectedFrame>> {
+    pub(super) fn inspect_frames(&self, host: TestHost) -> Result<Vec<InspectedFrame>> {
         let inspect = format!("log inspect {} --frames", StoreDisk(host).data_dir());
         let lines = self.servers.run(self.servers.release(host), &inspect)?;
         Ok(lines.lines().map(serde_json::from_str).collect::<Result<_, _>>()?)
@@ -142,7 +142,11 @@ impl ServerFaultInjector<'_> {
     }
 
     /// Scrubs a damaged directory and starts a store on it. Describes what they have overlooked.
-    fn find_oversight(&mut self, host: TestHost, file_name: &str) -> Result<Option<String>> {
+    pub(super) fn find_oversight(
+        &mut self,
+        host: TestHost,
+        file_name: &str,
+    ) -> Result<Option<String>> {
         let scrub = format!("log scrub {} --output json", StoreDisk(host).data_dir());
         let scrub = self.servers.command(self.servers.release(host), &scrub).output()?;
         if scrub.status.success() || !String::from_utf8_lossy(&scrub.stdout).contains(file_name) {
