@@ -189,6 +189,8 @@ pub(crate) const CELL_ADDRESSES_MAX: usize = 16;
 pub(crate) const CELL_DEVICE_URLS_MAX: usize = 8;
 /// Replicas of a shard in its new cell, if that has as many nodes.
 pub(crate) const CELL_ARRIVAL_REPLICAS: usize = 3;
+/// Lost shards start empty in steps of this many, so that a request that times out makes progress.
+pub(crate) const CELL_LOST_SHARDS_PER_STEP: usize = 16;
 /// How soon a node tries again after a replica could not be dropped or created.
 pub const PLACEMENT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a leader checks whether a member of its group has lost its disk.

@@ -5,21 +5,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::Membership;
 use openraft::async_runtime::WatchReceiver;
-use switchboard_engine::log::{Log, Record};
-use switchboard_engine::{GroupId, Restoration, Shard};
+use switchboard_engine::GroupId;
 use tokio::time::sleep;
 
 use crate::NodeId;
 use crate::error::MembershipError;
 use crate::group::Group;
 use crate::group::checkpoint::take_checkpoint_and_purge;
-use crate::local_node::options::NodeOptions;
 use crate::node::Node;
-use crate::openraft::codec::{encode_membership, encode_vote};
 use crate::openraft::convert::to_engine;
-use crate::openraft::types::RaftVote;
 
 /// Pause between checks of a replica that has to catch up. It is longer than a heartbeat takes.
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -128,26 +123,4 @@ pub fn stop_reason(group: &Group) -> Option<String> {
     // After a panic the metrics keep their last value, and their channel is closed.
     let panicked = metrics.is_closed().then(|| "a panic".to_owned());
     running.err().map(|error| error.to_string()).or(panicked)
-}
-
-/// Restores exports of groups on the empty disk of a simulated node, which becomes their only voter.
-///
-/// # Panics
-/// If an export is invalid, or the disk fails.
-pub fn restore_exports(node: &NodeOptions, exports: &[(GroupId, Vec<u8>)], generation: u8) {
-    let voters = Membership::new_with_defaults(vec![BTreeSet::from([node.node_id])], []);
-    let (membership, cluster_id) = (encode_membership(&voters), [node.node_id as u8; 16]);
-    let restoration = Restoration { generation, membership, cluster_id };
-    let (files, dir) = (&node.files, &node.data_dir);
-    let log = Log::open(files.clone(), dir, node.log.clone()).expect("an empty disk");
-    for &(group, ref export) in exports {
-        let shard = Shard::open(log.clone(), files.clone(), dir, group, node.shard);
-        let shard = shard.expect("an empty disk");
-        shard.restore(&mut &export[..], &restoration).expect("a valid export");
-        let upto = shard.applied().expect("a restored state");
-        let bytes = encode_vote(&RaftVote::new(upto.term, node.node_id));
-        let records = vec![Record::Vote { group, bytes }, Record::Purge { group, upto }];
-        log.append_wait(records).expect("a working disk");
-    }
-    log.flush().expect("a working disk");
 }

@@ -4,15 +4,20 @@
 //!  raise the shard's version ─▶ create the group of the next version ─▶ record the group
 //! ```
 //! The first step makes the group of an interrupted attempt obsolete, so its nodes drop it.
+//!
+//! The group's generation is above those of all known clusters. Its log begins at an index from the
+//! date, because a cluster that no backup knows may have had that generation too.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::future::try_join_all;
+use openraft::Membership;
 use switchboard_engine::limits::GENERATION_MAX;
+use switchboard_engine::log::Record;
 use switchboard_engine::{
-    CellInfo, CellMap, ClusterInfo, Command, FORMAT_CELL_REMOVAL, GroupId, InitCluster, Position,
-    ShardRange,
+    CellInfo, CellMap, ClusterInfo, Command, EntryPayload, FORMAT_CELL_REMOVAL, GroupId,
+    InitCluster, LogId, Position, RaiseFormat, ShardRange,
 };
 
 use super::changes::{check_settled, next_group};
@@ -21,10 +26,13 @@ use super::rules::{MapDraft, first_version_of, rank_nodes};
 use crate::cell_client::call_address;
 use crate::cell_protocol::CellError::{self, Busy, Refused};
 use crate::cell_protocol::{ArrivalStage, CellReport, CellRequest};
-use crate::limits::{CELL_ARRIVAL_REPLICAS, CELL_REPORT_WAIT_MAX};
+use crate::group::Group;
+use crate::limits::{CELL_ARRIVAL_REPLICAS, CELL_LOST_SHARDS_PER_STEP, CELL_REPORT_WAIT_MAX};
 use crate::local_node::{GroupOpener, GroupTable, LocalNode};
+use crate::openraft::codec::{encode_membership, encode_vote};
+use crate::openraft::types::RaftVote;
 use crate::replicas::bootstrap::Bootstrap;
-use crate::tasks::join_all;
+use crate::tasks::{self, join_all};
 use crate::{NodeId, planted_bugs};
 
 /// Creates empty shards, on the leader of the meta group.
@@ -52,17 +60,31 @@ impl<'a> LostShards<'a> {
         reports: &[CellReport],
         is_given_up: fn(&CellInfo) -> bool,
     ) -> Result<Vec<u32>, CellError> {
-        let before = self.map.get()?;
-        let lost = list_lost(&before, reports, is_given_up);
-        if lost.is_empty() {
-            return Ok(Vec::new());
+        let mut shards = Vec::new();
+        loop {
+            let map = self.map.get()?;
+            let mut lost = list_lost(&map, reports, is_given_up);
+            if lost.is_empty() {
+                return Ok(shards);
+            }
+            lost.truncate(CELL_LOST_SHARDS_PER_STEP);
+            self.start_empty(&map, &lost, reports).await?;
+            shards.extend(lost.iter().map(|it| it.shard()));
         }
+    }
+
+    async fn start_empty(
+        &self,
+        before: &CellMap,
+        lost: &[ShardRange],
+        reports: &[CellReport],
+    ) -> Result<(), CellError> {
         if reports.iter().any(|it| it.map.shards.len() > before.shards.len()) {
             return Err(Busy("the shards are being split as in the other cells".to_owned()));
         }
         self.groups.read_meta(check_settled)?;
         let generation = self.raise_generation(&before.cells).await?;
-        self.change_unless_overtaken(&before, &lost, |draft| {
+        self.change_unless_overtaken(before, lost, |draft| {
             let own = &mut draft.map.cells[usize::from(draft.map.own)];
             own.version = own.version.max(first_version_of(generation));
             lost.iter().for_each(|range| take_next_version(draft, *range, None));
@@ -72,14 +94,14 @@ impl<'a> LostShards<'a> {
         let map = self.map.get()?;
         let ids: Vec<_> = lost.iter().map(|it| next_group(&map, *it)).collect::<Result<_, _>>()?;
         let nodes = self.create_groups(&ids, generation).await?;
-        self.change_unless_overtaken(&map, &lost, |draft| {
+        self.change_unless_overtaken(&map, lost, |draft| {
             lost.iter().zip(ids).for_each(|(range, id)| take_next_version(draft, *range, Some(id)));
             draft.nodes = nodes.into_iter().collect();
         })
         .await?;
         let shards: Vec<_> = lost.iter().map(|it| it.shard()).collect();
         tracing::warn!(?shards, "shards have lost their data, and start empty");
-        Ok(shards)
+        Ok(())
     }
 
     /// Gives the meta group a generation above those of all other clusters in `cells`, and returns
@@ -126,7 +148,11 @@ impl<'a> LostShards<'a> {
         ids: &[GroupId],
         generation: u8,
     ) -> Result<BTreeSet<NodeId>, CellError> {
-        let generation = if planted_bugs::LOST_SHARD_REPEATS.is_planted() { 0 } else { generation };
+        let dated = Position::after_restore(Position::NONE, self.local.options().clock.unix_ms());
+        let (generation, index) = match planted_bugs::LOST_SHARD_REPEATS.is_planted() {
+            true => (0, 0),
+            false => (generation, dated.map_or(0, Position::index)),
+        };
         let mut voters = BTreeSet::from([self.local.id()]);
         let (format, ranked) = self.groups.read_meta(|meta| (meta.format(), rank_nodes(meta)));
         let others = ranked.into_iter().filter(|_| format >= FORMAT_CELL_REMOVAL);
@@ -141,13 +167,36 @@ impl<'a> LostShards<'a> {
         let bootstrap =
             Bootstrap::new(self.local.clone(), self.groups.clone(), self.opener.clone());
         let create = async |id: &GroupId| {
-            bootstrap.create_lone_shard(*id, generation).await.map_err(CellError::unavailable)?;
-            let group = self.groups.get(*id);
-            let group = group.ok_or_else(|| CellError::unavailable("a new group was dropped"))?;
+            let group = self.create_lone_group(*id, index).await?;
+            bootstrap.init_lone_shard(&group, generation).await.map_err(CellError::unavailable)?;
+            let replies = group.propose(vec![Command::RaiseFormat(RaiseFormat { to: format })]);
+            replies.map_err(CellError::unavailable)?.await.map_err(CellError::unavailable)?;
             bootstrap.add_voters(&group, &voters).await.map_err(CellError::unavailable)
         };
         try_join_all(ids.iter().map(create)).await?;
         Ok(voters)
+    }
+
+    /// Creates a group whose only voter is this node, and whose log begins after `index`.
+    async fn create_lone_group(&self, id: GroupId, index: u64) -> Result<Arc<Group>, CellError> {
+        let shard = self.opener.load(id).await.map_err(CellError::unavailable)?;
+        let (node, log, target) = (self.local.id(), self.local.log().clone(), shard.clone());
+        tasks::run_or_panic(move || {
+            let voters = Membership::new_with_defaults(vec![BTreeSet::from([node])], []);
+            let (upto, voters) = (LogId::new(1, index), encode_membership(&voters));
+            target
+                .apply(upto, &EntryPayload::Membership(voters))
+                .map_err(CellError::unavailable)?;
+            target.checkpoint().map_err(CellError::unavailable)?;
+            let vote = Record::Vote { group: id, bytes: encode_vote(&RaftVote::new(1, node)) };
+            let records = vec![Record::Purge { group: id, upto }, vote];
+            log.append_wait(records).map_err(CellError::unavailable)
+        })
+        .await?;
+        let writer = self.groups.lock().await;
+        let group = self.opener.start(shard, false).await.map_err(CellError::unavailable)?;
+        writer.insert(group.clone());
+        Ok(group)
     }
 
     async fn request_replicas(&self, node: NodeId, ids: &[GroupId]) -> Result<(), CellError> {

@@ -97,10 +97,13 @@ impl<'a> CellRemoval<'a> {
                 Err(error) if !is_named => return Err(error.with_context(ALL_MUST_ANSWER)),
                 Err(_) if force => lost.push((id, cell.cluster_id)),
                 Err(error) => {
-                    let shards = list_shards_at(&map, id);
+                    let risk = match &list_shards_at(&map, id)[..] {
+                        [] => "have got a shard since its last answer".to_owned(),
+                        shards => format!("have the only data of the shards {shards:?}"),
+                    };
                     return Err(Refused(format!(
                         "{error}; only a running cell can leave without a loss, and {name} may \
-                         have the only data of the shards {shards:?}"
+                         {risk}. Start it or restore it, or see `switchboard cell remove --help`"
                     )));
                 }
             }

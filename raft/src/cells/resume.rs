@@ -6,7 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use switchboard_engine::{CellId, CellInfo, CellMap, CellPhase, Command, Init, SplitCommand};
+use switchboard_engine::{
+    CellId, CellInfo, CellMap, CellPhase, Command, Init, ShardRange, SplitCommand,
+};
 
 use super::changes::check_serving;
 use super::lost_shards::{LostShards, end_orphaned_arrival};
@@ -21,6 +23,7 @@ use crate::planted_bugs;
 use crate::tasks::join_all;
 
 const ADDRESS_HELP: &str = "`--cell-store` names nodes of other cells at their present addresses";
+const RESUME_HELP: &str = "See `switchboard cell resume --help`";
 
 /// Brings the map of a cell up to date, on the leader of the meta group.
 pub(super) struct CellResumption<'a> {
@@ -68,7 +71,7 @@ impl<'a> CellResumption<'a> {
         if let Some(error) = failures.first().filter(|_| !force) {
             return Err(Refused(format!(
                 "{error}; that cell may know other owners of the shards of {name}. Repeat the \
-                 command when it is back; {ADDRESS_HELP}"
+                 command when it is back; {ADDRESS_HELP}. {RESUME_HELP}"
             )));
         }
         let mut generation = 0;
@@ -76,7 +79,7 @@ impl<'a> CellResumption<'a> {
             if reports.is_empty() && !force {
                 return Err(Refused(format!(
                     "the backup of {name} knows no other cell, but one may have been added since; \
-                     {ADDRESS_HELP}"
+                     {ADDRESS_HELP}. {RESUME_HELP}"
                 )));
             }
             self.check_original_is_down(&before, &reports).await?;
@@ -168,15 +171,13 @@ impl<'a> CellResumption<'a> {
         }
     }
 
-    /// Gives all groups a generation that no shard has had, and returns it.
+    /// Gives all groups a generation that none of their shards has had, and returns it.
     async fn raise_generation(
         &self,
         map: &CellMap,
         reports: &[CellReport],
     ) -> Result<u8, CellError> {
-        let maps = reports.iter().map(|it| &it.map).chain([map]);
-        let cells: Vec<_> = maps.flat_map(|it| it.cells.iter().cloned()).collect();
-        let generation = self.lost_shards.raise_generation(&cells).await?;
+        let generation = self.lost_shards.raise_generation(&list_hosts(map, reports)).await?;
         for id in map.shards.iter().filter_map(|it| it.group) {
             let group = self.groups.get(id);
             let group =
@@ -203,6 +204,23 @@ impl<'a> CellResumption<'a> {
         }
         Ok(())
     }
+}
+
+/// The clusters that may have served the shards of a restored cell, whose backup has `map`.
+///
+/// Other cells count with their present clusters only if a shard has moved. So cells that are restored
+/// together get the same generation in any order, and the date puts a later attempt above this one.
+fn list_hosts(map: &CellMap, reports: &[CellReport]) -> Vec<CellInfo> {
+    let has_moved = |theirs: &CellMap| {
+        let ranges = (0..).map_while(|shard| ShardRange::new(shard, theirs.shards.len() as u32));
+        let mut saved = ranges.filter(|it| map.owner(*it).group.is_some());
+        theirs.departure.as_ref().is_some_and(|it| it.partner == map.own)
+            || saved.any(|it| theirs.owner(it).version > map.owner(it).version)
+    };
+    let has_any_moved = reports.iter().any(|it| has_moved(&it.map));
+    let told = reports.iter().flat_map(|it| it.map.cells.iter().enumerate());
+    let hosts = told.filter(|(id, _)| has_any_moved || *id == usize::from(map.own));
+    hosts.map(|(_, cell)| cell).chain(&map.cells).cloned().collect()
 }
 
 fn check_can_resume(map: &CellMap) -> Result<(), CellError> {

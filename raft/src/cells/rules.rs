@@ -221,11 +221,10 @@ pub(super) fn merge_cells(map: &mut CellMap, theirs: &CellMap) {
     }
     let is_replaced = sender.is_some_and(|known| {
         let told = theirs.cell(theirs.own);
-        known.cluster_id != told.cluster_id && known.generation() >= told.generation()
+        known.cluster_id != told.cluster_id && known.version >= told.version
     });
     let is_active = map.is_active();
     for (id, (known, told)) in map.cells.iter_mut().zip(&theirs.cells).enumerate() {
-        let is_same = known.cluster_id == told.cluster_id;
         let is_own = id == usize::from(map.own);
         if told.is_removed {
             // What a replaced cluster has removed does not count.
@@ -236,13 +235,13 @@ pub(super) fn merge_cells(map: &mut CellMap, theirs: &CellMap) {
                 }
             }
         } else if is_own {
-            if is_active && !is_same && told.generation() >= known.generation() {
+            // Two restores can have one generation. A replaced cluster may know only the earlier one.
+            let is_newer = told.generation() > known.generation()
+                || (told.generation() == known.generation() && !is_replaced);
+            if is_active && known.cluster_id != told.cluster_id && is_newer {
                 map.phase = CellPhase::Replaced;
             }
-        } else if !known.is_removed
-            && told.version > known.version
-            && (is_same || told.generation() > known.generation())
-        {
+        } else if !known.is_removed && told.version > known.version {
             known.clone_from(told);
         }
     }
@@ -292,6 +291,23 @@ mod tests {
             map.shards.push(owner);
         }
         map
+    }
+
+    #[test]
+    fn of_two_restores_with_one_generation_the_later_one_stays() {
+        let restored = |own, attempt: u8| {
+            let mut map = map_of(own, &[(0, 0)]);
+            for (id, cell) in (0..).zip(&mut map.cells) {
+                cell.cluster_id = [10 * attempt + id; 16];
+                cell.version = first_version_of(16) + u64::from(attempt);
+            }
+            map
+        };
+        let (mut earlier, mut later) = (restored(0, 1), restored(1, 2));
+        merge_cells(&mut later, &earlier);
+        assert_eq!(later, restored(1, 2));
+        merge_cells(&mut earlier, &later);
+        assert_eq!(earlier.phase, CellPhase::Replaced);
     }
 
     #[test]

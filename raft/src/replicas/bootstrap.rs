@@ -82,23 +82,27 @@ impl Bootstrap {
         }
         let is_pending = |id| self.groups.read_meta(|meta| meta.is_pending_successor(id));
         let created =
-            (1..=shards).filter(|id| !is_pending(*id)).map(|id| self.create_lone_shard(id, 0));
+            (1..=shards).filter(|id| !is_pending(*id)).map(|id| self.create_lone_shard(id));
         futures::future::try_join_all(created).await.map(drop)
     }
 
     /// Creates a shard whose only replica is on this node, unless it exists.
-    pub(crate) fn create_lone_shard(
-        &self,
-        id: GroupId,
-        generation: u8,
-    ) -> BoxFuture<'_, Result<(), BootstrapError>> {
+    fn create_lone_shard(&self, id: GroupId) -> BoxFuture<'_, Result<(), BootstrapError>> {
         Box::pin(async move {
             let group = self.opener.ensure(&self.groups, id).await?;
             make_only_voter(&group, self.local.id()).await?;
-            wait_until_leader(&group, self.local.id(), Instant::now() + ONLY_VOTER_WAIT_MAX)
-                .await?;
-            self.init_shard(&group, generation).await
+            self.init_lone_shard(&group, 0).await
         })
+    }
+
+    /// Initializes a shard whose only voter is this node, unless it is initialized already.
+    pub(crate) async fn init_lone_shard(
+        &self,
+        group: &Arc<Group>,
+        generation: u8,
+    ) -> Result<(), BootstrapError> {
+        wait_until_leader(group, self.local.id(), Instant::now() + ONLY_VOTER_WAIT_MAX).await?;
+        self.init_shard(group, generation).await
     }
 
     pub(crate) fn random_bytes(&self) -> Result<[u8; 16], BootstrapError> {

@@ -1,11 +1,12 @@
 //! Cells that are removed, lost, restored, or come back.
 
+use futures::FutureExt as _;
 use switchboard_api::v1::{
     self,
     cell_status::State,
     change_cells_request::{Change, Remove, Resume},
 };
-use switchboard_engine::{FORMAT_CELLS, Formats};
+use switchboard_engine::{FORMAT_CELLS, Formats, Position};
 use switchboard_store::StoreConfig;
 
 use crate::{
@@ -15,8 +16,8 @@ use crate::{
         move_shard, resume, start, user_in, wait_for_owner,
     },
     cluster::{TestStores, fetch_message_ids, send},
-    harness::{TestStore, address, config, device, single, start_configured},
-    retries::wait_until,
+    harness::{TestStore, address, config, device, member_config, single, start_configured},
+    retries::{DEADLINE, wait_until},
 };
 
 fn remove(names: &[&str], force: bool) -> Change {
@@ -173,6 +174,116 @@ async fn both_cells_are_restored_at_new_addresses_and_an_old_one_that_returns_se
     assert_refused(&a, resume_with("a", &[address_of(&new_b)]), "has replaced this one").await;
     assert!(is_unavailable(&mut a, &user_in(0)).await);
     stop([a, new_a, new_b]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn seqs_never_repeat_when_all_cells_are_restored_again_in_another_order() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut a, mut b) = (start(dir.path(), "a").await, start(dir.path(), "b").await);
+    join(&a, &b).await;
+    move_shard(&a, 1, "b").await;
+    let backup_of_b = back_up(&mut b).await;
+    move_shard(&a, 2, "b").await;
+    let backups = [("a", back_up(&mut a).await), ("b", backup_of_b)];
+    stop([a, b]).await;
+
+    let mut attempts = Vec::new();
+    for (attempt, order) in [[0, 1], [1, 0], [0, 1]].into_iter().enumerate() {
+        let mut cells = Vec::new();
+        for (name, backup) in &backups {
+            let name = format!("{name}-{attempt}");
+            restore_into(backup, &dir.path().join(&name)).unwrap();
+            cells.push(start(dir.path(), &name).await);
+        }
+        for at in order {
+            let request = resume_with(backups[at].0, &[address_of(&cells[1 - at])]);
+            change(&cells[at], request).await.unwrap();
+        }
+        let mut seqs = Vec::new();
+        for user in [0, 1, 2].map(user_in) {
+            send(&mut cells[0], &user, 0).await;
+            seqs.push(single(cells[0].fetch(device(&user, 1)).await.messages).seq);
+        }
+        attempts.push(seqs);
+        stop(cells).await;
+    }
+    for saved in [0, 1] {
+        assert!(attempts.is_sorted_by(|a, b| a[saved] < b[saved]), "{attempts:?}");
+    }
+    // The empty shard has one generation in both attempts, and its indexes differ by the date.
+    let [first, last] = [0, 2].map(|it| Position::clamped(attempts[it][2]));
+    assert!(last.generation() > first.generation() || last.index() > first.index() + 100);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lost_cell_with_more_shards_than_one_step_takes_is_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    let large = StoreConfig { shards: 32, ..config(&dir.path().join("a")) };
+    let (a, mut b) = (start_configured(large).await.unwrap(), start(dir.path(), "b").await);
+    join(&a, &b).await;
+    a.server.shutdown().await;
+    assert_eq!(change_with_losses(&b, remove(&["a"], true)).await, Ok((0..32).collect()));
+    send(&mut b, &user_in(3), 0).await;
+    b.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cells_that_all_have_new_addresses_are_ready_after_one_is_told_where_the_other_is() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut a, b) = (TestStores::start().await, start(dir.path(), "b").await);
+    join(&a.stores[0], &b).await;
+    move_shard(&b, 1, "b").await;
+    send(&mut a.stores[0], &user_in(0), 0).await;
+    let old: Vec<_> = a.stores.iter().chain([&b]).map(address_of).collect();
+    stop(a.stores.drain(..).chain([b])).await;
+    // The old ports stay taken, so the nodes get other ones.
+    let _taken: Vec<_> = old.iter().map(std::net::TcpListener::bind).collect();
+
+    let (mut b, mut peers) = (start(dir.path(), "b").await, Vec::new());
+    for (node_id, dir) in (1..).zip(&a.dirs) {
+        let store = start_configured(member_config(dir.path(), node_id)).await.unwrap();
+        peers.push(v1::NodeInfo { node_id, address: address_of(&store) });
+        a.stores.push(store);
+    }
+    a.stores[0].cluster.init_cluster(v1::InitClusterRequest { peers, shards: 0 }).await.unwrap();
+    for store in a.stores.iter().chain([&b]) {
+        assert!(store.server.ready().now_or_never().is_none(), "a waiting cell is not ready");
+    }
+    change(&a.stores[1], add("b", &b)).await.unwrap();
+    for store in a.stores.iter().chain([&b]) {
+        tokio::time::timeout(DEADLINE, store.server.ready()).await.expect("the node is ready");
+    }
+    send(&mut b, &user_in(0), 1).await;
+    assert_eq!(fetch_message_ids(&mut b, &user_in(0)).await, [0, 1]);
+    a.shutdown().await;
+    b.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_in_the_format_of_the_last_release_resumes_after_a_removal() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut a, c) = (start(dir.path(), "a").await, start(dir.path(), "c").await);
+    let formats = Formats { newest: FORMAT_CELLS, ..Formats::OF_THIS_BUILD };
+    let old = StoreConfig { formats, ..config(&dir.path().join("b")) };
+    let mut b = start_configured(old).await.unwrap();
+    join(&a, &b).await;
+    change(&a, add("c", &c)).await.unwrap();
+    move_shard(&a, 1, "b").await;
+    send(&mut a, &user_in(1), 0).await;
+    restore_into(&back_up(&mut b).await, &dir.path().join("new-b")).unwrap();
+    b.server.shutdown().await;
+    let mut b = start(dir.path(), "b").await;
+    b.cluster.upgrade(v1::UpgradeRequest::default()).await.unwrap();
+    change(&b, add("a", &a)).await.unwrap();
+    change(&a, remove(&["c"], false)).await.unwrap();
+    stop([b, c]).await;
+
+    let mut b = start(dir.path(), "new-b").await;
+    assert_refused(&b, resume("b", false), "cell b needs format 6").await;
+    b.cluster.upgrade(v1::UpgradeRequest::default()).await.unwrap();
+    change(&b, resume("b", false)).await.unwrap();
+    assert_eq!(fetch_message_ids(&mut b, &user_in(1)).await, [0]);
+    stop([a, b]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -2,13 +2,14 @@
 //! backup. Some restores are only trials, after which the cluster goes on.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use switchboard_engine::backup::{BackupWriter, Manifest, Part};
 use switchboard_engine::fs::sim::Random;
 use switchboard_engine::{GroupId, META_GROUP, Shard, planted};
 use switchboard_histories::ClientOutcome;
 use switchboard_raft::simulation::{enter, restore_node};
-use switchboard_raft::{NodeId, operator};
+use switchboard_raft::{Group, NodeId, operator};
 
 use super::{GROUPS, SimConfig, Simulation};
 use crate::sim::clients::group_of;
@@ -61,23 +62,9 @@ impl Simulation {
             GROUPS.iter().all(|id| it.leader_index(*id).is_some())
         })?;
         let shards = GROUPS.len() as u32 - 1;
-        let manifest =
-            Manifest { cluster_id: [0; 16], shards, created_at_ms: 0, made_by: String::new() };
-        let mut bytes = Vec::new();
-        let mut backup = BackupWriter::new(&mut bytes, &manifest).expect("memory");
-        for group in (1..=shards).chain([META_GROUP]) {
-            let leader = self.leader_index(group).and_then(|index| self.replica(index, group));
-            let mut export = Vec::new();
-            leader.expect("it leads").shard().export(&mut export).expect("no fault is left");
-            let header = Shard::read_export_header(&mut &export[..]).expect("a whole export");
-            let at = header.at.expect("the group has applied entries");
-            let part = Part { group, at, generation: header.generation };
-            backup.begin_part(&part).expect("memory");
-            backup.write_part(&export).expect("memory");
-            backup.end_part().expect("memory");
-        }
-        backup.finish().expect("memory");
-        Ok(bytes)
+        let leader = |id| self.replica(self.leader_index(id)?, id);
+        let leaders: Vec<_> = (1..=shards).chain([META_GROUP]).filter_map(leader).collect();
+        Ok(write_backup(shards, &leaders).expect("no fault is left"))
     }
 
     /// Restores the backup on the first node of this new simulation, and adds two more voters.
@@ -107,6 +94,27 @@ impl Simulation {
             members.into_iter().all(|it| it.is_some_and(|it| it.voters == voters))
         })
     }
+}
+
+/// The backup of these replicas, or `None` if the disk of one has crashed.
+pub(super) fn write_backup(shards: u32, replicas: &[Arc<Group>]) -> Option<Vec<u8>> {
+    let manifest =
+        Manifest { cluster_id: [0; 16], shards, created_at_ms: 0, made_by: String::new() };
+    let mut bytes = Vec::new();
+    let groups: Vec<_> = replicas.iter().map(|it| it.id()).collect();
+    let mut backup = BackupWriter::with_groups(&mut bytes, &manifest, &groups).expect("memory");
+    for replica in replicas {
+        let mut export = Vec::new();
+        replica.shard().export(&mut export).ok()?;
+        let header = Shard::read_export_header(&mut &export[..]).expect("a whole export");
+        let at = header.at.expect("the group has applied entries");
+        let part = Part { group: replica.id(), at, generation: header.generation };
+        backup.begin_part(&part).expect("memory");
+        backup.write_part(&export).expect("memory");
+        backup.end_part().expect("memory");
+    }
+    backup.finish().expect("memory");
+    Some(bytes)
 }
 
 /// Ends its processes when it is dropped.

@@ -5,15 +5,17 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use switchboard_engine::{CellMap, CellPhase, GroupId, META_GROUP, ShardRange};
+use switchboard_engine::{CellMap, CellPhase, META_GROUP, ShardRange};
 use switchboard_raft::planted_bugs::{self, PlantedBug};
-use switchboard_raft::{CellChange, Group, operator, shard_of};
+use switchboard_raft::simulation::restore_node;
+use switchboard_raft::{CellChange, Group, shard_of};
 
 use super::probes::{Probes, USERS, user_name};
 use super::{CELLS, NODES, SEEDS_MAX, short_run};
 use crate::sim::faults::{FaultSchedule, SimFault};
 use crate::sim::invariants::{CheckResult, violation};
 use crate::sim::process::{NodeCrash, NodeProcess};
+use crate::sim::simulation::restores::write_backup;
 use crate::sim::simulation::{SimConfig, Simulation};
 use crate::sim::{fault_mix_from_env, format_repeat_command, seeds_from_env};
 
@@ -44,8 +46,7 @@ const ACCIDENTS: [Accident; 5] = {
 
 struct CellBackup {
     map: CellMap,
-    exports: Vec<(GroupId, Vec<u8>)>,
-    generation: u8,
+    bytes: Vec<u8>,
     /// The indexes of the probes that it has.
     probes: BTreeSet<usize>,
 }
@@ -132,10 +133,12 @@ impl AccidentRun {
         }
         cells.iter().for_each(|cell| self.lose(*cell));
         for (&cell, (chosen, ..)) in cells.iter().zip(&losses) {
+            // The id of a simulated cluster comes from the time of its restore.
+            self.sim.step(false)?;
             let (backup, spare) = (&self.backups[cell][*chosen], self.next_spare);
             let process = &mut self.sim.processes[spare];
             process.disk.kill();
-            operator::restore_exports(&process.options(), &backup.exports, backup.generation + 1);
+            restore_node(&backup.bytes, &process.options()).expect("a whole backup");
             process.restart_ms = Some(0);
             (self.clusters[cell], self.next_spare) = (vec![spare], spare + 1);
         }
@@ -214,18 +217,14 @@ impl AccidentRun {
         };
         let groups: Option<Vec<_>> = served.map(|(_, id)| newest(id).filter(is_whole)).collect();
         let Some(groups) = groups else { return };
-        let (mut exports, mut generation) = (Vec::new(), 0);
-        for group in groups.iter().chain([&meta]) {
-            let mut bytes = Vec::new();
-            let Ok(()) = group.shard().export(&mut bytes) else { return };
-            exports.push((group.id(), bytes));
-            generation = generation.max(group.shard().last_position().generation());
-        }
+        let Some(bytes) = write_backup(state.shards(), &[&groups[..], &[meta]].concat()) else {
+            return;
+        };
         let is_saved = |index: &usize| {
             groups.iter().any(|it| it.shard().find_value(&self.probes.all[*index].key).is_some())
         };
         let probes = (0..self.probes.all.len()).filter(is_saved).collect();
-        self.backups[cell].push(CellBackup { map, exports, generation, probes });
+        self.backups[cell].push(CellBackup { map, bytes, probes });
     }
 
     fn command(&mut self, cell: usize, change: CellChange) -> CheckResult {
