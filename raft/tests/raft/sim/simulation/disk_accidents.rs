@@ -225,8 +225,9 @@ fn nodes_survive_disk_accidents_and_get_their_space_back() {
 /// A single node is enough to find these bugs, and takes less time.
 fn assert_found(bug: PlantedBug, invariant: &str) {
     let _guard = bug.plant();
-    let is_found =
-        |seed| run_with_disk_accidents(config(2 * seed)).is_err_and(|it| it.invariant == invariant);
+    let is_found = |seed: u64| {
+        run_with_disk_accidents(config(2 * seed)).is_err_and(|it| it.invariant == invariant)
+    };
     assert!((1..=10).any(is_found));
 }
 
