@@ -203,7 +203,7 @@ async fn launch(
     let credentials = config.credentials.load()?;
     let accepted = AcceptedCallers { credentials, insecure: config.insecure };
     let credentials = accepted.credentials.clone();
-    let peers = PeerNodes::open(config.node_id, config.formats, config.data.clone(), credentials)?;
+    let peers = PeerNodes::open(config.node_id, config.formats, &config.data, credentials)?;
     // No cluster knows a port that the system has just chosen.
     let has_fixed_address = config.listen.port() != 0 || !config.advertise.is_empty();
     let founding_wait = environment.founding_wait.filter(|_| config.single && has_fixed_address);

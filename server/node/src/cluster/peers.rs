@@ -23,7 +23,7 @@ pub(crate) mod snapshot;
 
 use std::{
     collections::BTreeMap,
-    path::PathBuf,
+    path::Path,
     sync::{Arc, atomic::AtomicBool},
     time::Duration,
 };
@@ -120,10 +120,10 @@ impl PeerNodes {
     pub fn open(
         node_id: NodeId,
         formats: Formats,
-        data_dir: PathBuf,
+        data_dir: &Path,
         credentials: Credentials,
     ) -> Result<Arc<Self>, MembershipFileError> {
-        let membership = Membership::load(&data_dir)?.map(Arc::new);
+        let membership = Membership::load(data_dir)?.map(Arc::new);
         Ok(Arc::new(Self {
             node_id,
             formats,

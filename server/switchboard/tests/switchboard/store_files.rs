@@ -113,10 +113,15 @@ fn an_incomplete_write_is_truncated_and_no_message_is_lost() {
 }
 
 #[test]
-fn a_log_truncated_after_its_last_frame_opens() {
+fn a_truncated_log_opens_only_if_an_unused_block_shows_its_end() {
     let data = data_with_messages();
     let (file, used) = last_segment(data.path());
-    OpenOptions::new().write(true).open(&file).unwrap().set_len(used).unwrap();
+    let segment = OpenOptions::new().write(true).open(&file).unwrap();
+    segment.set_len(used).unwrap();
+    let errors = text(&run(dev_args(data.path())).stderr);
+    assert!(errors.contains("the file was truncated"), "{errors}");
+
+    segment.set_len(used + 4096).unwrap();
     assert_eq!(count_received(data.path()), 10);
 }
 

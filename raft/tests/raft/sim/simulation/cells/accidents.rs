@@ -69,7 +69,7 @@ struct AccidentRun {
 impl AccidentRun {
     fn run(&mut self, accidents: &[Accident]) -> CheckResult {
         for (shard, to) in [(0, 1), (1, 2)] {
-            self.command(0, CellChange::BeginMove { shard, to: CELLS[to].into() })?;
+            self.command(0, &CellChange::BeginMove { shard, to: CELLS[to].into() })?;
             self.wait_until("the move has ended", Self::do_cells_agree)?;
         }
         (0..CELLS.len()).for_each(|cell| self.back_up(cell));
@@ -103,13 +103,13 @@ impl AccidentRun {
                 let remove = CellChange::Remove { names, force: false };
                 let evacuate =
                     (0..4).map(|shard| CellChange::BeginMove { shard, to: CELLS[other].into() });
-                self.command_after(other, evacuate.collect(), remove)?;
+                self.command_after(other, &evacuate.collect::<Vec<_>>(), &remove)?;
                 self.retired.append(&mut self.clusters[cell]);
             }
             (Accident::Loss, &[cell, other, ..]) => {
                 let users = self.list_users_at(cell);
                 self.lose(cell);
-                self.command(other, CellChange::Remove { names, force: true })?;
+                self.command(other, &CellChange::Remove { names, force: true })?;
                 self.excuse(&users, &BTreeSet::new());
             }
             (Accident::DoubleRestore, &[a, b, _]) => self.restore(&[a, b], None)?,
@@ -160,7 +160,7 @@ impl AccidentRun {
         let others = self.list_cells().into_iter().filter(|it| *it != cell);
         let nodes = others.map(|it| format!("node-{}", self.clusters[it][0] + 1));
         let (name, address) = (CELLS[cell].into(), nodes.collect::<Vec<_>>().join(","));
-        self.command(cell, CellChange::Resume { name, address, force })
+        self.command(cell, &CellChange::Resume { name, address, force })
     }
 
     fn lose(&mut self, cell: usize) {
@@ -227,16 +227,16 @@ impl AccidentRun {
         self.backups[cell].push(CellBackup { map, bytes, probes });
     }
 
-    fn command(&mut self, cell: usize, change: CellChange) -> CheckResult {
-        self.command_after(cell, Vec::new(), change)
+    fn command(&mut self, cell: usize, change: &CellChange) -> CheckResult {
+        self.command_after(cell, &[], change)
     }
 
     /// Repeats a command at a cell until it succeeds, and tries `first` before each attempt.
     fn command_after(
         &mut self,
         cell: usize,
-        first: Vec<CellChange>,
-        change: CellChange,
+        first: &[CellChange],
+        change: &CellChange,
     ) -> CheckResult {
         let nodes = &self.clusters[cell];
         let index = nodes[self.sim.random.below(nodes.len() as u64) as usize];
@@ -247,7 +247,7 @@ impl AccidentRun {
             if let Some(node) = process.node().filter(|_| start != Some(process.starts)) {
                 start = Some(process.starts);
                 let (first, change, done, error) =
-                    (first.clone(), change.clone(), done.clone(), error.clone());
+                    (first.to_vec(), change.clone(), done.clone(), error.clone());
                 process.spawn(async move {
                     while let Err(failure) = node.change_cells(change.clone()).await {
                         *error.lock() = Some(failure);
