@@ -172,12 +172,10 @@ impl BodyFiles {
         self.maps.lock().next_number
     }
 
-    /// The size of every file without compression. If damage hides that size, it is the size on
-    /// disk: a larger one would make every checkpoint try to rewrite the file, and fail.
+    /// The size of every file without compression.
     pub(crate) fn read_plain_sizes(&self) -> Result<BodyFileSizes, BodyError> {
         let read = |number| {
-            let (on_disk, plain) = self.read_sizes(number)?;
-            Ok((number, plain.unwrap_or(on_disk)))
+            Ok((number, self.inspect(number, |file| reader::read_plain_size(file, self.group))?))
         };
         self.list_file_numbers()?.into_iter().map(read).collect()
     }
@@ -187,11 +185,13 @@ impl BodyFiles {
         let check = |(number, end)| {
             let damaged =
                 |offset, reason| BodyError::Damaged { path: self.path(number), offset, reason };
-            match self.read_sizes(number) {
-                Ok((_, Some(plain))) if plain >= end => Ok((number, plain)),
-                Ok((on_disk, _)) => {
-                    Err(damaged(on_disk, "the end of the file is cut off or damaged"))
-                }
+            let read = |file: &dyn FileHandle| {
+                let cut = reader::find_cut(file, self.group, end)?;
+                Ok((cut, reader::read_plain_size(file, self.group)?))
+            };
+            match self.inspect(number, read) {
+                Ok((None, plain_size)) => Ok((number, plain_size)),
+                Ok((Some(size), _)) => Err(damaged(size, "the end of the file is cut off")),
                 Err(BodyError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
                     Err(damaged(0, "the file is missing"))
                 }
@@ -201,14 +201,14 @@ impl BodyFiles {
         usage.ends().map(check).collect()
     }
 
-    /// The size of a file on disk, and without compression unless damage hides that.
-    fn read_sizes(&self, number: u32) -> Result<(u64, Option<u64>), BodyError> {
+    fn inspect<T>(
+        &self,
+        number: u32,
+        read: impl FnOnce(&dyn FileHandle) -> io::Result<T>,
+    ) -> Result<T, BodyError> {
         let path = self.path(number);
-        let read = |file: Arc<dyn FileHandle>| {
-            let size = file.size()?;
-            Ok((size, reader::read_plain_size(&*file, size, self.group)))
-        };
-        self.files.open(&path, OpenMode::Read).and_then(read).map_err(BodyError::io("open", &path))
+        let found = self.files.open(&path, OpenMode::Read).and_then(|file| read(&*file));
+        found.map_err(BodyError::io("open", &path))
     }
 
     /// Removes every file that no queued message refers to.

@@ -66,7 +66,8 @@ impl StoreUpkeep {
 
     fn compact_once(&self) -> Result<bool, CheckpointError> {
         let Committer { log, checkpointer, .. } = &*self.committer;
-        let is_renewing = log.begin_renewal();
+        // With mapped durability, the log's queue may still have data that is deleted by now.
+        let is_renewing = log.flush().is_ok() && log.begin_renewal();
         let compacted = self.shard.compact();
         checkpointer.update_reserve();
         Ok(compacted? && is_renewing && self.committer.wipe_tail() && log.finish_renewal())

@@ -193,6 +193,27 @@ pub(super) fn read_plain_len(file: &dyn FileHandle, size: u64) -> Option<u32> {
     (last_block.after(len_at(0)?, len_at(4)?) == end).then_some(end.plain_offset)
 }
 
+/// Whether a file of `size` bytes is as long as it was written. The index and the heads of the blocks
+/// each show that, so one flipped bit does not look like a cut.
+pub(super) fn has_whole_length(file: &dyn FileHandle, size: u64) -> bool {
+    let (head_bytes, entry_bytes) = (BLOCK_HEAD_BYTES as u64, INDEX_ENTRY_BYTES as u64);
+    let entry_at = |offset| read_array(file, offset).map(IndexEntry::decode);
+    let end = size.checked_sub(entry_bytes).and_then(entry_at);
+    let first = end.and_then(|end| entry_at(u64::from(end.file_offset) + head_bytes));
+    if first == Some(IndexEntry::FIRST) {
+        return true;
+    }
+    let (mut offset, mut index_bytes) = (HEADER_BYTES as u64, 0);
+    while let Some(stored_len) = read_array(file, offset).map(u32::from_le_bytes) {
+        offset += head_bytes + u64::from(stored_len);
+        index_bytes += entry_bytes;
+        if stored_len == 0 {
+            return offset + index_bytes == size;
+        }
+    }
+    false
+}
+
 /// Reads `N` bytes at `offset`. Returns `None` if the file is too short or the read fails.
 pub(super) fn read_array<const N: usize>(file: &dyn FileHandle, offset: u64) -> Option<[u8; N]> {
     let mut bytes = [0; N];

@@ -93,16 +93,33 @@ impl MappedBodyFile {
     }
 }
 
-/// The size that a file of `size` bytes would have without compression; `None` if the index at its
-/// end is damaged.
-pub(super) fn read_plain_size(file: &dyn FileHandle, size: u64, group: GroupId) -> Option<u64> {
+/// The size that a file would have without compression. If damage hides that size, returns the size
+/// on disk: a larger one would make every checkpoint try to rewrite the file, and fail.
+pub(super) fn read_plain_size(file: &dyn FileHandle, group: GroupId) -> io::Result<u64> {
+    let size = file.size()?;
     let header = blocks::read_array::<HEADER_BYTES>(file, 0);
-    match header.and_then(|header| BodyFileVersion::of_file(&header, group)) {
-        Some(BodyFileVersion::Blocks) => {
-            blocks::read_plain_len(file, size).map(|len| HEADER_BYTES as u64 + u64::from(len))
-        }
-        _ => Some(size),
-    }
+    let plain_len = match header.and_then(|header| BodyFileVersion::of_file(&header, group)) {
+        Some(BodyFileVersion::Blocks) => blocks::read_plain_len(file, size),
+        _ => None,
+    };
+    Ok(plain_len.map_or(size, |len| HEADER_BYTES as u64 + u64::from(len)))
+}
+
+/// The size of a file that has lost its end. Its records in use reach to the plain offset
+/// `used_end`. Other damage fails only the reads that meet it, so it is not looked for.
+pub(super) fn find_cut(
+    file: &dyn FileHandle,
+    group: GroupId,
+    used_end: u64,
+) -> io::Result<Option<u64>> {
+    let size = file.size()?;
+    let Some(header) = blocks::read_array::<HEADER_BYTES>(file, 0) else { return Ok(Some(size)) };
+    let is_whole = match BodyFileVersion::of_file(&header, group) {
+        Some(BodyFileVersion::Blocks) => blocks::has_whole_length(file, size),
+        Some(_) => size >= used_end,
+        None => header != [0; HEADER_BYTES],
+    };
+    Ok((!is_whole).then_some(size))
 }
 
 /// Verifies a whole body file. Returns the offset and a description of the first fault, if any.

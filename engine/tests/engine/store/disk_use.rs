@@ -76,6 +76,9 @@ fn an_idle_store_gives_back_the_space_of_deleted_and_expired_data() {
         assert!(files.used() > 900_000);
         if expires {
             clock.advance(HOUR);
+            // The last few values are freed a second later.
+            store.step_upkeep();
+            clock.advance(Duration::from_secs(1));
         } else {
             store.values().of_user("ann").delete_all().unwrap();
             store.purge(&bob, "test").unwrap();
