@@ -3,6 +3,7 @@
 mod accident_run;
 mod accidents;
 mod clock_accident;
+mod coverage;
 mod histories;
 mod ledger;
 mod logins;
@@ -22,7 +23,8 @@ use crate::testbed::{TestCell, TestHost};
 
 pub(super) use accident_run::AccidentRun;
 pub(super) use accidents::check_accidents;
-pub(super) use histories::{check_histories, ensure_histories_were_decided};
+pub(super) use coverage::{ensure_histories_were_checked, ensure_histories_were_decided};
+pub(super) use histories::check_histories;
 pub(super) use logins::DeviceLogins;
 pub(super) use sessions::check_sessions;
 pub(super) use traffic::{DeviceTraffic, USERS_PER_GROUP, user_name};

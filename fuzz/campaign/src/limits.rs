@@ -85,6 +85,12 @@ pub(super) const LONG_TEXT_ONE_IN: u32 = 50;
 /// Clients that record a history, and the length of one history.
 pub(super) const HISTORY_CLIENTS: u64 = 4;
 pub(super) const HISTORY_LENGTH: Duration = Duration::from_secs(8);
+/// A seed fails if more than one in this many of its histories cannot be checked.
+pub(super) const UNCHECKED_HISTORY_ONE_IN: u64 = 10;
+
+/// How often a restored messenger sweeps its attachments, and a time in which it does so several times.
+pub(super) const SWEEP_INTERVAL_MS: u64 = 100;
+pub(super) const SWEEP_WAIT: Duration = Duration::from_millis(10 * SWEEP_INTERVAL_MS);
 
 /// Messages per second of `shard-traffic`. Each of its 64 devices may send 100.
 pub(super) const SHARD_TRAFFIC_RATE_MAX: i64 = 6_400;

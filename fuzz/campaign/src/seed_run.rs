@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 
 use super::clients::{
     DeviceLogins, DeviceTraffic, check_accidents, check_histories, check_sessions, check_values,
-    ensure_histories_were_decided,
+    ensure_histories_were_checked, ensure_histories_were_decided,
 };
 use super::fault_kind::{FaultKind, FaultTarget};
 use super::inject::{ServerFaultInjector, inject_network_fault, step_clock};
@@ -104,7 +104,7 @@ impl SeedRun {
         if record.error.is_some() || !record.findings.is_empty() {
             eprint!("{}", self.servers.logs.excerpts());
         } else {
-            record.error = ensure_scenario_has_tested(&record).err().map(|it| it.to_string());
+            record.error = ensure_seed_has_tested(&record).err().map(|it| it.to_string());
         }
         record
     }
@@ -221,13 +221,13 @@ impl SeedRun {
     }
 }
 
-/// Fails if a scenario has found nothing only because it has checked too little.
-fn ensure_scenario_has_tested(record: &SeedRecord) -> Result<()> {
+/// Fails if a seed has found nothing only because it has checked too little.
+fn ensure_seed_has_tested(record: &SeedRecord) -> Result<()> {
+    ensure_histories_were_checked(record)?;
     let Some(scenario) = record.scenario else { return Ok(()) };
     ensure!(record.checks(Guarantee::ShownOnce) > 0, "no message was shown: raise --rate");
     if matches!(scenario, Scenario::Linearizability | Scenario::MoveCells) {
         ensure_histories_were_decided(record)?;
-        ensure!(record.checks(Guarantee::Values) > 0, "no history of values was checked");
     }
     Ok(())
 }

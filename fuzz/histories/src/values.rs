@@ -7,6 +7,8 @@
 #[cfg(feature = "grpc")]
 pub mod grpc_client;
 mod model;
+#[cfg(feature = "grpc")]
+pub mod redis_reader;
 #[cfg(test)]
 mod tests;
 
@@ -58,6 +60,8 @@ pub struct StoredNumber {
 pub enum ValueAnswer {
     /// A read has found this value.
     Found(StoredNumber),
+    /// A read by the Redis protocol has found this number. It shows no version and no expiry.
+    FoundByRedis(i64),
     /// There is no value to read, to touch or to delete.
     NotFound,
     /// The write has taken effect.
@@ -188,6 +192,7 @@ impl ValueWorkload {
             ValueAnswer::Found(value) => value.version,
             ValueAnswer::Applied { version, .. } | ValueAnswer::Conflict(version) => *version,
             ValueAnswer::NotFound | ValueAnswer::Unexpected(_) => 0,
+            ValueAnswer::FoundByRedis(_) => return,
         };
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use futures::future::join_all;
 use parking_lot::Mutex;
 use switchboard_api::v1::register_request::Kind;
@@ -16,14 +16,14 @@ use switchboard_histories::{
 };
 use switchboard_sdk::{Client, Lease, Load, Registration};
 
+use super::coverage::{USERS_UNDECIDED, USERS_UNREAD};
 use super::list_node_addresses;
 use crate::limits::{HISTORY_CLIENTS, HISTORY_LENGTH, POLL_INTERVAL, RECOVERY_TIMEOUT};
 use crate::plan::SeedPlan;
-use crate::results::{Guarantee, SeedJournal, SeedRecord};
+use crate::results::{Guarantee, SeedJournal};
 
 /// Calls per second of all clients, for each message per second of the devices.
 const CALLS_PER_MESSAGE: u64 = 3;
-const UNDECIDED_COUNT: &str = "histories not checked: too complex";
 
 /// Checks one history after the other, until `stop` is set.
 pub(crate) async fn check_histories(
@@ -59,7 +59,7 @@ pub(crate) async fn check_histories(
             pause_max: Duration::from_secs_f64(2.0 * HISTORY_CLIENTS as f64 / calls_per_second),
         };
         let Some(mut history) = record_history(&round).await else {
-            journal.count("histories not checked: their nodes were gone", USERS as u64);
+            journal.count(USERS_UNREAD, USERS as u64);
             continue;
         };
         if wait_for_lease(&registration).await? != gateway {
@@ -81,18 +81,6 @@ fn check_user(history: &History, user: usize) -> Linearizability {
         description.extend(history.operations_of(user).map(|operation| format!("\n{operation:?}")));
     }
     result
-}
-
-/// Fails if more than one history in ten rounds was too hard to decide, or if none was checked.
-pub(crate) fn ensure_histories_were_decided(record: &SeedRecord) -> Result<()> {
-    let decided = record.checks(Guarantee::Linearizable);
-    let undecided = record.counts.get(UNDECIDED_COUNT).copied().unwrap_or_default();
-    let rounds = (decided + undecided) / USERS as u64;
-    ensure!(
-        decided > 0 && undecided <= rounds / 10,
-        "{decided} histories were checked, and {undecided} were too complex: lower --rate"
-    );
-    Ok(())
 }
 
 async fn wait_for_lease(registration: &Registration) -> Result<ClaimingGateway> {
@@ -142,7 +130,7 @@ fn record_results(results: Vec<Linearizability>, round: u64, journal: &SeedJourn
     for (user, result) in results.into_iter().enumerate() {
         match result {
             Linearizability::Linearizable => journal.add_checks(Guarantee::Linearizable, 1),
-            Linearizability::Undecided => journal.count(UNDECIDED_COUNT, 1),
+            Linearizability::Undecided => journal.count(USERS_UNDECIDED, 1),
             Linearizability::Violated(why) => {
                 journal
                     .check(Guarantee::Linearizable, false, || format!("user-{round}-{user} {why}"));
@@ -154,19 +142,6 @@ fn record_results(results: Vec<Linearizability>, round: u64, journal: &SeedJourn
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn one_history_in_ten_rounds_may_be_undecided() {
-        let all = 10 * USERS as u64;
-        for (decided, undecided, is_enough) in
-            [(all - 1, 1, true), (all - 2, 2, false), (0, 0, false)]
-        {
-            let journal = SeedJournal::new(SeedRecord::default());
-            journal.add_checks(Guarantee::Linearizable, decided);
-            journal.count(UNDECIDED_COUNT, undecided);
-            assert_eq!(ensure_histories_were_decided(&journal.finish(None)).is_ok(), is_enough);
-        }
-    }
 
     #[test]
     fn a_violation_lists_the_operations_that_led_to_it() {

@@ -5,11 +5,14 @@ use std::time::{Duration, Instant};
 
 use futures::future::join_all;
 use parking_lot::Mutex;
+use switchboard_api::v1::CreateApiKeyRequest;
 use switchboard_histories::Linearizability;
-use switchboard_histories::values::{KEYS, TimeTolerance, grpc_client::ValueRound};
+use switchboard_histories::values::{KEYS, TimeTolerance, ValueAnswer};
+use switchboard_histories::values::{grpc_client::ValueRound, redis_reader::RedisAccess};
 use switchboard_sdk::Client;
 use tokio::time::{sleep, timeout};
 
+use super::coverage::{REDIS_READS, VALUE_CALLS, VALUES_UNANSWERED, VALUES_UNDECIDED};
 use super::list_node_addresses;
 use crate::limits::{
     CLOCK_STEP_EFFECT, HISTORY_CLIENTS, HISTORY_LENGTH, LOG_TIME_AHEAD_MS_MAX,
@@ -17,6 +20,7 @@ use crate::limits::{
 };
 use crate::plan::SeedPlan;
 use crate::results::{Guarantee, SeedJournal};
+use crate::testbed::TestHost;
 
 /// Calls per second of all clients, for each message per second of the devices.
 const CALLS_PER_MESSAGE: u64 = 2;
@@ -33,6 +37,7 @@ pub(crate) async fn check_values(
     let calls_per_second = (plan.messages_per_second * CALLS_PER_MESSAGE) as f64;
     let pause_max = Duration::from_secs_f64(2.0 * HISTORY_CLIENTS as f64 / calls_per_second);
     let mut seed = plan.seed.wrapping_mul(1_000);
+    let mut password = None;
     while !stop.load(Ordering::Relaxed) {
         let addresses = list_node_addresses(client).await;
         if addresses.is_empty() || !has_new_format.load(Ordering::Relaxed) {
@@ -40,16 +45,36 @@ pub(crate) async fn check_values(
             continue;
         }
         seed = seed.wrapping_add(1);
-        let round = ValueRound { seed, addresses, pause_max, history: Mutex::default() };
+        if password.is_none() {
+            password = create_password(client, seed).await;
+        }
+        let Some(redis) = password.clone().and_then(|it| find_redis_access(&addresses, it)) else {
+            sleep(POLL_INTERVAL).await;
+            continue;
+        };
+        let round = ValueRound { seed, addresses, redis, pause_max, history: Mutex::default() };
         let began = Instant::now();
         let clients = (1..=HISTORY_CLIENTS).map(|id| round.run_client(id, began + HISTORY_LENGTH));
         if timeout(HISTORY_LENGTH + RECOVERY_TIMEOUT, join_all(clients)).await.is_err() {
-            journal.count("histories of values not checked: a call got no answer", KEYS as u64);
+            journal.count(VALUES_UNANSWERED, KEYS as u64);
             continue;
         }
         let may_lag = last_clock_step.lock().is_some_and(|at| at + CLOCK_STEP_EFFECT > began);
         check_round(&round, may_lag, journal);
     }
+}
+
+async fn create_password(client: &Client, number: u64) -> Option<String> {
+    let (name, scopes) = (format!("histories-{number}"), vec!["values".to_owned()]);
+    let request = CreateApiKeyRequest { name, scopes, ..Default::default() };
+    client.create_api_key(request).await.ok().map(|it| it.secret)
+}
+
+/// An API key is valid in one cell, so only the first cell's nodes are used. They forward.
+fn find_redis_access(nodes: &[String], password: String) -> Option<RedisAccess> {
+    let hosts = TestHost::STORES.into_iter().filter(|host| nodes.contains(&host.address()));
+    let addresses: Vec<_> = hosts.map(TestHost::redis_address).collect();
+    (!addresses.is_empty()).then_some(RedisAccess { addresses, password })
 }
 
 fn check_round(round: &ValueRound, may_lag: bool, journal: &SeedJournal) {
@@ -60,13 +85,13 @@ fn check_round(round: &ValueRound, may_lag: bool, journal: &SeedJournal) {
         tolerance.behind_ms = u64::MAX;
     }
     let history = round.history.lock();
-    journal.count("calls in checked histories of values", history.answers().len() as u64);
+    journal.count(VALUE_CALLS, history.answers().len() as u64);
+    let by_redis = history.answers().filter(|it| matches!(it, ValueAnswer::FoundByRedis(_)));
+    journal.count(REDIS_READS, by_redis.count() as u64);
     for key in 0..KEYS {
         match history.check(key, tolerance) {
             Linearizability::Linearizable => journal.add_checks(Guarantee::Values, 1),
-            Linearizability::Undecided => {
-                journal.count("histories of values not checked: too complex", 1)
-            }
+            Linearizability::Undecided => journal.count(VALUES_UNDECIDED, 1),
             Linearizability::Violated(why) => {
                 journal.check(Guarantee::Values, false, || {
                     format!("value-{}-{key} {why}", round.seed)

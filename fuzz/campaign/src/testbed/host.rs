@@ -78,6 +78,11 @@ impl TestHost {
         format!("{}:7400", self.ip())
     }
 
+    /// Where a store speaks the Redis protocol.
+    pub(crate) fn redis_address(self) -> String {
+        format!("{}:6379", self.ip())
+    }
+
     /// The listeners of a gateway for devices: the name of each transport, and its address.
     pub(crate) fn device_listeners(self) -> [(&'static str, String); 4] {
         let ports = [("tcp", 7410), ("tls", 7411), ("ws", 7412), ("quic", 7413)];

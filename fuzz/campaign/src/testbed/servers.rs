@@ -220,11 +220,14 @@ impl ServerSet {
 
     /// Starts the process of a server, without waiting for it.
     pub(crate) fn start(&mut self, host: TestHost) -> Result<()> {
+        let has_redis = host.is_store() && self.release(host) == ServerRelease::New;
+        let redis = has_redis.then(|| ("SWITCHBOARD_LISTEN_RESP", host.redis_address()));
         let process = self
             .binary(self.release(host))
             .with_wrapper(host.command_prefix().split_whitespace())
             .with_wrapper(self.clocks.variables(host))
             .with_variables(STORE_SETTINGS.into_iter().filter(|_| host.is_store()))
+            .with_variables(redis)
             .with_errors(ErrorOutput::File(self.logs.path(host)))
             .start(self.arguments(host).split_whitespace())?;
         let server = self.servers.get_mut(&host).with_context(|| format!("{host} is unused"))?;

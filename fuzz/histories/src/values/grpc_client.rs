@@ -1,5 +1,6 @@
 //! Clients that record a history of values. Each attempt goes to a random node. Some answers are
-//! dropped on purpose, so that writes are repeated even without a fault.
+//! dropped on purpose, so that writes are repeated even without a fault. Half of the attempts to
+//! read use the Redis protocol.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -14,6 +15,7 @@ use switchboard_api::v1::{
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
 
+use super::redis_reader::{RedisAccess, RedisReader};
 use super::{
     KEYS, StartedCall, StoredNumber, ValueAnswer, ValueCall, ValueEdit, ValueHistory,
     ValueWorkload, decode_number, encode_number,
@@ -31,6 +33,8 @@ pub struct ValueRound {
     pub seed: u64,
     /// The addresses of the nodes.
     pub addresses: Vec<String>,
+    /// The same or other nodes, for reads by the Redis protocol.
+    pub redis: RedisAccess,
     /// The longest pause after an attempt.
     pub pause_max: Duration,
     /// Has the times of this machine's clock.
@@ -49,6 +53,7 @@ impl ValueRound {
             request_id: [self.seed, id].map(u64::to_be_bytes).concat(),
             random: StdRng::seed_from_u64(self.seed.wrapping_mul(1_000).wrapping_add(id)),
             nodes: self.addresses.iter().map(|it| ValueNode::new(connect_lazily(it))).collect(),
+            redis_readers: self.redis.readers().collect(),
         };
         let mut workload = ValueWorkload::default();
         while Instant::now() < end {
@@ -67,6 +72,7 @@ struct ValueHistoryClient<'a> {
     request_id: Vec<u8>,
     random: StdRng,
     nodes: Vec<ValueNode>,
+    redis_readers: Vec<RedisReader<'a>>,
 }
 
 impl ValueHistoryClient<'_> {
@@ -89,8 +95,13 @@ impl ValueHistoryClient<'_> {
         sleep(self.round.pause_max.mul_f64(self.random.random())).await;
     }
 
-    async fn attempt(&self, node: ValueNode, started: StartedCall) -> Option<ValueAnswer> {
-        let key = ValueRef::new(format!("value-{}-{}", self.round.seed, started.key));
+    async fn attempt(&mut self, node: ValueNode, started: StartedCall) -> Option<ValueAnswer> {
+        let name = format!("value-{}-{}", self.round.seed, started.key);
+        if started.call == ValueCall::Get && self.random.random() {
+            let reader = self.random.random_range(0..self.redis_readers.len());
+            return self.redis_readers[reader].get(&name).await.ok();
+        }
+        let key = ValueRef::new(name);
         let ValueCall::Write { edit, if_version, expires_at_ms } = started.call else {
             return send_get(node, key).await;
         };

@@ -47,7 +47,11 @@ impl ValueStep {
     fn execute(&self, model: KeyModel) -> Option<KeyModel> {
         let unchanged = |expected: ValueAnswer| (self.answer == expected).then_some(model);
         let ValueCall::Write { edit, if_version, expires_at_ms } = self.call else {
-            return unchanged(model.value.map_or(ValueAnswer::NotFound, ValueAnswer::Found));
+            return unchanged(match (model.value, &self.answer) {
+                (None, _) => ValueAnswer::NotFound,
+                (Some(it), ValueAnswer::FoundByRedis(_)) => ValueAnswer::FoundByRedis(it.number),
+                (Some(it), _) => ValueAnswer::Found(it),
+            });
         };
         let old_version = model.value.map_or(0, |it| it.version);
         if if_version.is_some_and(|expected| expected != old_version) {

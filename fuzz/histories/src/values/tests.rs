@@ -1,4 +1,4 @@
-use super::ValueAnswer::{Conflict, NotFound};
+use super::ValueAnswer::{Conflict, FoundByRedis, NotFound};
 use super::ValueCall::Get;
 use super::ValueEdit::{Delete, Increment, Put, Touch};
 use super::*;
@@ -48,6 +48,16 @@ fn a_lost_write_is_rejected() {
         assert!(is_accepted(None, &[change.clone(), (2, Get, read)]));
         assert!(!is_accepted(None, &[change, (2, Get, found(5, 1, None))]));
     }
+}
+
+#[test]
+fn a_stale_or_expired_read_by_the_redis_protocol_is_rejected() {
+    let change = (1, write(Put(6), None, None), applied(2, 0));
+    assert!(is_accepted(None, &[change.clone(), (2, Get, FoundByRedis(6))]));
+    assert!(!is_accepted(None, &[change, (2, Get, FoundByRedis(5))]));
+    assert!(is_accepted(Some(100), &[(109, Get, FoundByRedis(5))]));
+    assert!(!is_accepted(Some(100), &[(110, Get, FoundByRedis(5))]));
+    assert!(!is_accepted(Some(100), &[(95, Get, NotFound), (96, Get, FoundByRedis(5))]));
 }
 
 #[test]

@@ -108,5 +108,19 @@ pub fn check_history(history: &History) -> Result<u64, Violation> {
             }
         }
     }
-    Ok(undecided)
+    check_enough_are_decided(undecided).map(|()| undecided)
+}
+
+/// Sums over the runs of the calling test, which has its own thread.
+fn check_enough_are_decided(undecided_in_run: u64) -> CheckResult {
+    /// Beyond the first, one in this many histories may be too complex.
+    const UNDECIDED_ONE_IN: u64 = 100;
+    thread_local!(static TOTALS: std::cell::Cell<(u64, u64)> = const { std::cell::Cell::new((0, 0)) });
+    TOTALS.set((TOTALS.get().0 + undecided_in_run, TOTALS.get().1 + USERS as u64));
+    match TOTALS.get() {
+        (undecided, all) if undecided > 1 + all / UNDECIDED_ONE_IN => {
+            violation("decided history", format!("{undecided} of {all} so far were too complex"))
+        }
+        _ => Ok(()),
+    }
 }

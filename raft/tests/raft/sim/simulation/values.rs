@@ -70,7 +70,7 @@ fn values_are_linearizable_under_faults() {
         });
         for answer in history.answers() {
             match answer {
-                ValueAnswer::Found(_) => found += 1,
+                ValueAnswer::Found(_) | ValueAnswer::FoundByRedis(_) => found += 1,
                 ValueAnswer::NotFound => missing += 1,
                 ValueAnswer::Applied { .. } => applied += 1,
                 ValueAnswer::Conflict(_) => conflicts += 1,
