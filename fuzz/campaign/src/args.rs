@@ -58,7 +58,7 @@ pub struct CampaignArgs {
     #[arg(long, value_name = "N", value_parser = parse_shards)]
     pub(super) shards: Option<u32>,
     /// Inject only these kinds of faults [default: all but damaged-segment, grow-shrink, move-shard,
-    /// split-shards, move-cells, lose-cells and backup]
+    /// split-shards, move-cells, lose-cells, backup and restores]
     #[arg(long, value_name = "KINDS", value_delimiter = ',')]
     pub(super) only: Vec<FaultKind>,
     /// The binary of the last release; even seeds begin with it and upgrade under faults

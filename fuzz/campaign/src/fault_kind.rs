@@ -65,6 +65,8 @@ pub(super) enum FaultKind {
     LoseCells,
     /// A backup is made, verified, and restored beside the cluster
     Backup,
+    /// A messenger beside the cluster is restored from its backups in any order, with trials
+    Restores,
     /// The leaderships of all shards are transferred
     TransferLeaders,
     /// One mailbox gets more messages than it may hold
@@ -118,6 +120,7 @@ impl FaultKind {
                 | Self::MoveCells
                 | Self::LoseCells
                 | Self::Backup
+                | Self::Restores
         )
     }
 
@@ -132,7 +135,7 @@ impl FaultKind {
             | FailingDisk | FlippedBit | DamagedSegment | LostDisk => "disks",
             ReplaceNode | GrowShrink | MoveShard | SplitShards | MoveCells | Backup
             | TransferLeaders | Flood => "operations",
-            LoseCells => "operations",
+            LoseCells | Restores => "operations",
             NoDescriptors | ShortenedFile => "disks",
             Upgrade => "upgrade",
         }

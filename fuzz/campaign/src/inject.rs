@@ -13,6 +13,7 @@ mod operations;
 mod partition;
 mod placement;
 mod processes;
+mod restores;
 mod upgrade;
 
 use std::ops::Range;
@@ -82,6 +83,7 @@ impl ServerFaultInjector<'_> {
             FaultKind::MoveCells => self.move_between_cells(),
             FaultKind::LoseCells => self.lose_cells(),
             FaultKind::Backup => self.back_up_and_restore(),
+            FaultKind::Restores => self.restore_in_any_order(),
             FaultKind::TransferLeaders => self.transfer_leaders(),
             FaultKind::Flood => self.flood_mailbox(),
             FaultKind::Upgrade => self.take_upgrade_step(),

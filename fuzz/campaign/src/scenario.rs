@@ -31,6 +31,8 @@ pub(crate) enum Scenario {
     DiskAccidents,
     /// The cluster is backed up under traffic, and the backup is restored
     Backup,
+    /// Backups with attachments are tried, and restored in any order
+    Restores,
     /// Store nodes are killed and restarted
     StoreKills,
     /// Stores, chat processes and gateways are killed while messages are in flight
@@ -72,6 +74,7 @@ impl Scenario {
                 &[&[(FullDisk, Any)], &[(NoDescriptors, Any)], &[(ShortenedFile, Any)]]
             }
             Self::Backup => &[&[(Backup, Any)]],
+            Self::Restores => &[&[(Restores, Any)]],
             Self::StoreKills => {
                 &[&[(Kill, Stores)], &[(Kill, Stores)], &[(Kill, Stores)], &[(Restart, Stores)]]
             }
@@ -96,7 +99,7 @@ impl Scenario {
     /// The number of rounds without `--short`.
     pub(crate) fn default_rounds(self) -> usize {
         match self {
-            Self::MoveCells | Self::LoseCells => 1,
+            Self::MoveCells | Self::LoseCells | Self::Restores => 1,
             Self::Mixed | Self::GrowShrink | Self::SplitShards | Self::LostDisk | Self::Backup => 2,
             Self::MoveShard | Self::StoreKills | Self::ProcessKills | Self::DeviceAccidents => 5,
             Self::DiskAccidents => 5,

@@ -136,8 +136,9 @@ impl Guarantee {
                  to admit a member with an empty disk without --lost-disk."
             }
             Self::Backups => {
-                "After a restore, a mailbox is as it was at the backup, a new seq is above all \
-                 earlier ones, or a conversation succeeds."
+                "After a restore, a mailbox or a value is as it was at the backup, a new seq or \
+                 version is above all earlier ones, a conversation succeeds, or no attachment is \
+                 missing. Or the old cluster of a cell serves nothing."
             }
             Self::Recovery => {
                 "The cluster is healthy within two minutes of an episode. Besides, no process \
