@@ -96,7 +96,7 @@ fn the_protocol_has_all_released_items() {
 
 /// The last words in the names of 64-bit fields whose values stay below 2^53: times, sizes, counts,
 /// log indexes, and ids that a client or an operator chooses.
-const SMALL_VALUE_SUFFIXES: [&str; 18] = [
+const SMALL_VALUE_SUFFIXES: [&str; 19] = [
     "ms",
     "bytes",
     "connections",
@@ -105,6 +105,7 @@ const SMALL_VALUE_SUFFIXES: [&str; 18] = [
     "messages",
     "sessions",
     "users",
+    "values",
     "segments",
     "index",
     "term",
