@@ -34,7 +34,7 @@ impl ServerFaultInjector<'_> {
         std::fs::create_dir(RESTORES_DIR)?;
         let mut live = self.start_messenger("first", BACKUP_DAYS)?;
         let (mut backups, mut order, mut highest) = (Vec::new(), Vec::new(), 0);
-        for number in 0..RESTORES {
+        for number in (0..RESTORES).take_while(|_| !self.journal.has_violations()) {
             let (user, file) = (format!("user-{number}"), format!("{RESTORES_DIR}/{number}.sbb"));
             self.send_file(&live, &user)?;
             self.operator.repeat("see the storage marked", async |_| {
