@@ -23,6 +23,7 @@ use crate::sim::{fault_mix_from_env, format_repeat_command, seeds_from_env};
 const SPARE_NODES: u64 = 4;
 /// How long faults go on during a procedure.
 const DISTURBANCE_MS: u64 = 1_000;
+const SEPARATION_MS: u64 = 3_000;
 const WAIT_MS_MAX: u64 = 40_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,15 +64,15 @@ struct AccidentRun {
     backups: [Vec<CellBackup>; 3],
     probes: Probes,
     disturbed_until_ms: u64,
+    /// The cell whose first cluster reaches no other node.
+    separated_cell: Option<usize>,
     next_spare: usize,
 }
 
 impl AccidentRun {
     fn run(&mut self, accidents: &[Accident]) -> CheckResult {
-        for (shard, to) in [(0, 1), (1, 2)] {
-            self.command(0, &CellChange::BeginMove { shard, to: CELLS[to].into() })?;
-            self.wait_until("the move has ended", Self::do_cells_agree)?;
-        }
+        self.move_shard(0, 1)?;
+        self.move_shard(1, 2)?;
         (0..CELLS.len()).for_each(|cell| self.back_up(cell));
         for accident in accidents {
             self.disturb(self.sim.config.fault_ms)?;
@@ -80,6 +81,40 @@ impl AccidentRun {
             self.disturb(DISTURBANCE_MS / 2)?;
             self.wait_until("all cells agree", Self::do_cells_agree)?;
         }
+        self.check_writes()
+    }
+
+    /// One shard stays in the restored cell, and one has left it since the backup. The old cluster
+    /// returns behind a broken link.
+    fn restore_after_a_move(&mut self) -> CheckResult {
+        (0..2).try_for_each(|shard| self.move_shard(shard, 1))?;
+        self.back_up(1);
+        self.move_shard(1, 2)?;
+        self.check_writes()?;
+        self.restore(&[1], None)?;
+        self.return_behind_broken_link(1)?;
+        self.check_writes()
+    }
+
+    fn move_shard(&mut self, shard: u32, to: usize) -> CheckResult {
+        self.command(0, &CellChange::BeginMove { shard, to: CELLS[to].into() })?;
+        self.wait_until("the move has ended", |it| {
+            it.do_cells_agree() && usize::from(it.list_maps()[0].shards[shard as usize].cell) == to
+        })
+    }
+
+    /// Starts the first cluster of `cell`, and keeps it apart for longer than an election.
+    fn return_behind_broken_link(&mut self, cell: usize) -> CheckResult {
+        self.bring_retired_back();
+        self.separated_cell = Some(cell);
+        (0..SEPARATION_MS).try_for_each(|_| self.step())?;
+        self.separated_cell = None;
+        self.sim.network.heal();
+        Ok(())
+    }
+
+    /// All users can write, and have lost nothing that is not excused.
+    fn check_writes(&mut self) -> CheckResult {
         let since_ms = self.sim.now_ms();
         self.wait_until("all users can write", |it| {
             it.probes.have_all_users_written_since(since_ms) && it.do_cells_agree()
@@ -287,6 +322,9 @@ impl AccidentRun {
         } else if now_ms == self.disturbed_until_ms + 1 || fault.is_some() {
             self.sim.network.heal();
         }
+        if let Some(cell) = self.separated_cell {
+            self.sim.separate_cell(cell);
+        }
         if now_ms.is_multiple_of(20) {
             self.record_restored_nodes();
             let user = self.sim.random.below(USERS as u64) as usize;
@@ -394,6 +432,7 @@ fn with_cells(
         backups: Default::default(),
         probes: Probes::default(),
         disturbed_until_ms: 0,
+        separated_cell: None,
         next_spare: NODES as usize,
     };
     let result = test(&mut run);
@@ -439,16 +478,12 @@ fn nodes_restart_one_by_one_while_another_cell_is_down() {
 fn a_node_that_has_outlived_its_removed_cell_does_not_vouch_for_it() {
     let result = with_cells(short_run(1), |it| {
         (0..2).for_each(|node| it.sim.processes[node].crash(NodeCrash::Kill, u64::MAX));
-        it.command(1, CellChange::Remove { names: vec![CELLS[0].into()], force: true })?;
+        it.command(1, &CellChange::Remove { names: vec![CELLS[0].into()], force: true })?;
         it.retired.append(&mut it.clusters[0]);
         it.wait_until("the last node has doubts", |it| {
             it.sim.processes[2].node().is_some_and(|it| it.is_waiting_for_cells())
         })?;
-        it.bring_retired_back();
-        for _ in 0..3_000 {
-            it.step()?;
-            it.sim.separate_cell(0);
-        }
+        it.return_behind_broken_link(0)?;
         let is_led = (0..3).any(|node| it.sim.replica(node, 1).is_some_and(|it| it.is_leader()));
         if is_led { Ok(()) } else { violation("recovery", "the old shard has no leader") }
     });
@@ -477,11 +512,22 @@ fn repeating_the_positions_of_a_lost_cell_is_found() {
 }
 
 #[test]
+fn a_restored_cell_takes_over_what_has_stayed_and_its_old_cluster_serves_nothing() {
+    assert_eq!(with_cells(short_run(1), AccidentRun::restore_after_a_move), Ok(()));
+}
+
+fn assert_found_after_restore(bug: PlantedBug, invariants: &[&str]) {
+    let _guard = bug.plant();
+    let result = with_cells(short_run(1), AccidentRun::restore_after_a_move);
+    assert!(result.as_ref().is_err_and(|it| invariants.contains(&it.invariant)), "{result:?}");
+}
+
+#[test]
 fn resuming_a_cell_with_the_map_of_its_backup_is_found() {
-    assert_found(planted_bugs::RESUME_WITH_OLD_MAP, Accident::Restore, "no lost value");
+    assert_found_after_restore(planted_bugs::RESUME_WITH_OLD_MAP, &["no lost value", "positions"]);
 }
 
 #[test]
 fn a_replaced_cell_that_serves_at_its_return_is_found() {
-    assert_found(planted_bugs::RETURN_WITHOUT_ASKING, Accident::Restore, "one owner");
+    assert_found_after_restore(planted_bugs::RETURN_WITHOUT_ASKING, &["one owner"]);
 }
