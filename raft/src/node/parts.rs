@@ -66,10 +66,11 @@ impl NodeParts {
             let local = Arc::new(LocalNode::new(options, log, disk_history));
             let opener = Arc::new(GroupOpener::new(local.clone(), snapshots));
             let groups = Arc::new(open_groups(&local, &opener).await?);
+            clock_exchange::update_peers(opener.clocks(), local.id(), &groups.all()).await;
+            // This is last, because a group answers nothing until its vote is on the disk.
             for group in groups.all() {
                 elect_if_only_voter(&group, local.id()).await;
             }
-            clock_exchange::update_peers(opener.clocks(), local.id(), &groups.all()).await;
             Ok(Arc::new(Self::start(local, groups, opener)))
         })
     }
