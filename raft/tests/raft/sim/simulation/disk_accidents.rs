@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use switchboard_engine::fs::{Files, OpenMode, write_atomic};
 use switchboard_engine::planted::{NO_DESCRIPTOR_IS_FATAL, SHORT_LOG_OPENS};
 use switchboard_engine::{
-    Command, Expiry, FORMAT_NEWEST_MARK, GroupId, RaiseFormat, ValueKey, ValueOperation, WriteValue,
+    Command, Expiry, FORMAT_NEWEST_MARK, GroupId, ValueKey, ValueOperation, WriteValue,
 };
 use switchboard_raft::limits::SEGMENT_BYTES_MIN;
 use switchboard_raft::planted_bugs::{FULL_DISK_ACCEPTS, PlantedBug};
@@ -37,10 +37,8 @@ enum Shortage {
 impl Simulation {
     fn run_disk_phases(&mut self) -> CheckResult {
         self.create_cluster()?;
+        self.raise_cluster_format(FORMAT_NEWEST_MARK)?;
         self.run_until("each log has its mark", |it| {
-            if it.now_ms().is_multiple_of(200) {
-                it.propose(0, Command::RaiseFormat(RaiseFormat { to: FORMAT_NEWEST_MARK }));
-            }
             let is_mark = |path: &PathBuf| path.extension().is_some_and(|it| it == "newest");
             it.processes.iter().all(|process| process.disk.paths().iter().any(is_mark))
         })?;
@@ -183,12 +181,8 @@ impl Simulation {
 
     fn write_large_value(&self, operation: ValueOperation) {
         let write = WriteValue::new(large_key(), operation, Expiry::Never);
-        self.propose(SHARD, Command::WriteValue(write));
-    }
-
-    fn propose(&self, group: GroupId, command: Command) {
-        if let Some(leader) = self.leader_index(group).and_then(|node| self.replica(node, group)) {
-            drop(leader.propose(vec![command]));
+        if let Some(leader) = self.leader_index(SHARD).and_then(|node| self.replica(node, SHARD)) {
+            drop(leader.propose(vec![Command::WriteValue(write)]));
         }
     }
 }

@@ -1,9 +1,9 @@
 //! Runs in which a node returns on an older copy of its disk, at the worst moment: the only other
 //! node that has the latest entries is cut off.
 
+use switchboard_engine::FORMAT_DISK_HISTORY;
 use switchboard_engine::fs::sim::SimFiles;
 use switchboard_engine::fs::{Files, write_atomic};
-use switchboard_engine::{Command, FORMAT_DISK_HISTORY, MetaState, RaiseFormat};
 use switchboard_raft::planted_bugs;
 
 use super::{SimConfig, Simulation};
@@ -19,15 +19,7 @@ const PHASE_MS: u64 = 2_500;
 impl Simulation {
     fn run_old_disk_phases(&mut self) -> CheckResult {
         self.create_cluster()?;
-        self.run_until("the format has disk reports", |it| {
-            let leader = it.leader_index(0).and_then(|leader| it.replica(leader, 0));
-            if let Some(meta) = leader.filter(|_| it.now_ms().is_multiple_of(200)) {
-                let raise = RaiseFormat { to: FORMAT_DISK_HISTORY };
-                drop(meta.propose(vec![Command::RaiseFormat(raise)]));
-            }
-            let format = |node| it.replica(node, 0).map(|it| it.shard().meta(MetaState::format));
-            (0..NODES).all(|node| format(node) == Some(FORMAT_DISK_HISTORY))
-        })?;
+        self.raise_cluster_format(FORMAT_DISK_HISTORY)?;
         self.survive_crashes_without_old_disks()?;
 
         let old = self.random.below(NODES as u64) as usize;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use switchboard_engine::command::Init;
-use switchboard_engine::{Command, GroupId, Rules};
+use switchboard_engine::{Command, GroupId, InitCluster, MetaState, RaiseFormat, Rules};
 use switchboard_histories::{ClientAction, ClientOutcome};
 use switchboard_raft::NodeId;
 use switchboard_raft::operator;
@@ -37,6 +37,20 @@ impl Simulation {
         }
         self.run_until("all shards are initialized", |simulation| {
             GROUPS.iter().skip(1).all(|id| simulation.initialize_shard(*id))
+        })
+    }
+
+    /// Initializes the meta group, and waits until every node knows the format.
+    pub(super) fn raise_cluster_format(&mut self, to: u32) -> CheckResult {
+        let init = InitCluster { cluster_id: [7; 16], shards: 2, generation: 0 };
+        let commands = [Command::InitCluster(init), Command::RaiseFormat(RaiseFormat { to })];
+        self.run_until("the format is raised", |it| {
+            let leader = it.leader_index(0).and_then(|leader| it.replica(leader, 0));
+            if let Some(meta) = leader.filter(|_| it.now_ms().is_multiple_of(200)) {
+                drop(meta.propose(commands.to_vec()));
+            }
+            let format = |node| it.replica(node, 0).map(|it| it.shard().meta(MetaState::format));
+            (0..it.processes.len()).all(|node| format(node) == Some(to))
         })
     }
 
