@@ -218,9 +218,11 @@ fn list_hosts(map: &CellMap, reports: &[CellReport]) -> Vec<CellInfo> {
             || saved.any(|it| theirs.owner(it).version > map.owner(it).version)
     };
     let has_any_moved = reports.iter().any(|it| has_moved(&it.map));
-    let told = reports.iter().flat_map(|it| it.map.cells.iter().enumerate());
-    let hosts = told.filter(|(id, _)| has_any_moved || *id == usize::from(map.own));
-    hosts.map(|(_, cell)| cell).chain(&map.cells).cloned().collect()
+    // A cell that has resumed earlier has already written its new cluster into `map`.
+    let maps = reports.iter().map(|it| &it.map).chain([map]);
+    let cells = maps.flat_map(|it| it.cells.iter().enumerate());
+    let hosts = cells.filter(|(id, _)| has_any_moved || *id == usize::from(map.own));
+    hosts.map(|(_, cell)| cell.clone()).collect()
 }
 
 fn check_can_resume(map: &CellMap) -> Result<(), CellError> {
