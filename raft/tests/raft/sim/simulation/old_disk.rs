@@ -6,7 +6,7 @@ use switchboard_engine::fs::sim::SimFiles;
 use switchboard_engine::fs::{Files, write_atomic};
 use switchboard_raft::planted_bugs;
 
-use super::{SimConfig, Simulation};
+use super::{GROUPS, SimConfig, Simulation, VoteEvent};
 use crate::sim::faults::{FaultMix, FaultSchedule, SimFault};
 use crate::sim::invariants::{CheckResult, check_history, violation};
 use crate::sim::process::{NORMAL_SYNC_MS_MAX, NodeCrash};
@@ -31,6 +31,8 @@ impl Simulation {
         let now_ms = self.now_ms();
         self.processes[old].crash(NodeCrash::PowerCut, now_ms);
         self.processes[old].disk = copy;
+        let node = self.processes[old].id;
+        self.vote_events.lock().extend(GROUPS.map(|group| VoteEvent::ReplicaLost { node, group }));
         self.network.heal();
         self.inject(SimFault::Isolate { node: current, prefer_leader: false, neighbour: None });
         self.run_clients(PHASE_MS)?;
