@@ -149,7 +149,8 @@ impl Bootstrap {
             };
             let member = identified_member(*node_id, address, &response)?;
             if response.is_claimed {
-                return Err(errors::address_claimed(*node_id));
+                let claim = self.peers.address_claim().filter(|_| is_own);
+                return Err(errors::address_claimed(*node_id, claim.map(|it| it.explain(own_id))));
             }
             let is_free = response.cluster_id.is_empty();
             if !is_free && own_cluster.as_ref().is_none_or(|id| *id != response.cluster_id) {

@@ -36,11 +36,14 @@ pub(crate) fn already_in_cluster(node: u64) -> Status {
     status(Code::FailedPrecondition, "ALREADY_IN_CLUSTER", message, None)
 }
 
-pub(crate) fn address_claimed(node: u64) -> Status {
-    let message = format!(
-        "node {node} has an empty disk, but a running cluster knows its address. If it has lost \
-         its disk, run `switchboard node add {node} ADDRESS --lost-disk` at a node of that cluster"
-    );
+/// Only the claimed node knows who calls it, and so has an `explanation`.
+pub(crate) fn address_claimed(node: u64, explanation: Option<String>) -> Status {
+    let message = explanation.unwrap_or_else(|| {
+        format!(
+            "a running cluster knows the address of node {node}, so no new one may begin there: \
+             the log of node {node} says what to do"
+        )
+    });
     status(Code::FailedPrecondition, "ALREADY_IN_CLUSTER", message, None)
 }
 
@@ -50,6 +53,13 @@ pub(crate) fn not_the_member(node: u64, address: &str) -> Status {
          leave it out of --peers, and add it afterwards with `switchboard node add`"
     );
     status(Code::FailedPrecondition, "OTHER_DISK", message, None)
+}
+
+pub(crate) fn cannot_change_address(node: u64) -> Status {
+    let message = format!(
+        "node {node} runs a release that cannot be told new addresses: start it with this release"
+    );
+    status(Code::FailedPrecondition, "FORMAT_NOT_READ", message, None)
 }
 
 pub(crate) fn addresses_not_recorded(cause: &Status, unreachable: &[u64]) -> Status {

@@ -66,12 +66,12 @@ pub enum StoreStartError {
         /// The data directory.
         data: PathBuf,
     },
-    /// The node runs with `single`, but another cluster has called it as a member.
+    /// The node runs with `single`, but another cluster or cell knows its address.
     #[error(
-        "{} holds a second cluster at the address of node {node_id} of another one. Remove the \
-         setting `single`. To rejoin the other cluster, also move the directory away, and run \
-         `switchboard node add {node_id} ADDRESS --lost-disk`. To keep this one, stop the other \
-         cluster's nodes", .data.display()
+        "{} holds a second cluster at an address that another cluster knows: move the directory \
+         away, and start node {node_id} without the setting `single`. Its log then says how it \
+         returns. To keep this cluster instead, first stop the other one for good",
+        .data.display()
     )]
     SecondCluster {
         /// This node.
@@ -148,8 +148,8 @@ pub struct Environment {
     pub pages: Router,
     /// Where a chat in the same process finds the store, and passes it messages in memory.
     pub local: InProcessNetwork,
-    /// How long a new node with `single` listens for a cluster that knows its address. `None`: no
-    /// cluster can know it.
+    /// How long a new node with `single` listens for a cluster that knows its address. Beyond
+    /// loopback, the timeout of a connection is added. `None`: no cluster can know the address.
     pub founding_wait: Option<Duration>,
 }
 
@@ -204,9 +204,7 @@ async fn launch(
     let accepted = AcceptedCallers { credentials, insecure: config.insecure };
     let credentials = accepted.credentials.clone();
     let peers = PeerNodes::open(config.node_id, config.formats, &config.data, credentials)?;
-    // No cluster knows a port that the system has just chosen.
-    let has_fixed_address = config.listen.port() != 0 || !config.advertise.is_empty();
-    let founding_wait = environment.founding_wait.filter(|_| config.single && has_fixed_address);
+    let founding_wait = identity::founding_wait(&config, environment.founding_wait);
     let defers = founding_wait.is_some();
     let node = open_node::open_node(&config, &environment, &peers, grpc_address, defers).await?;
     let store = StoreNode::start(node, peers, node_options(&config), &environment.local);
@@ -275,6 +273,16 @@ fn open_resp(listener: TcpListener, config: &StoreConfig) -> Result<RespListener
 
 /// Resolves when the log has failed. The log is polled, because the groups notice a failure only
 /// when they append. They do not append while the node is idle or its disk is full.
+async fn wait_for_failure(store: &Arc<StoreNode>, yields_to_claims: bool) -> String {
+    tokio::select! {
+        failure = store.replicas.raft().wait_for_failure() => failure.to_string(),
+        () = wait_for_log_failure(store.replicas.raft()) => {
+            "the log is closed after a failed write or sync".to_owned()
+        }
+        conflict = identity::wait_for_conflict(store, yields_to_claims) => conflict.to_string(),
+    }
+}
+
 async fn wait_for_log_failure(node: &Node) {
     while !node.log().stats().closed {
         tokio::time::sleep(limits::LOG_CHECK_INTERVAL).await;
@@ -294,16 +302,15 @@ impl StoreServer {
         readiness::wait_until_ready(&self.store).await;
     }
 
-    /// Like [`Self::ready`], but fails if the node turns out to be on an older copy of its disk, and
-    /// so never becomes ready.
+    /// Like [`Self::ready`], but fails if the node cannot continue, and so never becomes ready.
     ///
     /// # Errors
-    /// What the operator has to do.
+    /// Why the node has to stop, such as an older copy of its disk.
     pub async fn ready_or_refused(&self) -> Result<(), StoreFailure> {
         tokio::select! {
             () = self.ready() => Ok(()),
-            conflict = identity::wait_for_conflict(&self.store, false) => {
-                Err(StoreFailure { reason: conflict.to_string() })
+            reason = wait_for_failure(&self.store, self.yields_to_claims) => {
+                Err(StoreFailure { reason })
             }
         }
     }
@@ -311,13 +318,7 @@ impl StoreServer {
     /// Resolves when the store cannot continue, for example because its disk failed.
     pub async fn wait(&mut self) -> StoreFailure {
         let reason = tokio::select! {
-            failure = self.store.replicas.raft().wait_for_failure() => failure.to_string(),
-            () = wait_for_log_failure(self.store.replicas.raft()) => {
-                "the log is closed after a failed write or sync".to_owned()
-            }
-            conflict = identity::wait_for_conflict(&self.store, self.yields_to_claims) => {
-                conflict.to_string()
-            }
+            reason = wait_for_failure(&self.store, self.yields_to_claims) => reason,
             ended = &mut self.grpc => format!("the gRPC server ended: {ended:?}"),
         };
         self.readiness.stop();

@@ -8,13 +8,16 @@
 //! their memory. After a crash, the same command finishes the work.
 
 use switchboard_api::v1::{self, change_placement_request::Change};
-use switchboard_engine::NodeInfo;
+use switchboard_engine::{NodeInfo, planted::PlantedBug};
 use switchboard_node::{Membership, convert::hex};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 use super::members::Members;
 use crate::{errors, limits};
+
+/// New addresses stay in the memory of the nodes.
+const ADDRESSES_NOT_RECORDED: PlantedBug = PlantedBug("addresses-not-recorded");
 
 /// Whether a request names only members, and another address for one of them.
 pub(crate) fn has_new_addresses(membership: &Membership, peers: &[v1::NodeInfo]) -> bool {
@@ -42,6 +45,7 @@ pub(crate) async fn change_addresses<F: Future<Output = Result<u64, Status>>>(
         }
     }
     members.redirect_all(Membership { members: moved.clone(), as_of: 0, ..*membership }).await?;
+    moved.retain(|_| !ADDRESSES_NOT_RECORDED.is_planted());
     let deadline = Instant::now() + limits::NEW_ADDRESSES_TIMEOUT;
     for NodeInfo { node_id, address, .. } in moved {
         let node = Some(v1::NodeInfo { node_id, address });

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::future::join_all;
 use switchboard_api::v1::{self, peer_service_client::PeerServiceClient};
-use switchboard_engine::{META_GROUP, NodeInfo, NodeState};
+use switchboard_engine::{FORMAT_DISK_HISTORY, META_GROUP, NodeInfo, NodeState};
 use switchboard_node::{HandshakeError, Membership, PROTOCOL, PeerNodes, Replicas};
 use switchboard_process::Shutdown;
 use switchboard_raft::NodeId;
@@ -106,7 +106,14 @@ impl Members {
         let found = identified_member(node_id, address, &response)?;
         let is_member = response.cluster_id == membership.cluster_id.as_slice()
             && membership.member(node_id).is_some_and(|it| it.disk_id == found.disk_id);
-        is_member.then_some(found).ok_or_else(|| errors::not_the_member(node_id, address))
+        if !is_member {
+            return Err(errors::not_the_member(node_id, address));
+        }
+        // An earlier release would take the moved members for all members.
+        if response.format_newest < FORMAT_DISK_HISTORY {
+            return Err(errors::cannot_change_address(node_id));
+        }
+        Ok(found)
     }
 
     /// Has this node and all nodes of `moved` call each other at the addresses in `moved`.

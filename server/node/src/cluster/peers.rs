@@ -78,8 +78,8 @@ pub struct PeerNodes {
     /// The streams that other nodes keep open to this one.
     pub(crate) inbound: Arc<InboundStreams>,
     is_unreachable: AtomicBool,
-    /// The lock is held for one access.
-    claim: Mutex<Option<AddressClaim>>,
+    /// When each claim was last made. The lock is held for one access.
+    claims: Mutex<BTreeMap<AddressClaim, std::time::Instant>>,
     /// Held while a membership is saved and applied, because all saves use the same temporary file.
     saving: tokio::sync::Mutex<()>,
 }
@@ -138,7 +138,7 @@ impl PeerNodes {
             membership_invalidated: Notify::new(),
             inbound: Arc::default(),
             is_unreachable: AtomicBool::new(false),
-            claim: Mutex::default(),
+            claims: Mutex::default(),
             saving: tokio::sync::Mutex::default(),
         }))
     }

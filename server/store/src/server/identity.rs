@@ -5,17 +5,17 @@
 //! times a second, so it listens for them before it founds a cluster. If they call only later, it
 //! stops, and a file keeps it from starting with `single` again.
 
-use std::{io, path::PathBuf, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use switchboard_engine::fs::write_atomic;
 use switchboard_node::StoreNode;
-use switchboard_raft::{Node, NodeId};
+use switchboard_raft::Node;
 use tokio::time::{Instant, sleep};
 
 use super::StoreStartError;
-use crate::limits;
+use crate::{config::StoreConfig, limits};
 
-/// An empty file in the data directory: another cluster has called this one as its member.
+/// An empty file in the data directory: another cluster has called this address as that of its own node.
 const CLAIMED_FILE: &str = "claimed";
 
 /// Refuses a disk that is known to be an older copy, or to hold a second cluster. A start without
@@ -35,6 +35,16 @@ pub(super) fn check_disk(node: &Node, is_single: bool) -> Result<(), StoreStartE
     }
 }
 
+/// How long a new node listens before it founds a cluster; `None` if no cluster can know it.
+pub(super) fn founding_wait(config: &StoreConfig, wait: Option<Duration>) -> Option<Duration> {
+    // No cluster knows a port that the system has just chosen.
+    let has_fixed_address = config.listen.port() != 0 || !config.advertise.is_empty();
+    let wait = wait.filter(|_| config.single && has_fixed_address)?;
+    // A call to a machine that was down is repeated only after its timeout.
+    let is_local = config.listen.ip().is_loopback();
+    Some(if is_local { wait } else { wait + limits::PEER_CONNECT_TIMEOUT })
+}
+
 /// Listens for `wait`, and returns whether a cluster knows this node's address.
 pub(super) async fn is_claimed_within(store: &StoreNode, wait: Duration) -> bool {
     let started = Instant::now();
@@ -44,12 +54,7 @@ pub(super) async fn is_claimed_within(store: &StoreNode, wait: Duration) -> bool
         }
         sleep(limits::READY_CHECK_INTERVAL).await;
     }
-    tracing::error!(
-        "no cluster is founded, because a running cluster knows this address. Remove `single` \
-         from the settings. If this node has lost its disk, run `switchboard node add {} ADDRESS \
-         --lost-disk` at another node",
-        store.replicas.node_id()
-    );
+    tracing::error!("no cluster is founded, although this node has the setting `single`");
     true
 }
 
@@ -61,10 +66,9 @@ pub(super) async fn wait_for_conflict(
     let node = store.replicas.raft();
     tokio::select! {
         () = node.wait_for_old_disk() => old_disk_error(node),
-        caller = wait_for_claim(store), if has_founded => {
-            tracing::error!(caller, "a node of another cluster calls this node as a member");
+        () = wait_for_claim(store), if has_founded => {
             let (files, data) = (node.options().files.clone(), node.options().data_dir.clone());
-            let dir: PathBuf = data.clone();
+            let dir = data.clone();
             let write = move || write_atomic(&*files, &dir, CLAIMED_FILE, &[]);
             if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
                 tracing::error!(%error, "cannot write the file `{CLAIMED_FILE}`");
@@ -74,11 +78,10 @@ pub(super) async fn wait_for_conflict(
     }
 }
 
-/// Other cells do not count, because a restored cell may take the address of a lost one.
-async fn wait_for_claim(store: &StoreNode) -> NodeId {
+async fn wait_for_claim(store: &StoreNode) {
     while store.peers.membership().is_none() {
-        if let Some(claim) = store.peers.address_claim().filter(|it| !it.is_from_other_cell) {
-            return claim.caller;
+        if store.peers.address_claim().is_some() {
+            return;
         }
         sleep(limits::CLAIM_CHECK_INTERVAL).await;
     }

@@ -6,8 +6,9 @@ use switchboard_api::v1;
 use switchboard_store::{Environment, StoreConfig, StoreStartError};
 
 use crate::{
+    cells,
     cluster::{TestStores, fetch_message_ids, restart, send},
-    harness::{address, member_config, start_configured},
+    harness::{TestStore, address, member_config, start_configured},
     retries::{DEADLINE, wait_until},
 };
 
@@ -29,23 +30,32 @@ fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
+/// Starts a new node with `single`, which must found no cluster, neither by itself nor when it is
+/// told to. Returns its refusal, which is also its alarm.
+async fn refusal_to_found(config: StoreConfig) -> String {
+    let (mut environment, listen) = (Environment::default(), config.listen);
+    environment.founding_wait = Some(DEADLINE);
+    let server = switchboard_store::start_with(config, environment).await.unwrap();
+    let url = format!("http://{listen}");
+    let mut node = v1::cluster_service_client::ClusterServiceClient::connect(url).await.unwrap();
+    assert_eq!(node.shard_map(v1::ShardMapRequest {}).await.unwrap().into_inner().shards, 0);
+    let peers = vec![v1::NodeInfo { node_id: 1, address: listen.to_string() }];
+    let refused = node.init_cluster(v1::InitClusterRequest { peers, shards: 1 }).await.unwrap_err();
+    let alarms = node.status(v1::StatusRequest {}).await.unwrap().into_inner().alarms;
+    assert!(alarms.iter().any(|it| it.contains(refused.message())), "{alarms:?}");
+    drop(node);
+    server.shutdown().await;
+    refused.message().to_owned()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_with_single_and_an_empty_disk_founds_no_cluster() {
     let mut nodes = TestStores::start().await;
     let empty = tempfile::tempdir().unwrap();
     let config =
         StoreConfig { single: true, data: empty.path().into(), ..stop(&mut nodes, 0).await };
-    let mut environment = Environment::default();
-    environment.founding_wait = Some(DEADLINE);
-    let server = switchboard_store::start_with(config.clone(), environment).await.unwrap();
-    let url = format!("http://{}", config.listen);
-    let mut node = v1::cluster_service_client::ClusterServiceClient::connect(url).await.unwrap();
-    assert_eq!(node.shard_map(v1::ShardMapRequest {}).await.unwrap().into_inner().shards, 0);
-    let peers = vec![v1::NodeInfo { node_id: 1, address: config.listen.to_string() }];
-    let refused = node.init_cluster(v1::InitClusterRequest { peers, shards: 1 }).await.unwrap_err();
-    assert!(refused.message().contains("--lost-disk"), "{refused:?}");
-    drop(node);
-    server.shutdown().await;
+    let refusal = refusal_to_found(config).await;
+    assert!(refusal.contains("node add 1 ADDRESS --lost-disk"), "{refusal}");
     nodes.shutdown().await;
 }
 
@@ -66,6 +76,39 @@ async fn a_second_cluster_stops_when_the_first_one_calls() {
     let refused = switchboard_store::start(config).await.unwrap_err();
     assert!(matches!(refused, StoreStartError::SecondCluster { .. }), "{refused}");
     nodes.shutdown().await;
+}
+
+/// Cell `a`, which runs, and the configuration of the lost cell `b`, with `single` and an empty disk.
+async fn lose_cell(dir: &Path) -> (TestStore, StoreConfig) {
+    let (a, b) = (cells::start(dir, "a").await, cells::start(dir, "b").await);
+    cells::join(&a, &b).await;
+    let listen = address(&b.server, "store-grpc");
+    b.server.shutdown().await;
+    (a, StoreConfig { listen, single: true, ..member_config(&dir.join("empty"), 1) })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_cluster_begins_at_the_address_of_a_lost_cell() {
+    let dir = tempfile::tempdir().unwrap();
+    let (a, config) = lose_cell(dir.path()).await;
+    let refusal = refusal_to_found(config).await;
+    assert!(refusal.contains("cell resume") && !refusal.contains("--lost-disk"), "{refusal}");
+    a.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_second_cluster_stops_when_another_cell_calls() {
+    let dir = tempfile::tempdir().unwrap();
+    let (a, config) = lose_cell(dir.path()).await;
+    let elsewhere = member_config(&config.data, 1);
+    let founded = start_configured(StoreConfig { single: true, ..elsewhere }).await.unwrap();
+    founded.server.shutdown().await;
+    let mut second = switchboard_store::start(config).await.unwrap();
+    let failure = tokio::time::timeout(DEADLINE, second.wait()).await.expect("the node stops");
+    assert!(failure.reason.contains("second cluster"), "{failure}");
+    assert!(!failure.reason.contains("--lost-disk"), "{failure}");
+    second.shutdown().await;
+    a.server.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -121,6 +164,8 @@ async fn a_cluster_is_told_new_addresses_while_one_node_is_down() {
         map.nodes.iter().any(|node| node.address == second)
     })
     .await;
+    // The nodes find each other without being told again.
+    restart(&mut nodes, 0, |_| {}).await;
     let ready = nodes.stores[0].server.ready();
     tokio::time::timeout(DEADLINE, ready).await.expect("the node is ready");
     assert_eq!(fetch_message_ids(&mut nodes.stores[0], "bob").await, [1]);

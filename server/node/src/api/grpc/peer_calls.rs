@@ -15,6 +15,7 @@ use tokio::{sync::mpsc, task::coop::unconstrained};
 use tonic::Status;
 
 use crate::{
+    AddressClaim,
     cluster::peers::{
         handshake::{PROTOCOL, check_hello},
         snapshot,
@@ -219,7 +220,7 @@ pub(super) fn check_peer(store: &StoreNode, hello: Option<&v1::PeerHello>) -> Re
 fn learn_from_refused_member(store: &StoreNode, hello: &v1::PeerHello) {
     let (raft, caller) = (store.replicas.raft(), hello.from_node_id);
     if hello.to_disk_id != raft.disk_id().as_slice() {
-        return store.peers.record_claim(caller, false);
+        return store.peers.record_claim(AddressClaim::Member);
     }
     // A node is recorded before it is invited, so only an older copy of this disk can lack it.
     let is_forgotten = store.replicas.read_meta(|meta| {
@@ -239,8 +240,14 @@ fn check_other_cell(store: &StoreNode, hello: &v1::PeerHello) -> Result<(), Stat
             map.is_active() && hello.cluster_id == map.cell(map.own).cluster_id[..]
         })
     });
-    if store.replicas.shard_count().is_none() {
-        store.peers.record_claim(hello.from_node_id, true);
+    // A restored cell may take the address of a lost one. A cell that is being added is called by its
+    // own id.
+    let is_stranger = store.replicas.read_meta(|meta| {
+        meta.cells().is_none()
+            && meta.cluster().is_none_or(|it| hello.cluster_id != it.cluster_id.as_slice())
+    });
+    if is_stranger {
+        store.peers.record_claim(AddressClaim::OtherCell);
     }
     let can_serve = is_meant
         && !store.replicas.raft().is_waiting_for_cells()

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, time::Instant};
 
-use switchboard_engine::NodeInfo;
+use switchboard_engine::{NodeInfo, planted::PlantedBug};
 use switchboard_raft::NodeId;
 
 use super::PeerNodes;
@@ -12,25 +12,58 @@ use crate::limits;
 /// For each node that has moved: its address in the membership, and its new one.
 pub(super) type NewAddresses = BTreeMap<NodeId, (String, String)>;
 
-/// The latest call that was meant for an earlier node at this address.
-#[derive(Clone, Copy, Debug)]
-pub struct AddressClaim {
-    /// The node that has called.
-    pub caller: NodeId,
-    /// The caller is in another cell, and does not count this node as a member.
-    pub is_from_other_cell: bool,
-    at: Instant,
+/// A node overlooks that another cluster calls its address.
+const CLAIM_IGNORED: PlantedBug = PlantedBug("claim-ignored");
+
+/// Who calls this node's address, and means an earlier node that had it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AddressClaim {
+    /// A node that counts this one as a member. Its cluster still exists, so this claim comes first.
+    Member,
+    /// A node of another cell.
+    OtherCell,
+}
+
+impl AddressClaim {
+    /// What has happened to the node `node_id`, and what the operator has to do.
+    pub fn explain(self, node_id: NodeId) -> String {
+        match self {
+            Self::Member => format!(
+                "a running cluster knows the address of node {node_id} with another disk. If that \
+                 disk is lost, start the node with an empty directory and without `single`, and \
+                 run `switchboard node add {node_id} ADDRESS --lost-disk` at another member"
+            ),
+            Self::OtherCell => format!(
+                "another cell knows the address of node {node_id} as that of a cell, and a new \
+                 cluster there would be a second owner of its shards. If that cell has other \
+                 nodes, start them. If it is lost, restore its backup and run `switchboard cell \
+                 resume`, or give it up with `switchboard cell remove` at another cell"
+            ),
+        }
+    }
 }
 
 impl PeerNodes {
-    pub(crate) fn record_claim(&self, caller: NodeId, is_from_other_cell: bool) {
-        *self.claim.lock() = Some(AddressClaim { caller, is_from_other_cell, at: Instant::now() });
+    pub(crate) fn record_claim(&self, claim: AddressClaim) {
+        if CLAIM_IGNORED.is_planted() {
+            return;
+        }
+        let before = self.address_claim();
+        self.claims.lock().insert(claim, Instant::now());
+        if let Some(claim) = self.address_claim().filter(|it| Some(*it) != before) {
+            tracing::error!("{}", claim.explain(self.node_id));
+        }
     }
 
-    /// The claim of a running cluster on this node's address. That cluster calls several times a
-    /// second, so a claim ends soon after the cluster stops or removes the node.
+    /// The claim of a running cluster on the address of this node, while it has no other members.
+    /// That cluster calls several times a second, so a claim ends soon after the cluster stops or
+    /// removes the node.
     pub fn address_claim(&self) -> Option<AddressClaim> {
-        self.claim.lock().filter(|claim| claim.at.elapsed() < limits::ADDRESS_CLAIM_AGE_MAX)
+        if self.membership().is_some() {
+            return None;
+        }
+        let is_recent = |at: &Instant| at.elapsed() < limits::ADDRESS_CLAIM_AGE_MAX;
+        self.claims.lock().iter().find(|(_, at)| is_recent(at)).map(|(claim, _)| *claim)
     }
 
     /// Calls these members at new addresses, until the membership changes their addresses or this

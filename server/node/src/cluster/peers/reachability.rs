@@ -43,6 +43,7 @@ impl PeerNodes {
             .is_unreachable
             .load(Ordering::Relaxed)
             .then(|| ("advertise", self.unreachable_alarm()));
+        let claimed = self.address_claim().map(|it| ("claimed", it.explain(self.node_id)));
         let table = self.table.read();
         let refusals = table.links.iter().filter_map(|(node, links)| {
             Some((
@@ -50,6 +51,6 @@ impl PeerNodes {
                 format!("node {node} refuses this node: {}", links.entries.refusal()?),
             ))
         });
-        refusals.chain(unreached).chain(self.cell_alarms()).collect()
+        refusals.chain(unreached).chain(claimed).chain(self.cell_alarms()).collect()
     }
 }
