@@ -51,6 +51,12 @@ pub(super) enum FaultKind {
     DamagedSegment,
     /// A store loses its disk, and is rebuilt
     LostDisk,
+    /// A store loses its disk, and starts with the setting `single`
+    ForgottenSingle,
+    /// A store starts on an older copy of its disk, has to exit, and is rebuilt
+    OldDisk,
+    /// The disks of all stores move to each other's addresses
+    NewAddresses,
     /// A new node joins, and a running or dead node is drained and removed
     ReplaceNode,
     /// Two nodes join and get replicas, and then the two oldest are drained and removed
@@ -106,7 +112,9 @@ impl FaultKind {
 
     /// Whether the fault must run alone, because its checks need a store that answers.
     pub(super) fn is_exclusive(self) -> bool {
-        self == Self::DeadGateway || self.is_procedure()
+        let needs_peers =
+            matches!(self, Self::ForgottenSingle | Self::OldDisk | Self::NewAddresses);
+        self == Self::DeadGateway || needs_peers || self.is_procedure()
     }
 
     /// Whether the fault is a long sequence of steps. Random episodes have it only on request.
@@ -137,6 +145,7 @@ impl FaultKind {
             | TransferLeaders | Flood => "operations",
             LoseCells | Restores => "operations",
             NoDescriptors | ShortenedFile => "disks",
+            ForgottenSingle | OldDisk | NewAddresses => "disks",
             Upgrade => "upgrade",
         }
     }

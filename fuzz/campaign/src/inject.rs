@@ -8,6 +8,7 @@ mod dead_gateway;
 mod disks;
 mod files;
 mod flipped_bit;
+mod identity;
 mod network;
 mod operations;
 mod partition;
@@ -76,6 +77,9 @@ impl ServerFaultInjector<'_> {
             FaultKind::FlippedBit => self.flip_bit(),
             FaultKind::DamagedSegment => self.damage_sealed_segment(),
             FaultKind::LostDisk => self.lose_disk(),
+            FaultKind::ForgottenSingle => self.forget_single(),
+            FaultKind::OldDisk => self.return_to_old_disk(),
+            FaultKind::NewAddresses => self.change_addresses(),
             FaultKind::ReplaceNode => self.replace_node(),
             FaultKind::GrowShrink => self.grow_and_shrink(),
             FaultKind::MoveShard => self.move_shard(),

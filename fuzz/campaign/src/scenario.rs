@@ -29,6 +29,8 @@ pub(crate) enum Scenario {
     LostDisk,
     /// A disk is full, a store lacks file descriptors, and a file is cut short
     DiskAccidents,
+    /// A node has `single` on an empty disk, one has an old disk, and all get new addresses
+    Identity,
     /// The cluster is backed up under traffic, and the backup is restored
     Backup,
     /// Backups with attachments are tried, and restored in any order
@@ -73,6 +75,9 @@ impl Scenario {
             Self::DiskAccidents => {
                 &[&[(FullDisk, Any)], &[(NoDescriptors, Any)], &[(ShortenedFile, Any)]]
             }
+            Self::Identity => {
+                &[&[(ForgottenSingle, Any)], &[(OldDisk, Any)], &[(NewAddresses, Any)]]
+            }
             Self::Backup => &[&[(Backup, Any)]],
             Self::Restores => &[&[(Restores, Any)]],
             Self::StoreKills => {
@@ -103,6 +108,7 @@ impl Scenario {
             Self::Mixed | Self::GrowShrink | Self::SplitShards | Self::LostDisk | Self::Backup => 2,
             Self::MoveShard | Self::StoreKills | Self::ProcessKills | Self::DeviceAccidents => 5,
             Self::DiskAccidents => 5,
+            Self::Identity => 3,
             Self::Linearizability => 15,
         }
     }

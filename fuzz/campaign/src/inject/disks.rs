@@ -128,6 +128,11 @@ impl ServerFaultInjector<'_> {
         StoreDisk(host).remove()?;
         StoreDisk(host).create()?;
         self.servers.start(host)?;
+        self.readmit_node(host)
+    }
+
+    /// Reports the loss of the disk of a store that runs on an empty one.
+    pub(super) fn readmit_node(&mut self, host: TestHost) -> Result<()> {
         let add = format!("node add {} {}", self.servers.node_id(host), host.address());
         self.check_refusal(&add, "OTHER_DISK")?;
         self.operator.repeat("readmit a node that has lost its disk", async |_| {

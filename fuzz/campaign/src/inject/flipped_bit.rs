@@ -161,7 +161,7 @@ impl ServerFaultInjector<'_> {
 
     /// Starts a store that should refuse to start, and returns the end of its log if it does. The
     /// store is stopped afterwards.
-    fn try_to_start(&mut self, host: TestHost) -> Result<Result<(), String>> {
+    pub(super) fn try_to_start(&mut self, host: TestHost) -> Result<Result<(), String>> {
         self.servers.start(host)?;
         let has_started = self.operator.repeat("see a store start or exit", async |_| {
             let is_ready = self.servers.is_ready(host);

@@ -133,7 +133,8 @@ impl Guarantee {
             }
             Self::MistakesRefused => {
                 "The cluster refuses to remove a node with replicas, to apply an outdated plan, or \
-                 to admit a member with an empty disk without --lost-disk."
+                 to admit a member with an empty disk without --lost-disk. A member with `single` \
+                 founds no cluster, and one on an older copy of its disk exits."
             }
             Self::Backups => {
                 "After a restore, a mailbox or a value is as it was at the backup, a new seq or \

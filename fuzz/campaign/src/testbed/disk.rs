@@ -42,6 +42,16 @@ impl StoreDisk {
         Ok(std::fs::remove_file(format!("{}.image", self.0))?)
     }
 
+    /// Gives each of two hosts the disk of the other. No process may use them.
+    pub(super) fn swap(self, other: Self) -> Result<()> {
+        [self, other].into_iter().try_for_each(Self::unmount)?;
+        let [own, others] = [self, other].map(|disk| format!("{}.image", disk.0));
+        for (from, to) in [(&*own, "swapped.image"), (&others, &own), ("swapped.image", &others)] {
+            std::fs::rename(from, to)?;
+        }
+        [self, other].into_iter().try_for_each(Self::mount)
+    }
+
     fn mount(self) -> Result<()> {
         // With `discard`, the image gives the memory of deleted files back.
         let options = "loop,discard,noinit_itable";

@@ -155,6 +155,15 @@ impl ServerSet {
         StoreDisk(host).remove()
     }
 
+    /// Lets two stopped stores change places: each takes its id and its disk to the other's host.
+    pub(crate) fn swap_stores(&mut self, first: TestHost, second: TestHost) -> Result<()> {
+        let mut take =
+            |host| self.servers.remove(&host).with_context(|| format!("{host} is unused"));
+        let swapped = [(first, take(second)?), (second, take(first)?)];
+        self.servers.extend(swapped);
+        StoreDisk(first).swap(StoreDisk(second))
+    }
+
     pub(crate) fn hosts(&self) -> Vec<TestHost> {
         self.hosts_of(TestCell::First)
     }
@@ -220,6 +229,11 @@ impl ServerSet {
 
     /// Starts the process of a server, without waiting for it.
     pub(crate) fn start(&mut self, host: TestHost) -> Result<()> {
+        self.start_with_flags(host, &[])
+    }
+
+    /// Like [`Self::start`], with further flags for this start only.
+    pub(crate) fn start_with_flags(&mut self, host: TestHost, flags: &[&str]) -> Result<()> {
         let has_redis = host.is_store() && self.release(host) == ServerRelease::New;
         let redis = has_redis.then(|| ("SWITCHBOARD_LISTEN_RESP", host.redis_address()));
         let process = self
@@ -229,7 +243,7 @@ impl ServerSet {
             .with_variables(STORE_SETTINGS.into_iter().filter(|_| host.is_store()))
             .with_variables(redis)
             .with_errors(ErrorOutput::File(self.logs.path(host)))
-            .start(self.arguments(host).split_whitespace())?;
+            .start(self.arguments(host).split_whitespace().chain(flags.iter().copied()))?;
         let server = self.servers.get_mut(&host).with_context(|| format!("{host} is unused"))?;
         (server.process, server.is_ready) = (Some(process), false);
         Ok(())
@@ -238,6 +252,12 @@ impl ServerSet {
     pub(crate) fn process(&mut self, host: TestHost) -> Result<&mut ChildProcess> {
         let process = self.servers.get_mut(&host).and_then(|server| server.process.as_mut());
         Ok(process.with_context(|| format!("{host} was not started"))?.child())
+    }
+
+    /// Waits until a server has announced its first listener.
+    pub(crate) fn wait_listening(&mut self, host: TestHost) -> Result<()> {
+        let process = self.servers.get_mut(&host).and_then(|server| server.process.as_mut());
+        process.with_context(|| format!("{host} was not started"))?.wait_listening(1)
     }
 
     /// Whether the current process of a server has printed `ready`.
