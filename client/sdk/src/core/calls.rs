@@ -92,7 +92,7 @@ pub(crate) enum CallTarget<'a> {
 impl CallTarget<'_> {
     pub(super) fn choose_node(&self, core: &ClientCore, attempt: usize) -> Arc<NodeClient> {
         match self {
-            Self::AnyNode => core.routes().any(attempt).clone(),
+            Self::AnyNode => core.routes().any_member(attempt).clone(),
             Self::ShardLeader(user) => core.routes().for_user(user, attempt).clone(),
             Self::Batch { node, .. } if attempt == 0 => node.clone(),
             Self::Batch { user, .. } => core.routes().for_user(user, 0).clone(),

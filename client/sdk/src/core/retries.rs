@@ -63,7 +63,7 @@ impl ClientCore {
             if nodes_left == 0 || !is_empty(&response) {
                 return Ok(response);
             }
-            self.routes().any(0).health.avoid();
+            self.routes().any_member(0).health.avoid();
         }
     }
 

@@ -25,6 +25,8 @@ pub(crate) struct ShardRoutes {
     leaders: Vec<usize>,
     /// The nodes of the shard map, then the seeds that are not among them. Never empty.
     nodes: Vec<Arc<NodeClient>>,
+    /// The index of the first node that the map names as a leader, or 0 if it names none.
+    first_leader: usize,
     other_cells: Vec<OtherCell>,
     /// For each shard, the index of its owner in `other_cells`. Empty in a single cluster.
     owners: Vec<Option<usize>>,
@@ -33,7 +35,13 @@ pub(crate) struct ShardRoutes {
 impl ShardRoutes {
     /// Creates the routes that are used until the first shard map arrives.
     pub(crate) fn without_shard_map(seeds: Vec<Arc<NodeClient>>) -> Self {
-        Self { leaders: vec![0], nodes: seeds, other_cells: Vec::new(), owners: Vec::new() }
+        Self {
+            leaders: vec![0],
+            nodes: seeds,
+            first_leader: 0,
+            other_cells: Vec::new(),
+            owners: Vec::new(),
+        }
     }
 
     /// Builds routes from a shard map. `node_at` returns the client for an address, creating the
@@ -72,7 +80,9 @@ impl ShardRoutes {
                 *entry = *index;
             }
         }
-        Self { leaders, ..Self::without_shard_map(nodes) }
+        let leads = |id: &u64| map.placement.iter().any(|info| info.leader_node_id == *id);
+        let first_leader = index_by_id.iter().find(|(id, _)| leads(id)).map_or(0, |(_, at)| *at);
+        Self { leaders, first_leader, ..Self::without_shard_map(nodes) }
     }
 
     pub(crate) fn add_cell(&mut self, cell: OtherCell) {
@@ -132,6 +142,12 @@ impl ShardRoutes {
     /// Picks a node for a request that is not routed by user.
     pub(crate) fn any(&self, attempt: usize) -> &Arc<NodeClient> {
         self.first_available(0, attempt)
+    }
+
+    /// Like [`Self::any`], but begins with a node that leads a shard. A node that has lost its disk
+    /// is still in the map and answers, but knows nothing of the cluster.
+    pub(crate) fn any_member(&self, attempt: usize) -> &Arc<NodeClient> {
+        self.first_available(self.first_leader, attempt)
     }
 
     /// Returns the other nodes in the lane of `node`. Avoided nodes come last.

@@ -470,4 +470,7 @@ fn commands_work_while_the_first_node_is_down_or_has_an_empty_disk() {
     stores[0].wait_listening(2).unwrap();
     succeeds(&["backup", "create", second.to_str().unwrap()], "second.sbb");
     succeeds(&["node", "list"], &stores[2].arg("--listen"));
+    succeeds(&["shard", "transfer-leader", "0", "--to", "2"], "");
+    succeeds(&["key", "create", "made-by-a-member"], "");
+    succeeds(&["key", "list"], "made-by-a-member");
 }
