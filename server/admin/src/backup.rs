@@ -99,7 +99,8 @@ impl Backups {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             cell_groups: if self.replicas.is_cell() { all_groups.clone() } else { Vec::new() },
         };
-        let first = v1::BackupResponse { content: Some(Content::Manifest(manifest)) };
+        let first =
+            v1::BackupResponse { content: Some(Content::Manifest(manifest)), ..Default::default() };
         messages.send(Ok(first)).await.map_err(|_| errors::shutting_down())?;
         let mut note = BackupNote::new(&self.replicas, &self.values);
         for group in groups {
@@ -122,8 +123,8 @@ impl Backups {
             if self.all_groups() != all_groups || group.shard().range() == ShardRange::NONE {
                 return Err(errors::cell_busy());
             }
-            let end = Content::End(v1::backup_response::PartEnd { bytes, warning });
-            let end = v1::BackupResponse { content: Some(end) };
+            let end = Content::End(v1::backup_response::PartEnd { bytes });
+            let end = v1::BackupResponse { content: Some(end), warning };
             messages.send(Ok(end)).await.map_err(|_| errors::shutting_down())?;
         }
         Ok(())
@@ -261,7 +262,7 @@ impl GroupExport {
     }
 
     fn send(&self, content: Content) -> io::Result<()> {
-        let message = v1::BackupResponse { content: Some(content) };
+        let message = v1::BackupResponse { content: Some(content), ..Default::default() };
         let sent = async {
             tokio::time::timeout(limits::BACKUP_STALL_TIMEOUT, self.messages.send(Ok(message)))
                 .await

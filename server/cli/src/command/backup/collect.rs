@@ -123,6 +123,11 @@ impl PartialBackup<'_> {
                     return Err(BackupReadError::Fatal(backup_error(status.message())));
                 }
             };
+            if let Some(warning) =
+                message.as_ref().map(|it| &it.warning).filter(|it| !it.is_empty())
+            {
+                self.bar.suspend(|| eprintln!("warning: {warning}"));
+            }
             match (message.map(|message| message.content), incomplete_group) {
                 (None, None) => return Ok(()),
                 (Some(Some(content)), _) => {
@@ -191,9 +196,6 @@ impl PartialBackup<'_> {
             }
             (Content::End(end), Some(IncompleteGroup { group, bytes })) if end.bytes == bytes => {
                 writer.end_part()?;
-                if !end.warning.is_empty() {
-                    self.bar.suspend(|| eprintln!("warning: {}", end.warning));
-                }
                 self.missing.remove(&group);
                 let total = self.groups.len();
                 let done = total.saturating_sub(self.missing.len());
