@@ -13,7 +13,8 @@ use crate::Readiness;
 
 type ReportMetrics = dyn Fn() + Send + Sync;
 
-/// The sources of all servers in this process. Locked to add one, or to copy the list.
+/// The sources of all servers in this process. Locked during a scrape, so that no scrape keeps a
+/// dropped source alive for another.
 static SOURCES: Mutex<Vec<Weak<ReportMetrics>>> = Mutex::new(Vec::new());
 
 /// Calls `report` at each scrape, until the future is dropped. `report` describes and sets its
@@ -48,9 +49,10 @@ pub async fn report_health(
 
 /// Returns the metrics of all sources in the text format of Prometheus.
 pub(super) fn render() -> String {
-    let sources: Vec<_> = SOURCES.lock().iter().filter_map(Weak::upgrade).collect();
     let recorder = PrometheusBuilder::new().build_recorder();
-    metrics::with_local_recorder(&recorder, || sources.iter().for_each(|report| report()));
+    metrics::with_local_recorder(&recorder, || {
+        SOURCES.lock().iter().filter_map(Weak::upgrade).for_each(|report| report());
+    });
     recorder.handle().render()
 }
 
