@@ -1,11 +1,11 @@
 //! The date is log time minus an offset. The offset is replicated, and corrections change it
-//! (ADR 0031).
+//! (ADR 0055).
 
 use bytes::{BufMut, BytesMut};
 
 use crate::{
     codec::{ByteReader, DecodeError},
-    limits::{CLOCK_SKEW_MS_MAX, DATE_CORRECTIONS_MAX},
+    limits::{CLOCK_SKEW_MS_MAX, DATE_CORRECTIONS_MAX, LEAP_FOLLOWED_MS_MAX},
 };
 
 /// Sets how far log time is ahead of the date. No time passes, so no lifetime changes. A cluster
@@ -70,14 +70,20 @@ impl Calendar {
     /// Whether the Unix time `unix_ms` may lie before the log time `event_ms`, or at it.
     ///
     /// After a correction it is unknown whether the old or the new date of the event is right, so
-    /// the later one counts. But a date between the correction and `now_ms` follows the event.
+    /// the later one counts. But an old date that is over a week ahead would hold for too long.
+    /// Then a date between the correction and `now_ms` follows the event.
     pub(crate) fn may_precede(&self, unix_ms: u64, event_ms: u64, now_ms: u64) -> bool {
+        let (old_ms, new_ms) = (self.recorded_unix_ms(event_ms), self.to_unix_ms(event_ms));
         let follows_correction = self.corrections.last().is_some_and(|&(at_ms, _)| {
             let latest_ms = self.to_unix_ms(now_ms).saturating_add(CLOCK_SKEW_MS_MAX);
-            event_ms <= at_ms && self.to_unix_ms(at_ms) < unix_ms && unix_ms <= latest_ms
+            self.to_unix_ms(at_ms) < unix_ms && unix_ms <= latest_ms
         });
-        !follows_correction
-            && unix_ms <= self.recorded_unix_ms(event_ms).max(self.to_unix_ms(event_ms))
+        let was_far_ahead = old_ms.saturating_sub(new_ms) > LEAP_FOLLOWED_MS_MAX;
+        unix_ms <= old_ms.max(new_ms) && !(was_far_ahead && follows_correction)
+    }
+
+    pub(crate) fn has_corrections(&self) -> bool {
+        !self.corrections.is_empty()
     }
 
     /// The offsets that the group has had.
@@ -138,6 +144,13 @@ mod tests {
     }
 
     #[test]
+    fn the_bytes_of_a_correction_stay() {
+        let mut builder = crate::EntryBuilder::with_capacity(1, 0);
+        builder.push(&crate::Command::CorrectDate(CorrectDate { offset_ms: -2 })).unwrap();
+        assert!(builder.finish().ends_with(&[1, 0, 5, 254, 255, 255, 255, 255, 255, 255]));
+    }
+
+    #[test]
     fn only_the_latest_corrections_are_kept() {
         let mut calendar = Calendar::default();
         (1..=100).for_each(|n| calendar.correct(1_000 * n, CorrectDate { offset_ms: n as i64 }));
@@ -147,14 +160,23 @@ mod tests {
     }
 
     #[test]
-    fn a_correction_revives_no_revoked_token_and_locks_no_user_out() {
-        // Revoked at 10:00. The clock then shows 13:00 at 11:00, and is corrected at once.
-        let (mut calendar, now_ms) = (Calendar::default(), 14 * HOUR_MS);
-        calendar.correct(13 * HOUR_MS, CorrectDate { offset_ms: 2 * HOUR_MS as i64 });
-        assert!(calendar.may_precede(10 * HOUR_MS, 10 * HOUR_MS, now_ms));
-        assert!(!calendar.may_precede(10 * HOUR_MS + 1, 10 * HOUR_MS, now_ms));
-        // Revoked while the clock was ahead.
-        assert!(calendar.may_precede(11 * HOUR_MS, 13 * HOUR_MS - 1, now_ms));
-        assert!(!calendar.may_precede(11 * HOUR_MS + 1, 13 * HOUR_MS - 1, now_ms));
+    fn a_clock_that_is_set_back_revives_no_revoked_token() {
+        // Issued at 9:20 and revoked at 9:30. At 10:00, the clock is set to 9:00.
+        let (mut calendar, issued_ms) = (Calendar::default(), 9 * HOUR_MS + HOUR_MS / 3);
+        calendar.correct(10 * HOUR_MS, CorrectDate { offset_ms: HOUR_MS as i64 });
+        let revoked_ms = 9 * HOUR_MS + HOUR_MS / 2;
+        assert!(calendar.may_precede(issued_ms, revoked_ms, 11 * HOUR_MS));
+        assert!(!calendar.may_precede(revoked_ms + 1, revoked_ms, 11 * HOUR_MS));
+    }
+
+    #[test]
+    fn a_revocation_under_a_clock_that_was_a_year_ahead_locks_no_user_out() {
+        const YEAR_MS: u64 = 365 * 24 * HOUR_MS;
+        let (mut calendar, revoked_ms) = (Calendar::default(), YEAR_MS + 9 * HOUR_MS);
+        calendar.correct(revoked_ms + HOUR_MS, CorrectDate { offset_ms: YEAR_MS as i64 });
+        let is_revoked = |ms| calendar.may_precede(ms, revoked_ms, revoked_ms + 2 * HOUR_MS);
+        // Issued before the revocation by a right clock and by the wrong one, and after it.
+        let issued = [8 * HOUR_MS, revoked_ms - 1, 11 * HOUR_MS];
+        assert_eq!(issued.map(is_revoked), [true, true, false]);
     }
 }

@@ -251,7 +251,8 @@ pub const LEAP_FOLLOWED_MS_MAX: u64 = 7 * DAY_MS;
 /// A replica trusts received timestamps as the current time once they have kept pace with monotonic
 /// time for this long.
 pub const STAMP_PACE_MIN_MS: u64 = 10 * CLOCK_JUMP_MAX_MS;
-/// The longest time that counts as passed while a shard moves to another cell.
+/// The longest pause of a move between cells that counts as passed time, if a restart has lost the
+/// old cell's time.
 pub(crate) const MOVE_PAUSE_MS_MAX: u64 = 5_000;
 /// How far the clock of a login service may be ahead of the store's date.
 pub(crate) const CLOCK_SKEW_MS_MAX: u64 = 60_000;

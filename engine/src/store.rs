@@ -356,10 +356,10 @@ impl Store {
         self.shard.stats()
     }
 
-    /// How often the store has corrected its date since it was opened, because its clock was set
-    /// back, or ahead by more than a week. Raise an alarm if the number grows.
+    /// How often the store has followed a step of its clock since it was opened. Raise an alarm if
+    /// the number grows.
     pub fn clock_alarms(&self) -> u64 {
-        self.committer.clock_alarms.load(std::sync::atomic::Ordering::Relaxed)
+        self.committer.time.alarms.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     /// The last applied log entry, and a hash of the state at that entry. Every store that has

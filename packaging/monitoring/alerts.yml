@@ -203,7 +203,7 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "The clock of {{ $labels.instance }} has jumped or differs from the others"
-          runbook_url: docs/operations/inspect.md#alarms
+          runbook_url: docs/operations/clocks.md#correct-a-clock
 
       - alert: SwitchboardRevokedSessionsOpen
         expr: switchboard_store_revoked_sessions > 0

@@ -127,6 +127,8 @@ pub(crate) enum CopyPart {
     Hash,
     /// After this index. The answer has the last applied index, and entries.
     Entries(u64),
+    /// The answer has the current log time. Only for a shard with `FORMAT_DATES`.
+    Time,
 }
 
 impl CellReport {
@@ -235,6 +237,7 @@ impl CellRequest {
                     CopyPart::Snapshot(offset) => (5, Some(offset)),
                     CopyPart::Hash => (6, None),
                     CopyPart::Entries(after) => (7, Some(after)),
+                    CopyPart::Time => (64, None),
                 };
                 out.put_u8(kind);
                 out.put_u32_le(*successor);
@@ -267,6 +270,7 @@ impl CellRequest {
             8 => Self::Leave(reader.array()?),
             9 => Self::CheckConfirmed(reader.array()?),
             10 => Self::CreateReplicas(reader.array()?, reader.list(4, ByteReader::u32)?),
+            64 => Self::Copy(reader.u32()?, CopyPart::Time),
             tag => return Err(DecodeError::Tag { what: "request of a cell", tag, at }),
         };
         reader.expect_end().map(|()| (request, is_forwarded))

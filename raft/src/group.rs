@@ -137,8 +137,12 @@ impl Group {
             .map_err(|source| GroupOpenError::Vote { group: id, source })?;
         let no_votes_until = (parts.is_restart && store.has_voted())
             .then(|| Instant::now() + VOTE_PAUSE_AFTER_RESTART);
+        let arrival = clocks.take_arrival(id);
         let log_time = Arc::new(LogTime::new(clocks, shard.log_time_ms()));
         log_time.set_calendar(shard.calendar());
+        if let Some(reading) = arrival {
+            log_time.continue_from(reading, shard.log_time_ms());
+        }
         let last_at_open = log.group_state(id).last;
         let notifier =
             Arc::new(ApplyNotifier::new(log_time.clone(), shard.applied(), last_at_open));
@@ -163,7 +167,9 @@ impl Group {
         raft.runtime_config().elect(!new_replica.is_set());
         tasks::spawn(announce_role_changes(raft.clone(), parts.role_changes));
         let proposer = Arc::new(Proposer::new(log_time, queue_bounds));
-        let proposer_task = tasks::spawn(proposer.clone().run(RaftEntrySink(raft.clone())));
+        let applied = notifier.watch_applied();
+        let sink = RaftEntrySink { raft: raft.clone(), log: log.clone(), group: id, applied };
+        let proposer_task = tasks::spawn(proposer.clone().run(sink));
         Ok(Arc::new(Self {
             id,
             node_id,
@@ -213,13 +219,14 @@ impl Group {
     /// share the entry and the sync of a later proposal.
     pub fn propose_within(
         &self,
-        commands: Vec<Command>,
+        mut commands: Vec<Command>,
         wait_max: Duration,
     ) -> Result<PendingReplies, Overloaded> {
         if !self.admission.accepts(&commands) {
             let reason = OverloadReason::DiskReserve;
             return Err(Overloaded { retry_after: OVERLOADED_RETRY_MAX, reason });
         }
+        self.log_time().convert_expiries(&mut commands);
         self.proposer.propose_within(commands, wait_max.min(DEFERRED_WAIT_MAX))
     }
 
@@ -235,20 +242,19 @@ impl Group {
         self.is_leader() && is_due() && self.propose(vec![Command::Tick]).is_ok()
     }
 
-    /// Compares the group's date with the clocks. A leader proposes the correction that is due.
+    /// Compares the group's time with the clocks. A leader proposes the entry that is due.
     pub(crate) fn check_date(&self) {
-        let is_leader = self.is_leader();
-        let Some(correction) = self.log_time().find_correction(is_leader) else { return };
+        let has_unapplied = self.log.group_state(self.id).last > *self.watch_applied().borrow();
+        if has_unapplied && !self.log_time().is_settled() {
+            return;
+        }
         // The meta group has its format in the meta state.
         let format = self.shard.format().max(self.shard.meta(MetaState::format));
-        if is_leader && format >= FORMAT_DATES {
-            tracing::info!(
-                group = self.id,
-                offset_ms = correction.offset_ms,
-                "correcting the date"
-            );
-            // After a failure, the next check finds the correction again.
-            drop(self.propose(vec![Command::CorrectDate(correction)]));
+        let due = self.log_time().find_due_command(self.is_leader(), format >= FORMAT_DATES);
+        if let Some(command) = due {
+            tracing::info!(group = self.id, ?command, "following the clocks");
+            // After a failure, the next check finds the command again.
+            drop(self.propose(vec![command]));
         }
     }
 

@@ -47,6 +47,9 @@ pub(crate) type OutcomeCallback = Box<dyn FnOnce(EntryOutcome) + Send>;
 
 /// Appends entries to a log: to openraft, or in tests to a test double.
 pub(crate) trait EntrySink: Send + Sync + 'static {
+    /// Whether the log has entries that are not applied yet.
+    fn has_unapplied_entries(&self) -> bool;
+
     /// Submits an entry. Entries are appended in the order of the calls.
     fn submit(
         &self,

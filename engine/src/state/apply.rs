@@ -8,7 +8,7 @@ use std::{cell::Cell, sync::atomic::Ordering};
 use smallvec::SmallVec;
 use thiserror::Error;
 
-use super::{ReplicatedState, dedup::MessageIdHash, users::DeviceRecord};
+use super::{ReplicatedState, dedup::MessageIdHash, header::GroupHeader, users::DeviceRecord};
 use crate::{
     AccessPolicy, DecodeError, EntryPayload, Expiry, FORMAT_LISTED_DEVICES, LogId, META_GROUP,
     Position,
@@ -205,18 +205,11 @@ impl ReplicatedState {
         decoded: DecodedCommand,
         message_id_hash: Option<MessageIdHash>,
     ) -> Reply {
-        let (group, is_initialized, generation, rules, format, offset_ms) = {
-            let header = self.header.read();
-            let (rules, offset_ms) = (header.rules, header.calendar.offset_ms());
-            (
-                header.group,
-                header.is_initialized,
-                header.generation,
-                rules,
-                header.format,
-                offset_ms,
-            )
-        };
+        let header = self.header.read();
+        let GroupHeader { group, is_initialized, generation, rules, format, .. } = *header;
+        let (offset_ms, has_corrections) =
+            (header.calendar.offset_ms(), header.calendar.has_corrections());
+        drop(header);
         let position = Position::new(generation, at.index, place).unwrap_or(Position::NONE);
         let expired_messages = Cell::new(0);
         let unix_ms = subtract_offset(now_ms, offset_ms);
@@ -296,7 +289,7 @@ impl ReplicatedState {
             | Command::Cell(_)
             | Command::RemoveApiKey(_) => command.build_refusal(CommandStatus::Invalid),
         };
-        if let Reply::Enqueued(it) = &mut reply {
+        if has_corrections && let Reply::Enqueued(it) = &mut reply {
             let calendar = &self.header.read().calendar;
             calendar.convert_message(&mut it.enqueued_at_ms, &mut it.expires_at_ms);
         }

@@ -9,7 +9,7 @@ use std::{
     collections::{HashMap, VecDeque},
     sync::{
         Arc,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -38,7 +38,6 @@ pub(super) struct Committer {
     pub(super) log: Log,
     shard: Arc<Shard>,
     pub(super) time: StoreTime,
-    pub(super) clock_alarms: AtomicU64,
     queue: Mutex<CommandQueue>,
     /// Notified when the leader has finished an entry.
     entry_done: Condvar,
@@ -103,7 +102,6 @@ impl Committer {
             checkpointer,
             log,
             time: StoreTime::new(clock, shard.clone()),
-            clock_alarms: AtomicU64::new(0),
             shard,
             queue: Mutex::new(queue),
             entry_done: Condvar::new(),
@@ -124,14 +122,16 @@ impl Committer {
         let reading = self.time.read();
         let Some(correction) = reading.correction else { return Ok(reading.log_time_ms) };
         self.commit_at(reading.log_time_ms, vec![Command::CorrectDate(correction)])?;
-        self.clock_alarms.fetch_add(1, Ordering::Relaxed);
+        self.time.alarms.fetch_add(1, Ordering::Relaxed);
         Ok(self.time.read().log_time_ms)
     }
 
     /// Lets the log pass an expiry before a read reports it, so that no restart and no clock brings
-    /// the value back. Reads go on while the store refuses writes, so an error is ignored.
+    /// the value back. Reads go on while the store refuses writes, so an error is not returned.
     pub(super) fn record_time(&self) {
-        drop(self.commit(vec![Command::Tick]));
+        if self.commit(vec![Command::Tick]).is_err() {
+            self.time.hold(self.time.read().log_time_ms);
+        }
     }
 
     fn commit_at(&self, mut now_ms: u64, commands: Vec<Command>) -> Result<Vec<Reply>, StoreError> {

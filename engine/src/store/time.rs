@@ -21,13 +21,22 @@ pub(super) struct StoreTime {
     /// `log_time_ms` without the lock.
     checked_unix_ms: AtomicU64,
     log_time_ms: AtomicU64,
+    /// Counts the steps of the clock that the store has followed.
+    pub(super) alarms: AtomicU64,
 }
 
 impl StoreTime {
     pub(super) fn new(clock: Arc<dyn Clock>, shard: Arc<Shard>) -> Self {
         let floor_ms = shard.log_time_ms();
         let (keeper, checked_unix_ms) = (Mutex::new(Timekeeper::new(floor_ms)), u64::MAX.into());
-        Self { clock, shard, keeper, checked_unix_ms, log_time_ms: floor_ms.into() }
+        Self {
+            clock,
+            shard,
+            keeper,
+            checked_unix_ms,
+            log_time_ms: floor_ms.into(),
+            alarms: 0.into(),
+        }
     }
 
     #[inline]
@@ -35,16 +44,22 @@ impl StoreTime {
         if self.clock.unix_ms() != self.checked_unix_ms.load(Ordering::Acquire) {
             return self.advance();
         }
-        let log_time_ms = self.log_time_ms.load(Ordering::Relaxed);
-        TimeReading { log_time_ms, is_doubtful: false, correction: None }
+        TimeReading::regular(self.log_time_ms.load(Ordering::Relaxed))
+    }
+
+    /// Keeps log time from going back behind a reading that could not be logged.
+    pub(super) fn hold(&self, log_time_ms: u64) {
+        self.keeper.lock().raise_floor(log_time_ms, self.clock.monotonic());
     }
 
     fn advance(&self) -> TimeReading {
         let mut keeper = self.keeper.lock();
-        // No thread watches the clock between calls, so a step counts as steady at once.
         let (unix_ms, now) = (self.clock.unix_ms(), self.clock.monotonic());
+        keeper.raise_floor(self.shard.log_time_ms(), now);
+        // The program's absolute expiries come from this clock, so a step is followed at once.
         let sample = ClockSample { unix_ms, is_steady: true, is_certain: true };
         let reading = keeper.advance(now, Some(sample), &self.shard.calendar());
+        self.alarms.fetch_add(reading.has_leapt.into(), Ordering::Relaxed);
         self.log_time_ms.store(reading.log_time_ms, Ordering::Relaxed);
         let checked_unix_ms = if reading.is_doubtful { u64::MAX } else { unix_ms };
         self.checked_unix_ms.store(checked_unix_ms, Ordering::Release);

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use proptest::prelude::*;
+use switchboard_engine::CorrectDate;
 use switchboard_engine::{
     Ack, AddApiKey, BeginMoves, Claim, ClaimKey, ClaimWithToken, Command, DeviceId, EndIncarnation,
     EndMove, Enqueue, EnqueueForDevices, EntryBuilder, EntryReader, Erase, ForgetPushToken,
@@ -57,6 +58,7 @@ fn any_command() -> impl Strategy<Value = Command> {
         }),
         Just(Command::SetRules(Rules::default())),
         Just(Command::Tick),
+        any::<i64>().prop_map(|offset_ms| Command::CorrectDate(CorrectDate { offset_ms })),
         any_claim().prop_map(Command::Claim),
         (any_claim(), any::<u64>()).prop_map(|(claim, token_issued_at_ms)| {
             Command::ClaimWithToken(ClaimWithToken { claim, token_issued_at_ms })

@@ -17,6 +17,8 @@ pub(super) enum FaultKind {
     SlowLink,
     /// The clock of a host steps forward or back, and later returns
     ClockStep,
+    /// All clocks of a cluster beside the tested one are wrong, while it runs and when it starts
+    WrongClocks,
     /// One or two processes get SIGKILL
     Kill,
     /// A process is killed in a burst of messages, after which nobody writes
@@ -129,6 +131,7 @@ impl FaultKind {
                 | Self::LoseCells
                 | Self::Backup
                 | Self::Restores
+                | Self::WrongClocks
         )
     }
 
@@ -137,7 +140,7 @@ impl FaultKind {
         use FaultKind::*;
         match self {
             Partition | FlappingLinks | PacketLoss | SlowLink => "network",
-            ClockStep => "clocks",
+            ClockStep | WrongClocks => "clocks",
             Kill | KillBeforeSilence | Restart | Pause | DeadGateway => "processes",
             PowerCut | CheckpointCut | Blackout | LostWrites | FullDisk | SlowDisk
             | FailingDisk | FlippedBit | DamagedSegment | LostDisk => "disks",

@@ -16,6 +16,7 @@ mod placement;
 mod processes;
 mod restores;
 mod upgrade;
+mod wrong_clocks;
 
 use std::ops::Range;
 use std::time::Duration;
@@ -61,6 +62,7 @@ pub(crate) struct ServerFaultInjector<'a> {
 impl ServerFaultInjector<'_> {
     pub(super) fn inject(&mut self, kind: FaultKind) -> Result<String> {
         match kind {
+            FaultKind::WrongClocks => self.set_all_clocks_wrong(),
             FaultKind::Kill => self.kill(),
             FaultKind::KillBeforeSilence => self.kill_before_silence(),
             FaultKind::Restart => self.restart(),

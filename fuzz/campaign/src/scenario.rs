@@ -15,6 +15,8 @@ use crate::schedule::{FaultEpisode, ScheduledFault};
 pub(crate) enum Scenario {
     /// Overlapping faults of network, clocks, processes and disks; the default of --short
     Mixed,
+    /// All clocks of a cluster are wrong, and new lifetimes have to be right soon afterwards
+    WrongClocks,
     /// Three store nodes become five, and then three again
     GrowShrink,
     /// A shard moves back and forth, and a node is drained and filled again
@@ -59,6 +61,7 @@ impl Scenario {
                 &[(ClockStep, Any), (Blackout, Any)],
                 &[(Partition, Any), (FlippedBit, Any)],
             ],
+            Self::WrongClocks => &[&[(WrongClocks, Any)]],
             Self::GrowShrink => &[&[(GrowShrink, Any)]],
             Self::MoveShard => &[&[(MoveShard, Any)]],
             Self::SplitShards => &[&[(SplitShards, Any)]],
@@ -108,7 +111,7 @@ impl Scenario {
             Self::Mixed | Self::GrowShrink | Self::SplitShards | Self::LostDisk | Self::Backup => 2,
             Self::MoveShard | Self::StoreKills | Self::ProcessKills | Self::DeviceAccidents => 5,
             Self::DiskAccidents => 5,
-            Self::Identity => 3,
+            Self::Identity | Self::WrongClocks => 3,
             Self::Linearizability => 15,
         }
     }

@@ -50,7 +50,7 @@ pub struct GroupStatus {
     pub purged: Option<LogId>,
     /// Bytes of log that the group keeps.
     pub log_bytes: u64,
-    /// Log time: the highest timestamp of an applied entry, in Unix milliseconds.
+    /// Log time: the highest timestamp of an applied entry, in milliseconds.
     pub log_time_ms: u64,
     /// Number of clock alarms since startup. An alarm is raised when the median of the nodes'
     /// clocks leaves the group's date, or when this node's clock deviates from the median.

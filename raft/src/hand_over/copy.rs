@@ -22,6 +22,7 @@ use crate::openraft::config::ELECTION_TIMEOUT_MIN;
 use crate::openraft::snapshot::{SnapshotDir, SnapshotFile};
 use crate::openraft::types::RaftVote;
 use crate::tasks;
+use crate::time::clocks::ClusterClocks;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ShardCopyError {
@@ -70,6 +71,10 @@ impl CopyInstaller {
 
     pub(super) fn snapshots(&self) -> &SnapshotDir {
         self.opener.snapshots()
+    }
+
+    pub(super) fn clocks(&self) -> &ClusterClocks {
+        self.opener.clocks()
     }
 
     /// Whether the disk has a copy for the group that has not reached its seal.

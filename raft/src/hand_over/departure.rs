@@ -51,6 +51,10 @@ impl CopySource {
         let read = match part {
             CopyPart::Snapshot(offset) => self.read_snapshot(&group, successor, offset).await,
             CopyPart::Entries(after) => self.read_entries(group, after).await,
+            CopyPart::Time => match group.known_time_ms() {
+                Some(now_ms) => Ok(Bytes::copy_from_slice(&now_ms.to_le_bytes())),
+                None => Err(io::Error::other("it does not know the time yet")),
+            },
             CopyPart::Hash => {
                 let (at, hash) =
                     tasks::run_or_panic(move || group.shard().state_hash_for(successor)).await;

@@ -75,15 +75,22 @@ impl ApplyNotifier {
     }
 
     pub(super) fn notify_entry(&self, log_id: LogId, payload: EntryPayload, replies: &Replies) {
-        self.applied.send_replace(Some(log_id));
-        let EntryPayload::Commands(commands) = payload else { return };
-        let Ok(reader) = EntryReader::new(commands.clone()) else { return };
-        let stamp_ms = reader.stamp_ms();
-        if Some(log_id) > self.last_at_open {
-            self.log_time.observe(stamp_ms);
-        } else {
-            self.log_time.raise_floor(stamp_ms);
+        let stamped = match payload {
+            EntryPayload::Commands(commands) => {
+                EntryReader::new(commands.clone()).ok().map(|it| (it.stamp_ms(), commands))
+            }
+            _ => None,
+        };
+        // Whoever sees the entry as applied may read the time.
+        match stamped {
+            Some((stamp_ms, _)) if Some(log_id) > self.last_at_open => {
+                self.log_time.observe(stamp_ms)
+            }
+            Some((stamp_ms, _)) => self.log_time.raise_floor(stamp_ms),
+            None => {}
         }
+        self.applied.send_replace(Some(log_id));
+        let Some((stamp_ms, commands)) = stamped else { return };
         if self.entries.receiver_count() > 0 {
             let entry = AppliedEntry { log_id, stamp_ms, commands, replies: replies.clone() };
             // An error means that the last subscriber has left meanwhile.

@@ -3,21 +3,32 @@
 use bytes::Bytes;
 use openraft::errors::{ClientWriteError, ForwardReason, ForwardToLeader};
 use openraft::raft::ClientWriteResult;
-use tokio::sync::oneshot;
+use switchboard_engine::{GroupId, LogId, log::Log};
+use tokio::sync::{oneshot, watch};
 
 use super::GroupRaft;
 use super::types::{EntryData, EntryResponder, TypeConfig};
 use crate::propose::{CommitFuture, EntryOutcome, EntrySink, OutcomeCallback};
 
 /// Writes entries to one group.
-pub(crate) struct RaftEntrySink(pub(crate) GroupRaft);
+pub(crate) struct RaftEntrySink {
+    pub(crate) raft: GroupRaft,
+    pub(crate) log: Log,
+    pub(crate) group: GroupId,
+    pub(crate) applied: watch::Receiver<Option<LogId>>,
+}
 
 impl EntrySink for RaftEntrySink {
+    fn has_unapplied_entries(&self) -> bool {
+        self.log.group_state(self.group).last > *self.applied.borrow()
+    }
+
     async fn submit(&self, entry: Bytes, on_outcome: OutcomeCallback) -> CommitFuture {
         let (sender, committed) = oneshot::channel();
         let on_result = Box::new(|result| on_outcome(to_outcome(result)));
         let responder = EntryResponder { committed: Some(sender), on_result };
-        let is_stopped = self.0.client_write_ff(EntryData(entry), Some(responder)).await.is_err();
+        let is_stopped =
+            self.raft.client_write_ff(EntryData(entry), Some(responder)).await.is_err();
         Box::pin(async move {
             match committed.await {
                 Ok(committed) => committed.map_err(to_outcome),

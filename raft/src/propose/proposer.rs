@@ -165,10 +165,11 @@ impl Proposer {
         // while bodies are copied.
         let mut taken = VecDeque::new();
         while self.take_queued(&mut taken).await {
-            let can_stamp = self.wait_for_clocks().await;
+            let can_stamp = self.wait_for_clocks(&sink).await;
             let bytes_max = self.entry_size.bytes_max();
             let capacity = ENTRY_HEAD_BYTES + self.queue.lock().usage.bytes;
-            let builder = EntryBuilder::with_capacity(self.log_time.stamp(), capacity);
+            let stamp_ms = if can_stamp { self.log_time.stamp() } else { 0 };
+            let builder = EntryBuilder::with_capacity(stamp_ms, capacity);
             let (entry, removed) = fill_entry(&mut taken, builder, bytes_max);
             self.queue.lock().usage.subtract(removed);
             match entry {
@@ -218,9 +219,10 @@ impl Proposer {
 
     /// Waits until the current time is known well enough to timestamp entries. Returns false after
     /// `LEASE_WAIT_MAX`: a node that does not know the clocks of a majority cannot lead.
-    async fn wait_for_clocks(&self) -> bool {
+    async fn wait_for_clocks(&self, sink: &impl EntrySink) -> bool {
         let deadline = Instant::now() + limits::LEASE_WAIT_MAX;
-        while !self.log_time.can_stamp() {
+        let time = &self.log_time;
+        while !time.is_settled() && (!time.can_stamp() || sink.has_unapplied_entries()) {
             if Instant::now() >= deadline || self.queue.lock().is_closed {
                 return false;
             }

@@ -21,7 +21,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use switchboard_engine::Clock;
+use switchboard_engine::{Clock, GroupId};
 
 use super::{ClockPace, whole_millis};
 use crate::NodeId;
@@ -35,10 +35,13 @@ pub(crate) struct ClockReading {
 }
 
 impl ClockReading {
+    pub(crate) fn extrapolate(self, now: Duration) -> u64 {
+        self.unix_ms.saturating_add(whole_millis(now.saturating_sub(self.read_at)))
+    }
+
     /// Extrapolates the reading to `now`. Returns `None` if the reading is too old.
     fn unix_ms_at(self, now: Duration) -> Option<u64> {
-        let age = now.saturating_sub(self.read_at);
-        (age <= CLOCK_READING_AGE_MAX).then(|| self.unix_ms.saturating_add(whole_millis(age)))
+        (now.saturating_sub(self.read_at) <= CLOCK_READING_AGE_MAX).then(|| self.extrapolate(now))
     }
 }
 
@@ -59,6 +62,8 @@ pub(crate) struct ClusterClocks {
     /// Shared by the tasks that stamp entries and the task that reads clocks. The lock is held for
     /// a few comparisons.
     peers: Mutex<Option<BTreeMap<NodeId, Option<ClockReading>>>>,
+    /// The log time of the shard that arrives from another cell, until its group is opened.
+    arrival: Mutex<Option<(GroupId, ClockReading)>>,
     pace: ClockPace,
     is_own_clock_wrong: AtomicBool,
     alarms: AtomicU64,
@@ -72,6 +77,7 @@ impl ClusterClocks {
         Self {
             own,
             peers: Mutex::default(),
+            arrival: Mutex::default(),
             pace: ClockPace::default(),
             is_own_clock_wrong,
             alarms,
@@ -157,6 +163,17 @@ impl ClusterClocks {
         if let Some(known) = self.peers.lock().as_mut().and_then(|peers| peers.get_mut(&peer)) {
             *known = Some(reading);
         }
+    }
+
+    /// Notes the current log time of the predecessor of `successor`.
+    pub(crate) fn observe_arrival(&self, successor: GroupId, log_time_ms: u64) {
+        let reading = ClockReading { unix_ms: log_time_ms, read_at: self.own.monotonic() };
+        *self.arrival.lock() = Some((successor, reading));
+    }
+
+    /// Takes the reading of [`Self::observe_arrival`], if it is for this group.
+    pub(crate) fn take_arrival(&self, group: GroupId) -> Option<ClockReading> {
+        self.arrival.lock().take_if(|it| it.0 == group).map(|it| it.1)
     }
 
     /// Compares this node's clock with the median, and raises or ends the alarm. Also tracks

@@ -11,25 +11,28 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 
 use parking_lot::Mutex;
 use switchboard_engine::timekeeper::{ClockSample, TimeReading, Timekeeper};
-use switchboard_engine::{Calendar, CorrectDate};
+use switchboard_engine::{Calendar, Command, Expiry};
 
-use super::clocks::{ClusterClocks, MedianClock};
+use super::clocks::{ClockReading, ClusterClocks, MedianClock};
 use crate::limits::CLOCK_STEADY_MIN;
 use crate::{NodeId, planted_bugs};
 
 #[cfg(test)]
 mod tests;
 
-/// Generates the timestamps for one group's log entries. They never decrease.
+/// Generates the timestamps for one group's log entries.
 pub(crate) struct LogTime {
     clocks: Arc<ClusterClocks>,
     /// The group's members, as far as they are known. The lock is held only to compute a median.
     members: Mutex<BTreeSet<NodeId>>,
     /// The lock is held only to compute a stamp.
     state: Mutex<LogTimeState>,
+    /// The correction of the date that is due, while the group's format has no command for it.
+    unlogged_offset_ms: AtomicI64,
 }
 
 struct LogTimeState {
@@ -45,27 +48,61 @@ impl LogTime {
     pub(crate) fn new(clocks: Arc<ClusterClocks>, floor_ms: u64) -> Self {
         let (keeper, calendar) = (Timekeeper::new(floor_ms), Calendar::default());
         let state = LogTimeState { keeper, calendar, is_doubtful: false, alarms: 0 };
-        Self { clocks, members: Mutex::default(), state: Mutex::new(state) }
+        let unlogged_offset_ms = AtomicI64::new(0);
+        Self { clocks, members: Mutex::default(), state: Mutex::new(state), unlogged_offset_ms }
+    }
+
+    /// Continues the log time that a shard had in the cell from which it comes.
+    pub(crate) fn continue_from(&self, reading: ClockReading, floor_ms: u64) {
+        let now = self.clocks.own_clock().monotonic();
+        self.state.lock().keeper.set_pace(reading.extrapolate(now).max(floor_ms), now);
     }
 
     /// Returns the stamp for the next entry, and advances log time to it.
     pub(crate) fn stamp(&self) -> u64 {
-        self.check(true).log_time_ms
+        self.advance(true, true).log_time_ms
     }
 
-    /// Compares log time with the clock, and raises or ends the alarm. Returns the correction that
-    /// is due. Only a leader advances log time.
-    pub(crate) fn find_correction(&self, is_leader: bool) -> Option<CorrectDate> {
-        self.check(is_leader).correction
+    /// Returns the command that a leader has to propose so that log time and date follow the clock.
+    /// Without `can_correct`, [`Self::convert_expiries`] makes up for a correction.
+    pub(crate) fn find_due_command(&self, is_leader: bool, can_correct: bool) -> Option<Command> {
+        let is_certain = self.median().is_some_and(|it| it.is_certain);
+        let reading = self.advance(is_leader, is_certain);
+        if can_correct || !reading.is_doubtful {
+            self.unlogged_offset_ms.store(0, Ordering::Relaxed);
+        } else if let Some(correction) = reading.correction {
+            self.unlogged_offset_ms.store(correction.offset_ms, Ordering::Relaxed);
+        }
+        let correction = reading.correction.filter(|_| can_correct).map(Command::CorrectDate);
+        correction.or(reading.has_leapt.then_some(Command::Tick)).filter(|_| is_leader)
     }
 
-    fn check(&self, is_leader: bool) -> TimeReading {
+    /// Turns absolute expiries into log time while the group cannot correct its date.
+    pub(crate) fn convert_expiries(&self, commands: &mut [Command]) {
+        let offset_ms = self.unlogged_offset_ms.load(Ordering::Relaxed);
+        if offset_ms == 0 {
+            return;
+        }
+        for command in commands {
+            if let Command::WriteValue(write) = command
+                && let Expiry::AtMs(at_ms) = &mut write.expiry
+            {
+                *at_ms = at_ms.saturating_add_signed(offset_ms);
+            }
+        }
+    }
+
+    /// Reads the time, and raises or ends the alarm. `may_guess` lets the reading start a pace.
+    fn advance(&self, is_leader: bool, may_guess: bool) -> TimeReading {
         let mut state = self.state.lock();
         let (keeper, reading) = self.read(&state);
-        if is_leader {
+        // A leap counts only once its entry is applied, because the entry may be lost.
+        if !reading.has_leapt && (may_guess || state.keeper.has_pace()) {
             state.keeper = keeper;
         }
-        if reading.is_doubtful && !state.is_doubtful {
+        // Only the leader can end a lasting difference, and it may see none.
+        let is_doubtful = reading.is_doubtful && (is_leader || reading.correction.is_none());
+        if is_doubtful && !state.is_doubtful {
             state.alarms += 1;
             tracing::warn!(
                 clock_ms = self.median().map(|it| it.unix_ms),
@@ -74,7 +111,7 @@ impl LogTime {
                  once it has been steady for {CLOCK_STEADY_MIN:?}"
             );
         }
-        state.is_doubtful = reading.is_doubtful;
+        state.is_doubtful = is_doubtful;
         reading
     }
 
@@ -101,7 +138,12 @@ impl LogTime {
 
     /// Notes the shard's calendar, which an applied entry may have changed.
     pub(crate) fn set_calendar(&self, calendar: Calendar) {
-        self.state.lock().calendar = calendar;
+        let mut state = self.state.lock();
+        if state.calendar != calendar {
+            state.calendar = calendar;
+            state.keeper.withdraw_guess();
+            self.unlogged_offset_ms.store(0, Ordering::Relaxed);
+        }
     }
 
     /// Notes the stamp of an applied entry, which another leader may have made long ago.
@@ -115,12 +157,18 @@ impl LogTime {
     ///
     /// This stamp is only a lower bound, because the node may have been down for hours since then.
     pub(crate) fn raise_floor(&self, stamp_ms: u64) {
-        self.state.lock().keeper.raise_floor(stamp_ms);
+        self.state.lock().keeper.raise_floor(stamp_ms, self.clocks.own_clock().monotonic());
     }
 
     /// Whether the current time is known well enough to stamp entries.
     pub(crate) fn can_stamp(&self) -> bool {
         self.state.lock().keeper.has_pace() || self.median().is_some()
+    }
+
+    /// False while stamps come from the clock alone. The entries of the log have to be applied
+    /// first then, because one of them may correct the date.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.state.lock().keeper.is_settled()
     }
 
     /// Sets the group's members.

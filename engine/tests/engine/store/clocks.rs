@@ -86,6 +86,29 @@ fn a_value_that_was_seen_expired_stays_gone_after_a_restart_with_an_earlier_cloc
     assert!(!has(&open(&files, &clock), "k"));
 }
 
+#[test]
+fn each_step_of_the_clock_is_an_alarm() {
+    let (_files, clock, store) = start();
+    for (alarms, days) in [(0, 0), (1, 1), (2, 100), (3, 0)] {
+        clock.set_unix_ms(START_MS + days * DAY_MS);
+        store.put("any", "v", None).unwrap();
+        assert_eq!(store.clock_alarms(), alarms);
+    }
+}
+
+#[test]
+fn a_lifetime_lasts_through_a_step_back_and_its_end() {
+    for behind_ms in [2_000, 3_600_000, 400 * DAY_MS] {
+        let (_files, clock, store) = start();
+        store.put("older", "v", 3 * MINUTE).unwrap();
+        clock.set_unix_ms(START_MS - behind_ms);
+        assert_new_lifetimes_are_right(&store, &clock);
+        clock.set_unix_ms(START_MS + 60_000);
+        let end_ms = store.get("older").unwrap().unwrap().info().expires_at_ms();
+        assert_eq!(end_ms, Some(START_MS + 180_000));
+    }
+}
+
 /// The model knows only the monotonic time at which each value ends.
 #[test]
 fn lifetimes_follow_the_passed_time_under_random_steps_of_the_clock() {

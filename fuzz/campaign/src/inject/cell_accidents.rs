@@ -96,7 +96,7 @@ impl ServerFaultInjector<'_> {
         self.servers.run(ServerRelease::New, &arguments)
     }
 
-    fn run_at(&self, cell: &TestProcess, arguments: &str) -> Result<String> {
+    pub(super) fn run_at(&self, cell: &TestProcess, arguments: &str) -> Result<String> {
         self.operator.repeat(&format!("run `{arguments}`"), async |_| self.try_at(cell, arguments))
     }
 

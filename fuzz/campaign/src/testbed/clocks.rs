@@ -1,6 +1,7 @@
 //! The wall clocks of hosts. libfaketime adds an offset to the time that a process reads. The clock
 //! of the machine and all monotonic clocks stay as they are.
 
+use std::fmt::Display;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
@@ -41,7 +42,7 @@ impl HostClocks {
     }
 
     /// Sets how many seconds the clock of a host is ahead. Its process notices within two seconds.
-    pub(crate) fn set_offset(&self, host: TestHost, seconds: i64) -> Result<()> {
+    pub(crate) fn set_offset(&self, host: impl Display, seconds: i64) -> Result<()> {
         std::fs::write("clock.new", format!("{seconds:+}\n"))?;
         Ok(std::fs::rename("clock.new", format!("{host}.clock"))?)
     }
@@ -51,6 +52,11 @@ impl HostClocks {
         if !self.hosts.contains(&host) {
             return Vec::new();
         }
+        self.variables_of(host)
+    }
+
+    /// Like [`Self::variables`], for any name that [`Self::set_offset`] was given.
+    pub(crate) fn variables_of(&self, host: impl Display) -> Vec<String> {
         vec![
             format!("LD_PRELOAD={}", self.library.display()),
             format!("FAKETIME_TIMESTAMP_FILE={host}.clock"),

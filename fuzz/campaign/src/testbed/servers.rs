@@ -54,7 +54,7 @@ struct HostedServer {
 
 pub(crate) struct ServerSet {
     plan: SeedPlan,
-    clocks: HostClocks,
+    pub(crate) clocks: HostClocks,
     servers: BTreeMap<TestHost, HostedServer>,
     /// By cell, so that both use the same ids.
     last_node_ids: [u64; 2],

@@ -1,7 +1,7 @@
 //! Tests of the proposer. Their sink can delay or refuse entries.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use bytes::Bytes;
 use futures::FutureExt;
@@ -29,6 +29,7 @@ struct TestSink {
     lease_refusals: Arc<AtomicUsize>,
     /// After this number of entries, all further entries are refused, as by a follower.
     not_leader_after: Arc<AtomicUsize>,
+    has_unapplied_entries: Arc<AtomicBool>,
 }
 
 impl TestSink {
@@ -39,6 +40,7 @@ impl TestSink {
             stamps: Arc::default(),
             lease_refusals: Arc::default(),
             not_leader_after: Arc::new(AtomicUsize::new(usize::MAX)),
+            has_unapplied_entries: Arc::default(),
         }
     }
 
@@ -48,6 +50,10 @@ impl TestSink {
 }
 
 impl EntrySink for TestSink {
+    fn has_unapplied_entries(&self) -> bool {
+        self.has_unapplied_entries.load(Ordering::SeqCst)
+    }
+
     async fn submit(&self, entry: Bytes, on_outcome: OutcomeCallback) -> CommitFuture {
         let refusal = |outcome| async { Err(outcome) }.boxed();
         let decrement = |refusals: usize| refusals.checked_sub(1);
@@ -401,4 +407,17 @@ async fn waiting_commands_get_their_own_entry_when_the_first_is_due_or_they_are_
         assert_eq!(start.elapsed(), WAIT);
     }
     assert_eq!(sink.entry_sizes(), [2, many]);
+}
+
+/// One of them may correct the date, and so change what the clock means.
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_without_a_pace_applies_the_older_entries_before_it_stamps() {
+    let (proposer, sink) = (new_proposer(BOUNDS), TestSink::new(1));
+    sink.has_unapplied_entries.store(true, Ordering::SeqCst);
+    let replies = proposer.propose(vec![numbered_command(1)]).expect("room");
+    tokio::spawn(proposer.clone().run(sink.clone()));
+    tokio::time::sleep(limits::LEASE_WAIT_MAX / 2).await;
+    assert!(sink.stamps.lock().is_empty());
+    sink.has_unapplied_entries.store(false, Ordering::SeqCst);
+    assert_eq!(ack_floors(&replies.await.expect("applied")), [1]);
 }

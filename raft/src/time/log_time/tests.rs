@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use switchboard_engine::ManualClock;
+use switchboard_engine::{CorrectDate, ManualClock, ValueKey, ValueOperation, WriteValue};
 
 use super::*;
 
@@ -94,13 +94,49 @@ fn a_clock_that_leaps_by_years_is_never_followed_at_once() {
     assert_eq!((log_time.stamp(), log_time.is_alarm_active()), (1_040_000, true));
 }
 
+/// The clock is set back by an hour after an entry, and has been steady since.
+fn log_time_after_step_back() -> LogTime {
+    let (clock, log_time) = log_time_of_one_node(2 * HOUR_MS);
+    log_time.observe(log_time.stamp());
+    clock.set_unix_ms(HOUR_MS);
+    assert_eq!((log_time.find_due_command(true, true), log_time.is_alarm_active()), (None, true));
+    clock.advance(CLOCK_STEADY_MIN);
+    log_time
+}
+
 #[test]
 fn log_time_keeps_its_pace_and_the_date_follows_a_clock_that_stays_behind() {
-    let (clock, log_time) = log_time_of_one_node(2 * HOUR_MS);
-    log_time.stamp();
-    clock.set_unix_ms(HOUR_MS);
-    assert_eq!((log_time.find_correction(true), log_time.is_alarm_active()), (None, true));
-    clock.advance(CLOCK_STEADY_MIN);
+    let log_time = log_time_after_step_back();
     assert_eq!(log_time.stamp(), 2 * HOUR_MS + 20_000);
-    assert_eq!(log_time.find_correction(true), Some(CorrectDate { offset_ms: HOUR_MS as i64 }));
+    let correction = Command::CorrectDate(CorrectDate { offset_ms: HOUR_MS as i64 });
+    assert_eq!(log_time.find_due_command(true, true), Some(correction));
+    assert_eq!(log_time.find_due_command(false, true), None);
+}
+
+#[test]
+fn absolute_expiries_are_converted_only_until_the_date_can_be_corrected() {
+    let put = |at_ms| {
+        let key = ValueKey::new(b"", b"", b"k").unwrap();
+        [Command::WriteValue(WriteValue::new(key, ValueOperation::Touch, Expiry::AtMs(at_ms)))]
+    };
+    let log_time = log_time_after_step_back();
+    for (can_correct, expected_ms) in [(false, 4 * HOUR_MS), (true, 3 * HOUR_MS)] {
+        assert_eq!(log_time.find_due_command(true, can_correct).is_some(), can_correct);
+        let mut commands = put(3 * HOUR_MS);
+        log_time.convert_expiries(&mut commands);
+        assert_eq!(commands, put(expected_ms));
+    }
+}
+
+#[test]
+fn a_former_leader_keeps_no_leap_whose_entry_was_lost() {
+    let (clock, log_time) = log_time_of_one_node(HOUR_MS);
+    log_time.observe(log_time.stamp());
+    clock.set_unix_ms(3 * HOUR_MS);
+    log_time.stamp();
+    clock.advance(CLOCK_STEADY_MIN);
+    assert_eq!(log_time.find_due_command(true, true), Some(Command::Tick));
+    assert_eq!(log_time.stamp(), 3 * HOUR_MS + 20_000);
+    clock.set_unix_ms(HOUR_MS + 20_000);
+    assert_eq!(log_time.stamp(), HOUR_MS + 20_000);
 }

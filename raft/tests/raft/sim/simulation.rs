@@ -30,6 +30,7 @@ use crate::sim::trace::EventTrace;
 use crate::sim::value_clients::ValueClients;
 
 mod cells;
+mod clock_accidents;
 mod disk_accidents;
 mod disk_replacement;
 mod fault_injection;
@@ -122,6 +123,8 @@ struct Simulation {
     /// The node whose clock was skewed last, and when its peers' readings of the skewed clock
     /// expire.
     last_wrong_clock: Option<(usize, u64)>,
+    /// How far log time may be ahead of the clocks, because most of them were wrong.
+    log_time_lead_ms: u64,
     lost_disk: Option<DiskReplacement>,
     recreated_replicas: Arc<AtomicU64>,
     /// Events since the last step, in order.
@@ -156,6 +159,7 @@ impl Simulation {
             membership_change: None,
             promotion: Arc::default(),
             last_wrong_clock: None,
+            log_time_lead_ms: 0,
             lost_disk: None,
             recreated_replicas: Arc::default(),
             vote_events: Arc::default(),
@@ -275,7 +279,7 @@ impl Simulation {
         let mut clocks: Vec<u64> =
             self.processes.iter().map(|process| process.clock.unix_ms()).collect();
         clocks.sort_unstable();
-        let median_ms = clocks[clocks.len() / 2];
+        let median_ms = clocks[clocks.len() / 2] + self.log_time_lead_ms;
         for process in &self.processes {
             self.observer.check(process, &self.groups, median_ms, with_state)?;
         }

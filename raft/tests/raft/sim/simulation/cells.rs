@@ -2,6 +2,7 @@
 //! while faults are injected and clients use mailboxes and values.
 
 mod accidents;
+mod clocks;
 mod probes;
 
 use std::collections::BTreeSet;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use switchboard_api::v1::{self, ItemStatus};
 use switchboard_engine::{
-    ShardRange, ValueInfo,
+    Command, ShardRange, ValueInfo,
     limits::{VALUE_BUCKETS, VALUE_PAGE_MAX},
 };
 use switchboard_raft::{Group, shard_of};
@@ -111,11 +111,19 @@ impl Values {
         request: v1::ScanShardRequest,
     ) -> Result<v1::ScanShardResponse, Status> {
         let is_splitting = self.replicas.active_split().is_some();
-        self.replicas
-            .read_shard_on_leader(request.shard, move |group, range| {
-                scan_replica(group, range, is_splitting, request)
-            })
-            .await?
+        let (shard, can_write) = (request.shard, !self.replicas.is_disk_almost_full());
+        let scan = move |group: &Group, range| {
+            let (response, hides_expired) = scan_replica(group, range, is_splitting, request)?;
+            let tick = (hides_expired && can_write).then(|| group.propose(vec![Command::Tick]));
+            Ok::<_, Status>((response, tick))
+        };
+        let (response, tick) = self.replicas.read_shard_on_leader(shard, scan).await??;
+        if let Some(tick) = tick {
+            // The log must pass the expiry first, so that no slower clock brings the value back.
+            let tick = tick.map_err(|_| errors::no_leader_of_value())?;
+            tick.await.map_err(|_| errors::no_leader_of_value())?;
+        }
+        Ok(response)
     }
 }
 
@@ -126,12 +134,13 @@ fn shorten(page: &mut v1::ScanValuesResponse, len: usize) {
     }
 }
 
+/// Also returns whether it has left out a value whose expiry the log has not passed yet.
 fn scan_replica(
     group: &Group,
     range: ShardRange,
     is_splitting: bool,
     request: v1::ScanShardRequest,
-) -> Result<v1::ScanShardResponse, Status> {
+) -> Result<(v1::ScanShardResponse, bool), Status> {
     if request.shards != range.shards() {
         return Err(errors::shard_was_split());
     }
@@ -148,12 +157,15 @@ fn scan_replica(
     };
     let next_bucket = request.bucket.unwrap_or(0);
     let mut response = v1::ScanShardResponse { count, next_bucket, ..Default::default() };
+    let (logged_ms, mut hides_expired) = (shard.log_time_ms(), false);
     while response.values.len() < limit && (response.next_bucket as usize) < VALUE_BUCKETS {
         let (after, bucket) = (after.take(), response.next_bucket as usize);
         let page = match request.bucket {
             Some(_) => shard.scan_value_bucket(bucket, &prefix, after.as_ref(), VALUE_PAGE_MAX),
             None => shard.scan_values(&prefix, after.as_ref(), limit),
         };
+        hides_expired |=
+            page.values.iter().any(|it| is_expired(it, now_ms) && !is_expired(it, logged_ms));
         let live = page.values.iter().filter(is_in_range).filter(|it| !is_expired(it, now_ms));
         response.values.extend(live.map(|it| describe_with_key(it, now_ms)));
         let last = page.values.last().filter(|_| page.more);
@@ -163,5 +175,5 @@ fn scan_replica(
         }
         response.next_bucket += 1;
     }
-    Ok(response)
+    Ok((response, hides_expired))
 }
