@@ -147,7 +147,7 @@ mod tests {
     fn the_bytes_of_a_correction_stay() {
         let mut builder = crate::EntryBuilder::with_capacity(1, 0);
         builder.push(&crate::Command::CorrectDate(CorrectDate { offset_ms: -2 })).unwrap();
-        assert!(builder.finish().ends_with(&[1, 0, 5, 254, 255, 255, 255, 255, 255, 255]));
+        assert!(builder.finish().ends_with(&[1, 0, 5, 254, 255, 255, 255, 255, 255, 255, 255]));
     }
 
     #[test]
