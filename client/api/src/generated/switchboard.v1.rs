@@ -3990,6 +3990,9 @@ pub struct BackupRequest {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupResponse {
+    /// Beside an `end`, if not empty: why the backup, though whole, may lose the files that it refers to.
+    #[prost(string, tag = "5")]
+    pub warning: ::prost::alloc::string::String,
     #[prost(oneof = "backup_response::Content", tags = "1, 2, 3, 4")]
     pub content: ::core::option::Option<backup_response::Content>,
 }
@@ -4022,13 +4025,10 @@ pub mod backup_response {
         #[prost(uint32, tag = "4")]
         pub generation: u32,
     }
-    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
     pub struct PartEnd {
         #[prost(uint64, tag = "1")]
         pub bytes: u64,
-        /// If not empty: why the backup, though whole, may lose the files that it refers to.
-        #[prost(string, tag = "2")]
-        pub warning: ::prost::alloc::string::String,
     }
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Content {

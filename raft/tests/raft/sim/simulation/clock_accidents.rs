@@ -83,8 +83,11 @@ impl Simulation {
                 Some(fault @ SimFault::Crash { .. }) if has_crashes => self.inject(fault),
                 _ => {}
             }
-            if self.random.one_in(2_000) {
-                self.propose(SHARD, put_command("any", Expiry::Never));
+            if self.random.one_in(2_000)
+                && let Some(leader) =
+                    self.leader_index(SHARD).and_then(|it| self.replica(it, SHARD))
+            {
+                drop(leader.propose(vec![put_command("any", Expiry::Never)]));
             }
             self.step(false)?;
         }

@@ -181,12 +181,8 @@ impl Simulation {
 
     fn write_large_value(&self, operation: ValueOperation) {
         let write = WriteValue::new(large_key(), operation, Expiry::Never);
-        self.propose(SHARD, Command::WriteValue(write));
-    }
-
-    pub(super) fn propose(&self, group: GroupId, command: Command) {
-        if let Some(leader) = self.leader_index(group).and_then(|node| self.replica(node, group)) {
-            drop(leader.propose(vec![command]));
+        if let Some(leader) = self.leader_index(SHARD).and_then(|node| self.replica(node, SHARD)) {
+            drop(leader.propose(vec![Command::WriteValue(write)]));
         }
     }
 }
