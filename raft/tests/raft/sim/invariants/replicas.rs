@@ -74,7 +74,9 @@ impl StateMachineSafety {
         let first = (*checked).min(upto.index);
         *checked = upto.index;
         let applied_terms = self.applied_terms.entry(group).or_default();
-        for index in first..=upto.index {
+        // A restored log begins at an index from the date, which is too high to count up to.
+        let purged = replica.node.log().group_state(group).purged.map_or(0, |at| at.index);
+        for index in first.max(purged)..=upto.index {
             // Skip entries that are purged or came with a snapshot. Other replicas had them in
             // their logs.
             let Some(at) = replica.log_id_at(index) else { continue };
