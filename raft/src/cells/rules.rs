@@ -235,7 +235,8 @@ pub(super) fn merge_cells(map: &mut CellMap, theirs: &CellMap) {
                 }
             }
         } else if is_own {
-            // Two restores can have one generation. A replaced cluster may know only the earlier one.
+            // Two restores of this cell can have the same generation. A sender that was itself
+            // replaced may name the earlier restore, so its report does not break the tie.
             let is_newer = told.generation() > known.generation()
                 || (told.generation() == known.generation() && !is_replaced);
             if is_active && known.cluster_id != told.cluster_id && is_newer {

@@ -31,7 +31,7 @@ pub(crate) struct LogTime {
     members: Mutex<BTreeSet<NodeId>>,
     /// The lock is held only to compute a stamp.
     state: Mutex<LogTimeState>,
-    /// The correction of the date that is due, while the group's format has no command for it.
+    /// How far the date needs to be corrected, in a format that cannot log a correction.
     unlogged_offset_ms: AtomicI64,
 }
 
@@ -64,7 +64,8 @@ impl LogTime {
     }
 
     /// Returns the command that a leader has to propose so that log time and date follow the clock.
-    /// Without `can_correct`, [`Self::convert_expiries`] makes up for a correction.
+    /// `can_correct` is false in a format that cannot log a correction of the date. Then
+    /// [`Self::convert_expiries`] applies the correction to each new expiry instead.
     pub(crate) fn find_due_command(&self, is_leader: bool, can_correct: bool) -> Option<Command> {
         let is_certain = self.median().is_some_and(|it| it.is_certain);
         let reading = self.advance(is_leader, is_certain);

@@ -193,8 +193,8 @@ pub(super) fn read_plain_len(file: &dyn FileHandle, size: u64) -> Option<u32> {
     (last_block.after(len_at(0)?, len_at(4)?) == end).then_some(end.plain_offset)
 }
 
-/// Whether a file of `size` bytes is as long as it was written. The index and the heads of the blocks
-/// each show that, so one flipped bit does not look like a cut.
+/// Whether a file of `size` bytes still has its original length. Both the index and the chain of
+/// block heads give that length. One of them is enough, so a flipped bit is not taken for a cut.
 pub(super) fn has_whole_length(file: &dyn FileHandle, size: u64) -> bool {
     let (head_bytes, entry_bytes) = (BLOCK_HEAD_BYTES as u64, INDEX_ENTRY_BYTES as u64);
     let entry_at = |offset| read_array(file, offset).map(IndexEntry::decode);

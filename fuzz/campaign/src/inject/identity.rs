@@ -21,7 +21,7 @@ impl ServerFaultInjector<'_> {
         StoreDisk(host).remove()?;
         StoreDisk(host).create()?;
         self.servers.start_with_flags(host, &["--single"])?;
-        // The node announces its addresses when it has decided.
+        // The node prints its addresses only after it has decided whether to found a cluster.
         self.servers.wait_listening(host)?;
         let list = format!("shard list --store {}", host.address());
         let has_cluster = self.servers.run(self.servers.release(host), &list).is_ok();

@@ -17,7 +17,7 @@ use crate::testbed::ServerRelease;
 /// Holds all files of this fault, and is removed at its end.
 const RESTORES_DIR: &str = "restores";
 const STORAGE_DIR: &str = "restores/storage";
-/// The first two restores are of the first backup, so one of them always goes back.
+/// The first two restores use the oldest backup, so each run returns to an older state.
 const RESTORES: usize = 3;
 const BACKUP_DAYS: u32 = 7;
 

@@ -47,7 +47,7 @@ impl Simulation {
         if is_at_boot {
             self.inject(SimFault::Blackout);
         }
-        // Half of the mistakes last long enough for the store to follow them.
+        // The store follows a clock that is steady for 20 s, so it follows only the longer error.
         let wrong_ms = [2_000, 24_000][self.random.below(2) as usize];
         self.run_with_elections(wrong_ms, is_at_boot)?;
         self.put(SHARD, "any", Expiry::Never)?;

@@ -18,7 +18,7 @@ const CLAIM_IGNORED: PlantedBug = PlantedBug("claim-ignored");
 /// Who calls this node's address, and means an earlier node that had it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AddressClaim {
-    /// A node that counts this one as a member. Its cluster still exists, so this claim comes first.
+    /// A node whose cluster has a member at this address. This claim outranks [`Self::OtherCell`].
     Member,
     /// A node of another cell.
     OtherCell,

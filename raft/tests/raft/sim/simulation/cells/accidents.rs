@@ -113,7 +113,7 @@ impl AccidentRun {
         Ok(())
     }
 
-    /// All users can write, and have lost nothing that is not excused.
+    /// Checks that all users can write, and have lost only data that an accident may destroy.
     fn check_writes(&mut self) -> CheckResult {
         let since_ms = self.sim.now_ms();
         self.wait_until("all users can write", |it| {
