@@ -17,6 +17,13 @@ pub trait Clock: Send + Sync + fmt::Debug {
 
     /// Time since a fixed moment in the past. Never decreases.
     fn monotonic(&self) -> Duration;
+
+    /// True if this is the clock of a machine, which can be set wrong by mistake. The embedded
+    /// store then lets no time pass when the clock steps ahead by more than a week. With the
+    /// default, such a step is passed time, so a test can step past any expiry.
+    fn may_be_set_wrong(&self) -> bool {
+        false
+    }
 }
 
 /// The clocks of the operating system.
@@ -43,6 +50,10 @@ impl Clock for SystemClock {
 
     fn monotonic(&self) -> Duration {
         crate::os::monotonic_time()
+    }
+
+    fn may_be_set_wrong(&self) -> bool {
+        true
     }
 }
 
@@ -75,7 +86,7 @@ impl ManualClock {
     }
 
     /// Sets only the Unix time, as an operator or NTP would. The new time may be lower than the old
-    /// time.
+    /// time. In an embedded store, a step ahead is passed time, unless it undoes a step back.
     pub fn set_unix_ms(&self, unix_ms: u64) {
         self.unix_ms.store(unix_ms, Ordering::SeqCst);
     }

@@ -100,12 +100,26 @@ pub struct Timekeeper {
     origin_ms: u64,
     /// A received stamp that may be old.
     unconfirmed: Option<ObservedLogTime>,
+    /// The longest step ahead that counts as passed time.
+    leap_ms_max: u64,
 }
 
 impl Timekeeper {
     /// `logged_ms` is the last applied stamp, and 0 for a new group.
     pub fn new(logged_ms: u64) -> Self {
-        Self { logged_ms, last_ms: logged_ms, confirmed: None, origin_ms: 0, unconfirmed: None }
+        Self {
+            logged_ms,
+            last_ms: logged_ms,
+            confirmed: None,
+            origin_ms: 0,
+            unconfirmed: None,
+            leap_ms_max: LEAP_FOLLOWED_MS_MAX,
+        }
+    }
+
+    /// Lets a step ahead by more than a week count as passed time too.
+    pub(crate) fn follow_every_leap(&mut self) {
+        self.leap_ms_max = u64::MAX;
     }
 
     /// Whether log time can advance without a clock.
@@ -192,7 +206,7 @@ impl Timekeeper {
         if calendar.is_foreign {
             return (self.has_pace() || leap_ms > MOVE_PAUSE_MS_MAX).then_some(whole_ms);
         }
-        if self.has_pace() && leap_ms > LEAP_FOLLOWED_MS_MAX {
+        if self.has_pace() && leap_ms > self.leap_ms_max {
             return Some(whole_ms);
         }
         // After a start, a leap is the time for which the store was closed. Only a very large step

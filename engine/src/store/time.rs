@@ -28,12 +28,15 @@ pub(super) struct StoreTime {
 impl StoreTime {
     pub(super) fn new(clock: Arc<dyn Clock>, shard: Arc<Shard>) -> Self {
         let floor_ms = shard.log_time_ms();
-        let (keeper, checked_unix_ms) = (Mutex::new(Timekeeper::new(floor_ms)), u64::MAX.into());
+        let mut keeper = Timekeeper::new(floor_ms);
+        if !clock.may_be_set_wrong() {
+            keeper.follow_every_leap();
+        }
         Self {
             clock,
             shard,
-            keeper,
-            checked_unix_ms,
+            keeper: Mutex::new(keeper),
+            checked_unix_ms: u64::MAX.into(),
             log_time_ms: floor_ms.into(),
             alarms: 0.into(),
         }

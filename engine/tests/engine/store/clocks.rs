@@ -3,14 +3,37 @@
 use std::{sync::Arc, time::Duration};
 
 use switchboard_engine::{
-    Clock, DeviceId, Expiry, ManualClock, Store,
+    Clock, DeviceId, Expiry, ManualClock, Options, Store, SystemClock,
     fs::sim::{Random, SimFiles},
 };
 
-use super::{START_MS, message, open};
+use super::{START_MS, message, options};
 
 const DAY_MS: u64 = 24 * 3_600_000;
 const MINUTE: Duration = Duration::from_secs(60);
+
+/// A clock that the store trusts as much as the system's.
+#[derive(Debug)]
+struct MachineClock(Arc<ManualClock>);
+
+impl Clock for MachineClock {
+    fn unix_ms(&self) -> u64 {
+        self.0.unix_ms()
+    }
+
+    fn monotonic(&self) -> Duration {
+        self.0.monotonic()
+    }
+
+    fn may_be_set_wrong(&self) -> bool {
+        SystemClock.may_be_set_wrong()
+    }
+}
+
+fn open(files: &SimFiles, clock: &Arc<ManualClock>) -> Store {
+    let machine = Arc::new(MachineClock(clock.clone()));
+    Store::open("/store", Options { clock: machine, ..options(files, clock) }).unwrap()
+}
 
 fn start() -> (SimFiles, Arc<ManualClock>, Store) {
     let (files, clock) = (SimFiles::new(1), Arc::new(ManualClock::at_unix_ms(START_MS)));
@@ -49,6 +72,25 @@ fn a_clock_that_was_a_year_ahead_for_one_write_harms_no_lifetime() {
     let store = open(&files, &clock);
     assert_new_lifetimes_are_right(&store, &clock);
     assert!(has(&store, "older"));
+}
+
+#[test]
+fn a_test_clock_that_is_stepped_past_an_expiry_ends_values_and_messages() {
+    // A step back before it changes nothing.
+    for back_ms in [0, DAY_MS] {
+        let (files, clock) = (SimFiles::new(1), Arc::new(ManualClock::at_unix_ms(START_MS)));
+        let (store, bob) = (super::open(&files, &clock), DeviceId::new("bob", 1));
+        store.put("k", "v", Duration::from_millis(30 * DAY_MS)).unwrap();
+        store.enqueue(&[message(1, &bob, b"hello")]).unwrap();
+        clock.set_unix_ms(START_MS - back_ms);
+        assert!(has(&store, "k"));
+        for (days, is_kept) in [(29, true), (31, false)] {
+            clock.set_unix_ms(START_MS + days * DAY_MS);
+            assert_eq!(store.fetch(&bob, 0, 1).unwrap().messages.len(), usize::from(is_kept));
+            assert_eq!(has(&store, "k"), is_kept);
+        }
+        assert_new_lifetimes_are_right(&store, &clock);
+    }
 }
 
 /// A release leaves the same state: a log time in the future, and no correction.
