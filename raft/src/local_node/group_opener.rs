@@ -9,8 +9,9 @@ use tokio::sync::watch;
 
 use super::{GroupTable, LocalNode};
 use crate::error::NodeOpenError;
+use crate::group::Group;
+use crate::group::lifecycle::GroupParts;
 use crate::group::new_replica::NewReplicaMark;
-use crate::group::{Group, GroupParts};
 use crate::openraft::snapshot::SnapshotDir;
 use crate::propose::admission::DiskAdmission;
 use crate::propose::queue::QueueBounds;

@@ -1,0 +1,165 @@
+//! Starts a replica from its parts, and stops it.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use futures::{FutureExt, future::BoxFuture};
+use openraft::Raft;
+use openraft::async_runtime::WatchReceiver;
+use parking_lot::Mutex;
+use switchboard_engine::log::Log;
+use switchboard_engine::{GroupId, Shard};
+use tokio::runtime::Handle;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::Group;
+use super::new_replica::NewReplicaMark;
+use crate::disk_history::DiskHistory;
+use crate::error::GroupOpenError;
+use crate::openraft::GroupRaft;
+use crate::openraft::apply_notifier::ApplyNotifier;
+use crate::openraft::config::{VOTE_PAUSE_AFTER_RESTART, raft_config};
+use crate::openraft::entry_sink::RaftEntrySink;
+use crate::openraft::log_store::LogStore;
+use crate::openraft::network::{AnnouncedCommit, NetworkFactory, UnsentSnapshots};
+use crate::openraft::snapshot::SnapshotDir;
+use crate::openraft::state_machine::StateMachine;
+use crate::openraft::transport::Transport;
+use crate::propose::admission::DiskAdmission;
+use crate::propose::proposer::Proposer;
+use crate::propose::queue::QueueBounds;
+use crate::read::barrier::{LeaderLease, ReadBarrier};
+use crate::read::staleness::FollowerFreshness;
+use crate::time::clocks::ClusterClocks;
+use crate::time::log_time::LogTime;
+use crate::{NodeId, tasks};
+
+/// The parts from which a group is opened.
+pub(crate) struct GroupParts {
+    pub(crate) id: GroupId,
+    pub(crate) node_id: NodeId,
+    pub(crate) log: Log,
+    pub(crate) shard: Arc<Shard>,
+    pub(crate) new_replica: NewReplicaMark,
+    pub(crate) disk_history: Arc<DiskHistory>,
+    /// Whether the replica may have run before.
+    pub(crate) is_restart: bool,
+    pub(crate) clocks: Arc<ClusterClocks>,
+    pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) snapshots: SnapshotDir,
+    pub(crate) queue_bounds: QueueBounds,
+    pub(crate) admission: Arc<DiskAdmission>,
+    pub(crate) role_changes: watch::Sender<()>,
+}
+
+impl Group {
+    /// Starts the replica with its tasks on `runtime`. From now on it takes part in elections.
+    pub(crate) fn open(
+        parts: GroupParts,
+        runtime: Handle,
+    ) -> BoxFuture<'static, Result<Arc<Self>, GroupOpenError>> {
+        let mut start = Self::start_raft(parts).boxed();
+        Box::pin(poll_fn(move |context| {
+            let _entered = runtime.enter();
+            start.poll_unpin(context)
+        }))
+    }
+
+    async fn start_raft(parts: GroupParts) -> Result<Arc<Self>, GroupOpenError> {
+        let GroupParts { id, node_id, log, shard, clocks, transport, .. } = parts;
+        let GroupParts { snapshots, queue_bounds, admission, new_replica, .. } = parts;
+        let store = LogStore::new(log.clone(), id)
+            .map_err(|source| GroupOpenError::Vote { group: id, source })?;
+        let no_votes_until = (parts.is_restart && store.has_voted())
+            .then(|| Instant::now() + VOTE_PAUSE_AFTER_RESTART);
+        let arrival = clocks.take_arrival(id);
+        let log_time = Arc::new(LogTime::new(clocks, shard.log_time_ms()));
+        log_time.set_calendar(shard.calendar());
+        if let Some(reading) = arrival {
+            log_time.continue_from(reading, shard.log_time_ms());
+        }
+        let last_at_open = log.group_state(id).last;
+        let notifier =
+            Arc::new(ApplyNotifier::new(log_time.clone(), shard.applied(), last_at_open));
+        let machine = StateMachine::new(shard.clone(), notifier.clone(), snapshots);
+        let unsent_snapshots = UnsentSnapshots::default();
+        let announced_commit = AnnouncedCommit::default();
+        let network = NetworkFactory {
+            transport: transport.clone(),
+            node_id,
+            group: id,
+            unsent_snapshots: unsent_snapshots.clone(),
+            announced_commit: announced_commit.clone(),
+            disk_history: parts.disk_history.clone(),
+        };
+        let config = raft_config(format!("group-{id}"))
+            .map_err(|error| GroupOpenError::Config { reason: error.to_string() })?;
+        let raft = Raft::new(node_id, config, network, store, machine)
+            .boxed()
+            .await
+            .map(GroupRaft::new)
+            .map_err(|error| GroupOpenError::Raft { group: id, reason: error.to_string() })?;
+        raft.runtime_config().elect(!new_replica.is_set());
+        tasks::spawn(announce_role_changes(raft.clone(), parts.role_changes));
+        let proposer = Arc::new(Proposer::new(log_time, queue_bounds));
+        let applied = notifier.watch_applied();
+        let sink = RaftEntrySink { raft: raft.clone(), log: log.clone(), group: id, applied };
+        let proposer_task = tasks::spawn(proposer.clone().run(sink));
+        Ok(Arc::new(Self {
+            id,
+            node_id,
+            log,
+            shard,
+            notifier,
+            proposer,
+            proposer_task: Mutex::new(Some(proposer_task)),
+            admission,
+            freshness: FollowerFreshness::default(),
+            new_replica,
+            disk_history: parts.disk_history,
+            transport,
+            unsent_snapshots,
+            membership_lock: tokio::sync::Mutex::default(),
+            lease: LeaderLease::new(announced_commit),
+            lease_barrier: ReadBarrier::by_lease(raft.clone()),
+            read_index_barrier: ReadBarrier::by_read_index(raft.clone()),
+            is_leaving: AtomicBool::new(false),
+            raft,
+            no_votes_until,
+        }))
+    }
+
+    /// Stops the proposer, then the replica. Queued proposals fail.
+    pub(crate) fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.proposer.close();
+            let proposer_task = self.proposer_task.lock().take();
+            if let Err(error) = self.raft.shutdown().await {
+                tracing::error!(group = self.id, %error, "group did not shut down cleanly");
+            }
+            if let Some(task) = proposer_task
+                && let Err(error) = task.await
+            {
+                tracing::error!(group = self.id, %error, "proposer did not shut down cleanly");
+            }
+        })
+    }
+}
+
+/// Announces each change of the role, the leader or the members in `changes`, until the replica
+/// stops.
+async fn announce_role_changes(raft: GroupRaft, changes: watch::Sender<()>) {
+    let mut metrics = raft.server_metrics();
+    loop {
+        // openraft's ticks only begin elections, because `background/heartbeats.rs` sends
+        // heartbeats.
+        let is_leader = metrics.borrow_watched().state == openraft::ServerState::Leader;
+        raft.runtime_config().tick(!is_leader);
+        changes.send_replace(());
+        if metrics.changed().await.is_err() {
+            return;
+        }
+    }
+}

@@ -1,0 +1,97 @@
+//! What a reader asks a replica: how fresh its state is, and when it has applied an entry.
+
+use std::sync::Arc;
+
+use openraft::async_runtime::WatchReceiver;
+use switchboard_engine::{HandOverPhase, LogId};
+use tokio::sync::{broadcast, watch};
+use tokio::time::Instant;
+
+use super::Group;
+use crate::error::{BarrierError, WaitError};
+use crate::limits::HAND_OVER_STALENESS_MS_MAX;
+use crate::openraft::apply_notifier::AppliedEntry;
+use crate::read::barrier::Consistency;
+use crate::read::staleness::Staleness;
+use crate::{planted_bugs, tasks};
+
+impl Group {
+    /// Waits until a read of [`Self::shard`] is as fresh as required, and returns how stale it may
+    /// be. Concurrent calls share one check of leadership.
+    pub async fn barrier(&self, consistency: Consistency) -> Result<Staleness, BarrierError> {
+        match consistency {
+            Consistency::Local => return Ok(self.staleness()),
+            Consistency::Lease if self.has_lease() => {}
+            Consistency::Lease => self.lease_barrier.wait().await?,
+            Consistency::Linearizable => self.read_index_barrier.wait().await?,
+        }
+        Ok(Staleness::fresh(self.shard.applied()))
+    }
+
+    /// Whether a read with [`Consistency::Lease`] can be answered at this moment, without waiting.
+    #[must_use]
+    pub fn has_lease(&self) -> bool {
+        // A seal lets another group write. Only openraft itself knows at once that it is committed.
+        self.lease.allows_read(&self.raft, self.shard.applied())
+            && self.hand_over_phase() != Some(HandOverPhase::Copying)
+    }
+
+    /// False once the group has handed this user or key over. Ask *after* a read.
+    #[must_use]
+    pub fn owns(&self, routing_key: &[u8]) -> bool {
+        self.shard.range().contains(routing_key) || planted_bugs::READ_AFTER_SEAL.is_planted()
+    }
+
+    /// How stale a read of this replica may be at this moment.
+    #[must_use]
+    pub fn staleness(&self) -> Staleness {
+        let applied = self.shard.applied();
+        let follower_age = self.freshness.age(applied.map_or(0, |at| at.index));
+        Staleness::of_replica(&self.raft.metrics().borrow_watched(), applied, follower_age)
+    }
+
+    /// Whether this replica is recent enough to take part in a hand-over.
+    pub(crate) fn is_current(&self) -> bool {
+        let is_recent = self.staleness().ms.is_some_and(|ms| ms <= HAND_OVER_STALENESS_MS_MAX);
+        self.shard().is_initialized() && (is_recent || self.status().voters == [self.node_id()])
+    }
+
+    /// Records the leader's commit index, received at `arrived_at`, for computing staleness.
+    pub(super) fn observe_commit(&self, committed: Option<u64>, arrived_at: Instant) {
+        let applied = self.shard.applied().map_or(0, |at| at.index);
+        self.freshness.observe(committed.unwrap_or(0), applied, arrived_at);
+    }
+
+    /// Waits until the entry at `index` is applied on this node.
+    pub async fn wait_applied(&self, index: u64, deadline: Instant) -> Result<(), WaitError> {
+        let is_reached = |applied: &Option<LogId>| applied.is_some_and(|at| at.index >= index);
+        if is_reached(&self.shard.applied()) {
+            return Ok(());
+        }
+        let mut applied = self.notifier.watch_applied();
+        let reached = async {
+            while !is_reached(&applied.borrow_and_update()) {
+                tasks::changed(&mut applied).await.map_err(|_| WaitError::Stopped)?;
+            }
+            Ok(())
+        };
+        tokio::time::timeout_at(deadline, reached)
+            .await
+            .unwrap_or(Err(WaitError::Timeout { index }))
+    }
+
+    /// Returns a receiver for the log id of the last entry that is applied on this node.
+    #[must_use]
+    pub fn watch_applied(&self) -> watch::Receiver<Option<LogId>> {
+        self.notifier.watch_applied()
+    }
+
+    /// Subscribes to the command entries that this node applies from now on.
+    ///
+    /// A receiver that falls behind by more than [`crate::limits::APPLIED_EVENTS_MAX`] entries gets
+    /// an error that says how many entries it missed.
+    #[must_use]
+    pub fn applied_events(&self) -> broadcast::Receiver<Arc<AppliedEntry>> {
+        self.notifier.subscribe()
+    }
+}

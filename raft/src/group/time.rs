@@ -1,0 +1,59 @@
+//! The time of a group, and the entries with which its leader lets that time pass.
+
+use switchboard_engine::{Command, FORMAT_DATES, MetaState};
+
+use super::Group;
+use crate::time::log_time::LogTime;
+
+impl Group {
+    /// The timestamp that this node would write on an entry now. [`Shard::calendar`] gives its date.
+    #[must_use]
+    pub fn log_time_now_ms(&self) -> u64 {
+        self.log_time().now_ms()
+    }
+
+    /// The group's current date, in Unix milliseconds.
+    #[must_use]
+    pub fn date_now_ms(&self) -> u64 {
+        self.shard.calendar().to_unix_ms(self.log_time_now_ms())
+    }
+
+    /// Like [`Self::log_time_now_ms`], but `None` after a restart, until a majority's clocks are
+    /// known.
+    #[must_use]
+    pub fn known_time_ms(&self) -> Option<u64> {
+        self.log_time().can_stamp().then(|| self.log_time_now_ms())
+    }
+
+    pub(crate) fn log_time(&self) -> &LogTime {
+        &self.notifier.log_time
+    }
+
+    /// Proposes a tick if this replica leads and something in its shard is due to expire. Returns
+    /// whether it did.
+    pub(crate) fn tick_if_due(&self) -> bool {
+        // Only the leader calls `next_due_ms`, because it scans every bucket of the shard.
+        let is_due = || {
+            let due_ms = self.shard.next_due_ms();
+            due_ms.is_some_and(|due_ms| due_ms <= self.log_time_now_ms())
+        };
+        // The reply does not matter: the tick is repeated while anything expired remains.
+        self.is_leader() && is_due() && self.propose(vec![Command::Tick]).is_ok()
+    }
+
+    /// Compares the group's time with the clocks. A leader proposes the entry that is due.
+    pub(crate) fn check_date(&self) {
+        let has_unapplied = self.log.group_state(self.id).last > *self.watch_applied().borrow();
+        if has_unapplied && !self.log_time().is_settled() {
+            return;
+        }
+        // The meta group has its format in the meta state.
+        let format = self.shard.format().max(self.shard.meta(MetaState::format));
+        let due = self.log_time().find_due_command(self.is_leader(), format >= FORMAT_DATES);
+        if let Some(command) = due {
+            tracing::info!(group = self.id, ?command, "following the clocks");
+            // After a failure, the next check finds the command again.
+            drop(self.propose(vec![command]));
+        }
+    }
+}
