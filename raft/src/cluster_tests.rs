@@ -18,6 +18,7 @@ mod disk_replacement;
 mod lease;
 mod membership;
 mod network;
+mod openraft_guards;
 mod replication;
 
 /// Nodes 1, 2, … in one process.

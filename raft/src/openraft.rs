@@ -24,6 +24,7 @@ pub(crate) mod codec;
 pub(crate) mod config;
 pub(crate) mod convert;
 pub(crate) mod entry_sink;
+pub(crate) mod lease_evidence;
 pub(crate) mod log_store;
 pub(crate) mod network;
 pub(crate) mod runtime;

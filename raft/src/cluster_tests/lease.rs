@@ -48,10 +48,10 @@ async fn a_leader_does_not_read_at_once_while_a_follower_may_have_applied_more()
     let leader = cluster.write_to_meta(vec![super::set_node_command(10)]).await;
     let applied = super::applied_index(&leader);
     cluster.wait_until_applied(applied, &cluster.nodes).await;
-    let announced = |node: &crate::Node| node.meta().lease.announced_commit.index();
+    let announced = |node: &crate::Node| node.meta().lease.evidence.announced_commit();
     assert!(cluster.nodes.iter().any(|node| announced(node) >= applied));
 
-    leader.meta().lease.announced_commit.raise(u64::MAX);
+    leader.meta().lease.evidence.announce_commit(u64::MAX);
     assert!(!leader.meta().has_lease());
     cluster.shutdown().await;
 }

@@ -22,8 +22,9 @@ use crate::openraft::GroupRaft;
 use crate::openraft::apply_notifier::ApplyNotifier;
 use crate::openraft::config::{VOTE_PAUSE_AFTER_RESTART, raft_config};
 use crate::openraft::entry_sink::RaftEntrySink;
+use crate::openraft::lease_evidence::LeaseEvidence;
 use crate::openraft::log_store::LogStore;
-use crate::openraft::network::{AnnouncedCommit, NetworkFactory, UnsentSnapshots};
+use crate::openraft::network::{NetworkFactory, UnsentSnapshots};
 use crate::openraft::snapshot::SnapshotDir;
 use crate::openraft::state_machine::StateMachine;
 use crate::openraft::transport::Transport;
@@ -85,13 +86,15 @@ impl Group {
             Arc::new(ApplyNotifier::new(log_time.clone(), shard.applied(), last_at_open));
         let machine = StateMachine::new(shard.clone(), notifier.clone(), snapshots);
         let unsent_snapshots = UnsentSnapshots::default();
-        let announced_commit = AnnouncedCommit::default();
+        let evidence = Arc::new(LeaseEvidence::default());
         let network = NetworkFactory {
             transport: transport.clone(),
             node_id,
             group: id,
             unsent_snapshots: unsent_snapshots.clone(),
-            announced_commit: announced_commit.clone(),
+            log: log.clone(),
+            lease_evidence: evidence.clone(),
+            no_votes_until,
             disk_history: parts.disk_history.clone(),
         };
         let config = raft_config(format!("group-{id}"))
@@ -122,9 +125,9 @@ impl Group {
             transport,
             unsent_snapshots,
             membership_lock: tokio::sync::Mutex::default(),
-            lease: LeaderLease::new(announced_commit),
-            lease_barrier: ReadBarrier::by_lease(raft.clone()),
-            read_index_barrier: ReadBarrier::by_read_index(raft.clone()),
+            lease: LeaderLease::new(evidence.clone()),
+            lease_barrier: ReadBarrier::by_lease(raft.clone(), evidence.clone()),
+            read_index_barrier: ReadBarrier::by_read_index(raft.clone(), evidence),
             is_leaving: AtomicBool::new(false),
             raft,
             no_votes_until,

@@ -12,9 +12,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures::future::BoxFuture;
-use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::{ChangeMembers, Precondition, RaftMetrics, ServerState};
 use tokio::time::{Instant, timeout};
 
 use super::Group;
@@ -24,8 +24,9 @@ use crate::limits::{
     MEMBERSHIP_WAIT_MAX, NEW_REPLICA_WAIT_MAX, TRANSFER_POLL_INTERVAL, TRANSFER_WAIT_MAX,
 };
 use crate::openraft::LatestMembership;
+use crate::openraft::convert::to_engine;
 use crate::openraft::transport::{PeerRequest, PeerResponse};
-use crate::openraft::types::TypeConfig;
+use crate::openraft::types::{CommittedLeaderId, TypeConfig};
 use crate::read::barrier::Consistency;
 use crate::tasks::join_all;
 use crate::{NodeId, planted_bugs};
@@ -274,13 +275,29 @@ impl Group {
             if !members.is_committed {
                 return Err(MembershipError::InProgress);
             }
-            let changed = self.raft().change_membership(change, false);
+            self.wait_for_entry_of_term(members.term).await?;
+            let committed_leader_id = CommittedLeaderId::new(members.term);
+            let in_this_term = [Precondition::CommittedLeaderId { committed_leader_id }];
+            let changed = self.raft().change_membership_if(change, false, in_this_term);
             match timeout(MEMBERSHIP_WAIT_MAX, changed).await {
                 Ok(Ok(_)) => Ok(()),
                 Ok(Err(error)) => Err(to_membership_error(error)),
                 Err(_) => Err(MembershipError::NoQuorum),
             }
         })
+    }
+
+    /// Waits until this leader has committed an entry of its term. Before that, an earlier leader's
+    /// change may still be committed, and the two changes could have majorities without a common node.
+    async fn wait_for_entry_of_term(&self, term: u64) -> Result<(), MembershipError> {
+        let is_decided = |metrics: &RaftMetrics<TypeConfig>| {
+            metrics.state != ServerState::Leader
+                || metrics.last_applied.is_some_and(|at| to_engine(&at).term >= term)
+        };
+        let decided = self.raft().wait_until("entry of the term", MEMBERSHIP_WAIT_MAX, &is_decided);
+        decided.await.map_err(|_| MembershipError::NoQuorum)?;
+        let has_entry = self.shard().applied().is_some_and(|at| at.term >= term);
+        has_entry.then_some(()).ok_or_else(|| MembershipError::NotLeader { leader: self.leader() })
     }
 
     async fn read_members(&self) -> Result<LatestMembership, MembershipError> {
@@ -300,6 +317,9 @@ fn to_membership_error(
         RaftError::APIError(ClientWriteError::ChangeMembershipError(
             ChangeMembershipError::InProgress(_),
         )) => MembershipError::InProgress,
+        RaftError::APIError(ClientWriteError::PreconditionFailed(_)) => {
+            MembershipError::NotLeader { leader: None }
+        }
         RaftError::APIError(other) => MembershipError::Refused { reason: other.to_string() },
     }
 }

@@ -6,10 +6,9 @@
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, FutureExt, ready};
 use futures::stream::{BoxStream, Stream, StreamExt};
 use openraft::errors::{
     NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable,
@@ -23,11 +22,15 @@ use openraft::{ErrorSubject, ErrorVerb, OptionalSend, ToStorageResult};
 use parking_lot::Mutex;
 use switchboard_engine::GroupId;
 use switchboard_engine::fs::lacks_descriptors;
+use switchboard_engine::log::Log;
+use tokio::time::Instant;
 
 use super::append_coalescing::{AppendMessage, CoalescedAppends};
+use super::convert::to_engine;
+use super::lease_evidence::LeaseEvidence;
 use super::snapshot::{RaftSnapshot, SnapshotData, SnapshotFile};
 use super::transport::{PeerRequest, PeerResponse, Transport, TransportError};
-use super::types::{RaftVote, SnapshotMeta, TypeConfig};
+use super::types::{RaftVote, SnapshotMeta, TypeConfig, vote_parts};
 use crate::NodeId;
 use crate::disk_history::DiskHistory;
 use crate::limits::APPENDS_IN_FLIGHT_MAX;
@@ -40,23 +43,11 @@ pub(crate) struct NetworkFactory {
     pub(crate) node_id: NodeId,
     pub(crate) group: GroupId,
     pub(crate) unsent_snapshots: UnsentSnapshots,
-    pub(crate) announced_commit: AnnouncedCommit,
+    pub(crate) log: Log,
+    pub(crate) lease_evidence: Arc<LeaseEvidence>,
     pub(crate) disk_history: Arc<DiskHistory>,
-}
-
-/// The highest commit index that a replica has sent to a peer. The index is raised before the
-/// message leaves, so no follower has applied a later entry of this leader.
-#[derive(Clone, Default)]
-pub(crate) struct AnnouncedCommit(Arc<AtomicU64>);
-
-impl AnnouncedCommit {
-    pub(crate) fn index(&self) -> u64 {
-        self.0.load(Ordering::SeqCst)
-    }
-
-    pub(crate) fn raise(&self, index: u64) {
-        self.0.fetch_max(index, Ordering::SeqCst);
-    }
+    /// The end of the pause after a restart, in which this replica votes for no candidate.
+    pub(crate) no_votes_until: Option<Instant>,
 }
 
 /// Snapshot files whose transfer failed, by receiver. The next transfer resumes them.
@@ -103,15 +94,36 @@ impl PeerNetwork {
         &self,
         append: AppendEntriesRequest<TypeConfig>,
         option: &RPCOption,
-    ) -> BoxFuture<'static, Result<PeerResponse, TransportError>> {
+    ) -> impl Future<Output = Result<PeerResponse, TransportError>> + Send + use<'_> {
+        let evidence = &self.factory.lease_evidence;
         if let Some(committed) = &append.leader_commit {
-            self.factory.announced_commit.raise(committed.index);
+            evidence.announce_commit(committed.index);
         }
-        if self.is_for_heartbeats {
+        let (term, sent_at) = (vote_parts(&append.vote).0, Instant::now());
+        let response = if self.is_for_heartbeats {
             self.call(PeerRequest::Heartbeat(append), Some(option.hard_ttl()))
         } else {
             self.call(PeerRequest::Append(append), None)
-        }
+        };
+        response.inspect(move |response| match response {
+            Ok(PeerResponse::Append(AppendEntriesResponse::HigherVote(_))) | Err(_) => {}
+            Ok(_) => evidence.note_answer(self.target, term, sent_at),
+        })
+    }
+
+    /// Ends a stream of appends once the entries that it needs next are purged. openraft then has
+    /// another plan for the peer, but would go on reading for the old one.
+    fn end_at_purged_entries<S: Stream<Item = AppendEntriesRequest<TypeConfig>>>(
+        &self,
+        appends: S,
+    ) -> impl Stream<Item = S::Item> + use<S> {
+        let (log, group) = (self.factory.log.clone(), self.factory.group);
+        // The first such append is sent, because it may be a notice of a commit.
+        appends.scan(false, move |has_ended, append| {
+            let is_last = append.entries.is_empty()
+                && append.prev_log_id.as_ref().map(to_engine) < log.group_state(group).purged;
+            ready((!std::mem::replace(has_ended, is_last)).then_some(append))
+        })
     }
 
     fn to_rpc_error(&self, error: TransportError, action: RPCTypes, timeout: Duration) -> RpcError {
@@ -152,8 +164,12 @@ impl PeerNetwork {
         request: PeerRequest,
         option: &RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        // A candidate votes for itself, so its disk must be checked like that of any voter.
-        let response = match self.factory.disk_history.admits(self.target) {
+        // A candidate votes for itself, so the rules for any voter apply: its disk must be checked,
+        // and its pause after a restart must be over.
+        let is_transfer = matches!(&request, PeerRequest::Vote(it) if it.leadership_transfer);
+        let is_paused = self.factory.no_votes_until.is_some_and(|end| Instant::now() < end);
+        let may_vote = self.factory.disk_history.admits(self.target) && (is_transfer || !is_paused);
+        let response = match may_vote {
             true => self.call(request, Some(option.hard_ttl())).await,
             false => Err(TransportError::Unreachable(self.target)),
         };
@@ -198,24 +214,27 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let this = &*self;
-        let responses = CoalescedAppends::new(input, self.factory.group)
-            .map(move |rpc| {
-                let prev = rpc.prev_log_id;
-                let last = rpc.entries.last().map(|entry| entry.log_id).or(prev);
-                // Call `append` here, not inside the future below: requests arrive in the order of
-                // the calls, and the futures may be polled in any order.
-                let response = this.send_append(rpc, &option);
-                let timeout = option.hard_ttl();
-                async move {
-                    match response.await {
-                        Ok(PeerResponse::Append(response)) => {
-                            Ok(response.into_stream_result(prev, last))
+        let responses =
+            CoalescedAppends::new(self.end_at_purged_entries(input), self.factory.group)
+                .map(move |rpc| {
+                    let prev = rpc.prev_log_id;
+                    let last = rpc.entries.last().map(|entry| entry.log_id).or(prev);
+                    // Call `append` here, not inside the future below: requests arrive in the order of
+                    // the calls, and the futures may be polled in any order.
+                    let response = this.send_append(rpc, &option);
+                    let timeout = option.hard_ttl();
+                    async move {
+                        match response.await {
+                            Ok(PeerResponse::Append(response)) => {
+                                Ok(response.into_stream_result(prev, last))
+                            }
+                            other => {
+                                Err(this.to_call_error(other, RPCTypes::AppendEntries, timeout))
+                            }
                         }
-                        other => Err(this.to_call_error(other, RPCTypes::AppendEntries, timeout)),
                     }
-                }
-            })
-            .buffered(APPENDS_IN_FLIGHT_MAX);
+                })
+                .buffered(APPENDS_IN_FLIGHT_MAX);
         Box::pin(async move { Ok(responses.boxed()) })
     }
 
