@@ -1,9 +1,4 @@
-//! Requests between the nodes of different cells.
-//!
-//! ```text
-//! request    version 1 | is forwarded u8 | kind u8 | fields, as in `CellRequest::encode`
-//! response   0 | body; or 1 (try again), 2 (busy) or 3 (refused) | message in UTF-8
-//! ```
+//! Requests between the nodes of different cells. `docs/file-format.md` has their byte tables.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use switchboard_engine::codec::{ByteReader, put_bytes_with_u16_len, put_count, put_strings};
@@ -237,7 +232,7 @@ impl CellRequest {
                     CopyPart::Snapshot(offset) => (5, Some(offset)),
                     CopyPart::Hash => (6, None),
                     CopyPart::Entries(after) => (7, Some(after)),
-                    CopyPart::Time => (64, None),
+                    CopyPart::Time => (11, None),
                 };
                 out.put_u8(kind);
                 out.put_u32_le(*successor);
@@ -270,7 +265,7 @@ impl CellRequest {
             8 => Self::Leave(reader.array()?),
             9 => Self::CheckConfirmed(reader.array()?),
             10 => Self::CreateReplicas(reader.array()?, reader.list(4, ByteReader::u32)?),
-            64 => Self::Copy(reader.u32()?, CopyPart::Time),
+            11 => Self::Copy(reader.u32()?, CopyPart::Time),
             tag => return Err(DecodeError::Tag { what: "request of a cell", tag, at }),
         };
         reader.expect_end().map(|()| (request, is_forwarded))
@@ -294,5 +289,38 @@ pub(crate) fn decode_response(bytes: &Bytes) -> Result<Bytes, CellError> {
         Some(1) => Err(CellError::Unavailable(message())),
         Some(2) => Err(CellError::Busy(message())),
         _ => Err(CellError::Refused(message())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_bytes_of_requests_stay_and_other_lengths_are_refused() {
+        let (id, group, offset) = ([9; 16], &[2, 1, 0, 0][..], &[3, 0, 0, 0, 0, 0, 0, 0][..]);
+        let remove = CellChange::Remove { names: vec!["b".into()], force: true };
+        let removal = [2, 7, 1, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 1, 0, b'b', 4, 0, 0, 0];
+        let golden: [(CellRequest, &[&[u8]]); 11] = [
+            (CellRequest::Report(None), &[&[1, 0]]),
+            (CellRequest::Change(remove, 4), &[&removal]),
+            (CellRequest::CheckEmpty, &[&[3]]),
+            (CellRequest::Inventory, &[&[4]]),
+            (CellRequest::Copy(258, CopyPart::Snapshot(3)), &[&[5], group, offset]),
+            (CellRequest::Copy(258, CopyPart::Hash), &[&[6], group]),
+            (CellRequest::Copy(258, CopyPart::Entries(3)), &[&[7], group, offset]),
+            (CellRequest::Leave(id), &[&[8], &id]),
+            (CellRequest::CheckConfirmed(id), &[&[9], &id]),
+            (CellRequest::CreateReplicas(id, vec![258]), &[&[10], &id, &[1, 0, 0, 0], group]),
+            (CellRequest::Copy(258, CopyPart::Time), &[&[11], group]),
+        ];
+        for (request, fields) in golden {
+            let bytes = Bytes::from([&[1, 1][..], &fields.concat()].concat());
+            assert_eq!(request.encode(true), bytes, "{request:?}");
+            let (decoded, is_forwarded) = CellRequest::decode(bytes.clone()).unwrap();
+            assert_eq!(decoded.encode(is_forwarded), bytes);
+            assert!((0..bytes.len()).all(|len| CellRequest::decode(bytes.slice(..len)).is_err()));
+            assert!(CellRequest::decode([&bytes[..], &[0]].concat().into()).is_err());
+        }
     }
 }
