@@ -213,6 +213,9 @@ pub const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause between two attempts to connect. It is short, because requests wait for a node that
 /// restarts.
 pub const PEER_DIAL_PAUSE: Duration = Duration::from_millis(100);
+/// After a node is added, its peers may refuse it until they have learned of it. So many of these
+/// refusals in a row, which take 3 s, raise no alarm.
+pub(crate) const UNANNOUNCED_REFUSALS_MAX: u64 = 30;
 /// A cluster that has not called for this time no longer claims the address of a node.
 pub(crate) const ADDRESS_CLAIM_AGE_MAX: Duration = Duration::from_secs(5);
 /// Interval of pings on an idle connection to another node.

@@ -3,13 +3,15 @@
 use std::path::Path;
 
 use switchboard_api::v1;
+use switchboard_engine::{FORMAT_DISK_HISTORY, Formats};
 use switchboard_store::{Environment, StoreConfig, StoreStartError};
+use tonic::Code;
 
 use crate::{
     cells,
     cluster::{TestStores, fetch_message_ids, restart, send},
-    harness::{TestStore, address, member_config, start_configured},
-    retries::{DEADLINE, wait_until},
+    harness::{TestStore, address, assert_error, member_config, start_configured},
+    retries::{DEADLINE, retry_unavailable, wait_until},
 };
 
 /// Stops the node at this position, and returns the configuration that starts it again.
@@ -169,5 +171,44 @@ async fn a_cluster_is_told_new_addresses_while_one_node_is_down() {
     let ready = nodes.stores[0].server.ready();
     tokio::time::timeout(DEADLINE, ready).await.expect("the node is ready");
     assert_eq!(fetch_message_ids(&mut nodes.stores[0], "bob").await, [1]);
+    nodes.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn nodes_of_an_older_release_are_not_told_new_addresses() {
+    let older = Formats { newest: FORMAT_DISK_HISTORY - 1, ..Formats::OF_THIS_BUILD };
+    let mut nodes = TestStores::start_with_formats([Formats::OF_THIS_BUILD, older, older]).await;
+    let port = address(&nodes.stores[1].server, "store-grpc").port();
+    let peers = vec![v1::NodeInfo { node_id: 2, address: format!("localhost:{port}") }];
+    let refused = nodes.stores[0].cluster.init_cluster(v1::InitClusterRequest { peers, shards: 0 });
+    assert_error(&refused.await.unwrap_err(), Code::FailedPrecondition, "FORMAT_NOT_READ", false);
+    let map = nodes.stores[0].cluster.shard_map(v1::ShardMapRequest {}).await.unwrap().into_inner();
+    assert!(map.nodes.iter().all(|node| !node.address.starts_with("localhost")), "{map:?}");
+    nodes.shutdown().await;
+}
+
+/// The new node 4 leads nothing, so it has no entries to send when it is accepted.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_alarm_of_a_refusal_ends_when_the_node_is_accepted() {
+    let mut nodes = TestStores::start().await;
+    let (dir, empty) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let mut new = start_configured(member_config(dir.path(), 4)).await.unwrap();
+    let address = address(&new.server, "store-grpc").to_string();
+    let node = Some(v1::NodeInfo { node_id: 4, address });
+    let add = v1::AddNodeRequest { node, ..Default::default() };
+    retry_unavailable(async || nodes.stores[0].cluster.add_node(add.clone()).await).await;
+    let mut is_refused = async || {
+        let alarms = new.cluster.status(v1::StatusRequest {}).await.unwrap().into_inner().alarms;
+        alarms.iter().any(|it| it.contains("node 2 refuses this node"))
+    };
+
+    let second = stop(&mut nodes, 1).await;
+    let wrong = StoreConfig { data: empty.path().into(), ..second.clone() };
+    let wrong = start_configured(wrong).await.unwrap();
+    wait_until("an alarm", &mut is_refused).await;
+    wrong.server.shutdown().await;
+    nodes.stores.push(start_configured(second).await.unwrap());
+    wait_until("the end of the alarm", async || !is_refused().await).await;
+    nodes.stores.push(new);
     nodes.shutdown().await;
 }

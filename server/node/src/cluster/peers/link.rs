@@ -47,7 +47,7 @@ pub(super) struct PeerLink {
     refusal: RefusalReason,
 }
 
-/// The peer's reason for refusing this node. It is removed when the peer answers a call. The lock
+/// The peer's reason for refusing this node. It is removed when the peer accepts a stream. The lock
 /// is held for one access.
 type RefusalReason = Arc<Mutex<Option<String>>>;
 
@@ -125,6 +125,7 @@ async fn keep_connected(
             return;
         }
     };
+    let mut early_refusals = 0_u64;
     loop {
         // Each link has its own connection, so that links cannot delay each other.
         let end = match endpoint.connect().await {
@@ -132,22 +133,25 @@ async fn keep_connected(
             Err(error) => Status::unavailable(error.to_string()),
         };
         fail_all(source);
-        // A refusal lasts until an operator acts, so it is logged once and not at every attempt.
-        if end.code() == tonic::Code::FailedPrecondition {
-            let last = refusal.lock().replace(end.message().to_owned());
-            if last.as_deref() != Some(end.message()) {
-                let (address, reason) = (&target.address, end.message());
-                if reason == HandshakeError::NoCluster.to_string() {
-                    // This is normal for a moment, while a node is being added.
-                    tracing::info!(address, "another node has not joined the cluster yet");
-                } else {
-                    tracing::error!(address, reason, "another node refuses this one");
-                }
+        let is_refused = end.code() == tonic::Code::FailedPrecondition;
+        early_refusals =
+            if is_refused && is_unannounced(target, &end) { early_refusals + 1 } else { 0 };
+        if is_refused && !(1..=limits::UNANNOUNCED_REFUSALS_MAX).contains(&early_refusals) {
+            // A refusal lasts until an operator acts, so it is logged once and not at every attempt.
+            let (address, reason) = (&target.address, end.message());
+            if refusal.lock().replace(reason.to_owned()).as_deref() != Some(reason) {
+                tracing::error!(address, reason, "another node refuses this one");
             }
         }
         tracing::debug!(address = target.address, %end, "peer link ended");
         tokio::time::sleep(limits::PEER_DIAL_PAUSE).await;
     }
+}
+
+/// Whether the peer may only have to learn that it, or this node, has just been added.
+fn is_unannounced(target: &PeerTarget, refusal: &Status) -> bool {
+    let not_member = HandshakeError::NotMember { node: target.hello.from_node_id };
+    [not_member, HandshakeError::NoCluster].iter().any(|it| it.to_string() == refusal.message())
 }
 
 /// Opens a stream and passes its answers to the callers. Returns why the stream ended.
@@ -166,11 +170,9 @@ async fn exchange(
     match open_stream(limits::PEER_CONNECT_TIMEOUT, opening).await {
         Ok(responses) => {
             source.with_queue(|queue| queue.is_accepted = true);
-            let receive = |answers| {
-                refusal.lock().take();
-                complete_calls(source, answers);
-            };
-            for_each_response(responses, receive).await
+            // No call may follow: two followers send each other no entries.
+            refusal.lock().take();
+            for_each_response(responses, |answers| complete_calls(source, answers)).await
         }
         Err(status) => status,
     }
