@@ -271,8 +271,7 @@ fn open_resp(listener: TcpListener, config: &StoreConfig) -> Result<RespListener
     Ok(RespListener::new(listener, identity, !is_local || config.credentials.are_set()))
 }
 
-/// Resolves when the log has failed. The log is polled, because the groups notice a failure only
-/// when they append. They do not append while the node is idle or its disk is full.
+/// Resolves with the reason when the node cannot continue.
 async fn wait_for_failure(store: &Arc<StoreNode>, yields_to_claims: bool) -> String {
     tokio::select! {
         failure = store.replicas.raft().wait_for_failure() => failure.to_string(),
@@ -283,6 +282,8 @@ async fn wait_for_failure(store: &Arc<StoreNode>, yields_to_claims: bool) -> Str
     }
 }
 
+/// Resolves when the log has failed. The log is polled, because the groups notice a failure only
+/// when they append. They do not append while the node is idle or its disk is full.
 async fn wait_for_log_failure(node: &Node) {
     while !node.log().stats().closed {
         tokio::time::sleep(limits::LOG_CHECK_INTERVAL).await;

@@ -58,15 +58,15 @@ pub(super) async fn is_claimed_within(store: &StoreNode, wait: Duration) -> bool
     true
 }
 
-/// Resolves when this node must stop serving. `has_founded` is true for a cluster of `single`.
+/// Resolves when this node must stop serving. `yields_to_claims` is true for a cluster of `single`.
 pub(super) async fn wait_for_conflict(
     store: &Arc<StoreNode>,
-    has_founded: bool,
+    yields_to_claims: bool,
 ) -> StoreStartError {
     let node = store.replicas.raft();
     tokio::select! {
         () = node.wait_for_old_disk() => old_disk_error(node),
-        () = wait_for_claim(store), if has_founded => {
+        () = wait_for_claim(store), if yields_to_claims => {
             let (files, data) = (node.options().files.clone(), node.options().data_dir.clone());
             let dir = data.clone();
             let write = move || write_atomic(&*files, &dir, CLAIMED_FILE, &[]);

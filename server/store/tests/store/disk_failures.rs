@@ -10,7 +10,10 @@ use switchboard_api::v1::{self, ItemStatus};
 use switchboard_engine::fs::{FileHandle, FileLock, Files, OpenMode, RealFiles, sim::SimFiles};
 use tonic::{Code, Status};
 
-use crate::harness::{assert_error, assert_status, config, device, message, start_on};
+use crate::{
+    harness::{assert_error, assert_status, config, device, member_config, message, start_on},
+    retries::DEADLINE,
+};
 
 /// A disk whose syncs can be blocked and whose free space can be set.
 #[derive(Clone, Default)]
@@ -164,6 +167,17 @@ async fn requests_above_the_queue_limit_are_refused_with_a_retry_delay() {
         assert!(response.results.iter().all(|result| result.status() == ItemStatus::Ok));
     }
     drop(requests);
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_is_not_ready_yet_stops_when_its_disk_fails() {
+    let (disk, data) = (SimFiles::new(1), Path::new("/data"));
+    let store = start_on(Arc::new(disk.clone()), member_config(data, 1)).await.unwrap();
+    disk.remove(&data.join("0000000000000001.log")).unwrap();
+    let waited = tokio::time::timeout(DEADLINE, store.server.ready_or_refused()).await;
+    let failure = waited.expect("the wait ends").unwrap_err();
+    assert!(failure.reason.contains("log"), "{failure}");
     store.server.shutdown().await;
 }
 

@@ -115,6 +115,25 @@ async fn a_value_that_was_seen_expired_stays_gone_when_the_clock_goes_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_value_that_a_scan_has_left_out_stays_gone_after_a_restart_with_an_earlier_clock() {
+    let (dir, clock) = (tempfile::tempdir().unwrap(), Arc::new(ManualClock::at_unix_ms(1 << 41)));
+    let (store, ttl) = (start_at(dir.path(), clock.clone()).await, Duration::from_secs(60));
+    write_at(&store, ValueWrite::put(ValueRef::new("k"), "v").with_ttl(ttl)).await;
+    let count = async |store: &TestStore| {
+        let mut values = ValueServiceClient::new(store.channel.clone());
+        let scan = async || values.scan(v1::ScanValuesRequest::default()).await;
+        retry_unavailable(scan).await.into_inner().values.len()
+    };
+    assert_eq!(count(&store).await, 1);
+    clock.advance(ttl);
+    assert_eq!(count(&store).await, 0);
+    store.server.shutdown().await;
+    let store = start_at(dir.path(), Arc::new(ManualClock::at_unix_ms(1 << 41))).await;
+    assert_eq!(count(&store).await, 0);
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_back_end_keeps_logins_and_logs_a_user_out_everywhere() {
     let dir = tempfile::tempdir().unwrap();
     let store = start(dir.path()).await;
