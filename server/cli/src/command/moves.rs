@@ -253,17 +253,18 @@ async fn poll_drain(
     let mut initial_replicas = None;
     loop {
         let state = fetch_drain_progress(client, node_id).await;
-        if let Some(DrainProgress { moves, shards, state }) = tolerance.check(state)? {
+        if let Some(drain) = tolerance.check(state)? {
+            let DrainProgress { moves, shards, state } = &drain;
             let initial_replicas = *initial_replicas.get_or_insert(shards.len());
             progress.set_remaining(shards.len(), initial_replicas);
             progress.update(moves.iter().filter(|info| drain_moves.add((*info).into())))?;
-            for planned in drain_moves.take_done(&shards) {
+            for planned in drain_moves.take_done(shards) {
                 progress.end_move(planned, "done")?;
             }
-            if shards.is_empty() {
+            if drain.has_ended() {
                 return Ok(initial_replicas);
             }
-            if state != v1::NodeState::NodeDraining {
+            if !shards.is_empty() && *state != v1::NodeState::NodeDraining {
                 return Err(CommandError::new(format!(
                     "the drain of node {node_id} was cancelled by another command; it still has {} \
                      replicas",
@@ -310,6 +311,13 @@ struct DrainProgress {
     state: v1::NodeState,
 }
 
+impl DrainProgress {
+    /// A replica stops voting before its move ends, and the node can be removed only after that.
+    fn has_ended(&self) -> bool {
+        self.shards.is_empty() && self.moves.is_empty()
+    }
+}
+
 async fn fetch_drain_progress(client: &Client, node_id: u64) -> Result<DrainProgress, Error> {
     let (moves, replicas) = list_moves_and_replicas(client).await?;
     let nodes = client.list_nodes().await?;
@@ -337,6 +345,17 @@ mod tests {
         assert!(PlannedMove { to: 0, ..planned }.is_done(&[2, 3]), "one replica less");
         assert_eq!(planned.to_string(), "shard 3: 1 -> 4");
         assert_eq!(PlannedMove { to: 0, ..planned }.format_nodes(), "1 -> none");
+    }
+
+    #[test]
+    fn a_drain_ends_with_its_last_move_and_not_with_its_last_vote() {
+        let (moves, state) = (vec![v1::MoveInfo::default()], v1::NodeState::NodeDraining);
+        let mut drain = DrainProgress { moves, shards: Vec::new(), state };
+        assert!(!drain.has_ended());
+        drain.moves.clear();
+        assert!(drain.has_ended());
+        drain.shards.push(3);
+        assert!(!drain.has_ended());
     }
 
     #[test]
