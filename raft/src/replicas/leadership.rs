@@ -151,6 +151,9 @@ pub(crate) async fn balance_leaders(
         let desired_leaders = meta.map(|meta| compute_desired_leaders(meta)).unwrap_or_default();
         for (id, to) in plan_transfers(node_id, &statuses, &desired_leaders) {
             let Some(group) = groups.iter().find(|group| group.id() == id) else { continue };
+            if group.log_time().has_open_step() {
+                continue;
+            }
             match group.transfer_leader(to).await {
                 Ok(()) => tracing::info!(group = id, to, "transferred leadership to balance load"),
                 Err(error) => {

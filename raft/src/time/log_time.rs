@@ -172,6 +172,13 @@ impl LogTime {
         self.state.lock().keeper.is_settled()
     }
 
+    /// Whether the clock has made a step that the group has not followed yet. A replica that has
+    /// just started would take that step for downtime, so it should not lead.
+    pub(crate) fn has_open_step(&self) -> bool {
+        let reading = self.read(&self.state.lock()).1;
+        reading.is_doubtful && self.unlogged_offset_ms.load(Ordering::Relaxed) == 0
+    }
+
     /// Sets the group's members.
     pub(crate) fn set_members(&self, members: &[NodeId]) {
         *self.members.lock() = members.iter().copied().collect();

@@ -114,6 +114,24 @@ fn log_time_keeps_its_pace_and_the_date_follows_a_clock_that_stays_behind() {
 }
 
 #[test]
+fn a_step_is_open_until_the_group_has_followed_it() {
+    for can_correct in [false, true] {
+        let (clock, log_time) = log_time_of_one_node(HOUR_MS);
+        log_time.observe(log_time.stamp());
+        assert!(!log_time.has_open_step());
+        clock.set_unix_ms(1_000 * HOUR_MS);
+        assert!(log_time.has_open_step());
+        clock.advance(CLOCK_STEADY_MIN);
+        assert!(log_time.has_open_step());
+        // A correction counts once it is applied. An older format needs no entry.
+        assert_eq!(log_time.find_due_command(true, can_correct).is_some(), can_correct);
+        assert_eq!(log_time.has_open_step(), can_correct);
+        clock.set_unix_ms(HOUR_MS + 20_000);
+        assert!(!log_time.has_open_step());
+    }
+}
+
+#[test]
 fn absolute_expiries_are_converted_only_until_the_date_can_be_corrected() {
     let put = |at_ms| {
         let key = ValueKey::new(b"", b"", b"k").unwrap();
