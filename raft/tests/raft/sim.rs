@@ -31,7 +31,7 @@ mod value_clients;
 
 use counters::RunSummary;
 use faults::FaultMix;
-use simulation::{SimConfig, run};
+use simulation::{SimConfig, run, run_with_trace};
 
 /// Seeds that every `cargo test` runs.
 const DEFAULT_SEEDS: u64 = 3;
@@ -96,10 +96,10 @@ fn every_invariant_holds_under_faults() {
 fn runs_with_the_same_seed_are_identical() {
     let fault_mix = FaultMix::Even;
     let config = SimConfig { seed: 77, fault_ms: 4_000, fault_mix, trust_replaced_disks: false };
-    let (one, two) = (run(config), run(config));
+    let (one, two) = (run_with_trace(config, true), run_with_trace(config, true));
     assert_eq!(one.violation, two.violation);
     assert_eq!(one.counters, two.counters);
     assert_eq!((one.trace.events, one.trace.hash()), (two.trace.events, two.trace.hash()));
-    let other = run(SimConfig { seed: 79, ..config });
+    let other = run_with_trace(SimConfig { seed: 79, ..config }, true);
     assert_ne!(one.trace.hash(), other.trace.hash());
 }

@@ -69,8 +69,13 @@ pub struct RunResult {
 }
 
 pub fn run(config: SimConfig) -> RunResult {
+    run_with_trace(config, false)
+}
+
+pub fn run_with_trace(config: SimConfig, traces_messages: bool) -> RunResult {
     let _guard = switchboard_raft::simulation::enter(config.seed);
     let mut simulation = Simulation::new(config);
+    simulation.traces_messages = traces_messages;
     let violation = simulation.run_phases().err();
     let mut counters = simulation.counters;
     counters.elections = simulation.observer.invariants.election_safety.election_count();
@@ -117,6 +122,8 @@ struct Simulation {
     random: Random,
     /// Whether events are printed: `SWITCHBOARD_SIM_TRACE`.
     prints_events: bool,
+    /// Whether the trace has every message. Formatting them is slow.
+    traces_messages: bool,
     membership_change: Option<MembershipChange>,
     /// A leader, and the learner that it is about to make a voter.
     promotion: Arc<Mutex<Option<(usize, usize)>>>,
@@ -156,6 +163,7 @@ impl Simulation {
             counters: RunCounters::default(),
             random,
             prints_events: std::env::var_os("SWITCHBOARD_SIM_TRACE").is_some(),
+            traces_messages: false,
             membership_change: None,
             promotion: Arc::default(),
             last_wrong_clock: None,
@@ -235,6 +243,8 @@ impl Simulation {
             let process = &self.processes[index];
             if !process.is_up() && process.restart_ms.is_some_and(|restart| restart <= now_ms) {
                 self.trace_event(format_args!("start {index}"));
+                // To cut off a torn frame, a start needs room for a segment.
+                self.processes[index].disk.set_capacity(None);
                 self.processes[index].start();
             }
         }

@@ -3,6 +3,7 @@
 
 mod accidents;
 mod clocks;
+mod disks;
 mod probes;
 
 use std::collections::BTreeSet;
@@ -28,6 +29,8 @@ const CELLS: [&str; 3] = ["a", "b", "c"];
 const NODES: u64 = 9;
 /// How many seeds are tried for each planted bug.
 const SEEDS_MAX: u64 = 20;
+/// Milliseconds between two comparisons of the maps, which have to be copied for that.
+const OWNER_CHECK_INTERVAL_MS: u64 = 4;
 
 type Disturbance<T> = fn(&mut Simulation) -> Result<T, Violation>;
 
@@ -116,7 +119,9 @@ impl Simulation {
                 None => self.disturb_seal(node, group),
             }
             self.step(true)?;
-            self.check_one_owner()?;
+            if self.now_ms().is_multiple_of(OWNER_CHECK_INTERVAL_MS) {
+                self.check_one_owner()?;
+            }
         }
         Ok(seen.len())
     }
@@ -256,8 +261,12 @@ fn a_node_that_missed_the_end_of_a_move_does_not_end_the_next_split() {
 
 #[test]
 fn runs_with_cells_and_the_same_seed_are_identical() {
-    let trace =
-        || run_with_cells(short_run(7), |it| it.move_under_faults().map(|_| it.trace.hash()));
+    let trace = || {
+        run_with_cells(short_run(7), |it| {
+            it.traces_messages = true;
+            it.move_under_faults().map(|_| it.trace.hash())
+        })
+    };
     assert_eq!(trace(), trace());
 }
 

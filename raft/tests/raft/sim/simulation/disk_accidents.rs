@@ -4,6 +4,7 @@
 //! No group may stop, and no damaged directory may open. In the end, each idle node must give the
 //! space of a deleted value back, and keep that value in no file.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use switchboard_engine::fs::{Files, OpenMode, write_atomic};
@@ -29,7 +30,7 @@ const LARGE_INTERVAL_MS: u64 = 50;
 const SHORTAGE_MS: u64 = 4_000;
 
 #[derive(Clone, Copy, Debug)]
-enum Shortage {
+pub(super) enum Shortage {
     Space { free_bytes: u64 },
     Descriptors,
 }
@@ -38,10 +39,7 @@ impl Simulation {
     fn run_disk_phases(&mut self) -> CheckResult {
         self.create_cluster()?;
         self.raise_cluster_format(FORMAT_NEWEST_MARK)?;
-        self.run_until("each log has its mark", |it| {
-            let is_mark = |path: &PathBuf| path.extension().is_some_and(|it| it == "newest");
-            it.processes.iter().all(|process| process.disk.paths().iter().any(is_mark))
-        })?;
+        self.wait_for_marks()?;
         let end_ms = self.now_ms() + self.config.fault_ms;
         while self.now_ms() < end_ms {
             // 100 MiB are less than the reserve.
@@ -57,32 +55,45 @@ impl Simulation {
         check_history(&self.history).map(drop)
     }
 
+    pub(super) fn wait_for_marks(&mut self) -> CheckResult {
+        self.run_until("each log has its mark", |it| {
+            let is_mark = |path: &PathBuf| path.extension().is_some_and(|it| it == "newest");
+            it.processes.iter().all(|process| process.disk.paths().iter().any(is_mark))
+        })
+    }
+
+    pub(super) fn begin_shortage(&mut self, shortage: Shortage, nodes: Range<usize>) {
+        self.trace_event(format_args!("{shortage:?} on {nodes:?}"));
+        for disk in self.processes[nodes].iter().map(|process| &process.disk) {
+            match shortage {
+                Shortage::Space { free_bytes } => disk.set_capacity(Some(disk.used() + free_bytes)),
+                Shortage::Descriptors => disk.set_out_of_descriptors(true),
+            }
+        }
+    }
+
+    /// Ends shortages, slow syncs and planned crashes.
+    pub(super) fn end_faults_of_disks(&self) {
+        for process in &self.processes {
+            *process.sync_ms_max.lock() = NORMAL_SYNC_MS_MAX;
+            process.disk.crash_at(u64::MAX);
+            process.disk.set_capacity(None);
+            process.disk.set_out_of_descriptors(false);
+        }
+    }
+
     /// Hits one node or all. Half of the shortages overlap with the usual faults.
     fn run_with_shortage(&mut self, shortage: Shortage) -> CheckResult {
         let (nodes, start_ms) = (self.node_count(), self.now_ms());
-        let only = self.random.one_in(2).then(|| self.random.below(nodes) + 1);
-        self.trace_event(format_args!("{shortage:?} on {only:?}"));
-        for process in self.processes.iter().filter(|it| only.is_none_or(|id| id == it.id)) {
-            match shortage {
-                Shortage::Space { free_bytes } => {
-                    process.disk.set_capacity(Some(process.disk.used() + free_bytes));
-                }
-                Shortage::Descriptors => process.disk.set_out_of_descriptors(true),
-            }
-        }
+        let only = self.random.one_in(2).then(|| self.random.below(nodes) as usize);
+        self.begin_shortage(shortage, only.map_or(0..nodes as usize, |node| node..node + 1));
         let faults_from_ms = start_ms + self.random.below(2) * SHORTAGE_MS;
         let mut faults =
             FaultSchedule::new(self.random.next(), nodes, faults_from_ms, self.config.fault_mix);
         while self.now_ms() < start_ms + SHORTAGE_MS {
             match faults.next_due(self.now_ms()) {
                 None | Some(SimFault::ChangeVoters { .. } | SimFault::LoseDisk { .. }) => {}
-                // A single node has no other clock to compare with.
-                Some(SimFault::SetClockError { .. }) if nodes == 1 => {}
                 Some(fault) => self.inject(fault),
-            }
-            // To cut off a torn frame, a start needs room for a segment.
-            for process in self.processes.iter().filter(|process| !process.is_up()) {
-                process.disk.set_capacity(None);
             }
             if self.now_ms().is_multiple_of(LARGE_INTERVAL_MS) {
                 let value = LARGE_TEXT.repeat(LARGE_BYTES / LARGE_TEXT.len());
@@ -90,18 +101,13 @@ impl Simulation {
             }
             self.step(true)?;
         }
-        for process in &self.processes {
-            *process.sync_ms_max.lock() = NORMAL_SYNC_MS_MAX;
-            process.disk.crash_at(u64::MAX);
-            process.disk.set_capacity(None);
-            process.disk.set_out_of_descriptors(false);
-        }
+        self.end_faults_of_disks();
         Ok(())
     }
 
     /// Kills a node, and shortens or removes the end of its log or a checkpoint. The node must
     /// refuse to start until the files are back.
-    fn damage_file(&mut self) -> CheckResult {
+    pub(super) fn damage_file(&mut self) -> CheckResult {
         let index = self.random.below(self.node_count()) as usize;
         self.run_until("the node is open", |it| it.processes[index].node().is_some())?;
         let position = self.processes[index].node().expect("it is open").log().durable_position();

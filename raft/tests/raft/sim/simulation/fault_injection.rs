@@ -54,6 +54,8 @@ impl Simulation {
             SimFault::SetSyncTime { node, sync_ms_max } => {
                 *self.processes[node].sync_ms_max.lock() = sync_ms_max;
             }
+            // A single node has no other clock to compare with.
+            SimFault::SetClockError { .. } if self.node_count() == 1 => {}
             SimFault::SetClockError { node, error_ms } => self.set_clock_error(node, error_ms),
             SimFault::TransferLeader { group, to } => self.transfer_leader(group, to),
             SimFault::Checkpoint { node, group } => self.checkpoint(node, group),

@@ -9,7 +9,9 @@ use crate::sim::service::serve;
 
 impl Simulation {
     pub(super) fn deliver(&mut self, message: SimMessage) {
-        self.trace_event(format_args!("{}", message.describe()));
+        if self.traces_messages || self.prints_events {
+            self.trace_event(format_args!("{}", message.describe()));
+        }
         let network = self.network.clone();
         match message {
             SimMessage::PeerRequest { from, to, group, request, call } => {

@@ -6,10 +6,10 @@ use switchboard_engine::fs::sim::SimFiles;
 use switchboard_engine::fs::{Files, write_atomic};
 use switchboard_raft::planted_bugs;
 
-use super::{GROUPS, SimConfig, Simulation, VoteEvent};
+use super::{SimConfig, Simulation, VoteEvent};
 use crate::sim::faults::{FaultMix, FaultSchedule, SimFault};
 use crate::sim::invariants::{CheckResult, check_history, violation};
-use crate::sim::process::{NORMAL_SYNC_MS_MAX, NodeCrash};
+use crate::sim::process::NodeCrash;
 use crate::sim::{format_repeat_command, number_from_env, seeds_from_env};
 
 const NODES: usize = 3;
@@ -28,11 +28,7 @@ impl Simulation {
         self.run_clients(PHASE_MS)?;
         self.inject(SimFault::Isolate { node: lagging, prefer_leader: false, neighbour: None });
         self.run_clients(PHASE_MS)?;
-        let now_ms = self.now_ms();
-        self.processes[old].crash(NodeCrash::PowerCut, now_ms);
-        self.processes[old].disk = copy;
-        let node = self.processes[old].id;
-        self.vote_events.lock().extend(GROUPS.map(|group| VoteEvent::ReplicaLost { node, group }));
+        self.swap_disk(old, copy);
         self.network.heal();
         self.inject(SimFault::Isolate { node: current, prefer_leader: false, neighbour: None });
         self.run_clients(PHASE_MS)?;
@@ -61,17 +57,23 @@ impl Simulation {
             }
             self.step(true)?;
         }
-        for process in &self.processes {
-            *process.sync_ms_max.lock() = NORMAL_SYNC_MS_MAX;
-            process.disk.crash_at(u64::MAX);
-        }
+        self.end_faults_of_disks();
         if let Some(node) = (0..NODES).find(|node| self.has_old_disk(*node)) {
             return violation("identity", format!("the current disk of node {node} counts as old"));
         }
         self.recover()
     }
 
-    fn has_old_disk(&self, index: usize) -> bool {
+    /// Restarts a node on another disk, and returns the one that it had.
+    pub(super) fn swap_disk(&mut self, index: usize, disk: SimFiles) -> SimFiles {
+        let (process, now_ms) = (&mut self.processes[index], self.time.now_ms());
+        process.crash(NodeCrash::PowerCut, now_ms);
+        let lose = |&group| VoteEvent::ReplicaLost { node: process.id, group };
+        self.vote_events.lock().extend(self.groups.iter().map(lose));
+        std::mem::replace(&mut process.disk, disk)
+    }
+
+    pub(super) fn has_old_disk(&self, index: usize) -> bool {
         self.processes[index].node().is_some_and(|node| node.has_old_disk())
     }
 
@@ -81,7 +83,7 @@ impl Simulation {
 }
 
 /// A snapshot of the disk of a running machine.
-fn copy_disk(disk: &SimFiles, seed: u64) -> SimFiles {
+pub(super) fn copy_disk(disk: &SimFiles, seed: u64) -> SimFiles {
     let copy = SimFiles::new(seed);
     for path in disk.paths() {
         let (dir, name) = (path.parent().unwrap(), path.file_name().unwrap().to_str().unwrap());

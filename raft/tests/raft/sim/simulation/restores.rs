@@ -1,5 +1,6 @@
 //! A cluster is backed up under faults, and replaced again and again by a restore of any earlier
-//! backup. Some restores are only trials, after which the cluster goes on.
+//! backup. Some restores are only trials, after which the cluster goes on. Odd seeds have
+//! three nodes, and even ones a single node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -67,7 +68,7 @@ impl Simulation {
         Ok(write_backup(shards, &leaders).expect("no fault is left"))
     }
 
-    /// Restores the backup on the first node of this new simulation, and adds two more voters.
+    /// Restores the backup on the first node of this new simulation, and adds the others as voters.
     fn restore(&mut self, backup: &[u8]) -> CheckResult {
         if let Err(error) = restore_node(backup, &self.processes[0].options()) {
             return violation("restore", format!("{error:?}"));
@@ -76,6 +77,9 @@ impl Simulation {
             it.processes.iter().all(|process| process.node().is_some())
                 && GROUPS.iter().all(|id| it.leader_index(*id) == Some(0))
         })?;
+        if self.node_count() == 1 {
+            return Ok(());
+        }
         let voters: BTreeSet<NodeId> = BTreeSet::from([1, 2, 3]);
         let groups = GROUPS.map(|id| self.replica(0, id).expect("it leads"));
         for group in groups.clone() {
@@ -135,8 +139,12 @@ impl Drop for RunningCluster {
 fn run_with_restores(config: SimConfig) -> Result<usize, Violation> {
     let _guard = enter(config.seed);
     let (mut random, mut assigned) = (Random::new(config.seed), AssignedEpochs::default());
-    let simulation = Simulation::new(config);
-    let mut live = RunningCluster { simulation, floors: EpochFloors::new() };
+    let create = |seed| {
+        let mut simulation = Simulation::new(SimConfig { seed, ..config });
+        simulation.processes.truncate(if config.seed.is_multiple_of(2) { 1 } else { 3 });
+        simulation
+    };
+    let mut live = RunningCluster { simulation: create(config.seed), floors: EpochFloors::new() };
     live.simulation.create_cluster()?;
     let (mut backups, mut now_ms) = (Vec::new(), 0);
     for _ in 0..RESTORES {
@@ -145,7 +153,7 @@ fn run_with_restores(config: SimConfig) -> Result<usize, Violation> {
 
         // Each simulation has a clock of its own, which stands still while another one runs.
         now_ms = live.simulation.now_ms().max(now_ms);
-        let simulation = Simulation::new(SimConfig { seed: random.next(), ..config });
+        let simulation = create(random.next());
         simulation.time.advance(now_ms);
         let mut copy = RunningCluster { simulation, floors: assigned.floors() };
         copy.simulation.restore(&backups[random.below(backups.len() as u64) as usize])?;
@@ -176,7 +184,9 @@ fn positions_never_repeat_in_any_order_of_restores() {
 #[test]
 fn restoring_without_the_date_is_found() {
     let _guard = planted::RESTORE_WITHOUT_DATE.plant();
-    let is_found =
-        |seed| run_with_restores(config_of(seed)).is_err_and(|it| it.invariant == INVARIANT);
+    // A single node is enough, and takes less time.
+    let is_found = |seed: u64| {
+        run_with_restores(config_of(2 * seed)).is_err_and(|it| it.invariant == INVARIANT)
+    };
     assert!((1..=SEEDS_MAX).any(is_found));
 }

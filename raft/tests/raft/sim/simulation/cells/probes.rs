@@ -3,6 +3,7 @@
 
 use std::sync::{Arc, OnceLock};
 
+use parking_lot::Mutex;
 use switchboard_engine::{
     Command, Expiry, Reply, ValueKey, ValueOperation, ValueOutcome, WriteValue,
 };
@@ -33,6 +34,8 @@ pub(super) struct Probe {
 #[derive(Default)]
 pub(super) struct Probes {
     pub(super) all: Vec<Probe>,
+    /// The indexes of the probes whose acknowledgements have not been checked yet.
+    acknowledged: Arc<Mutex<Vec<usize>>>,
 }
 
 impl Probes {
@@ -42,13 +45,15 @@ impl Probes {
         let key = ValueKey::new(&user_name(user), b"", &self.all.len().to_le_bytes());
         let (key, version) = (key.expect("a short key"), Arc::<OnceLock<u64>>::default());
         let write = WriteValue::new(key.clone(), ValueOperation::Increment(1), Expiry::Never);
-        let acknowledged = version.clone();
+        let (result, acknowledged, index) =
+            (version.clone(), self.acknowledged.clone(), self.all.len());
         process.spawn(async move {
             let Ok(replies) = group.propose(vec![Command::WriteValue(write)]) else { return };
             if let Ok([Reply::Value(reply)]) = replies.await.as_deref()
                 && reply.outcome == ValueOutcome::Applied
             {
-                acknowledged.get_or_init(|| reply.version);
+                result.get_or_init(|| reply.version);
+                acknowledged.lock().push(index);
             }
         });
         let (node, begun_ms) = (process.id as usize - 1, now_ms);
@@ -59,10 +64,10 @@ impl Probes {
 
     /// Checks the new acknowledgements. `retired` are the nodes of replaced and removed clusters.
     pub(super) fn check_new(&mut self, retired: &[usize], now_ms: u64) -> CheckResult {
-        for index in 0..self.all.len() {
+        let acknowledged = std::mem::take(&mut *self.acknowledged.lock());
+        for index in acknowledged {
             let probe = &self.all[index];
-            let version = probe.version.get().filter(|_| probe.acknowledged_ms.is_none());
-            let Some(version) = version.copied() else { continue };
+            let version = *probe.version.get().expect("it is acknowledged");
             let (user, node) = (probe.user, probe.node + 1);
             if retired.contains(&probe.node) {
                 return violation("one owner", format!("retired node {node} serves user {user}"));
@@ -81,7 +86,7 @@ impl Probes {
     }
 
     pub(super) fn have_all_users_written_since(&self, since_ms: u64) -> bool {
-        let recent = self.all.iter().filter(|it| it.begun_ms >= since_ms);
+        let recent = self.all.iter().rev().take_while(|it| it.begun_ms >= since_ms);
         (0..USERS)
             .all(|user| recent.clone().any(|it| it.user == user && it.acknowledged_ms.is_some()))
     }
