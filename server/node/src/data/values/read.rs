@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::join_all;
 use switchboard_api::v1::{self, ItemStatus, get_values_response};
-use switchboard_engine::{Command, ShardRange, Value, ValueInfo, ValueKey};
+use switchboard_engine::{Command, ShardRange, Value, ValueInfo, ValueKey, planted::PlantedBug};
 use switchboard_raft::{Consistency, Group, shard_of};
 use tonic::Status;
 
@@ -18,6 +18,9 @@ use crate::{
     errors,
     limits::VALUE_RESPONSE_BYTES,
 };
+
+/// Any replica answers a read of the Redis protocol, also without a lease.
+const STALE_REDIS_READ: PlantedBug = PlantedBug("stale-redis-read");
 
 type GetResult = get_values_response::Result;
 
@@ -120,7 +123,8 @@ impl LocalReader {
         let index = self.leased.iter().take_while(|it| it.0 != shard).count();
         if index == self.leased.len() {
             let range = ShardRange::new(shard, self.shards.len() as u32)?;
-            let can_read = group.has_lease() && group.shard().range().covers(range);
+            let has_lease = group.has_lease() || STALE_REDIS_READ.is_planted();
+            let can_read = has_lease && group.shard().range().covers(range);
             self.leased.push(can_read.then_some((shard, 0))?);
         }
         let Some(info) = group.shard().find_value(&ValueKey::new(&[], namespace, key).ok()?) else {
