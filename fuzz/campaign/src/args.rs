@@ -12,7 +12,7 @@ use super::scenario::Scenario;
 /// The options of `switchboard-benches faults`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  switchboard-benches faults --hours 2 --parallel 4 --old-binary ./switchboard-0.1.0
+  switchboard-benches faults --hours 2 --parallel 4 --old-binary ./switchboard-0.3.0
   switchboard-benches faults --seed 7 --only partition,kill --logs logs
   switchboard-benches faults --scenario grow-shrink,lost-disk --short
 
@@ -58,7 +58,7 @@ pub struct CampaignArgs {
     #[arg(long, value_name = "N", value_parser = parse_shards)]
     pub(super) shards: Option<u32>,
     /// Inject only these kinds of faults [default: all but damaged-segment, grow-shrink, move-shard,
-    /// split-shards, move-cells, lose-cells, backup and restores]
+    /// split-shards, move-cells and backup]
     #[arg(long, value_name = "KINDS", value_delimiter = ',')]
     pub(super) only: Vec<FaultKind>,
     /// The binary of the last release; even seeds begin with it and upgrade under faults

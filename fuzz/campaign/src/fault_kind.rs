@@ -17,7 +17,7 @@ pub(super) enum FaultKind {
     SlowLink,
     /// The clock of a host steps forward or back, and later returns
     ClockStep,
-    /// All clocks of a cluster beside the tested one are wrong, while it runs and when it starts
+    /// Beside the cluster, the clocks of one node, three nodes and one of three cells are wrong
     WrongClocks,
     /// One or two processes get SIGKILL
     Kill,
@@ -59,6 +59,10 @@ pub(super) enum FaultKind {
     OldDisk,
     /// The disks of all stores move to each other's addresses
     NewAddresses,
+    /// A single node beside the cluster has each accident of disks, and gets a new address
+    OneNode,
+    /// Three cells beside the cluster have each accident of disks, and get new addresses
+    ThreeCells,
     /// A new node joins, and a running or dead node is drained and removed
     ReplaceNode,
     /// Two nodes join and get replicas, and then the two oldest are drained and removed
@@ -116,7 +120,7 @@ impl FaultKind {
     pub(super) fn is_exclusive(self) -> bool {
         let needs_peers =
             matches!(self, Self::ForgottenSingle | Self::OldDisk | Self::NewAddresses);
-        self == Self::DeadGateway || needs_peers || self.is_procedure()
+        self == Self::DeadGateway || needs_peers || self.is_procedure() || self.is_beside()
     }
 
     /// Whether the fault is a long sequence of steps. Random episodes have it only on request.
@@ -128,11 +132,14 @@ impl FaultKind {
                 | Self::MoveShard
                 | Self::SplitShards
                 | Self::MoveCells
-                | Self::LoseCells
                 | Self::Backup
-                | Self::Restores
-                | Self::WrongClocks
         )
+    }
+
+    /// Whether the fault hits processes of its own, beside the cluster with the traffic.
+    pub(super) fn is_beside(self) -> bool {
+        use FaultKind::*;
+        matches!(self, WrongClocks | OneNode | ThreeCells | LoseCells | Restores)
     }
 
     /// The row of the timeline that shows the fault.
@@ -140,15 +147,14 @@ impl FaultKind {
         use FaultKind::*;
         match self {
             Partition | FlappingLinks | PacketLoss | SlowLink => "network",
-            ClockStep | WrongClocks => "clocks",
+            ClockStep => "clocks",
             Kill | KillBeforeSilence | Restart | Pause | DeadGateway => "processes",
             PowerCut | CheckpointCut | Blackout | LostWrites | FullDisk | SlowDisk
-            | FailingDisk | FlippedBit | DamagedSegment | LostDisk => "disks",
+            | FailingDisk | FlippedBit | DamagedSegment | LostDisk | NoDescriptors
+            | ShortenedFile | ForgottenSingle | OldDisk | NewAddresses => "disks",
             ReplaceNode | GrowShrink | MoveShard | SplitShards | MoveCells | Backup
             | TransferLeaders | Flood => "operations",
-            LoseCells | Restores => "operations",
-            NoDescriptors | ShortenedFile => "disks",
-            ForgottenSingle | OldDisk | NewAddresses => "disks",
+            WrongClocks | OneNode | ThreeCells | LoseCells | Restores => "beside",
             Upgrade => "upgrade",
         }
     }

@@ -1,7 +1,6 @@
 //! Injects faults. Each function causes one fault, waits, undoes it, and returns its description.
 
 mod backup;
-mod cell_accidents;
 mod cell_moves;
 mod checkpoint_cut;
 mod dead_gateway;
@@ -15,8 +14,8 @@ mod partition;
 mod placement;
 mod processes;
 mod restores;
+mod side;
 mod upgrade;
-mod wrong_clocks;
 
 use std::ops::Range;
 use std::time::Duration;
@@ -25,11 +24,12 @@ use anyhow::{Result, bail};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
+use self::side::SideContext;
 use crate::clients::{DeviceLogins, DeviceTraffic};
 use crate::fault_kind::{FaultKind, FaultTarget};
 use crate::limits::WRONG_CLOCK_MS;
 use crate::results::{Guarantee, SeedJournal};
-use crate::testbed::{ClusterOperator, HostClocks, ServerSet, TestHost};
+use crate::testbed::{ClusterOperator, HostClocks, SIDE_DISK, ServerSet, TestHost};
 
 pub(super) use network::inject_network_fault;
 
@@ -62,7 +62,9 @@ pub(crate) struct ServerFaultInjector<'a> {
 impl ServerFaultInjector<'_> {
     pub(super) fn inject(&mut self, kind: FaultKind) -> Result<String> {
         match kind {
-            FaultKind::WrongClocks => self.set_all_clocks_wrong(),
+            FaultKind::WrongClocks => self.inject_beside(side::set_clocks_wrong),
+            FaultKind::OneNode => self.inject_beside(side::damage_one_node),
+            FaultKind::ThreeCells => self.inject_beside(side::damage_three_cells),
             FaultKind::Kill => self.kill(),
             FaultKind::KillBeforeSilence => self.kill_before_silence(),
             FaultKind::Restart => self.restart(),
@@ -87,7 +89,7 @@ impl ServerFaultInjector<'_> {
             FaultKind::MoveShard => self.move_shard(),
             FaultKind::SplitShards => self.split_shards(),
             FaultKind::MoveCells => self.move_between_cells(),
-            FaultKind::LoseCells => self.lose_cells(),
+            FaultKind::LoseCells => self.inject_beside(side::lose_cells),
             FaultKind::Backup => self.back_up_and_restore(),
             FaultKind::Restores => self.restore_in_any_order(),
             FaultKind::TransferLeaders => self.transfer_leaders(),
@@ -95,6 +97,16 @@ impl ServerFaultInjector<'_> {
             FaultKind::Upgrade => self.take_upgrade_step(),
             _ => bail!("{kind:?} needs more than the servers"),
         }
+    }
+
+    fn inject_beside(
+        &mut self,
+        fault: fn(SideContext<'_>, &mut StdRng) -> Result<String>,
+    ) -> Result<String> {
+        SIDE_DISK.create()?;
+        let (servers, operator, journal) = (&*self.servers, self.operator, self.journal);
+        let description = fault(SideContext { servers, operator, journal }, self.random)?;
+        SIDE_DISK.remove().map(|()| description)
     }
 
     fn choose_store(&mut self) -> TestHost {

@@ -9,7 +9,7 @@ pub(super) const HOURS_MAX: f64 = 1_000.0;
 pub(super) const SEED_LENGTH_MAX: Duration = Duration::from_secs(600);
 /// Maximum number of seeds of a campaign.
 pub(super) const SEEDS_MAX: u64 = 10_000;
-/// Maximum number of seeds that run at the same time. Each needs up to eight loop devices.
+/// Maximum number of seeds that run at the same time. Each needs up to nine loop devices.
 pub(super) const PARALLEL_SEEDS_MAX: u64 = 32;
 /// Maximum number of messages per second. A mailbox must not fill up while its user is offline.
 pub(super) const RATE_MAX: u64 = 500;
@@ -87,6 +87,12 @@ pub(super) const HISTORY_CLIENTS: u64 = 4;
 pub(super) const HISTORY_LENGTH: Duration = Duration::from_secs(8);
 /// A seed fails if more than one in this many of its histories cannot be checked.
 pub(super) const UNCHECKED_HISTORY_ONE_IN: u64 = 10;
+
+/// The shards of a side cluster, and how long a call to it may take with all its attempts.
+pub(super) const SIDE_SHARDS: u32 = 4;
+pub(super) const SIDE_CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Within this time, a store has told all its peers that it has restarted.
+pub(super) const DISK_REPORT_WAIT: Duration = Duration::from_secs(2);
 
 /// How often a restored messenger sweeps its attachments, and a time in which it does so several times.
 pub(super) const SWEEP_INTERVAL_MS: u64 = 100;

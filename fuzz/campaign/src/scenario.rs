@@ -15,7 +15,7 @@ use crate::schedule::{FaultEpisode, ScheduledFault};
 pub(crate) enum Scenario {
     /// Overlapping faults of network, clocks, processes and disks; the default of --short
     Mixed,
-    /// All clocks of a cluster are wrong, and new lifetimes have to be right soon afterwards
+    /// All clocks of one node, of three nodes and of one of three cells are wrong
     WrongClocks,
     /// Three store nodes become five, and then three again
     GrowShrink,
@@ -33,6 +33,10 @@ pub(crate) enum Scenario {
     DiskAccidents,
     /// A node has `single` on an empty disk, one has an old disk, and all get new addresses
     Identity,
+    /// A single node has each accident of disks, and gets a new address
+    OneNode,
+    /// Three cells have each accident of disks, and get new addresses
+    ThreeCells,
     /// The cluster is backed up under traffic, and the backup is restored
     Backup,
     /// Backups with attachments are tried, and restored in any order
@@ -81,6 +85,8 @@ impl Scenario {
             Self::Identity => {
                 &[&[(ForgottenSingle, Any)], &[(OldDisk, Any)], &[(NewAddresses, Any)]]
             }
+            Self::OneNode => &[&[(OneNode, Any)]],
+            Self::ThreeCells => &[&[(ThreeCells, Any)]],
             Self::Backup => &[&[(Backup, Any)]],
             Self::Restores => &[&[(Restores, Any)]],
             Self::StoreKills => {
@@ -111,7 +117,7 @@ impl Scenario {
             Self::Mixed | Self::GrowShrink | Self::SplitShards | Self::LostDisk | Self::Backup => 2,
             Self::MoveShard | Self::StoreKills | Self::ProcessKills | Self::DeviceAccidents => 5,
             Self::DiskAccidents => 5,
-            Self::Identity | Self::WrongClocks => 3,
+            Self::Identity | Self::WrongClocks | Self::OneNode | Self::ThreeCells => 3,
             Self::Linearizability => 15,
         }
     }

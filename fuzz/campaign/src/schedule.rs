@@ -15,6 +15,8 @@ const NETWORK_SHARE: f64 = 0.6;
 const CLOCKS_SHARE: f64 = 0.25;
 /// The share of episodes that leave the servers alone, so that only the network fails.
 const NETWORK_ONLY_SHARE: f64 = 0.2;
+/// The share of episodes beside the cluster. They are long, and take about a quarter of the time.
+const BESIDE_SHARE: f64 = 0.08;
 /// Partitions have many shapes, so a deck has this many of them.
 const PARTITIONS_PER_DECK: usize = 5;
 
@@ -40,21 +42,21 @@ pub(super) struct FaultEpisode {
     pub(super) servers: Option<ScheduledFault>,
 }
 
-/// The kinds of one lane, dealt like cards: each comes up before the deck is shuffled again.
+/// Kinds of faults, dealt like cards: each comes up before the deck is shuffled again.
 struct FaultDeck {
     kinds: Vec<FaultKind>,
     left: Vec<FaultKind>,
 }
 
 impl FaultDeck {
-    fn new(kinds: &[FaultKind], lane: FaultLane) -> Self {
+    fn new(kinds: &[FaultKind], is_included: impl Fn(FaultKind) -> bool) -> Self {
         let copies = |kind: &FaultKind| match kind {
             FaultKind::Partition => vec![*kind; PARTITIONS_PER_DECK],
             // The steps of an upgrade have their own turns.
             FaultKind::Upgrade => Vec::new(),
             _ => vec![*kind],
         };
-        let kinds = kinds.iter().filter(|kind| kind.lane() == lane).flat_map(copies).collect();
+        let kinds = kinds.iter().filter(|kind| is_included(**kind)).flat_map(copies).collect();
         Self { kinds, left: Vec::new() }
     }
 
@@ -77,16 +79,19 @@ pub(super) struct FaultSchedule {
     network: FaultDeck,
     clocks: FaultDeck,
     servers: FaultDeck,
+    beside: FaultDeck,
     is_upgrade_next: bool,
 }
 
 impl FaultSchedule {
     pub(super) fn new(seed: u64, kinds: &[FaultKind]) -> Self {
+        let deck = |lane| FaultDeck::new(kinds, |kind| kind.lane() == lane && !kind.is_beside());
         Self {
             random: StdRng::seed_from_u64(seed),
-            network: FaultDeck::new(kinds, FaultLane::Network),
-            clocks: FaultDeck::new(kinds, FaultLane::Clocks),
-            servers: FaultDeck::new(kinds, FaultLane::Servers),
+            network: deck(FaultLane::Network),
+            clocks: deck(FaultLane::Clocks),
+            servers: deck(FaultLane::Servers),
+            beside: FaultDeck::new(kinds, FaultKind::is_beside),
             is_upgrade_next: false,
         }
     }
@@ -94,6 +99,11 @@ impl FaultSchedule {
     /// While `is_upgrading`, every second episode takes a step of the upgrade.
     pub(super) fn next_episode(&mut self, is_upgrading: bool) -> FaultEpisode {
         let random = &mut self.random;
+        let others = [&self.network, &self.clocks, &self.servers];
+        let has_others = is_upgrading || others.iter().any(|deck| !deck.kinds.is_empty());
+        if let Some(fault) = self.beside.deal(if has_others { BESIDE_SHARE } else { 1.0 }, random) {
+            return FaultEpisode { servers: Some(fault), ..FaultEpisode::default() };
+        }
         let network = self.network.deal(NETWORK_SHARE, random);
         let clocks = self.clocks.deal(CLOCKS_SHARE, random);
         self.is_upgrade_next = is_upgrading && !self.is_upgrade_next;
@@ -121,7 +131,7 @@ mod tests {
 
     fn episodes(seed: u64, kinds: &[FaultKind], is_upgrading: bool) -> Vec<FaultEpisode> {
         let mut schedule = FaultSchedule::new(seed, kinds);
-        (0..100).map(|_| schedule.next_episode(is_upgrading)).collect()
+        (0..200).map(|_| schedule.next_episode(is_upgrading)).collect()
     }
 
     fn kinds_of(episodes: &[FaultEpisode]) -> Vec<FaultKind> {
@@ -135,6 +145,16 @@ mod tests {
         assert_eq!(episodes(1, all, true), episodes(1, all, true));
         assert_ne!(episodes(1, all, true), episodes(2, all, true));
         assert_eq!(kinds_of(&episodes(1, all, true)), all);
+    }
+
+    #[test]
+    fn faults_beside_the_cluster_are_rare_unless_no_other_kind_is_chosen() {
+        let count = |kinds| {
+            let servers = episodes(1, kinds, false).into_iter().filter_map(|it| it.servers);
+            servers.filter(|fault| fault.kind.is_beside()).count()
+        };
+        assert!((5..30).contains(&count(&[FaultKind::OneNode, FaultKind::Kill])));
+        assert_eq!(count(&[FaultKind::OneNode, FaultKind::LoseCells]), 200);
     }
 
     #[test]

@@ -49,8 +49,6 @@ struct SeedClients {
     logins: DeviceLogins,
     traffic: DeviceTraffic,
     journal: Arc<SeedJournal>,
-    /// Whether the cluster supports encryption, revocations and values.
-    has_new_format: AtomicBool,
     last_clock_step: Mutex<Option<Instant>>,
     is_ending: AtomicBool,
 }
@@ -76,7 +74,6 @@ impl SeedRun {
             logins: DeviceLogins::load()?,
             traffic: DeviceTraffic::new(random.random(), journal.clone()),
             journal,
-            has_new_format: AtomicBool::new(false),
             last_clock_step: Mutex::default(),
             is_ending: AtomicBool::new(false),
         });
@@ -112,7 +109,8 @@ impl SeedRun {
     /// Stops at the first violation, so that the logs end near it. Also stops if the clients fail.
     fn inject_episodes(&mut self, clients_task: &JoinHandle<Result<()>>) -> Result<()> {
         let clients = self.clients.clone();
-        let SeedClients { plan, operator, traffic, journal, .. } = &*clients;
+        let SeedClients { plan, operator, logins, traffic, journal, .. } = &*clients;
+        operator.runtime.block_on(traffic.add_users(logins))?;
         let is_intact = || !journal.has_violations() && !clients_task.is_finished();
         let schedule_seed = self.random.random();
         match plan.episodes {
@@ -149,10 +147,7 @@ impl SeedRun {
 
     fn run_episode(&mut self, episode: FaultEpisode) -> Result<()> {
         let clients = self.clients.clone();
-        let SeedClients { operator, logins, traffic, journal, .. } = &*clients;
-        let has_new_format = !self.servers.has_old_format;
-        clients.has_new_format.store(has_new_format, Ordering::Relaxed);
-        operator.runtime.block_on(traffic.add_users(logins, has_new_format))?;
+        let SeedClients { operator, traffic, journal, .. } = &*clients;
         std::thread::sleep(Duration::from_millis(self.random.random_range(CALM_MS)));
         if episode != FaultEpisode::default() {
             journal.begin_episode();
@@ -258,8 +253,7 @@ impl SeedClients {
             let mut number = 0;
             while !self.is_ending.load(Ordering::Relaxed) {
                 number += 1;
-                let can_revoke = self.has_new_format.load(Ordering::Relaxed);
-                let checks = check_sessions(&operator.client, logins, journal, number, can_revoke);
+                let checks = check_sessions(&operator.client, logins, journal, number);
                 if checks.await.is_err() {
                     journal.count("checks of sessions that were cut short", 1);
                 }
@@ -267,9 +261,7 @@ impl SeedClients {
             }
             traffic.drain().await;
         };
-        // Older binaries do not tell a device what has happened to its mailbox.
-        let has_accidents = plan.old_binary.is_none()
-            && plan.scenario().is_none_or(|it| it == Scenario::DeviceAccidents);
+        let has_accidents = plan.scenario().is_none_or(|it| it == Scenario::DeviceAccidents);
         let accidents = async {
             match has_accidents {
                 true => {
@@ -278,15 +270,8 @@ impl SeedClients {
                 false => Ok(()),
             }
         };
-        let Self { last_clock_step, has_new_format, is_ending, .. } = &*self;
-        let values = check_values(
-            &operator.client,
-            plan,
-            journal,
-            last_clock_step,
-            has_new_format,
-            is_ending,
-        );
+        let Self { last_clock_step, is_ending, .. } = &*self;
+        let values = check_values(&operator.client, plan, journal, last_clock_step, is_ending);
         let clients = futures::future::join4(histories, accidents, values, sessions_and_drain);
         tokio::select! {
             (histories, accidents, (), ()) = clients => histories.and(accidents),

@@ -9,6 +9,7 @@ mod logs;
 mod network;
 mod operator;
 mod servers;
+mod side_cluster;
 
 use std::path::Path;
 use std::process::Command;
@@ -20,8 +21,9 @@ pub(super) use clocks::{HostClocks, find_libfaketime};
 pub(super) use disk::StoreDisk;
 pub(super) use host::{TestCell, TestHost};
 pub(super) use network::{DirectedLink, HostNetwork};
-pub(super) use operator::ClusterOperator;
+pub(super) use operator::{ClusterOperator, check_nodes};
 pub(super) use servers::{CA_FILE, LOGIN_KEY_FILE, RecoveryFailure, ServerRelease, ServerSet};
+pub(super) use side_cluster::{SIDE_DISK, SideCluster};
 
 use crate::limits::RECOVERY_TIMEOUT;
 

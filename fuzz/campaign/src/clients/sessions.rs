@@ -15,13 +15,11 @@ use crate::testbed::TestHost;
 const REPLACED_WAIT: Duration = Duration::from_secs(2);
 
 /// Makes the checks with a new user. A step that gets no answer ends them without a result.
-/// `can_revoke` says whether the cluster's format and all gateways support revocations.
 pub(crate) async fn check_sessions(
     client: &Client,
     logins: &DeviceLogins,
     journal: &SeedJournal,
     number: u64,
-    can_revoke: bool,
 ) -> Result<()> {
     let user = format!("twin-{number}");
     let (token, minted_by_ms) = (logins.mint(&user)?, unix_ms());
@@ -49,9 +47,6 @@ pub(crate) async fn check_sessions(
     if client.fetch(fetch).await?.messages.is_empty() {
         let text = format!("a message to {user} is gone, which only a replaced login acknowledged");
         journal.add_violation(Guarantee::OneConnection, &text);
-    }
-    if !can_revoke {
-        return Ok(());
     }
 
     let revoked = client.revoke(vec![first_device(&user)]).await?.pop().context("no result")?;

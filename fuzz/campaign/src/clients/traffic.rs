@@ -73,10 +73,9 @@ impl DeviceTraffic {
         })))
     }
 
-    /// Starts the users that are missing. Encryption needs a cluster in a new format.
-    pub(crate) async fn add_users(&self, logins: &DeviceLogins, can_encrypt: bool) -> Result<()> {
+    pub(crate) async fn add_users(&self, logins: &DeviceLogins) -> Result<()> {
         let mut state = self.0.lock().await;
-        for user in state.users.len()..USERS_PER_GROUP * (1 + usize::from(can_encrypt)) {
+        for user in 0..2 * USERS_PER_GROUP {
             let (name, encrypts) = (user_name(user), user >= USERS_PER_GROUP);
             let (device, mut events) = UserDevice::start(logins, &name, user, encrypts).await?;
             let next_change = state.choose_time(ONLINE_MS);

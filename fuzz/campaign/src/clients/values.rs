@@ -25,13 +25,12 @@ use crate::testbed::TestHost;
 /// Calls per second of all clients, for each message per second of the devices.
 const CALLS_PER_MESSAGE: u64 = 2;
 
-/// Checks one history after the other, from when `has_new_format` is set until `stop` is set.
+/// Checks one history after the other, until `stop` is set.
 pub(crate) async fn check_values(
     client: &Client,
     plan: &SeedPlan,
     journal: &SeedJournal,
     last_clock_step: &Mutex<Option<Instant>>,
-    has_new_format: &AtomicBool,
     stop: &AtomicBool,
 ) {
     let calls_per_second = (plan.messages_per_second * CALLS_PER_MESSAGE) as f64;
@@ -40,7 +39,7 @@ pub(crate) async fn check_values(
     let mut password = None;
     while !stop.load(Ordering::Relaxed) {
         let addresses = list_node_addresses(client).await;
-        if addresses.is_empty() || !has_new_format.load(Ordering::Relaxed) {
+        if addresses.is_empty() {
             sleep(POLL_INTERVAL).await;
             continue;
         }

@@ -16,23 +16,40 @@ use crate::testbed::{ServerRelease, StoreDisk, TestHost, run_tool};
 /// The last release does not survive these faults.
 const ONLY_OLD_STORES: &str = "nothing happens, because all stores have the old binary";
 
+/// A process that gets no new file descriptors.
+pub(super) struct DescriptorShortage {
+    /// The command that gives the process its former limit.
+    undo: String,
+}
+
+impl DescriptorShortage {
+    pub(super) fn begin(pid: u32) -> Result<Self> {
+        let prlimit = format!("prlimit --pid {pid} --nofile");
+        let limit = run_tool(&format!("{prlimit} --output SOFT --noheadings"))?;
+        run_tool(&format!("{prlimit}=3:"))?;
+        Ok(Self { undo: format!("{prlimit}={}:", limit.trim()) })
+    }
+
+    pub(super) fn end(self) -> Result<()> {
+        run_tool(&self.undo).map(drop)
+    }
+}
+
 impl ServerFaultInjector<'_> {
     pub(super) fn take_descriptors(&mut self) -> Result<String> {
         let Some(host) = self.choose_new_store() else { return Ok(ONLY_OLD_STORES.to_owned()) };
         self.servers.ensure_running(host)?;
         // A process that is still opening its files may exit.
         self.operator.wait_until_healthy(self.servers)?;
-        let prlimit = format!("prlimit --pid {} --nofile", self.servers.process(host)?.pid());
-        let limit = run_tool(&format!("{prlimit} --output SOFT --noheadings"))?;
         let user = format!("descriptors-{}", self.random.random::<u32>());
         let body = Bytes::from(vec![self.random.random::<u8>(); BODY_BYTES_MAX]);
         let outage = std::time::Duration::from_millis(OUTAGE_MS.end);
-        run_tool(&format!("{prlimit}=3:"))?;
+        let shortage = DescriptorShortage::begin(self.servers.process(host)?.pid())?;
         // The messages may have to wait for this store, so another thread ends the fault.
         let (stored, restored) = std::thread::scope(|scope| {
             let restore = scope.spawn(|| {
                 std::thread::sleep(outage);
-                run_tool(&format!("{prlimit}={}:", limit.trim()))
+                shortage.end()
             });
             let stored = (0..2 * SEGMENT_MIB).try_for_each(|_| self.cause_checkpoint(&user, &body));
             (stored, restore.join().expect("running a tool does not panic"))

@@ -107,8 +107,8 @@ impl Guarantee {
                  offset."
             }
             Self::Bounded => {
-                "A flooded mailbox refuses messages and stays within its limit. The bounds of \
-                 other queues are not checked."
+                "A flooded mailbox refuses messages and stays within its limit. Or a full disk \
+                 refuses values. The bounds of other queues are not checked."
             }
             Self::TicksAreTrue => {
                 "A device is restored, used twice, purged, reinstalled or stolen, its mailbox fills \
@@ -117,7 +117,8 @@ impl Guarantee {
             }
             Self::Values => {
                 "One order of the calls explains all answers in 8 s of a key's history. In it, a \
-                 repeated write takes effect once, and an expired value is not read."
+                 repeated write takes effect once, and an expired value is not read. Or a value \
+                 has its content and lifetime after an accident."
             }
             Self::Formats => {
                 "The format is not raised while a store runs the old binary, or it is raised when \

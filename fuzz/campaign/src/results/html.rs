@@ -160,7 +160,8 @@ fn render_seed(record: &SeedRecord, is_first: bool) -> String {
 fn timeline_rows(record: &SeedRecord) -> Vec<TimelineRow> {
     let mut labels: Vec<_> =
         FaultKind::value_variants().iter().map(|it| it.timeline_row()).collect();
-    labels.dedup();
+    let mut seen = std::collections::BTreeSet::new();
+    labels.retain(|label| seen.insert(*label));
     let bar = |seconds: (f64, f64), text: &str| TimelineBar {
         seconds,
         tooltip: format!("{:.0} s: {text}", seconds.0),

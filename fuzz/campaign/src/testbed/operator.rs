@@ -117,7 +117,8 @@ impl ClusterOperator {
     }
 }
 
-async fn check_nodes(client: &Client) -> Result<()> {
+/// Fails unless the cluster has three nodes that answer and vote, and no replica is being moved.
+pub(crate) async fn check_nodes(client: &Client) -> Result<()> {
     let nodes = client.list_nodes().await?;
     ensure!(nodes.len() == REPLICAS, "the cluster has {} nodes", nodes.len());
     for node in nodes {

@@ -216,10 +216,7 @@ impl ServerSet {
                 let listeners =
                     listeners.map(|(name, at)| format!("--listen-{name} {at}")).join(" ");
                 let tls = "--tls-cert certs/gateway.pem --tls-key certs/gateway.key";
-                let logins = match self.release(host) {
-                    ServerRelease::Old => String::new(),
-                    ServerRelease::New => format!("--auth-keys {LOGIN_KEY_FILE}.pub"),
-                };
+                let logins = format!("--auth-keys {LOGIN_KEY_FILE}.pub");
                 format!("gateway --name {host} --store {stores} {listeners} {tls} {logins}")
             }
         };
@@ -234,8 +231,7 @@ impl ServerSet {
 
     /// Like [`Self::start`], with further flags for this start only.
     pub(crate) fn start_with_flags(&mut self, host: TestHost, flags: &[&str]) -> Result<()> {
-        let has_redis = host.is_store() && self.release(host) == ServerRelease::New;
-        let redis = has_redis.then(|| ("SWITCHBOARD_LISTEN_RESP", host.redis_address()));
+        let redis = host.is_store().then(|| ("SWITCHBOARD_LISTEN_RESP", host.redis_address()));
         let process = self
             .binary(self.release(host))
             .with_wrapper(host.command_prefix().split_whitespace())
