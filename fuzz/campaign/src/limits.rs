@@ -103,8 +103,9 @@ pub(super) const SHARD_TRAFFIC_RATE_MAX: i64 = 6_400;
 /// How long `shard-traffic` waits for its last messages.
 pub(super) const SHARD_TRAFFIC_DRAIN_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Size of the disk of a store. It is a sparse file in memory.
-pub(super) const DISK_BYTES: u64 = 512 << 20;
+/// Size of the disk of a store. It is a sparse file in memory. Side clusters share one, and each
+/// restore there begins with two segments of the default size.
+pub(super) const DISK_BYTES: u64 = 768 << 20;
 /// Maximum number of findings that are kept for each seed, and the maximum length of each.
 pub(super) const FINDINGS_MAX: usize = 20;
 pub(super) const FINDING_CHARS_MAX: usize = 2_000;
