@@ -14,7 +14,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 /// A clock that the store trusts as much as the system's.
 #[derive(Debug)]
-struct MachineClock(Arc<ManualClock>);
+pub(super) struct MachineClock(pub(super) Arc<ManualClock>);
 
 impl Clock for MachineClock {
     fn unix_ms(&self) -> u64 {

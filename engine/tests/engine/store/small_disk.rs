@@ -1,26 +1,41 @@
-//! A store on a small disk, compared with a map. Other programs take space and descriptors, and the
-//! machine loses power. `SWITCHBOARD_DISK_RUNS=1000` sets the number of runs.
+//! A store on a small disk, compared with a map. Other programs take space and descriptors, the
+//! clock steps, and the machine loses power. `SWITCHBOARD_DISK_RUNS=1000` sets the number of runs.
 //!
-//! A refused write changes nothing, and no accident closes the store. In the end, deleted values are
-//! in no file, and the store needs no more space than an empty one.
+//! A refused write changes nothing, no accident closes the store, and lifetimes count in passed
+//! time. In the end, deleted values are in no file, and the store needs no more space than an empty
+//! one.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use switchboard_engine::{
-    Clock, ManualClock, Options, Store, StoreError, ValueError,
+    Clock, Expiry, ManualClock, Options, Store, StoreError, ValueError,
     fs::sim::{Random, SimFiles},
     limits::COMPACTION_INTERVAL,
 };
 
 use super::{
     START_MS,
+    clocks::MachineClock,
     disk_use::{SEGMENT_BYTES, is_on_disk, stay_idle, stepped_options},
     is_disk_full,
 };
 
-const CAPACITY: u64 = 16 * SEGMENT_BYTES;
+/// As with the default settings, the reserve has room to rewrite the largest body file.
+const RESERVE: u64 = 30 * SEGMENT_BYTES;
+const CAPACITY: u64 = RESERVE + 10 * SEGMENT_BYTES;
 const KEYS: u64 = 200;
 const STEPS: u64 = 600;
+/// The clock steps by multiples of this. A step ahead of a week or less would count as passed time.
+const CLOCK_STEP_MS: u64 = 100 * 24 * 3_600_000;
+
+/// How much of the time the log has. A start takes the time since the last entry from the clock, so
+/// a step just before or just after a start changes lifetimes, as the manual says.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LoggedTime {
+    Current,
+    BeforeStart,
+    BeforeStep,
+}
 
 struct SmallDiskRun {
     files: SimFiles,
@@ -30,6 +45,7 @@ struct SmallDiskRun {
     /// The bytes and the expiry of each key.
     expected: BTreeMap<String, (String, Duration)>,
     is_out_of_descriptors: bool,
+    logged_time: LoggedTime,
     full_refusals: u64,
 }
 
@@ -38,7 +54,8 @@ impl SmallDiskRun {
         let (files, clock) = (SimFiles::new(seed), Arc::new(ManualClock::at_unix_ms(START_MS)));
         files.set_capacity(Some(CAPACITY));
         let mut options = stepped_options(&files, &clock);
-        options.log.reserve_bytes = 6 * SEGMENT_BYTES;
+        options.clock = Arc::new(MachineClock(clock.clone()));
+        options.log.reserve_bytes = RESERVE;
         let (random, expected) = (Random::new(seed), BTreeMap::new());
         Self {
             files,
@@ -47,6 +64,7 @@ impl SmallDiskRun {
             random,
             expected,
             is_out_of_descriptors: false,
+            logged_time: LoggedTime::BeforeStart,
             full_refusals: 0,
         }
     }
@@ -72,12 +90,17 @@ impl SmallDiskRun {
 
     fn act(&mut self, store: &Store, step: u64) {
         let key = self.random.below(KEYS).to_string();
-        match self.random.below(100) {
+        match self.random.below(105) {
             0..60 => {
                 let value = format!("<{step:04}>").repeat(1 + self.random.below(2_000) as usize);
-                let ttl = Duration::from_secs([20, 1_000_000][self.random.below(2) as usize]);
-                if self.is_accepted(store.put(&key, &value, ttl)) {
-                    self.expected.insert(key, (value, self.clock.monotonic() + ttl));
+                let ttl_ms = [20_000, 1_000_000_000][self.random.below(2) as usize];
+                let expiries =
+                    [Expiry::AfterMs(ttl_ms), Expiry::AtMs(self.clock.unix_ms() + ttl_ms)];
+                let expiry = expiries[self.random.below(2) as usize];
+                if self.is_accepted(store.put(&key, &value, expiry)) {
+                    let end = self.clock.monotonic() + Duration::from_millis(ttl_ms);
+                    self.expected.insert(key, (value, end));
+                    self.logged_time = LoggedTime::Current;
                 }
             }
             60..80 => {
@@ -93,8 +116,20 @@ impl SmallDiskRun {
                 let is_out = self.random.one_in(4);
                 self.set_out_of_descriptors(is_out);
             }
+            96..99 if self.logged_time != LoggedTime::BeforeStart => {
+                let true_ms = START_MS + self.clock.monotonic().as_millis() as u64;
+                self.clock.set_unix_ms(
+                    true_ms + self.random.below(9) * CLOCK_STEP_MS - 4 * CLOCK_STEP_MS,
+                );
+                self.logged_time = LoggedTime::BeforeStep;
+            }
+            96..101 => {
+                if !self.is_out_of_descriptors {
+                    self.compare(store);
+                }
+            }
             _ => {
-                let taken = self.random.below(2) * self.random.below(4 * SEGMENT_BYTES);
+                let taken = self.random.below(2) * self.random.below(RESERVE);
                 self.files.set_capacity(Some(CAPACITY - taken));
             }
         }
@@ -104,7 +139,8 @@ impl SmallDiskRun {
         self.expected.retain(|_, (_, until)| *until > self.clock.monotonic());
         let found = store.values().scan("", None, usize::MAX).unwrap();
         let found = found.iter().map(|value| (value.info().key(), &value[..]));
-        assert!(found.eq(self.expected.iter().map(|(key, it)| (key.as_bytes(), it.0.as_bytes()))));
+        let expected = self.expected.iter().map(|(key, it)| (key.as_bytes(), it.0.as_bytes()));
+        assert!(found.eq(expected), "the store differs from the map");
     }
 
     /// Lets enough rounds pass for a compaction that has failed several times.
@@ -118,11 +154,11 @@ impl SmallDiskRun {
         let mut store = self.open();
         for step in 0..STEPS {
             self.act(&store, step);
-            if self.random.one_in(200) {
+            if self.random.one_in(200) && self.logged_time != LoggedTime::BeforeStep {
                 drop(store);
                 self.files.power_cut();
                 self.files.set_capacity(Some(CAPACITY));
-                self.is_out_of_descriptors = false;
+                (self.is_out_of_descriptors, self.logged_time) = (false, LoggedTime::BeforeStart);
                 store = self.open();
                 self.compare(&store);
             }
@@ -156,7 +192,7 @@ fn run_seeds() {
 }
 
 #[test]
-fn a_store_on_a_small_disk_keeps_its_values_and_gets_its_space_back() {
+fn a_store_with_a_small_disk_and_a_wrong_clock_keeps_its_values_and_gets_its_space_back() {
     run_seeds();
 }
 
@@ -173,5 +209,13 @@ fn planted_bugs_dead_bodies_that_stay_are_found() {
 #[should_panic = "log is closed"]
 fn planted_bugs_a_fatal_lack_of_descriptors_is_found() {
     let _guard = switchboard_engine::planted::NO_DESCRIPTOR_IS_FATAL.plant();
+    run_seeds();
+}
+
+#[cfg(feature = "planted-bugs")]
+#[test]
+#[should_panic = "the store differs from the map"]
+fn planted_bugs_an_uncorrected_date_is_found() {
+    let _guard = switchboard_engine::planted::UNCORRECTED_DATE.plant();
     run_seeds();
 }
