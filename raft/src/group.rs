@@ -25,6 +25,7 @@ use switchboard_engine::log::Log;
 use switchboard_engine::{Command, GroupId, HandOverPhase, Shard};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
+use tokio_util::task::TaskTracker;
 
 use self::new_replica::NewReplicaMark;
 use self::status::{GroupStatus, ReplicaRole};
@@ -63,6 +64,9 @@ pub struct Group {
     proposer: Arc<Proposer>,
     /// The proposer's task. `shutdown` takes the handle and joins the task.
     proposer_task: Mutex<Option<JoinHandle<()>>>,
+    /// Counts the parts that keep the log open from openraft's tasks. Each part has a token as its
+    /// last field, so that the token is dropped after the log.
+    log_users: TaskTracker,
     admission: Arc<DiskAdmission>,
     freshness: FollowerFreshness,
     new_replica: NewReplicaMark,

@@ -55,6 +55,8 @@ pub const LEASE_RETRY_PAUSE: Duration = Duration::from_millis(2);
 /// `ProposeError::OutcomeUnknown`. This happens only if there is no quorum, or if the disks of the
 /// quorum hang. Callers' own timeouts are longer, so the error reaches them.
 pub const COMMIT_WAIT_MAX: Duration = Duration::from_secs(5);
+/// A group that stops waits this long for tasks that still use its disk or wait for a peer.
+pub(crate) const GROUP_STOP_WAIT_MAX: Duration = Duration::from_secs(2);
 /// While the entry in flight has waited longer than [`COMMIT_WAIT_MAX`], the proposer fails all
 /// queued proposals at this interval.
 pub const FAIL_QUEUED_INTERVAL: Duration = Duration::from_millis(50);

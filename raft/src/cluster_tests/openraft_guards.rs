@@ -64,6 +64,7 @@ fn network_of(node: &Node, peer: NodeId) -> NetworkFactory {
         lease_evidence: Default::default(),
         disk_history: Arc::new(history),
         no_votes_until: None,
+        _in_use: tokio_util::task::TaskTracker::new().token(),
     }
 }
 
@@ -128,7 +129,8 @@ async fn replication_from_a_purged_entry_sends_no_later_ones_and_ends() {
     node.meta().wait_applied(2, Instant::now() + LONG).await.unwrap();
     take_checkpoint_and_purge(node.meta(), true).await.expect("purged");
 
-    let mut reader = LogStore::new(node.log().clone(), META_GROUP).unwrap();
+    let in_use = tokio_util::task::TaskTracker::new().token();
+    let mut reader = LogStore::new(node.log().clone(), META_GROUP, in_use).unwrap();
     assert_eq!(reader.limited_get_log_entries(2, 5).await.unwrap().len(), 0);
     assert_eq!(reader.limited_get_log_entries(3, 5).await.unwrap().len(), 2);
     let mut network = network_of(node, 2).new_client(2, &()).await;

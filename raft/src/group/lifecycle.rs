@@ -12,12 +12,14 @@ use switchboard_engine::log::Log;
 use switchboard_engine::{GroupId, Shard};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
+use tokio_util::task::TaskTracker;
 
 use super::Group;
 use super::new_replica::NewReplicaMark;
 use crate::disk_history::DiskHistory;
 use crate::error::GroupOpenError;
+use crate::limits::GROUP_STOP_WAIT_MAX;
 use crate::openraft::GroupRaft;
 use crate::openraft::apply_notifier::ApplyNotifier;
 use crate::openraft::config::{VOTE_PAUSE_AFTER_RESTART, raft_config};
@@ -71,7 +73,8 @@ impl Group {
     async fn start_raft(parts: GroupParts) -> Result<Arc<Self>, GroupOpenError> {
         let GroupParts { id, node_id, log, shard, clocks, transport, .. } = parts;
         let GroupParts { snapshots, queue_bounds, admission, new_replica, .. } = parts;
-        let store = LogStore::new(log.clone(), id)
+        let log_users = TaskTracker::new();
+        let store = LogStore::new(log.clone(), id, log_users.token())
             .map_err(|source| GroupOpenError::Vote { group: id, source })?;
         let no_votes_until = (parts.is_restart && store.has_voted())
             .then(|| Instant::now() + VOTE_PAUSE_AFTER_RESTART);
@@ -84,7 +87,8 @@ impl Group {
         let last_at_open = log.group_state(id).last;
         let notifier =
             Arc::new(ApplyNotifier::new(log_time.clone(), shard.applied(), last_at_open));
-        let machine = StateMachine::new(shard.clone(), notifier.clone(), snapshots);
+        let machine =
+            StateMachine::new(shard.clone(), notifier.clone(), snapshots, log_users.token());
         let unsent_snapshots = UnsentSnapshots::default();
         let evidence = Arc::new(LeaseEvidence::default());
         let network = NetworkFactory {
@@ -96,6 +100,7 @@ impl Group {
             lease_evidence: evidence.clone(),
             no_votes_until,
             disk_history: parts.disk_history.clone(),
+            _in_use: log_users.token(),
         };
         let config = raft_config(format!("group-{id}"))
             .map_err(|error| GroupOpenError::Config { reason: error.to_string() })?;
@@ -118,6 +123,7 @@ impl Group {
             notifier,
             proposer,
             proposer_task: Mutex::new(Some(proposer_task)),
+            log_users,
             admission,
             freshness: FollowerFreshness::default(),
             new_replica,
@@ -146,6 +152,12 @@ impl Group {
                 && let Err(error) = task.await
             {
                 tracing::error!(group = self.id, %error, "proposer did not shut down cleanly");
+            }
+            // openraft does not join the tasks that apply and replicate. Until they end, they keep
+            // the data directory locked.
+            self.log_users.close();
+            if timeout(GROUP_STOP_WAIT_MAX, self.log_users.wait()).await.is_err() {
+                tracing::debug!(group = self.id, "tasks of a stopped group are still running");
             }
         })
     }

@@ -24,6 +24,7 @@ use parking_lot::Mutex;
 use switchboard_engine::log::{Log, PinnedEntry, Record};
 use switchboard_engine::{GroupId, LogId};
 use tokio::sync::oneshot;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::codec::{decode_vote, encode_vote};
 use super::convert::{entry_to_raft, payload_to_engine, to_engine, to_raft};
@@ -39,15 +40,16 @@ pub(crate) struct LogStore {
     /// The last durable vote. Log readers on other tasks may ask for it; the lock is held only to
     /// copy it.
     vote: Arc<Mutex<Option<RaftVote>>>,
+    _in_use: TaskTrackerToken,
 }
 
 impl LogStore {
-    pub(crate) fn new(log: Log, group: GroupId) -> io::Result<Self> {
+    pub(crate) fn new(log: Log, group: GroupId, in_use: TaskTrackerToken) -> io::Result<Self> {
         let vote = match log.group_state(group).vote {
             Some(bytes) => Some(decode_vote(&bytes).map_err(invalid_data_error)?),
             None => None,
         };
-        Ok(Self { log, group, vote: Arc::new(Mutex::new(vote)) })
+        Ok(Self { log, group, vote: Arc::new(Mutex::new(vote)), _in_use: in_use })
     }
 
     /// Whether this replica ever voted. If so, a promise from before the restart may still bind it:

@@ -24,6 +24,7 @@ use switchboard_engine::GroupId;
 use switchboard_engine::fs::lacks_descriptors;
 use switchboard_engine::log::Log;
 use tokio::time::Instant;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::append_coalescing::{AppendMessage, CoalescedAppends};
 use super::convert::to_engine;
@@ -48,6 +49,7 @@ pub(crate) struct NetworkFactory {
     pub(crate) disk_history: Arc<DiskHistory>,
     /// The end of the pause after a restart, in which this replica votes for no candidate.
     pub(crate) no_votes_until: Option<Instant>,
+    pub(crate) _in_use: TaskTrackerToken,
 }
 
 /// Snapshot files whose transfer failed, by receiver. The next transfer resumes them.

@@ -19,6 +19,7 @@ use openraft::{OptionalSend, Snapshot};
 use switchboard_engine::fs::lacks_descriptors;
 use switchboard_engine::{EntryPayload, EntryReader, Shard};
 use tokio::time::sleep;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::apply_notifier::ApplyNotifier;
 use super::convert::{decode_stored_membership, payload_to_engine, to_engine, to_raft};
@@ -33,6 +34,7 @@ pub(crate) struct StateMachine {
     shard: Arc<Shard>,
     notifier: Arc<ApplyNotifier>,
     snapshots: SnapshotDir,
+    in_use: TaskTrackerToken,
 }
 
 impl StateMachine {
@@ -40,8 +42,9 @@ impl StateMachine {
         shard: Arc<Shard>,
         notifier: Arc<ApplyNotifier>,
         snapshots: SnapshotDir,
+        in_use: TaskTrackerToken,
     ) -> Self {
-        Self { shard, notifier, snapshots }
+        Self { shard, notifier, snapshots, in_use }
     }
 
     fn new_snapshot_builder(&self, take_checkpoint: bool) -> SnapshotBuilder {
@@ -49,6 +52,7 @@ impl StateMachine {
             shard: self.shard.clone(),
             snapshots: self.snapshots.clone(),
             take_checkpoint,
+            _in_use: self.in_use.clone(),
         }
     }
 }
@@ -156,6 +160,7 @@ pub(crate) struct SnapshotBuilder {
     snapshots: SnapshotDir,
     /// Whether to take a new checkpoint first.
     take_checkpoint: bool,
+    _in_use: TaskTrackerToken,
 }
 
 impl SnapshotBuilder {

@@ -38,7 +38,9 @@ fn build_stores() -> Result<(LogStore, StateMachine), Box<dyn std::error::Error 
     let log_time = Arc::new(LogTime::new(Arc::new(ClusterClocks::without_peers(clock)), 0));
     let notifier = Arc::new(ApplyNotifier::new(log_time, None, None));
     let snapshots = SnapshotDir::open(files, dir)?;
-    Ok((LogStore::new(log, 1)?, StateMachine::new(Arc::new(shard), notifier, snapshots)))
+    let in_use = tokio_util::task::TaskTracker::new().token();
+    let machine = StateMachine::new(Arc::new(shard), notifier, snapshots, in_use.clone());
+    Ok((LogStore::new(log, 1, in_use)?, machine))
 }
 
 #[tokio::test]

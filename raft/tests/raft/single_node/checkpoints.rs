@@ -73,6 +73,17 @@ async fn a_group_that_writes_much_is_checkpointed_and_survives_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_directory_opens_right_after_its_node_has_stopped() {
+    let disk = sim_disk(1);
+    for round in 0..10 {
+        let node = open_and_bootstrap(small_options(&disk, 16 << 10, 1 << 30), 2).await;
+        let group = node.shard_for(b"alice").expect("a replica on this node");
+        send_messages(&group, "alice", round * 3, 3).await;
+        node.shutdown().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_quiet_group_does_not_pin_the_log_of_a_busy_one() {
     let disk = sim_disk(1);
     // Only the limit for the whole log is reached, not the limit for one group.
