@@ -169,8 +169,16 @@ impl SegmentPool {
         self.state.lock().retired.iter().map(|file| file.bytes).sum()
     }
 
-    pub(super) fn lacks_descriptors(&self) -> bool {
+    fn lacks_descriptors(&self) -> bool {
         self.lacks_descriptors.load(Ordering::Relaxed)
+    }
+
+    /// Whether the next segment cannot be prepared until a file descriptor is free.
+    pub(super) fn waits_for_descriptor(&self) -> bool {
+        // An attempt on a full disk ends before it opens a file, so it has not tried to get one.
+        let is_disk_full = self.state.lock().is_disk_full;
+        self.lacks_descriptors()
+            || (is_disk_full && self.files.list(&self.dir).is_err_and(|it| lacks_descriptors(&it)))
     }
 
     /// Overwrites the prepared segment with zeros, and makes it the first of a renewal. Returns its

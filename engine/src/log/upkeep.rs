@@ -77,13 +77,13 @@ impl Log {
     /// Whether an append could have to wait until the process has a file descriptor again.
     pub(crate) fn is_short_of_descriptors(&self) -> bool {
         let shared = self.shared();
-        if !shared.segment_pool.lacks_descriptors() {
+        if !shared.segment_pool.waits_for_descriptor() {
             return false;
         }
         shared.retry_segment_if_stepped();
         let queue = shared.queue.lock();
         let left = queue.active_bytes_left.saturating_sub(queue.queued_bytes());
-        left < shared.options.segment_bytes / 2 && shared.segment_pool.lacks_descriptors()
+        left < shared.options.segment_bytes / 2 && shared.segment_pool.waits_for_descriptor()
     }
 
     /// Continues the log in a segment without old bytes. Each older segment is removed as soon as

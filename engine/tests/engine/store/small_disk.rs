@@ -196,6 +196,11 @@ fn a_store_with_a_small_disk_and_a_wrong_clock_keeps_its_values_and_gets_its_spa
     run_seeds();
 }
 
+#[test]
+fn a_write_is_refused_if_descriptors_run_out_right_after_a_full_disk() {
+    SmallDiskRun::new(14).run();
+}
+
 #[cfg(feature = "planted-bugs")]
 #[test]
 #[should_panic = "a deleted value is in a file"]
