@@ -6,6 +6,7 @@ use std::path::Path;
 use super::super::error::{FileError, LogOpenError};
 use super::super::frame::{FRAME_VERSION, crc_seed};
 use super::super::limits::{RECOVERY_THREADS_MAX, SEGMENT_BYTES_MAX};
+use super::super::newest_mark::NewestMark;
 use super::super::segment::{SegmentFile, file_name};
 use crate::fs::{FileLock, Files, OpenMode, read_whole, write_atomic};
 
@@ -128,7 +129,9 @@ impl<'a> LogDirectory<'a> {
     }
 
     pub(super) fn no_segment_error(&self) -> LogOpenError {
-        self.missing_error("*.log", "the directory has a disk id, but no segment with a header")
+        let mark = NewestMark::read(self.files, self.dir).ok().flatten();
+        let name = mark.map_or_else(|| "*.log".to_owned(), |mark| file_name(mark.sequence));
+        self.missing_error(&name, "the directory has a disk id, but no segment with a header")
     }
 
     pub(super) fn newer_version_error(&self, file: &Path, found: u8) -> LogOpenError {

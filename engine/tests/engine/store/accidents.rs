@@ -68,6 +68,16 @@ fn a_missing_or_shortened_file_is_reported_unless_it_held_nothing() {
 }
 
 #[test]
+fn the_only_segment_is_named_if_it_is_missing() {
+    let files = SimFiles::new(1);
+    let options = options(&files, &Arc::new(ManualClock::at_unix_ms(START_MS)));
+    Store::open("/store", options.clone()).unwrap().put("key", "value", None).unwrap();
+    files.remove(&segment(1)).unwrap();
+    let error = Store::open("/store", options).unwrap_err().to_string();
+    assert!(error.contains("0000000000000001.log is missing"), "{error}");
+}
+
+#[test]
 fn a_copy_without_the_newest_segments_or_without_the_log_is_refused() {
     let (files, options, _) = create_closed_store();
     files.remove(&segment(3)).unwrap();
