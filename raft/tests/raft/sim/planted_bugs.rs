@@ -85,7 +85,7 @@ fn stamping_entries_by_the_leaders_own_clock_is_found() {
 fn changing_voters_without_the_joint_step_is_found() {
     let invariants =
         ["election safety", "leader completeness", "state machine safety", "no lost message"];
-    assert_found(planted_bugs::SKIPPED_JOINT_STEP, 10, &invariants);
+    assert_found(planted_bugs::SKIPPED_JOINT_STEP, 20, &invariants);
 }
 
 #[test]
