@@ -96,6 +96,7 @@ fn letting_a_node_with_a_new_disk_vote_is_found() {
         "leader completeness",
         "linearizability",
         "availability",
+        "recovery",
     ];
-    assert_found(planted_bugs::LOST_DISK_VOTES, 1, &invariants);
+    assert_found(planted_bugs::LOST_DISK_VOTES, 10, &invariants);
 }
