@@ -150,6 +150,13 @@ impl<'a> CellRemoval<'a> {
                         end_orphaned_arrival(draft, report)?;
                     }
                 }
+                // This cell must split like the others before it inherits, and a split waits for
+                // all moves. A removed cell will never confirm its move.
+                let map = &mut draft.map;
+                if reports.iter().any(|it| it.map.shards.len() > map.shards.len()) {
+                    let removed = map.removed();
+                    map.departure.take_if(|it| removed.contains(&it.partner));
+                }
                 draft.release_groups();
                 Ok(())
             })

@@ -457,6 +457,13 @@ fn cells_survive_accidents_under_faults() {
     assert_eq!(failures.inspect(|it| println!("{it}")).count(), 0);
 }
 
+/// With this seed, the heir has given a shard to the lost cell, and the third cell has split.
+#[test]
+fn a_move_to_a_lost_cell_does_not_keep_the_heir_from_splitting() {
+    let config = SimConfig { fault_ms: 1_000, ..short_run(91) };
+    assert_eq!(with_cells(config, |it| it.run(&[Accident::Restore, Accident::Loss])), Ok(()));
+}
+
 #[test]
 fn nodes_restart_one_by_one_while_another_cell_is_down() {
     let result = with_cells(short_run(1), |it| {
