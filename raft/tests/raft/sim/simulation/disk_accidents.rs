@@ -110,13 +110,22 @@ impl Simulation {
     pub(super) fn damage_file(&mut self) -> CheckResult {
         let index = self.random.below(self.node_count()) as usize;
         self.run_until("the node is open", |it| it.processes[index].node().is_some())?;
-        let position = self.processes[index].node().expect("it is open").log().durable_position();
+        let node = self.processes[index].node().expect("it is open");
+        let position = node.log().durable_position();
+        // Without a purge, the log still has all that a checkpoint has.
+        let mut needed: Vec<_> = node.groups().iter().map(|group| group.id()).collect();
+        needed.retain(|group| node.log().group_state(*group).purged.is_some());
+        drop(node);
         self.processes[index].crash(NodeCrash::Kill, u64::MAX);
         let disk = self.processes[index].disk.clone();
         let segment = |sequence: u64| PathBuf::from(format!("/data/{sequence:016}.log"));
         let (newest, next) = (segment(position >> 32), segment((position >> 32) + 1));
         let paths = disk.paths();
-        let checkpoint = paths.iter().rfind(|it| it.extension().is_some_and(|it| it == "ckpt"));
+        let checkpoint = paths.iter().rfind(|path| {
+            let name = path.file_name().unwrap().to_str().unwrap().strip_suffix(".ckpt");
+            let group = name.and_then(|it| it.split('-').next()?.parse().ok());
+            group.is_some_and(|group| needed.contains(&group))
+        });
         let saved: Vec<_> = [Some(&newest), Some(&next), checkpoint]
             .into_iter()
             .flatten()
