@@ -111,8 +111,7 @@ fn find_newest(
     while let Some(sequence) = sequences.pop() {
         match (open_segment(directory, sequence, buffer)?, &prepared) {
             (OpenedFile::Segment(_), Some(next)) if next.sequence != sequence + 1 => {
-                let what = "the segment after it was already prepared";
-                return Err(directory.missing_error(&file_name(sequence + 1), what));
+                return Err(missing_segment_error(directory, sequence + 1));
             }
             (OpenedFile::Segment(newest), _) => return Ok((newest, prepared)),
             (OpenedFile::WithoutHeader(file), None) => prepared = Some(file),
@@ -121,7 +120,14 @@ fn find_newest(
             }
         }
     }
-    Err(directory.no_segment_error())
+    match prepared.filter(|next| next.sequence > 1) {
+        Some(next) => Err(missing_segment_error(directory, next.sequence - 1)),
+        None => Err(directory.no_segment_error()),
+    }
+}
+
+fn missing_segment_error(directory: &LogDirectory<'_>, sequence: u64) -> LogOpenError {
+    directory.missing_error(&file_name(sequence), "the segment after it was already prepared")
 }
 
 fn open_sealed(

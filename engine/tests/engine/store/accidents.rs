@@ -69,12 +69,19 @@ fn a_missing_or_shortened_file_is_reported_unless_it_held_nothing() {
 
 #[test]
 fn the_only_segment_is_named_if_it_is_missing() {
-    let files = SimFiles::new(1);
-    let options = options(&files, &Arc::new(ManualClock::at_unix_ms(START_MS)));
-    Store::open("/store", options.clone()).unwrap().put("key", "value", None).unwrap();
-    files.remove(&segment(1)).unwrap();
-    let error = Store::open("/store", options).unwrap_err().to_string();
-    assert!(error.contains("0000000000000001.log is missing"), "{error}");
+    // Either the mark or the prepared segment tells its name.
+    for also_missing in [".newest", ".log"] {
+        let files = SimFiles::new(1);
+        let options = stepped_options(&files, &Arc::new(ManualClock::at_unix_ms(START_MS)));
+        Store::open("/store", options.clone()).unwrap().put("key", "value", None).unwrap();
+        for path in files.paths() {
+            if path == segment(1) || path.to_str().unwrap().ends_with(also_missing) {
+                files.remove(&path).unwrap();
+            }
+        }
+        let error = Store::open("/store", options).unwrap_err().to_string();
+        assert!(error.contains("0000000000000001.log is missing"), "{error}");
+    }
 }
 
 #[test]
