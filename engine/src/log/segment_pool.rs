@@ -173,7 +173,7 @@ impl SegmentPool {
         self.lacks_descriptors.load(Ordering::Relaxed)
     }
 
-    /// Whether the next segment cannot be prepared until a file descriptor is free.
+    /// True if the next segment has to wait for a free file descriptor.
     pub(super) fn waits_for_descriptor(&self) -> bool {
         // An attempt on a full disk ends before it opens a file, so it has not tried to get one.
         let is_disk_full = self.state.lock().is_disk_full;

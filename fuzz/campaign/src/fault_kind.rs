@@ -136,7 +136,7 @@ impl FaultKind {
         )
     }
 
-    /// Whether the fault hits processes of its own, beside the cluster with the traffic.
+    /// True if the fault starts its own processes, and leaves the main cluster alone.
     pub(super) fn is_beside(self) -> bool {
         use FaultKind::*;
         matches!(self, WrongClocks | OneNode | ThreeCells | LoseCells | Restores)

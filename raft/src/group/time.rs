@@ -42,7 +42,7 @@ impl Group {
         self.is_leader() && is_due() && self.propose(vec![Command::Tick]).is_ok()
     }
 
-    /// Compares the group's time with the clocks. A leader proposes the entry that is due.
+    /// Compares the group's time with the clocks. A leader proposes a correction if one is due.
     pub(crate) fn check_date(&self) {
         let has_unapplied = self.log.group_state(self.id).last > *self.watch_applied().borrow();
         if has_unapplied && !self.log_time().is_settled() {

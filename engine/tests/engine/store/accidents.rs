@@ -69,7 +69,7 @@ fn a_missing_or_shortened_file_is_reported_unless_it_held_nothing() {
 
 #[test]
 fn the_only_segment_is_named_if_it_is_missing() {
-    // Either the mark or the prepared segment tells its name.
+    // The name of the missing segment follows from the mark, or from the prepared segment.
     for also_missing in [".newest", ".log"] {
         let files = SimFiles::new(1);
         let options = stepped_options(&files, &Arc::new(ManualClock::at_unix_ms(START_MS)));
