@@ -6,7 +6,8 @@
 //! mailbox tails of the connections in doubt.
 //!
 //! Reconciliation runs periodically, and twice after the stream of a chat has ended. The second run
-//! is needed because the store may apply the chat's last requests after the first run.
+//! is needed because the store may apply the chat's last requests after the first run. A run that
+//! gets no answer about a connection is repeated soon, so that an outage adds no further interval.
 
 #[cfg(test)]
 mod tests;
@@ -22,7 +23,7 @@ use switchboard_process::tasks::spawn;
 use switchboard_sdk::{Client, Lane, Lease};
 use tokio::{
     sync::{Notify, watch},
-    time::{Instant, sleep, sleep_until},
+    time::sleep,
 };
 use tokio_util::task::AbortOnDropHandle;
 use tracing::debug;
@@ -42,7 +43,8 @@ pub(crate) async fn run(
     interval: Duration,
 ) {
     let current_lease = || *lease.borrow();
-    let mut next_at = Instant::now() + interval;
+    let mut pause = interval;
+    let mut retry_pause = RECONCILE_SECOND_DELAY;
     loop {
         tokio::select! {
             () = chat_stream_ended.notified() => {
@@ -50,21 +52,27 @@ pub(crate) async fn run(
                 reconciler.reconcile(current_lease()).await;
                 sleep(RECONCILE_SECOND_DELAY).await;
             }
-            () = sleep_until(next_at) => {}
+            () = sleep(pause) => {}
         }
-        let ReconciliationCost { changes, mailboxes } = reconciler.reconcile(current_lease()).await;
-        debug!(changes, mailboxes, "reconciled");
-        next_at = Instant::now() + interval;
+        let ReconciliationRun { changes, mailboxes, unanswered } =
+            reconciler.reconcile(current_lease()).await;
+        debug!(changes, mailboxes, unanswered, "reconciled");
+        (pause, retry_pause) = match unanswered {
+            0 => (interval, RECONCILE_SECOND_DELAY),
+            _ => (retry_pause.min(interval), (2 * retry_pause).min(interval)),
+        };
     }
 }
 
 /// What a run has cost, besides one request to each leading node.
 #[derive(Debug)]
-struct ReconciliationCost {
+struct ReconciliationRun {
     /// Connections that the store has named.
     changes: usize,
     /// Mailboxes that the gateway has asked about.
     mailboxes: usize,
+    /// Those mailboxes of this cell about which no current replica has answered.
+    unanswered: usize,
 }
 
 pub(crate) struct Reconciler {
@@ -89,9 +97,10 @@ impl Reconciler {
         Self { tails: TailReader { client, metrics }, connections, cursors, doubts, other_cells }
     }
 
-    async fn reconcile(&mut self, lease: Lease) -> ReconciliationCost {
+    async fn reconcile(&mut self, lease: Lease) -> ReconciliationRun {
         let changes = self.apply_changes(lease).await;
-        ReconciliationCost { changes, mailboxes: self.resolve_doubts().await }
+        let (mailboxes, unanswered) = self.resolve_doubts().await;
+        ReconciliationRun { changes, mailboxes, unanswered }
     }
 
     async fn apply_changes(&mut self, Lease { gateway_id, incarnation, .. }: Lease) -> usize {
@@ -129,12 +138,13 @@ impl Reconciler {
         changes
     }
 
-    async fn resolve_doubts(&mut self) -> usize {
+    /// Returns how many mailboxes were asked about, and how many of them in vain.
+    async fn resolve_doubts(&mut self) -> (usize, usize) {
         let doubts = std::mem::take(&mut self.doubts);
         let open = doubts.keys().filter_map(|id| self.connections.get(*id));
         let mut lanes = self.tails.client.by_lane(open, |connection| connection.user());
         let home = lanes.remove(&Lane::HOME).unwrap_or_default();
-        let mut mailboxes = home.len();
+        let (mut mailboxes, mut unanswered) = (home.len(), 0);
         self.other_cells.retain(|_, task| !task.is_finished());
         // Shards of other cells have no cursor, so the next run puts these connections in doubt
         // again.
@@ -152,15 +162,20 @@ impl Reconciler {
         for batch in home.chunks(BATCH_ITEMS_MAX) {
             let mut results = self.tails.read(batch, true).await.into_iter();
             for connection in batch {
+                let result = results.next().filter(|it| it.status() == ItemStatus::Ok);
+                let is_answered = result.is_some();
                 let (result, log_index) =
-                    (results.next().unwrap_or_default(), doubts[&connection.connection_id]);
+                    (result.unwrap_or_default(), doubts[&connection.connection_id]);
                 let has_session = result.epoch != 0 && result.epoch == connection.epoch();
-                if !has_session || result.log_index < log_index {
+                let is_stale = has_session && result.log_index < log_index;
+                // An index of 0 means that the shard's leader has not answered.
+                unanswered += usize::from(!is_answered || is_stale || log_index == 0);
+                if !has_session || is_stale {
                     self.doubts.insert(connection.connection_id, log_index);
                 }
             }
         }
-        mailboxes
+        (mailboxes, unanswered)
     }
 }
 

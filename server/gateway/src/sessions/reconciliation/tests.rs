@@ -127,3 +127,13 @@ async fn no_message_is_missed_after_a_lost_response_an_ended_session_or_a_split(
     assert_eq!(gateway.reconcile().await, (1, 0, vec![5]));
     gateway.store.shutdown().await;
 }
+
+#[tokio::test]
+async fn a_run_that_the_store_does_not_answer_is_to_be_repeated() {
+    let mut gateway = TestGateway::start().await;
+    gateway.connect(0..5).await;
+    assert_eq!(gateway.reconciler.reconcile(gateway.lease).await.unanswered, 0);
+    gateway.store.shutdown().await;
+    tokio::time::pause();
+    assert_eq!(gateway.reconciler.reconcile(gateway.lease).await.unanswered, 5);
+}
