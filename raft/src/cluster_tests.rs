@@ -15,10 +15,10 @@ use crate::group::Group;
 use crate::node::Node;
 
 mod disk_replacement;
+mod late_messages;
 mod lease;
 mod membership;
 mod network;
-mod openraft_guards;
 mod replication;
 
 /// Nodes 1, 2, … in one process.

@@ -41,7 +41,7 @@ use crate::openraft::types::TypeConfig;
 use crate::propose::admission::DiskAdmission;
 use crate::propose::proposer::Proposer;
 use crate::propose::replies::PendingReplies;
-use crate::read::barrier::{LeaderLease, ReadBarrier};
+use crate::read::barrier::ReadBarrier;
 use crate::read::staleness::FollowerFreshness;
 
 pub(crate) mod checkpoint;
@@ -75,7 +75,6 @@ pub struct Group {
     unsent_snapshots: UnsentSnapshots,
     /// Held during a change of members, so that there is only one change at a time.
     membership_lock: tokio::sync::Mutex<()>,
-    pub(crate) lease: LeaderLease,
     lease_barrier: Arc<ReadBarrier>,
     read_index_barrier: Arc<ReadBarrier>,
     /// Set before this replica is dropped, so that the failure watch does not report the stopped

@@ -96,7 +96,7 @@ pub use crate::openraft::apply_notifier::AppliedEntry;
 pub use crate::openraft::codec::{RaftCodecError, decode_vote, encode_vote};
 pub use crate::openraft::snapshot::{PartialSnapshot, SnapshotFile};
 pub use crate::openraft::transport::{
-    HandOverProgress, NoPeers, PeerRequest, PeerResponse, Transport, TransportError,
+    AppendResponse, HandOverProgress, NoPeers, PeerRequest, PeerResponse, Transport, TransportError,
 };
 pub use crate::openraft::types::{RaftVote, vote_parts};
 

@@ -82,8 +82,8 @@ pub const APPENDS_IN_FLIGHT_MAX: usize = 4;
 /// An append without entries only announces a commit, and is held back for this long. An append
 /// with entries that follows within this time replaces it.
 pub const COMMIT_NOTICE_WAIT: Duration = Duration::from_millis(2);
-/// A follower's answer to a heartbeat waits this long for the sync of other entries.
-pub(crate) const HEARTBEAT_FLUSH_WAIT_MAX: Duration = Duration::from_millis(20);
+/// A replica that gets entries without a pause looks for a change of its role at this interval.
+pub(crate) const ROLE_CHECK_PAUSE: Duration = Duration::from_millis(5);
 
 /// How many applied entries a subscriber may fall behind before it misses some.
 pub const APPLIED_EVENTS_MAX: usize = 1_024;

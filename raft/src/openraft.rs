@@ -9,10 +9,12 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use futures::future::BoxFuture;
+use openraft::async_runtime::WatchReceiver;
 use openraft::errors::Fatal;
 use openraft::metrics::WaitError;
-use openraft::{Raft, RaftMetrics, RaftState};
+use openraft::{Raft, RaftMetrics, RaftState, ReadPolicy, ServerState};
 
 use self::state_machine::StateMachine;
 use self::types::{TypeConfig, vote_parts};
@@ -24,7 +26,6 @@ pub(crate) mod codec;
 pub(crate) mod config;
 pub(crate) mod convert;
 pub(crate) mod entry_sink;
-pub(crate) mod lease_evidence;
 pub(crate) mod log_store;
 pub(crate) mod network;
 pub(crate) mod runtime;
@@ -62,6 +63,24 @@ impl GroupRaft {
     /// Makes the replica a candidate without waiting for an election timeout.
     pub(crate) fn start_election(&self) -> BoxFuture<'_, Result<(), Fatal<TypeConfig>>> {
         Box::pin(async { self.trigger().elect(false).await })
+    }
+
+    /// Gives up the lease, and asks `to` to take over.
+    pub(crate) fn start_transfer(
+        &self,
+        to: NodeId,
+    ) -> BoxFuture<'_, Result<(), Fatal<TypeConfig>>> {
+        Box::pin(async move { self.trigger().transfer_leader(to).await })
+    }
+
+    /// The index that a read has to wait for, if this replica leads and has a valid lease.
+    pub(crate) fn read_index_by_lease(&self) -> Option<u64> {
+        // Without a lease, openraft passes the question on to its core, which this spares followers.
+        if self.server_metrics().borrow_watched().state != ServerState::Leader {
+            return None;
+        }
+        let linearizer = self.get_local_read_linearizer(ReadPolicy::LeaseRead).now_or_never()?;
+        Some(linearizer.ok()?.read_log_id().index())
     }
 
     /// Waits until the metrics meet a condition. `what` describes the condition in the error.

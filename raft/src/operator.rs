@@ -91,7 +91,7 @@ pub fn settled_members(group: &Group) -> Option<GroupMembers> {
     let is_settled = is_committed && membership.membership().get_joint_config().len() == 1;
     is_settled.then(|| GroupMembers {
         voters: membership.membership().voter_ids().collect(),
-        learners: membership.membership().learner_ids().collect(),
+        learners: membership.membership().non_write_voter_ids().collect(),
     })
 }
 
@@ -108,7 +108,7 @@ pub async fn remove_member(group: &Group, id: NodeId) -> bool {
 
 /// Starts a transfer of leadership, and does not wait for its end.
 pub async fn transfer_leader(group: &Group, to: NodeId) -> bool {
-    group.lease.transfer(group.raft(), to).await.is_ok()
+    group.raft().start_transfer(to).await.is_ok()
 }
 
 /// Takes a checkpoint and purges the log up to it, even if other nodes have replicas.

@@ -26,7 +26,9 @@ async fn a_leader_reads_at_once_until_it_begins_a_transfer() {
     // The leader will not hear of its successor.
     cluster.network.cut_off(leader.node_id());
     let group = leader.meta();
-    group.lease.transfer(group.raft(), leader.node_id() % 3 + 1).await.unwrap();
+    group.raft().start_transfer(leader.node_id() % 3 + 1).await.unwrap();
+    // openraft answers this after it has begun the transfer.
+    group.raft().read_membership().await.unwrap();
     assert!(!reads_at_once(group));
     wait_until("a lease of the successor", || reader().is_some()).await;
     cluster.shutdown().await;
@@ -39,19 +41,5 @@ async fn a_leader_that_is_cut_off_stops_reading_before_another_one_writes() {
     cluster.network.cut_off(first.node_id());
     cluster.write_to_meta(vec![super::set_node_command(11)]).await;
     assert!(!reads_at_once(first.meta()));
-    cluster.shutdown().await;
-}
-
-#[tokio::test]
-async fn a_leader_does_not_read_at_once_while_a_follower_may_have_applied_more() {
-    let cluster = LocalCluster::with_meta_group().await;
-    let leader = cluster.write_to_meta(vec![super::set_node_command(10)]).await;
-    let applied = super::applied_index(&leader);
-    cluster.wait_until_applied(applied, &cluster.nodes).await;
-    let announced = |node: &crate::Node| node.meta().lease.evidence.announced_commit();
-    assert!(cluster.nodes.iter().any(|node| announced(node) >= applied));
-
-    leader.meta().lease.evidence.announce_commit(u64::MAX);
-    assert!(!leader.meta().has_lease());
     cluster.shutdown().await;
 }

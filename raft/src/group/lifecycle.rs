@@ -12,19 +12,18 @@ use switchboard_engine::log::Log;
 use switchboard_engine::{GroupId, Shard};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::TaskTracker;
 
 use super::Group;
 use super::new_replica::NewReplicaMark;
 use crate::disk_history::DiskHistory;
 use crate::error::GroupOpenError;
-use crate::limits::GROUP_STOP_WAIT_MAX;
+use crate::limits::{GROUP_STOP_WAIT_MAX, ROLE_CHECK_PAUSE};
 use crate::openraft::GroupRaft;
 use crate::openraft::apply_notifier::ApplyNotifier;
 use crate::openraft::config::{VOTE_PAUSE_AFTER_RESTART, raft_config};
 use crate::openraft::entry_sink::RaftEntrySink;
-use crate::openraft::lease_evidence::LeaseEvidence;
 use crate::openraft::log_store::LogStore;
 use crate::openraft::network::{NetworkFactory, UnsentSnapshots};
 use crate::openraft::snapshot::SnapshotDir;
@@ -33,7 +32,7 @@ use crate::openraft::transport::Transport;
 use crate::propose::admission::DiskAdmission;
 use crate::propose::proposer::Proposer;
 use crate::propose::queue::QueueBounds;
-use crate::read::barrier::{LeaderLease, ReadBarrier};
+use crate::read::barrier::ReadBarrier;
 use crate::read::staleness::FollowerFreshness;
 use crate::time::clocks::ClusterClocks;
 use crate::time::log_time::LogTime;
@@ -90,17 +89,12 @@ impl Group {
         let machine =
             StateMachine::new(shard.clone(), notifier.clone(), snapshots, log_users.token());
         let unsent_snapshots = UnsentSnapshots::default();
-        let evidence = Arc::new(LeaseEvidence::default());
         let network = NetworkFactory {
             transport: transport.clone(),
             node_id,
             group: id,
             unsent_snapshots: unsent_snapshots.clone(),
-            log: log.clone(),
-            lease_evidence: evidence.clone(),
-            no_votes_until,
             disk_history: parts.disk_history.clone(),
-            _in_use: log_users.token(),
         };
         let config = raft_config(format!("group-{id}"))
             .map_err(|error| GroupOpenError::Config { reason: error.to_string() })?;
@@ -131,9 +125,8 @@ impl Group {
             transport,
             unsent_snapshots,
             membership_lock: tokio::sync::Mutex::default(),
-            lease: LeaderLease::new(evidence.clone()),
-            lease_barrier: ReadBarrier::by_lease(raft.clone(), evidence.clone()),
-            read_index_barrier: ReadBarrier::by_read_index(raft.clone(), evidence),
+            lease_barrier: ReadBarrier::by_lease(raft.clone()),
+            read_index_barrier: ReadBarrier::by_read_index(raft.clone()),
             is_leaving: AtomicBool::new(false),
             raft,
             no_votes_until,
@@ -167,12 +160,18 @@ impl Group {
 /// stops.
 async fn announce_role_changes(raft: GroupRaft, changes: watch::Sender<()>) {
     let mut metrics = raft.server_metrics();
+    let (mut announced, mut checked_at) = (None, Instant::now());
     loop {
-        // openraft's ticks only begin elections, because `background/heartbeats.rs` sends
-        // heartbeats.
-        let is_leader = metrics.borrow_watched().state == openraft::ServerState::Leader;
-        raft.runtime_config().tick(!is_leader);
-        changes.send_replace(());
+        // These metrics also have the time of the last append, so each append changes them.
+        let mut role = metrics.borrow_and_update().clone();
+        role.last_leader_contact = None;
+        if announced.as_ref() != Some(&role) {
+            announced = Some(role);
+            changes.send_replace(());
+        } else if checked_at.elapsed() < ROLE_CHECK_PAUSE {
+            sleep(ROLE_CHECK_PAUSE).await;
+        }
+        checked_at = Instant::now();
         if metrics.changed().await.is_err() {
             return;
         }

@@ -154,7 +154,7 @@ impl Group {
             return Err(TransferError::Refused { node: to });
         }
         let stopped = |_| TransferError::Stopped;
-        self.lease.transfer(self.raft(), to).await.map_err(stopped)?;
+        self.raft().start_transfer(to).await.map_err(stopped)?;
         let deadline = Instant::now() + TRANSFER_WAIT_MAX;
         while Instant::now() < deadline {
             if self.leader() == Some(to) {
@@ -270,8 +270,6 @@ impl Group {
                     Err(MembershipError::InProgress)
                 };
             };
-            // openraft 0.10.0-alpha.37 can panic if a change is proposed before the previous change
-            // is committed.
             if !members.is_committed {
                 return Err(MembershipError::InProgress);
             }
@@ -287,8 +285,8 @@ impl Group {
         })
     }
 
-    /// Waits until this leader has committed an entry of its term. Before that, an earlier leader's
-    /// change may still be committed, and the two changes could have majorities without a common node.
+    /// Waits until this leader has committed an entry of its term. Before that, openraft refuses a
+    /// change, because an earlier leader's change may still be committed.
     async fn wait_for_entry_of_term(&self, term: u64) -> Result<(), MembershipError> {
         let is_decided = |metrics: &RaftMetrics<TypeConfig>| {
             metrics.state != ServerState::Leader

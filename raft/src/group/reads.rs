@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use openraft::async_runtime::WatchReceiver;
-use switchboard_engine::{HandOverPhase, LogId};
+use switchboard_engine::LogId;
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
 
@@ -31,9 +31,8 @@ impl Group {
     /// Whether a read with [`Consistency::Lease`] can be answered at this moment, without waiting.
     #[must_use]
     pub fn has_lease(&self) -> bool {
-        // A seal lets another group write. Only openraft itself knows at once that it is committed.
-        self.lease.allows_read(&self.raft, self.shard.applied())
-            && self.hand_over_phase() != Some(HandOverPhase::Copying)
+        let applied = || self.shard.applied().map(|at| at.index);
+        self.raft.read_index_by_lease().is_some_and(|index| applied() >= Some(index))
     }
 
     /// False once the group has handed this user or key over. Ask *after* a read.

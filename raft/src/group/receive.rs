@@ -1,24 +1,18 @@
 //! Requests of other nodes to a replica.
 
-use std::pin::pin;
-
 use futures::{FutureExt, future::BoxFuture};
 use openraft::async_runtime::WatchReceiver;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, VoteRequest, VoteResponse};
 use openraft::storage::Snapshot;
 use tokio::task::coop::unconstrained;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::Group;
 use super::new_replica::AppendProgress;
-use crate::limits::HEARTBEAT_FLUSH_WAIT_MAX;
 use crate::openraft::convert::to_engine;
 use crate::openraft::snapshot::{SnapshotData, SnapshotFile};
-use crate::openraft::transport::{PeerRequest, PeerResponse};
-use crate::openraft::types::{RaftLogId, RaftVote, TypeConfig, vote_parts};
-
-type AppendRequest = AppendEntriesRequest<TypeConfig>;
-type AppendResult = Result<AppendEntriesResponse<TypeConfig>, ReceiveError>;
+use crate::openraft::transport::{AppendResponse, PeerRequest, PeerResponse};
+use crate::openraft::types::{RaftVote, TypeConfig, vote_parts};
 
 /// Why a request of a peer gets no response. The peer may retry.
 #[derive(Debug, thiserror::Error)]
@@ -54,12 +48,14 @@ impl Group {
                 PeerRequest::Append(rpc) if !rpc.entries.is_empty() && self.is_disk_full() => {
                     return Err(ReceiveError::DiskFull);
                 }
-                PeerRequest::Append(rpc) => PeerResponse::Append(self.append(rpc, false).await?),
-                PeerRequest::Heartbeat(rpc) => PeerResponse::Append(self.append(rpc, true).await?),
-                PeerRequest::Vote(rpc) | PeerRequest::PreVote(rpc) if !self.may_vote(&rpc) => {
-                    PeerResponse::Vote(self.refuse_vote())
+                PeerRequest::Append(rpc) | PeerRequest::Heartbeat(rpc) => {
+                    PeerResponse::Append(self.append(rpc).await?)
                 }
-                PeerRequest::Vote(rpc) => {
+                PeerRequest::Vote(rpc) | PeerRequest::PreVote(rpc) if !self.may_vote(&rpc) => {
+                    PeerResponse::Vote(VoteResponse::new(self.vote(), None, false))
+                }
+                PeerRequest::Vote(mut rpc) => {
+                    self.name_transferring_leader(&mut rpc);
                     let response = self.raft().vote(rpc).boxed().await;
                     PeerResponse::Vote(response.map_err(|_| ReceiveError::Stopped)?)
                 }
@@ -80,57 +76,25 @@ impl Group {
         })
     }
 
-    async fn append(&self, mut rpc: AppendRequest, is_heartbeat: bool) -> AppendResult {
+    async fn append(
+        &self,
+        mut rpc: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendResponse, ReceiveError> {
         let arrived_at = Instant::now();
-        // A leader that steps down may still send its successor's commit index. Under that index,
-        // this replica may have other entries than the successor.
+        // A leader of release 0.3.0 that steps down may still send its successor's commit index.
+        // Under that index, this replica may have other entries than the successor.
         rpc.leader_commit.take_if(|at| to_engine(at).term > vote_parts(&rpc.vote).0);
         let committed = rpc.leader_commit.as_ref().map(|at| at.index);
         let progress = AppendProgress::of(&rpc);
-        let response = match is_heartbeat {
-            true => self.answer_heartbeat(rpc).await?,
-            false => self.pass_append(rpc).await?,
-        };
+        // Tokio makes a busy task yield at its next channel operation. Without `unconstrained`, a
+        // later append could then reach openraft before this one.
+        let result = unconstrained(self.raft().append_entries(rpc)).await;
+        let response = AppendResponse::from_result(&result.map_err(|_| ReceiveError::Stopped)?);
         if response.is_success() {
             self.observe_commit(committed, arrived_at);
             self.admit_if_caught_up(progress).await;
         }
         Ok(response)
-    }
-
-    async fn pass_append(&self, rpc: AppendRequest) -> AppendResult {
-        // Tokio makes a busy task yield at its next channel operation. Without `unconstrained`, a
-        // later append could then reach openraft before this one.
-        unconstrained(self.raft().append_entries(rpc)).await.map_err(|_| ReceiveError::Stopped)
-    }
-
-    /// openraft answers a heartbeat only when all entries are durable, so a slow disk would end the
-    /// leader's lease. But the answer claims only the vote, and an entry that was confirmed before.
-    fn answer_heartbeat(&self, rpc: AppendRequest) -> BoxFuture<'_, AppendResult> {
-        Box::pin(async move {
-            let (vote, confirmed) = (rpc.vote, rpc.prev_log_id);
-            let mut response = pin!(self.pass_append(rpc));
-            if let Ok(response) = timeout(HEARTBEAT_FLUSH_WAIT_MAX, &mut response).await {
-                return response;
-            }
-            // openraft takes this call after the heartbeat, so it has renewed its promise by then.
-            let follows = self.raft().with_raft_state(move |state| *state.vote_ref() == vote).await;
-            let is_durable = self.raft().metrics().borrow_watched().vote == vote;
-            if follows.is_ok_and(|it| it)
-                && is_durable
-                && confirmed.is_none_or(|it| self.holds(&it))
-            {
-                return Ok(AppendEntriesResponse::Success);
-            }
-            response.await
-        })
-    }
-
-    /// Whether the log has this entry of a leader, or has had it before a purge.
-    fn holds(&self, entry: &RaftLogId) -> bool {
-        let (entry, purged) = (to_engine(entry), self.log.group_state(self.id).purged);
-        self.log.log_id_at(self.id, entry.index) == Some(entry)
-            || purged.is_some_and(|it| it.index >= entry.index)
     }
 
     /// Installs a snapshot that a leader sent, unless this replica is ahead of it or the disk has
@@ -160,18 +124,6 @@ impl Group {
                 return Err(ReceiveError::DiskFull);
             }
             let meta = file.read_meta().map_err(ReceiveError::Snapshot)?;
-            // openraft mishandles a snapshot that ends inside the log: it may apply entries ahead of
-            // it, or confirm entries that are not durable. An append says the same without data.
-            if let Some(last) = meta.last_log_id.filter(|it| self.holds(it)) {
-                let (prev_log_id, leader_commit) = (Some(last), Some(last));
-                let notice =
-                    AppendRequest { vote, prev_log_id, entries: Vec::new(), leader_commit };
-                match self.pass_append(notice).await? {
-                    AppendEntriesResponse::Success => return Ok(vote),
-                    AppendEntriesResponse::HigherVote(higher) => return Ok(higher),
-                    _ => {}
-                }
-            }
             let snapshot = Snapshot { meta, snapshot: SnapshotData::File(file) };
             let installed = self.raft().install_full_snapshot(vote, snapshot).await;
             installed.map(|response| response.vote).map_err(|_| ReceiveError::Stopped)
@@ -192,12 +144,22 @@ impl Group {
         if self.is_new() {
             return false;
         }
-        request.leadership_transfer || self.no_votes_until.is_none_or(|end| Instant::now() >= end)
+        request.leadership_transfer_from.is_some()
+            || self.no_votes_until.is_none_or(|end| Instant::now() >= end)
     }
 
-    fn refuse_vote(&self) -> VoteResponse<TypeConfig> {
-        let vote = self.raft().metrics().borrow_watched().vote;
-        VoteResponse::new(vote, None, false)
+    /// A request has only the term of the leader that transfers, and a term has one leader.
+    fn name_transferring_leader(&self, request: &mut VoteRequest<TypeConfig>) {
+        let own = self.vote();
+        if let Some(leader) = &mut request.leadership_transfer_from
+            && vote_parts(leader).0 == vote_parts(&own).0
+        {
+            *leader = own;
+        }
+    }
+
+    fn vote(&self) -> RaftVote {
+        self.raft().metrics().borrow_watched().vote
     }
 
     /// Lets a new replica vote once it has caught up.

@@ -82,7 +82,7 @@ impl GroupStatus {
             term: metrics.current_term,
             leader: metrics.current_leader,
             voters: membership.voter_ids().collect(),
-            learners: membership.learner_ids().collect(),
+            learners: membership.non_write_voter_ids().collect(),
             last_index: metrics.last_log_index,
             committed: metrics.local_committed.as_ref().map(to_engine),
             applied: metrics.last_applied.as_ref().map(to_engine),

@@ -9,7 +9,6 @@ use std::time::Duration;
 use openraft::{Config, ConfigError, SnapshotPolicy};
 
 use crate::limits;
-use crate::planted_bugs;
 
 /// Interval of a leader's heartbeats. The lease tolerates three lost heartbeats.
 pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
@@ -54,17 +53,18 @@ pub(crate) fn raft_config(cluster_name: String) -> Result<Arc<Config>, ConfigErr
         // Heartbeats are sent by `background/heartbeats.rs`. openraft uses this interval only as
         // the timeout of responses.
         enable_heartbeat: false,
+        enable_tick: false,
         heartbeat_interval: to_millis(HEARTBEAT_ANSWER_MAX),
         election_timeout_min: to_millis(ELECTION_TIMEOUT_MIN),
         election_timeout_max: to_millis(ELECTION_TIMEOUT_MAX),
         // Without a pre-vote, a node that returns from a partition would depose a healthy leader by
         // its higher term.
         enable_pre_vote: Some(true),
-        // Must stay off, because flushes are asynchronous: an entry may reach a follower before it
-        // is on the leader's own disk. If the leader restarted within its lease and continued in
-        // the same term, it would write a second entry with the same log id. Followers compare only
-        // log ids, so they would keep the first entry.
-        enable_leader_restore: Some(planted_bugs::LEADER_RESTORE.is_planted()),
+        // A restarted leader would otherwise be a candidate at once, before its peers have checked
+        // its disk and told it their clocks.
+        enable_leader_restore: Some(false),
+        // A reader checks the lease on its own task, without a message to openraft's core.
+        enable_local_lease_read: Some(true),
         // The log reader bounds each message by bytes, and entries are large: a proposer fills them
         // up to 1 MiB. A low count would only slow down a follower that catches up on small
         // entries.

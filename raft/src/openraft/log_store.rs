@@ -162,15 +162,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         end: u64,
     ) -> io::Result<Vec<RaftEntry>> {
         let range = self.clamp_to_log(start..end);
-        let read = if range.is_empty() {
-            Ok(Vec::new())
-        } else {
-            self.read(range, APPEND_BYTES_MAX).await
-        };
-        // openraft may purge under a reader that it has given up. It would send later entries as if
-        // they began at `start`, and it would stop the group at an error.
-        let is_purged = self.log.group_state(self.group).purged.is_some_and(|it| it.index >= start);
-        if is_purged { Ok(Vec::new()) } else { read }
+        if range.is_empty() { Ok(Vec::new()) } else { self.read(range, APPEND_BYTES_MAX).await }
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<RaftVote>> {

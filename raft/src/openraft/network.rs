@@ -8,30 +8,25 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{BoxFuture, FutureExt, ready};
+use futures::future::BoxFuture;
 use futures::stream::{BoxStream, Stream, StreamExt};
 use openraft::errors::{
     NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable,
 };
 use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{ErrorSubject, ErrorVerb, OptionalSend, ToStorageResult};
 use parking_lot::Mutex;
 use switchboard_engine::GroupId;
 use switchboard_engine::fs::lacks_descriptors;
-use switchboard_engine::log::Log;
-use tokio::time::Instant;
-use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::append_coalescing::{AppendMessage, CoalescedAppends};
-use super::convert::to_engine;
-use super::lease_evidence::LeaseEvidence;
 use super::snapshot::{RaftSnapshot, SnapshotData, SnapshotFile};
 use super::transport::{PeerRequest, PeerResponse, Transport, TransportError};
-use super::types::{RaftVote, SnapshotMeta, TypeConfig, vote_parts};
+use super::types::{RaftVote, SnapshotMeta, TypeConfig};
 use crate::NodeId;
 use crate::disk_history::DiskHistory;
 use crate::limits::APPENDS_IN_FLIGHT_MAX;
@@ -44,12 +39,7 @@ pub(crate) struct NetworkFactory {
     pub(crate) node_id: NodeId,
     pub(crate) group: GroupId,
     pub(crate) unsent_snapshots: UnsentSnapshots,
-    pub(crate) log: Log,
-    pub(crate) lease_evidence: Arc<LeaseEvidence>,
     pub(crate) disk_history: Arc<DiskHistory>,
-    /// The end of the pause after a restart, in which this replica votes for no candidate.
-    pub(crate) no_votes_until: Option<Instant>,
-    pub(crate) _in_use: TaskTrackerToken,
 }
 
 /// Snapshot files whose transfer failed, by receiver. The next transfer resumes them.
@@ -96,36 +86,22 @@ impl PeerNetwork {
         &self,
         append: AppendEntriesRequest<TypeConfig>,
         option: &RPCOption,
-    ) -> impl Future<Output = Result<PeerResponse, TransportError>> + Send + use<'_> {
-        let evidence = &self.factory.lease_evidence;
-        if let Some(committed) = &append.leader_commit {
-            evidence.announce_commit(committed.index);
-        }
-        let (term, sent_at) = (vote_parts(&append.vote).0, Instant::now());
+    ) -> impl Future<Output = Result<AppendResult<TypeConfig>, RpcError>> + Send + use<'_> {
+        let (previous, last, timeout) =
+            (append.prev_log_id, append.last_log_id(), option.hard_ttl());
         let response = if self.is_for_heartbeats {
-            self.call(PeerRequest::Heartbeat(append), Some(option.hard_ttl()))
+            self.call(PeerRequest::Heartbeat(append), Some(timeout))
         } else {
             self.call(PeerRequest::Append(append), None)
         };
-        response.inspect(move |response| match response {
-            Ok(PeerResponse::Append(AppendEntriesResponse::HigherVote(_))) | Err(_) => {}
-            Ok(_) => evidence.note_answer(self.target, term, sent_at),
-        })
-    }
-
-    /// Ends a stream of appends once the entries that it needs next are purged. openraft then has
-    /// another plan for the peer, but would go on reading for the old one.
-    fn end_at_purged_entries<S: Stream<Item = AppendEntriesRequest<TypeConfig>>>(
-        &self,
-        appends: S,
-    ) -> impl Stream<Item = S::Item> + use<S> {
-        let (log, group) = (self.factory.log.clone(), self.factory.group);
-        // The first such append is sent, because it may be a notice of a commit.
-        appends.scan(false, move |has_ended, append| {
-            let is_last = append.entries.is_empty()
-                && append.prev_log_id.as_ref().map(to_engine) < log.group_state(group).purged;
-            ready((!std::mem::replace(has_ended, is_last)).then_some(append))
-        })
+        async move {
+            let response = response.await;
+            let result = match &response {
+                Ok(PeerResponse::Append(response)) => response.to_result(previous, last),
+                _ => None,
+            };
+            result.ok_or_else(|| self.to_call_error(response, RPCTypes::AppendEntries, timeout))
+        }
     }
 
     fn to_rpc_error(&self, error: TransportError, action: RPCTypes, timeout: Duration) -> RpcError {
@@ -166,12 +142,8 @@ impl PeerNetwork {
         request: PeerRequest,
         option: &RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        // A candidate votes for itself, so the rules for any voter apply: its disk must be checked,
-        // and its pause after a restart must be over.
-        let is_transfer = matches!(&request, PeerRequest::Vote(it) if it.leadership_transfer);
-        let is_paused = self.factory.no_votes_until.is_some_and(|end| Instant::now() < end);
-        let may_vote = self.factory.disk_history.admits(self.target) && (is_transfer || !is_paused);
-        let response = match may_vote {
+        // A candidate votes for itself, so its disk must be checked like that of any voter.
+        let response = match self.factory.disk_history.admits(self.target) {
             true => self.call(request, Some(option.hard_ttl())).await,
             false => Err(TransportError::Unreachable(self.target)),
         };
@@ -197,46 +169,23 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
-        match self.send_append(rpc, &option).await {
-            Ok(PeerResponse::Append(response)) => Ok(response),
-            other => Err(self.to_call_error(other, RPCTypes::AppendEntries, option.hard_ttl())),
-        }
+    ) -> Result<AppendResult<TypeConfig>, RpcError> {
+        self.send_append(rpc, &option).await
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<
-        's,
-        Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>, RpcError>,
-    >
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RpcError>>, RpcError>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let this = &*self;
-        let responses =
-            CoalescedAppends::new(self.end_at_purged_entries(input), self.factory.group)
-                .map(move |rpc| {
-                    let prev = rpc.prev_log_id;
-                    let last = rpc.entries.last().map(|entry| entry.log_id).or(prev);
-                    // Call `append` here, not inside the future below: requests arrive in the order of
-                    // the calls, and the futures may be polled in any order.
-                    let response = this.send_append(rpc, &option);
-                    let timeout = option.hard_ttl();
-                    async move {
-                        match response.await {
-                            Ok(PeerResponse::Append(response)) => {
-                                Ok(response.into_stream_result(prev, last))
-                            }
-                            other => {
-                                Err(this.to_call_error(other, RPCTypes::AppendEntries, timeout))
-                            }
-                        }
-                    }
-                })
-                .buffered(APPENDS_IN_FLIGHT_MAX);
+        // `send_append` queues the request before its future is polled, which keeps the order.
+        let responses = CoalescedAppends::new(input, self.factory.group)
+            .map(move |rpc| this.send_append(rpc, &option))
+            .buffered(APPENDS_IN_FLIGHT_MAX);
         Box::pin(async move { Ok(responses.boxed()) })
     }
 

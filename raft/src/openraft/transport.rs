@@ -14,13 +14,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest, TransferLeaderResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
 };
 use switchboard_engine::GroupId;
 
 use super::snapshot::SnapshotFile;
-use super::types::{RaftVote, TypeConfig};
+use super::types::{RaftLogId, RaftVote, TypeConfig};
 use crate::NodeId;
 use crate::planted_bugs;
 
@@ -74,7 +74,7 @@ impl PeerRequest {
 #[derive(Clone, Debug)]
 pub enum PeerResponse {
     /// To [`PeerRequest::Append`].
-    Append(AppendEntriesResponse<TypeConfig>),
+    Append(AppendResponse),
     /// To [`PeerRequest::Vote`] and [`PeerRequest::PreVote`].
     Vote(VoteResponse<TypeConfig>),
     /// To [`PeerRequest::TransferLeader`].
@@ -95,6 +95,57 @@ pub enum PeerResponse {
         /// False once the replica has caught up durably. It never becomes true again.
         is_new: bool,
     },
+}
+
+/// A follower's response to an append.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum AppendResponse {
+    /// All entries are durable.
+    Success,
+    /// The entries up to this one are durable.
+    PartialSuccess(Option<RaftLogId>),
+    /// The follower does not have the entry before the appended ones.
+    Conflict,
+    /// The follower has this vote, which is higher than the sender's.
+    HigherVote(RaftVote),
+}
+
+impl AppendResponse {
+    /// Whether the follower has accepted all entries.
+    #[must_use]
+    pub fn is_success(&self) -> bool {
+        *self == Self::Success
+    }
+
+    /// Whether the logs of the two replicas differ before the appended entries.
+    #[must_use]
+    pub fn is_conflict(&self) -> bool {
+        *self == Self::Conflict
+    }
+
+    pub(crate) fn from_result(result: &AppendResult<TypeConfig>) -> Self {
+        match *result {
+            Ok(_) => Self::Success,
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
+        }
+    }
+
+    /// The result of an append of the entries after `previous`, up to `last`. `None` if this is no
+    /// valid response to that append.
+    pub(crate) fn to_result(
+        &self,
+        previous: Option<RaftLogId>,
+        last: Option<RaftLogId>,
+    ) -> Option<AppendResult<TypeConfig>> {
+        match *self {
+            Self::Success => Some(Ok(last)),
+            Self::PartialSuccess(upto) => (previous..=last).contains(&upto).then_some(Ok(upto)),
+            Self::Conflict => Some(Err(AppendError::Conflict { log_id: previous?, hint: None })),
+            Self::HigherVote(vote) => Some(Err(AppendError::HigherVote(vote))),
+        }
+    }
 }
 
 /// How far one node has come in the hand-over of a range.

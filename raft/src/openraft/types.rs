@@ -34,7 +34,9 @@ impl RaftTypeConfig for TypeConfig {
     type Term = u64;
     type LeaderId = leader_id_std::LeaderId<u64, u64>;
     type Vote = impls::Vote<Self::LeaderId>;
-    type Payload = openraft::EntryPayload<EntryData, u64, ()>;
+    type Membership = RaftMembership;
+    type MembershipEdit = openraft::ChangeMembers<u64, ()>;
+    type Payload = openraft::EntryPayload<EntryData, RaftMembership>;
     type Entry = openraft::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
     type Responder<T: OptionalSend + 'static> = EntryResponder<T>;
     type Batch<T: OptionalSend + 'static> = impls::InlineBatch<T>;

@@ -6,26 +6,19 @@
 //! share the next check.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::BoxFuture;
-use openraft::async_runtime::WatchReceiver;
-use openraft::errors::{Fatal, LinearizableReadError, RaftError};
-use openraft::{LinearizerOption, ServerState};
+use openraft::LinearizerOption;
+use openraft::errors::{LinearizableReadError, RaftError};
 use parking_lot::Mutex;
-use switchboard_engine::LogId;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 
 use crate::error::BarrierError;
 use crate::openraft::GroupRaft;
 use crate::openraft::config::ELECTION_TIMEOUT_MAX;
-use crate::openraft::lease_evidence::LeaseEvidence;
 use crate::openraft::types::TypeConfig;
-use crate::{NodeId, planted_bugs, tasks};
+use crate::{planted_bugs, tasks};
 
 /// How fresh a read has to be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,7 +38,6 @@ type BarrierWaiter = oneshot::Sender<Result<(), BarrierError>>;
 /// The leadership checks of one group, either by lease or by read index.
 pub(crate) struct ReadBarrier {
     raft: GroupRaft,
-    evidence: Arc<LeaseEvidence>,
     /// How long before a check a majority may have confirmed the leadership.
     age_max: Duration,
     /// The lock is held only to add a waiter or to take all of them.
@@ -62,13 +54,13 @@ struct BarrierQueue {
 impl ReadBarrier {
     /// Creates a barrier that checks the leader's lease. If the lease has expired, the check waits
     /// for its renewal.
-    pub(crate) fn by_lease(raft: GroupRaft, evidence: Arc<LeaseEvidence>) -> Arc<Self> {
-        Arc::new(Self { raft, evidence, age_max: ELECTION_TIMEOUT_MAX, queue: Mutex::default() })
+    pub(crate) fn by_lease(raft: GroupRaft) -> Arc<Self> {
+        Arc::new(Self { raft, age_max: ELECTION_TIMEOUT_MAX, queue: Mutex::default() })
     }
 
     /// Creates a barrier that confirms leadership with a majority on every check (ReadIndex).
-    pub(crate) fn by_read_index(raft: GroupRaft, evidence: Arc<LeaseEvidence>) -> Arc<Self> {
-        Arc::new(Self { raft, evidence, age_max: Duration::ZERO, queue: Mutex::default() })
+    pub(crate) fn by_read_index(raft: GroupRaft) -> Arc<Self> {
+        Arc::new(Self { raft, age_max: Duration::ZERO, queue: Mutex::default() })
     }
 
     /// Waits for a successful check that began after this call. Then waits until everything that
@@ -114,19 +106,11 @@ impl ReadBarrier {
     }
 
     async fn check(&self) -> Result<(), BarrierError> {
-        let (began_at, mut age_max) = (Instant::now(), self.age_max);
-        let is_recent = |sent_at| sent_at + self.age_max >= began_at;
-        loop {
-            let option = LinearizerOption::new(Some(age_max), true);
-            let linearizer = self.raft.get_read_linearizer(option).boxed().await;
-            let linearizer = linearizer.map_err(to_barrier_error)?;
-            if self.evidence.has_majority(&self.raft.metrics().borrow_watched(), is_recent) {
-                let ready = linearizer.await_ready(&self.raft).boxed().await;
-                return ready.map(drop).map_err(|_| BarrierError::Stopped);
-            }
-            // openraft has counted an answer that did not come, so a new round of heartbeats decides.
-            age_max = Duration::ZERO;
-        }
+        let option = LinearizerOption::new(Some(self.age_max), true);
+        let linearizer = self.raft.get_read_linearizer(option).boxed().await;
+        let linearizer = linearizer.map_err(to_barrier_error)?;
+        let ready = linearizer.await_ready(&self.raft).boxed().await;
+        ready.map(drop).map_err(|_| BarrierError::Stopped)
     }
 }
 
@@ -139,64 +123,5 @@ fn to_barrier_error(
         }
         RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)) => BarrierError::NoQuorum,
         RaftError::Fatal(_) => BarrierError::Stopped,
-    }
-}
-
-/// Checks a leader's lease on the reader's own task, from the metrics that openraft has published.
-///
-/// The metrics may lag behind, but that only shortens the lease: until it ends, neither the leader
-/// nor a majority grants a vote. The exception is a transfer of leadership, which the metrics do
-/// not show. The [`LeaseEvidence`] has what the metrics cannot prove.
-pub(crate) struct LeaderLease {
-    pub(crate) evidence: Arc<LeaseEvidence>,
-    /// Transfers that are not in `given_up_term` yet. A cancelled one stays counted, which is safe.
-    transfers: AtomicU64,
-    given_up_term: AtomicU64,
-}
-
-impl LeaderLease {
-    pub(crate) fn new(evidence: Arc<LeaseEvidence>) -> Self {
-        Self { evidence, transfers: AtomicU64::new(0), given_up_term: AtomicU64::new(0) }
-    }
-
-    /// Whether the state at `applied` has every write that any replica has applied. If not, the
-    /// reader asks openraft.
-    pub(crate) fn allows_read(&self, raft: &GroupRaft, applied: Option<LogId>) -> bool {
-        let metrics = raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let voters = || metrics.membership_config.voter_ids();
-        let acked = metrics.last_quorum_acked.as_ref();
-        let has_lease = voters().eq([metrics.id])
-            || acked.is_some_and(|acked| {
-                // The first condition keeps this replica from voting, and the second the others.
-                openraft::Instant::elapsed(&**acked) < ELECTION_TIMEOUT_MAX
-                    && self
-                        .evidence
-                        .has_majority(&metrics, |it| it.elapsed() < ELECTION_TIMEOUT_MAX)
-            });
-        // A leader knows what its predecessors committed only once it has an entry of its own term.
-        let is_current = applied.is_some_and(|at| {
-            at.term == metrics.current_term && at.index >= self.evidence.announced_commit()
-        });
-        // openraft itself transfers the leadership of a node that is no voter.
-        let may_transfer = !voters().any(|voter| voter == metrics.id)
-            || self.transfers.load(SeqCst) > 0
-            || self.given_up_term.load(SeqCst) >= metrics.current_term;
-        metrics.state == ServerState::Leader && has_lease && is_current && !may_transfer
-    }
-
-    /// Gives up the lease of the current term, and asks `to` to take over.
-    pub(crate) fn transfer<'a>(
-        &'a self,
-        raft: &'a GroupRaft,
-        to: NodeId,
-    ) -> BoxFuture<'a, Result<(), Fatal<TypeConfig>>> {
-        Box::pin(async move {
-            self.transfers.fetch_add(1, SeqCst);
-            raft.trigger().transfer_leader(to).await?;
-            self.given_up_term.fetch_max(raft.read_membership().await?.term, SeqCst);
-            self.transfers.fetch_sub(1, SeqCst);
-            Ok(())
-        })
     }
 }

@@ -10,7 +10,7 @@ use crate::limits::APPEND_ENTRIES_MAX;
 use crate::openraft::codec::{RaftCodecError, put_vote, read_vote};
 use crate::openraft::convert::{entry_to_raft, payload_to_engine, to_engine};
 use crate::openraft::transport::PeerRequest;
-use crate::openraft::types::{RaftEntry, TypeConfig};
+use crate::openraft::types::{RaftEntry, RaftVote, TypeConfig, vote_parts};
 
 /// Bytes of an entry without its payload.
 const ENTRY_HEADER_BYTES: usize = 8 + 8 + 1 + 4;
@@ -131,12 +131,14 @@ fn put_vote_request(out: &mut BytesMut, kind: u8, request: &VoteRequest<TypeConf
     out.put_u8(kind);
     put_vote(out, &request.vote);
     put_log_id(out, request.last_log_id);
-    out.put_u8(u8::from(request.leadership_transfer));
+    out.put_u8(u8::from(request.leadership_transfer_from.is_some()));
 }
 
 fn read_vote_request(reader: &mut ByteReader) -> Result<VoteRequest<TypeConfig>, DecodeError> {
     let mut request = VoteRequest::new(read_vote(reader)?, read_log_id(reader)?);
-    request.leadership_transfer = reader.bool("leadership transfer flag")?;
+    // A transfer begins the term after its leader's. The receiver fills in who led that term.
+    let leader = RaftVote::new_committed(vote_parts(&request.vote).0.saturating_sub(1), 0);
+    request.leadership_transfer_from = reader.bool("leadership transfer flag")?.then_some(leader);
     Ok(request)
 }
 
@@ -144,7 +146,6 @@ fn read_vote_request(reader: &mut ByteReader) -> Result<VoteRequest<TypeConfig>,
 mod tests {
     use super::*;
     use crate::openraft::convert::to_raft;
-    use crate::openraft::types::RaftVote;
 
     fn all_requests() -> Vec<PeerRequest> {
         let vote = RaftVote::new_committed(7, 3);
@@ -155,7 +156,7 @@ mod tests {
             entry(6, EntryPayload::Commands(Bytes::from_static(b"commands"))),
         ];
         let mut vote_request = VoteRequest::new(RaftVote::new(8, 1), Some(log_id(6)));
-        vote_request.leadership_transfer = true;
+        vote_request.leadership_transfer_from = Some(RaftVote::new_committed(7, 0));
         let prev_log_id = Some(log_id(4));
         let append =
             |entries| AppendEntriesRequest { vote, prev_log_id, entries, leader_commit: None };

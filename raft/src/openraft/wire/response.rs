@@ -1,13 +1,13 @@
 //! Encodes and decodes `PeerResponse`.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use openraft::raft::{AppendEntriesResponse, TransferLeaderError, VoteResponse};
+use openraft::raft::{TransferLeaderError, VoteResponse};
 use switchboard_engine::DecodeError;
 use switchboard_engine::codec::ByteReader;
 
 use super::{HEADER_BYTES_MAX, VERSION, put_log_id, read_log_id};
 use crate::openraft::codec::{RaftCodecError, put_vote, read_vote};
-use crate::openraft::transport::PeerResponse;
+use crate::openraft::transport::{AppendResponse, PeerResponse};
 
 impl PeerResponse {
     /// Encodes the response.
@@ -16,13 +16,13 @@ impl PeerResponse {
         let mut out = BytesMut::with_capacity(HEADER_BYTES_MAX);
         out.put_u8(VERSION);
         match self {
-            Self::Append(AppendEntriesResponse::Success) => out.put_u8(1),
-            Self::Append(AppendEntriesResponse::PartialSuccess(upto)) => {
+            Self::Append(AppendResponse::Success) => out.put_u8(1),
+            Self::Append(AppendResponse::PartialSuccess(upto)) => {
                 out.put_u8(2);
                 put_log_id(&mut out, *upto);
             }
-            Self::Append(AppendEntriesResponse::Conflict) => out.put_u8(3),
-            Self::Append(AppendEntriesResponse::HigherVote(vote)) => {
+            Self::Append(AppendResponse::Conflict) => out.put_u8(3),
+            Self::Append(AppendResponse::HigherVote(vote)) => {
                 out.put_u8(4);
                 put_vote(&mut out, vote);
             }
@@ -65,10 +65,10 @@ impl PeerResponse {
         reader.version("peer response", VERSION)?;
         let at = reader.offset();
         let response = match reader.u8()? {
-            1 => Self::Append(AppendEntriesResponse::Success),
-            2 => Self::Append(AppendEntriesResponse::PartialSuccess(read_log_id(&mut reader)?)),
-            3 => Self::Append(AppendEntriesResponse::Conflict),
-            4 => Self::Append(AppendEntriesResponse::HigherVote(read_vote(&mut reader)?)),
+            1 => Self::Append(AppendResponse::Success),
+            2 => Self::Append(AppendResponse::PartialSuccess(read_log_id(&mut reader)?)),
+            3 => Self::Append(AppendResponse::Conflict),
+            4 => Self::Append(AppendResponse::HigherVote(read_vote(&mut reader)?)),
             5 => {
                 let (vote, is_granted) = (read_vote(&mut reader)?, reader.bool("granted flag")?);
                 Self::Vote(VoteResponse::new(vote, read_log_id(&mut reader)?, is_granted))
@@ -108,10 +108,10 @@ mod tests {
         };
         let log_not_flushed = TransferLeaderError::LogNotFlushed { expected: at, actual: None };
         vec![
-            PeerResponse::Append(AppendEntriesResponse::Success),
-            PeerResponse::Append(AppendEntriesResponse::PartialSuccess(at)),
-            PeerResponse::Append(AppendEntriesResponse::Conflict),
-            PeerResponse::Append(AppendEntriesResponse::HigherVote(vote)),
+            PeerResponse::Append(AppendResponse::Success),
+            PeerResponse::Append(AppendResponse::PartialSuccess(at)),
+            PeerResponse::Append(AppendResponse::Conflict),
+            PeerResponse::Append(AppendResponse::HigherVote(vote)),
             PeerResponse::Vote(VoteResponse::new(vote, at, true)),
             PeerResponse::TransferLeader(Ok(())),
             PeerResponse::TransferLeader(Err(vote_changed)),
@@ -142,8 +142,8 @@ mod tests {
     #[test]
     fn version_1_is_unchanged() {
         for (response, golden) in [
-            (PeerResponse::Append(AppendEntriesResponse::Success), &[1, 1][..]),
-            (PeerResponse::Append(AppendEntriesResponse::Conflict), &[1, 3]),
+            (PeerResponse::Append(AppendResponse::Success), &[1, 1][..]),
+            (PeerResponse::Append(AppendResponse::Conflict), &[1, 3]),
             (PeerResponse::TransferLeader(Ok(())), &[1, 6]),
             (PeerResponse::Clock { unix_ms: 258 }, &[1, 9, 2, 1, 0, 0, 0, 0, 0, 0]),
             (PeerResponse::MayDropReplica { is_certain: true }, &[1, 10, 1]),

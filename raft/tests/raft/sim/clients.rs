@@ -11,6 +11,7 @@ use switchboard_histories::{ClientAction, ClientOutcome, History};
 use switchboard_raft::NodeId;
 
 use crate::sim::network::{SimMessage, SimNetwork};
+use crate::sim::service::{device, first_group_of};
 
 pub const USERS: usize = 3;
 /// How long a client waits for a response.
@@ -24,7 +25,6 @@ pub struct ClientRequest {
     pub client: u64,
     /// The client's sequence number for this request.
     pub number: u64,
-    pub group: GroupId,
     pub user: usize,
     pub action: ClientAction,
 }
@@ -47,7 +47,7 @@ pub enum RequestResult {
 
 /// The group of a user. Two users share a group, and all groups share the log of their node.
 pub fn group_of(user: usize) -> GroupId {
-    1 + (user % 2) as GroupId
+    first_group_of(&device(user).user)
 }
 
 pub struct SimClient {
@@ -211,7 +211,6 @@ impl SimClient {
         let request = ClientRequest {
             client: self.id,
             number: self.last_request_number,
-            group: group_of(user),
             user,
             action: invoked.action.clone(),
         };

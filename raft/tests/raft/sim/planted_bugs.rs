@@ -62,11 +62,6 @@ fn losing_a_vote_in_a_restart_is_found() {
 }
 
 #[test]
-fn leading_the_old_term_after_a_restart_is_found() {
-    assert_found(planted_bugs::LEADER_RESTORE, 13, &["log matching"]);
-}
-
-#[test]
 fn purging_the_log_before_the_checkpoint_is_durable_is_found() {
     assert_found(planted_bugs::PURGE_BEFORE_CHECKPOINT, 4, &["restart"]);
 }

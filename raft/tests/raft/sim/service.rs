@@ -24,24 +24,21 @@ fn message_number(id: [u8; 16]) -> u64 {
     u64::from_le_bytes(id[..8].try_into().expect("eight bytes"))
 }
 
-/// Runs without splits have no shard table, and use the group `fixed`. With `is_outdated`, the
-/// request goes to the group that had the key at first.
-pub fn find_replica(
-    node: &Node,
-    key: &[u8],
-    fixed: GroupId,
-    is_outdated: bool,
-) -> Option<Arc<Group>> {
-    match node.meta().shard().meta(|meta| meta.original_shards()) {
-        0 => node.group(fixed),
-        shards if is_outdated => node.group(shard_of(key, shards) + 1),
-        _ => node.shard_for(key),
-    }
+/// The group that has a key before any split.
+pub fn first_group_of(key: &[u8]) -> GroupId {
+    shard_of(key, 2) + 1
+}
+
+/// Runs without splits have no shard table. With `is_outdated`, the request goes to the group that
+/// had the key at first.
+pub fn find_replica(node: &Node, key: &[u8], is_outdated: bool) -> Option<Arc<Group>> {
+    let has_table = node.meta().shard().meta(|meta| meta.original_shards()) > 0;
+    if has_table && !is_outdated { node.shard_for(key) } else { node.group(first_group_of(key)) }
 }
 
 pub async fn serve(node: Node, request: ClientRequest) -> RequestResult {
     let user = device(request.user).user;
-    let Some(group) = find_replica(&node, &user, request.group, request.number % 4 == 1) else {
+    let Some(group) = find_replica(&node, &user, request.number % 4 == 1) else {
         return RequestResult::NotLeader(None);
     };
     match request.action {

@@ -14,7 +14,6 @@ use switchboard_histories::values::{
 };
 use switchboard_raft::{Consistency, Group};
 
-use crate::sim::clients::group_of;
 use crate::sim::process::NodeProcess;
 use crate::sim::service::find_replica;
 
@@ -115,9 +114,9 @@ fn replicas(
     processes: &[NodeProcess],
     key: usize,
 ) -> impl Iterator<Item = (&NodeProcess, Arc<Group>)> {
-    processes.iter().filter_map(move |it| {
-        Some((it, find_replica(&it.node()?, &[key as u8], group_of(key), false)?))
-    })
+    processes
+        .iter()
+        .filter_map(move |it| Some((it, find_replica(&it.node()?, &[key as u8], false)?)))
 }
 
 fn applied_log_time_ms(processes: &[NodeProcess], key: usize) -> u64 {

@@ -111,8 +111,7 @@ impl Simulation {
     /// at the end. The leader serves it directly, without the network.
     fn fetch_mailbox(&mut self, user: usize) -> CheckResult {
         let mut nodes = self.processes.iter().filter_map(|process| process.node());
-        let replica =
-            nodes.find_map(|node| find_replica(&node, &device(user).user, group_of(user), false));
+        let replica = nodes.find_map(|node| find_replica(&node, &device(user).user, false));
         let group = replica.map_or(group_of(user), |it| it.id());
         let operation = self.history.invoke(user, ClientAction::Fetch);
         // `None` while a request is in flight, and `Some(None)` after a failed request.
@@ -131,7 +130,7 @@ impl Simulation {
                 *shared_outcome.lock() = None;
                 let Some(node) = process.node() else { return false };
                 let (client, number, action) = (0, 0, ClientAction::Fetch);
-                let request = ClientRequest { client, number, group, user, action };
+                let request = ClientRequest { client, number, user, action };
                 let outcome = shared_outcome.clone();
                 process.spawn(async move {
                     let done = match serve(node, request).await {
