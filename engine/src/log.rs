@@ -34,6 +34,7 @@
 
 mod append;
 mod append_queue;
+mod deferred_write;
 mod durable_groups;
 mod error;
 #[cfg(test)]
@@ -68,6 +69,7 @@ use std::thread::{self, JoinHandle};
 use parking_lot::Mutex;
 
 pub use append_queue::AppendCallback;
+pub use deferred_write::DeferredWrite;
 pub use error::{AppendError, FileError, LogOpenError, ReadError};
 pub use frame::LogPlace;
 pub use group_state::GroupState;

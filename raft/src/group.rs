@@ -162,6 +162,14 @@ impl Group {
         self.new_replica.is_set()
     }
 
+    /// Lets the replica become a candidate, unless it is new. An only voter does that at once, and
+    /// then answers nothing until its vote is on the disk.
+    pub(crate) fn allow_elections(&self) {
+        if !self.is_new() {
+            self.raft.runtime_config().elect(true);
+        }
+    }
+
     /// Lets a new replica vote and become a candidate.
     pub(crate) fn admit_to_vote(&self) -> BoxFuture<'_, std::io::Result<()>> {
         Box::pin(async move {

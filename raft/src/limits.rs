@@ -98,6 +98,10 @@ pub const CHECKPOINT_BYTES: u64 = 64 << 20;
 /// When the node's whole log reaches this size, a group with entries in the oldest segment is
 /// checkpointed, even if it wrote little (configurable).
 pub const LOG_BYTES_MAX: u64 = 1 << 30;
+/// An event loop writes an entry itself if its turn ends this soon after the append.
+pub(crate) const IDLE_TURN_MAX: Duration = Duration::from_micros(400);
+/// After a longer turn, the log's thread writes the entries of that group for this long.
+pub(crate) const BUSY_LOOP_PAUSE: Duration = Duration::from_millis(10);
 /// Pause before work that found no free file descriptor is repeated.
 pub(crate) const DESCRIPTOR_RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How often the checkpointer looks for a group to checkpoint.

@@ -27,6 +27,7 @@ pub(crate) mod config;
 pub(crate) mod convert;
 pub(crate) mod entry_sink;
 pub(crate) mod log_store;
+mod loop_writer;
 pub(crate) mod network;
 pub(crate) mod runtime;
 pub(crate) mod snapshot;

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A caller that waits for its append therefore usually writes the records itself, which avoids a
-//! context switch. No append is missed: a caller queues its records before it tries to lock the
+//! context switch. So may an event loop, with `append_deferred`. No append is missed: a caller queues its records before it tries to lock the
 //! writer, and a thread that unlocks the writer checks the queue again.
 
 use std::sync::mpsc;
@@ -35,14 +35,19 @@ pub(super) fn wait_for_append(
             wake_writer_thread_if_needed(shared);
             return result;
         }
-        let Some(mut writer) = writer.try_lock() else { break };
-        let _guard = PoisonOnPanic(shared);
-        if writer.step(shared) != LogStep::Wrote {
+        if !try_write_frame(shared, writer) {
             break;
         }
     }
     wake_writer_thread_if_needed(shared);
     result.recv().unwrap_or(Err(AppendError::Closed))
+}
+
+/// Writes a frame of queued appends, unless another thread is writing. Returns whether it has.
+pub(super) fn try_write_frame(shared: &LogShared, writer: &Mutex<FrameWriter>) -> bool {
+    let Some(mut writer) = writer.try_lock() else { return false };
+    let _guard = PoisonOnPanic(shared);
+    writer.step(shared) == LogStep::Wrote
 }
 
 fn step_until_complete(
@@ -63,7 +68,7 @@ fn step_until_complete(
 
 /// Called by a thread that has written frames itself. Wakes the writer's thread if more appends
 /// were queued meanwhile, or if the last frame must be confirmed later.
-fn wake_writer_thread_if_needed(shared: &LogShared) {
+pub(super) fn wake_writer_thread_if_needed(shared: &LogShared) {
     let queue = shared.queue.lock();
     if !queue.is_empty() || (queue.has_unconfirmed_frame && queue.is_writer_asleep) {
         drop(queue);

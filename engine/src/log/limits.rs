@@ -47,6 +47,11 @@ pub const RECOVERY_THREADS_MAX: usize = 8;
 /// How many checked segments may wait for their replay, in addition to one per thread. This bounds
 /// memory: with small entries, each waiting segment takes about a thirtieth of its file size.
 pub const RECOVERY_AHEAD_MAX: usize = 2;
+/// A [`DeferredWrite`](super::DeferredWrite) is offered while recent writes took at most this many
+/// microseconds. Its caller is blocked for about as long.
+pub(super) const DEFERRED_WRITE_US_MAX: u64 = 1_000;
+/// And while at most this many bytes are queued. A larger write is worth a change of thread.
+pub(super) const DEFERRED_BYTES_MAX: u64 = 64 * 1024;
 /// Pause between attempts to prepare a segment on a full disk, in milliseconds.
 pub const FULL_RETRY_MS: u64 = 200;
 /// Opening a log measures which [`WriteMethod`](super::WriteMethod) is faster. This is the size of

@@ -43,18 +43,20 @@ impl SegmentOutput {
         Ok(direct.map_or(buffered, |handle| Self { handle, is_direct: true }))
     }
 
-    /// Writes and syncs a frame.
+    /// Writes and syncs a frame. Returns how long that took.
     pub(super) fn write(
         &self,
         segment: &SegmentFile,
         frame: &FrameBuffer,
         offset: u64,
-    ) -> Result<(), FileError> {
+    ) -> Result<Duration, FileError> {
+        let started = now();
         let written = match planted::SKIPPED_SYNC.is_planted() {
             true => self.handle.write_at(frame.bytes(), offset),
             false => self.handle.write_durable(frame.bytes(), offset),
         };
-        written.map_err(|e| FileError::new("write or sync", &segment.path, e))
+        written.map_err(|e| FileError::new("write or sync", &segment.path, e))?;
+        Ok(elapsed(started))
     }
 }
 
@@ -84,15 +86,15 @@ pub(super) fn should_write_directly(
             Ok(SegmentOutput::open(files, newest, true)?.is_direct)
         }
         (WriteMethod::Auto, WriterMode::Thread) => {
-            is_direct_writing_faster(files, newest, unused_from)
+            is_direct_writing_better(files, newest, unused_from)
         }
     }
 }
 
-/// Measures both methods by writing zeros. Returns true if the median direct write is at least as
-/// fast as the median buffered write. If the segment has too little space for the measurement,
+/// Measures both methods by writing zeros. Returns true unless buffered writes are clearly faster.
+/// If the segment has too little space for the measurement,
 /// returns whether the file system supports direct writes.
-fn is_direct_writing_faster(
+fn is_direct_writing_better(
     files: &dyn Files,
     newest: &SegmentFile,
     unused_from: u64,
@@ -108,10 +110,8 @@ fn is_direct_writing_faster(
     zeros.resize(METHOD_TRIAL_BYTES);
     let mut offset = unused_from;
     let mut time_write = |output: &SegmentOutput| {
-        let started = now();
-        output.write(newest, &zeros, offset)?;
         offset += METHOD_TRIAL_BYTES as u64;
-        Ok::<Duration, FileError>(elapsed(started))
+        output.write(newest, &zeros, offset - METHOD_TRIAL_BYTES as u64)
     };
     // The first write after opening has extra costs, so its time is not counted.
     time_write(&buffered)?;
@@ -129,12 +129,14 @@ fn is_direct_writing_faster(
             break;
         }
     }
-    Ok(median(direct_times) <= median(buffered_times))
+    Ok(prefers_direct(&direct_times, &buffered_times))
 }
 
-fn median(mut times: Vec<Duration>) -> Duration {
-    times.sort_unstable();
-    times.get(times.len() / 2).copied().unwrap_or_default()
+/// Compares the fastest write of each method, because other processes can only make a write slower.
+/// A direct write takes half the processor time, so it may take a quarter longer.
+fn prefers_direct(direct: &[Duration], buffered: &[Duration]) -> bool {
+    let fastest = |times: &[Duration]| times.iter().min().copied().unwrap_or_default();
+    fastest(direct) * 4 <= fastest(buffered) * 5
 }
 
 #[expect(
@@ -151,4 +153,17 @@ fn now() -> Instant {
 )]
 fn elapsed(started: Instant) -> Duration {
     started.elapsed()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_busy_machine_does_not_change_the_choice_of_the_method() {
+        let us = |times: [u64; 5]| times.map(Duration::from_micros);
+        let buffered = us([115, 120, 118, 3_000, 125]);
+        assert!(prefers_direct(&us([4_000, 80, 2_500, 900, 6_000]), &buffered));
+        assert!(!prefers_direct(&us([400, 420, 410, 390, 405]), &buffered));
+    }
 }

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, RwLock};
 
@@ -48,6 +49,9 @@ pub(super) struct LogCounters {
     pub(super) segments_opened: AtomicU64,
     /// The [`position`] of the end of the last frame that was synced since the log was opened.
     pub(super) durable_position: AtomicU64,
+    /// How long recent writes took. A slow one raises this at once, and each frame lowers it by an
+    /// eighth.
+    pub(super) recent_write_us: AtomicU64,
 }
 
 /// A place in the log as one number, which grows along the log. Offsets have at most 32 bits.
@@ -58,6 +62,12 @@ pub(super) fn position(segment: u64, offset: u64) -> u64 {
 impl LogCounters {
     pub(super) fn add(counter: &AtomicU64, n: u64) {
         counter.fetch_add(n, Ordering::Relaxed);
+    }
+
+    pub(super) fn note_write(&self, duration: Duration) {
+        let us = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
+        let before = self.recent_write_us.load(Ordering::Relaxed);
+        self.recent_write_us.store(us.max(before - before / 8), Ordering::Relaxed);
     }
 }
 

@@ -179,7 +179,7 @@ impl FrameWriter {
         let written = self.output.write(&self.active.file, &buffer, self.end);
         self.end += buffer.len() as u64;
         self.reuse_buffer(buffer);
-        written?;
+        shared.counters.note_write(written?);
         if !planted::WRONG_CHAIN.is_planted() {
             self.last_frame_crc = crc;
         }

@@ -48,6 +48,7 @@ pub(crate) struct GroupParts {
     pub(crate) disk_history: Arc<DiskHistory>,
     /// Whether the replica may have run before.
     pub(crate) is_restart: bool,
+    pub(crate) is_on_event_loop: bool,
     pub(crate) clocks: Arc<ClusterClocks>,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) snapshots: SnapshotDir,
@@ -57,7 +58,7 @@ pub(crate) struct GroupParts {
 }
 
 impl Group {
-    /// Starts the replica with its tasks on `runtime`. From now on it takes part in elections.
+    /// Starts the replica with its tasks on `runtime`. It votes, but is no candidate yet.
     pub(crate) fn open(
         parts: GroupParts,
         runtime: Handle,
@@ -73,8 +74,11 @@ impl Group {
         let GroupParts { id, node_id, log, shard, clocks, transport, .. } = parts;
         let GroupParts { snapshots, queue_bounds, admission, new_replica, .. } = parts;
         let log_users = TaskTracker::new();
-        let store = LogStore::new(log.clone(), id, log_users.token())
+        let mut store = LogStore::new(log.clone(), id, log_users.token())
             .map_err(|source| GroupOpenError::Vote { group: id, source })?;
+        if parts.is_on_event_loop {
+            store.write_on_loop();
+        }
         let no_votes_until = (parts.is_restart && store.has_voted())
             .then(|| Instant::now() + VOTE_PAUSE_AFTER_RESTART);
         let arrival = clocks.take_arrival(id);
@@ -103,7 +107,6 @@ impl Group {
             .await
             .map(GroupRaft::new)
             .map_err(|error| GroupOpenError::Raft { group: id, reason: error.to_string() })?;
-        raft.runtime_config().elect(!new_replica.is_set());
         tasks::spawn(announce_role_changes(raft.clone(), parts.role_changes));
         let proposer = Arc::new(Proposer::new(log_time, queue_bounds));
         let applied = notifier.watch_applied();

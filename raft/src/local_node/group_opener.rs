@@ -1,6 +1,7 @@
 //! Opens the groups of a node.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures::future::BoxFuture;
 use switchboard_engine::{GroupId, META_GROUP, Shard};
@@ -25,13 +26,14 @@ pub(crate) struct GroupOpener {
     admission: Arc<DiskAdmission>,
     clocks: Arc<ClusterClocks>,
     role_changes: watch::Sender<()>,
+    allows_elections: AtomicBool,
 }
 
 impl GroupOpener {
     pub(crate) fn new(local: Arc<LocalNode>, snapshots: SnapshotDir) -> Self {
         let clocks = Arc::new(ClusterClocks::new(local.options().clock.clone()));
-        let (admission, role_changes) = Default::default();
-        Self { local, snapshots, admission, clocks, role_changes }
+        let (admission, role_changes, allows_elections) = Default::default();
+        Self { local, snapshots, admission, clocks, role_changes, allows_elections }
     }
 
     pub(crate) fn snapshots(&self) -> &SnapshotDir {
@@ -162,6 +164,7 @@ impl GroupOpener {
                 log: self.local.log().clone(),
                 shard,
                 is_restart,
+                is_on_event_loop: options.writes_on_runtimes,
                 new_replica,
                 disk_history: self.local.disk_history().clone(),
                 clocks: self.clocks.clone(),
@@ -176,7 +179,17 @@ impl GroupOpener {
             };
             let runtime =
                 options.runtimes.get(id as usize % options.runtimes.len().max(1)).cloned();
-            Ok(Group::open(parts, runtime.unwrap_or_else(Handle::current)).await?)
+            let group = Group::open(parts, runtime.unwrap_or_else(Handle::current)).await?;
+            if self.allows_elections.load(Ordering::Acquire) {
+                group.allow_elections();
+            }
+            Ok(group)
         })
+    }
+
+    /// Lets the groups that were opened with the node become candidates, and all later ones.
+    pub(crate) fn allow_elections(&self, groups: &GroupTable) {
+        self.allows_elections.store(true, Ordering::Release);
+        groups.all().iter().for_each(|group| group.allow_elections());
     }
 }

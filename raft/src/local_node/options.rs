@@ -50,6 +50,9 @@ pub struct NodeOptions {
     /// The runtimes over which the groups are spread. All tasks of a group run on one of them.
     /// Default: none, and groups use the runtime that opens them.
     pub runtimes: Vec<Handle>,
+    /// Whether those runtimes write and sync small entries themselves, while they are nearly idle
+    /// and syncs take less than a millisecond. Default: only the log's thread writes.
+    pub writes_on_runtimes: bool,
 }
 
 impl NodeOptions {
@@ -71,6 +74,7 @@ impl NodeOptions {
             log_bytes_max: limits::LOG_BYTES_MAX,
             formats: Formats::OF_THIS_BUILD,
             runtimes: Vec::new(),
+            writes_on_runtimes: false,
         }
     }
 

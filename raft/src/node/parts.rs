@@ -22,7 +22,6 @@ use crate::background::{self, BackgroundTasks, clock_exchange, failure_watch, he
 use crate::cells::{CellConfirmation, CellService, ReportExchange};
 use crate::disk_history::DiskHistory;
 use crate::error::{NodeFailure, NodeOpenError};
-use crate::group::Group;
 use crate::hand_over::{CopyInstaller, CopySource, HandOverMonitor, ShardCopier, StepProposer};
 use crate::local_node::options::NodeOptions;
 use crate::local_node::{GroupOpener, GroupTable, LocalNode};
@@ -32,7 +31,7 @@ use crate::replicas::disk_replacement::DiskReplacement;
 use crate::replicas::leadership;
 use crate::replicas::placement::PlacementFollower;
 use crate::restore::is_restore_unfinished;
-use crate::{NodeId, tasks};
+use crate::tasks;
 
 /// The parts of a running node. No part or task refers to this struct, so it is dropped with the
 /// last handle of the node.
@@ -67,10 +66,8 @@ impl NodeParts {
             let opener = Arc::new(GroupOpener::new(local.clone(), snapshots));
             let groups = Arc::new(open_groups(&local, &opener).await?);
             clock_exchange::update_peers(opener.clocks(), local.id(), &groups.all()).await;
-            // This is last, because a group answers nothing until its vote is on the disk.
-            for group in groups.all() {
-                elect_if_only_voter(&group, local.id()).await;
-            }
+            // This is last, because nothing writes a stepped log before the node is open.
+            opener.allow_elections(&groups);
             Ok(Arc::new(Self::start(local, groups, opener)))
         })
     }
@@ -209,16 +206,4 @@ async fn open_files(
         Ok((log, snapshots, disk_history))
     })
     .await
-}
-
-/// Elects this node at once if it is the only voter. No other node can lead, so there is no
-/// election timeout to wait for.
-async fn elect_if_only_voter(group: &Group, node_id: NodeId) {
-    let elected = match group.voters().await {
-        Ok(voters) if voters == [node_id] => group.raft().start_election().await,
-        other => other.map(drop),
-    };
-    if let Err(error) = elected {
-        tracing::error!(group = group.id(), %error, "group cannot elect its only voter");
-    }
 }

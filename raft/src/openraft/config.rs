@@ -54,6 +54,8 @@ pub(crate) fn raft_config(cluster_name: String) -> Result<Arc<Config>, ConfigErr
         // the timeout of responses.
         enable_heartbeat: false,
         enable_tick: false,
+        // See `Group::allow_elections`.
+        enable_elect: false,
         heartbeat_interval: to_millis(HEARTBEAT_ANSWER_MAX),
         election_timeout_min: to_millis(ELECTION_TIMEOUT_MIN),
         election_timeout_max: to_millis(ELECTION_TIMEOUT_MAX),

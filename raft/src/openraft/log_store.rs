@@ -28,6 +28,7 @@ use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::codec::{decode_vote, encode_vote};
 use super::convert::{entry_to_raft, payload_to_engine, to_engine, to_raft};
+use super::loop_writer::LoopWriter;
 use super::types::{RaftEntry, RaftLogId, RaftVote, TypeConfig};
 use crate::limits::{APPEND_BYTES_MAX, APPLY_READ_BYTES_MAX};
 use crate::{planted_bugs, tasks};
@@ -40,7 +41,9 @@ pub(crate) struct LogStore {
     /// The last durable vote. Log readers on other tasks may ask for it; the lock is held only to
     /// copy it.
     vote: Arc<Mutex<Option<RaftVote>>>,
-    _in_use: TaskTrackerToken,
+    /// `None` unless the group runs on an event loop, which may then write the entries itself.
+    loop_writer: Option<Arc<LoopWriter>>,
+    in_use: TaskTrackerToken,
 }
 
 impl LogStore {
@@ -49,7 +52,12 @@ impl LogStore {
             Some(bytes) => Some(decode_vote(&bytes).map_err(invalid_data_error)?),
             None => None,
         };
-        Ok(Self { log, group, vote: Arc::new(Mutex::new(vote)), _in_use: in_use })
+        Ok(Self { log, group, vote: Arc::new(Mutex::new(vote)), loop_writer: None, in_use })
+    }
+
+    /// Lets the calling runtime write and sync the entries while it has nothing else to do.
+    pub(crate) fn write_on_loop(&mut self) {
+        self.loop_writer = Some(Arc::new(LoopWriter::new(self.in_use.clone())));
     }
 
     /// Whether this replica ever voted. If so, a promise from before the restart may still bind it:
@@ -261,7 +269,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let on_flushed = Box::new(move |result: Result<(), _>| {
             callback.io_completed(result.map_err(io::Error::other));
         });
-        self.log.append(records, on_flushed);
+        match &self.loop_writer {
+            Some(writer) => writer.append(&self.log, records, on_flushed),
+            None => self.log.append(records, on_flushed),
+        }
         Ok(())
     }
 

@@ -145,9 +145,8 @@ impl Simulation {
 
         let process = &mut self.processes[index];
         process.start();
-        while process.node().is_none() && process.open_error().is_none() {
-            process.step();
-        }
+        let is_opening = |_: &_| process.node().is_none() && process.open_error().is_none();
+        (0..30_000).take_while(is_opening).for_each(|_| process.step());
         if process.open_error().is_none() {
             return violation("detected damage", format!("node {index} opens after damage {kind}"));
         }
