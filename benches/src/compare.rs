@@ -22,7 +22,6 @@ use crate::run::BenchRun;
 
 /// The name of the probe that runs one load.
 pub const PROBE: &str = "compared-load";
-const SHARDS: u32 = 16;
 const USERS: u64 = 10_000;
 const DEVICES: u64 = 2_000;
 const TIMES: [&str; 4] = ["--warmup", "3", "--seconds", "4"];
@@ -133,11 +132,18 @@ pub fn run_load(load: &ComparedLoad) -> Result<Throughput> {
         cluster.bench(&[arguments, &TIMES, &["--users", &USERS.to_string()]].concat())
     };
     let report = match load.row {
-        ComparedRow::C6 => bench_store(StoreCluster::start::<1>(&run, SHARDS)?, &["enqueue"])?,
-        ComparedRow::C7 => bench_store(StoreCluster::start::<3>(&run, SHARDS)?, &["enqueue"])?,
-        ComparedRow::C8 => {
-            bench_store(StoreCluster::start::<3>(&run, SHARDS)?, &["claim", "--in-flight", "32"])?
-        }
+        ComparedRow::C6 => bench_store(
+            StoreCluster::start::<1>(&run, StoreCluster::DEFAULT_SHARDS)?,
+            &["enqueue"],
+        )?,
+        ComparedRow::C7 => bench_store(
+            StoreCluster::start::<3>(&run, StoreCluster::DEFAULT_SHARDS)?,
+            &["enqueue"],
+        )?,
+        ComparedRow::C8 => bench_store(
+            StoreCluster::start::<3>(&run, StoreCluster::DEFAULT_SHARDS)?,
+            &["claim", "--in-flight", "32"],
+        )?,
         ComparedRow::C11 => {
             let deployment = FullDeployment::start(&run, 1, DeploymentSecurity::Open)?;
             prepare(&deployment.store_addresses(), DEVICES)?;

@@ -5,6 +5,7 @@ pub mod embedded_queues;
 #[cfg(feature = "peers")]
 pub(crate) mod embedded_values;
 pub mod etcd;
+pub(crate) mod floor;
 pub mod mqtt;
 pub mod nats;
 pub mod redis;

@@ -28,6 +28,7 @@ use serde::de::DeserializeOwned;
 
 use crate::compare;
 use crate::entry::ReportEntry;
+use crate::peers::floor;
 use crate::run::BenchRun;
 
 /// A group of figures about one property.
@@ -76,6 +77,7 @@ pub fn run_probe(name: &str, arguments: &str) -> Result<()> {
         "mailbox-memory" => print_figures(arguments, mailbox_memory::measure_shard),
         "key-memory" => print_figures(arguments, mailbox_memory::measure_keys),
         compare::PROBE => print_figures(arguments, compare::run_load),
+        floor::PROBE => print_figures(arguments, floor::serve),
         "drain" => print_figures(arguments, drain::drain_store),
         "write-amplification" => print_figures(arguments, write_amplification::measure_store),
         _ => Err(anyhow!("unknown probe `{name}`")),

@@ -8,7 +8,6 @@ use super::{ANY_PORT, BenchReport, StoreCluster, bench, pid_list, quiet_binary};
 use crate::chat_client::ChatServers;
 use crate::run::BenchRun;
 
-const SHARDS: u32 = 16;
 /// A long interval between keepalives of devices. With the default of 30 s, a million devices on
 /// this machine would send 33,000 frames per second, and connections would not be idle.
 const KEEPALIVE: (&str, &str) = ("SWITCHBOARD_KEEPALIVE_MS", "600000");
@@ -58,7 +57,8 @@ impl FullDeployment {
             _ => &[UNLIMITED_LOGINS, LONG_LEASE],
         };
         let settings = [limits, &environment].concat();
-        let store = StoreCluster::start_with_settings::<1>(run, SHARDS, &settings)?;
+        let store =
+            StoreCluster::start_with_settings::<1>(run, StoreCluster::DEFAULT_SHARDS, &settings)?;
         let addresses = store.addresses();
         let any_port = ["--listen", ANY_PORT, "--http", ANY_PORT];
         let chat = ["chat", "--name", "chat", "--store", &addresses];

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use switchboard_harness::{Failover, TestBinary, TestProcess, measure_failovers, store_addresses};
 use tempfile::TempDir;
 
@@ -20,6 +20,9 @@ pub struct StoreCluster {
 }
 
 impl StoreCluster {
+    /// As a number of shards: as many as the binary chooses.
+    pub const DEFAULT_SHARDS: u32 = 0;
+
     /// Starts a cluster and waits until it is ready.
     pub fn start<const NODES: usize>(run: &BenchRun, shards: u32) -> Result<Self> {
         Self::start_with_settings::<NODES>(run, shards, &[])
@@ -34,7 +37,8 @@ impl StoreCluster {
         let binary = quiet_binary(settings)?;
         let mut cluster = Self { nodes: Vec::new(), data: Vec::new(), binary, shards };
         if NODES == 1 {
-            cluster.start_node(run, &["--single", "--shards", &shards.to_string()])?;
+            let flags = ["--single", "--shards", &shards.to_string()];
+            cluster.start_node(run, if shards == 0 { &flags[..1] } else { &flags })?;
             cluster.nodes[0].wait_ready()?;
         } else {
             (0..NODES).try_for_each(|_| cluster.start_node(run, &[]))?;
@@ -70,9 +74,15 @@ impl StoreCluster {
         store_addresses(&self.nodes)
     }
 
-    /// The address at which the first node speaks the Redis protocol.
-    pub fn resp_address(&self) -> Result<SocketAddr> {
-        self.nodes[0].address("store-resp")
+    /// The addresses at which the nodes speak the Redis protocol. The first node leads shard 0.
+    pub fn resp_addresses(&self) -> Result<Vec<SocketAddr>> {
+        let list =
+            self.binary.run(["shard", "list", "--output=json", "--store", &self.addresses()])?;
+        let leader = serde_json::from_str::<serde_json::Value>(&list)?[0]["leader"].as_u64();
+        let addresses = self.nodes.iter().map(|node| node.address("store-resp"));
+        let mut addresses = addresses.collect::<Result<Vec<_>>>()?;
+        addresses.rotate_left(leader.context("shard 0 has no leader")? as usize - 1);
+        Ok(addresses)
     }
 
     /// The process ids of the nodes.

@@ -19,13 +19,12 @@ use crate::run::BenchRun;
 const SECONDS: u64 = 5;
 /// Long enough for every node to become a shard leader and to create its log segments.
 const WARM_UP_SECONDS: u64 = 8;
-const SHARDS: u32 = 16;
 const CLAIMS: &str = "sessions claimed, three nodes, synced on a majority";
 
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let seconds = run.scaled_seconds(SECONDS);
     run.print_progress("C8: claims");
-    let cluster = StoreCluster::start::<3>(run, SHARDS)?;
+    let cluster = StoreCluster::start::<3>(run, StoreCluster::DEFAULT_SHARDS)?;
     let deep = DEEP.arguments("claim", run.scaled_seconds(WARM_UP_SECONDS), seconds);
     let deep = cluster.bench(&deep)?.throughput();
     let shallow = cluster.bench(&SHALLOW.arguments("claim", 1, seconds))?.throughput();

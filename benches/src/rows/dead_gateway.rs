@@ -27,7 +27,6 @@ use crate::measure::percentile;
 use crate::run::BenchRun;
 use crate::workload::user;
 
-const SHARDS: u32 = 16;
 /// Sessions of the gateway that ends.
 const SESSIONS: u64 = 1_000_000;
 /// Sessions of the gateway that stays.
@@ -56,7 +55,7 @@ struct DeadGatewayFigures {
 
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let sessions = run.scaled(SESSIONS);
-    let cluster = StoreCluster::start::<3>(run, SHARDS)?;
+    let cluster = StoreCluster::start::<3>(run, StoreCluster::DEFAULT_SHARDS)?;
     let addresses: Vec<String> = cluster.addresses().split(',').map(str::to_owned).collect();
     let runtime = tokio::runtime::Runtime::new()?;
     let mut figures = runtime.block_on(end_gateway(run, &addresses, sessions))?;

@@ -1,6 +1,6 @@
 //! C6: enqueues on a single node. Each message is durable before it is answered.
 //!
-//! A store node with 16 shards and `switchboard bench enqueue` run on the same machine. First it
+//! A store node and `switchboard bench enqueue` run on the same machine. First it
 //! sends batches of messages of 256 bytes. The peers get as many messages in flight: Redis (`XADD`,
 //! `appendfsync always`) with a connection and a pipeline for each batch, and NATS with one replica
 //! and `sync_interval: always`. Then one message is sent at a time, to Switchboard and to Redis.
@@ -24,7 +24,6 @@ use crate::workload::mix;
 
 const WARM_UP_SECONDS: u64 = 3;
 const SECONDS: u64 = 5;
-const SHARDS: u32 = 16;
 /// Number of bare writes that are measured.
 const WRITES: u64 = 2_000;
 const BLOCK_BYTES: usize = 4096;
@@ -41,7 +40,7 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let write_us = measure_bare_write_us(run)?;
     run.print_progress("C6: messages");
     let seconds = run.scaled_seconds(SECONDS);
-    let cluster = StoreCluster::start::<1>(run, SHARDS)?;
+    let cluster = StoreCluster::start::<1>(run, StoreCluster::DEFAULT_SHARDS)?;
     let bench = |depth: LoadDepth, warm_up| {
         cluster.bench(&depth.arguments("enqueue", warm_up, seconds)).map(|run| run.throughput())
     };
@@ -63,9 +62,13 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
         cost("C6.cpu", "server CPU per message", deep.cpu_us, "us").peer(&redis, |run| run.cpu_us),
         cost("C6.p99", "latency of a batch at that load, p99", deep.p99_ms, "ms")
             .peer(&redis, |run| run.p99_ms),
-        load("C6.few", SHALLOW.describe(ENQUEUED), shallow).peer_load(&shallow_redis),
+        load("C6.few", SHALLOW.describe(ENQUEUED), shallow)
+            .peer_load(&shallow_redis)
+            .target_times_peer(1.7),
         load("C6.few.nats", SHALLOW.describe(ENQUEUED), shallow).peer_load(&shallow_nats),
-        load("C6.one", SINGLE.describe(ENQUEUED), single).peer_load(&single_redis),
+        load("C6.one", SINGLE.describe(ENQUEUED), single)
+            .peer_load(&single_redis)
+            .target_times_peer(0.9),
         cost("C6.single", "latency of one message at a time, p50", single.p50_ms * 1e3, "us")
             .baseline("bare write and sync of 4 KiB", write_us)
             .target((write_us + SINGLE_OVERHEAD_US).round()),

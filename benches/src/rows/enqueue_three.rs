@@ -2,8 +2,8 @@
 //! answered.
 //!
 //! Three store nodes and the load generator share a disk and the cores. The SDK sends batches of
-//! messages of 256 bytes to the leaders of 16 shards. Latency is also measured in an open loop, at
-//! two thirds of the highest rate. Growth is measured with 4 and 64 shards. The peer is NATS with
+//! messages of 256 bytes to the leaders of their shards. Latency is also measured in an open loop, at
+//! two thirds of the highest rate. Growth is measured with 4, 16 and 64 shards. The peer is NATS with
 //! three replicas on three servers and as many messages in flight, with and without a sync before
 //! each acknowledgement.
 
@@ -20,9 +20,7 @@ use crate::peers::nats::{self, SyncMode};
 use crate::run::BenchRun;
 
 const SECONDS: u64 = 6;
-const SHARDS: u32 = 16;
-const FEW_SHARDS: u32 = 4;
-const MANY_SHARDS: u32 = 64;
+const GROWING_SHARDS: [u32; 3] = [4, 16, 64];
 /// Long enough for every node to become a shard leader and to create its log segments.
 const WARM_UP_SECONDS: u64 = 8;
 const ENQUEUED: &str = "messages stored, three nodes, synced on a majority";
@@ -36,9 +34,11 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
         let figures = cluster.bench(&arguments)?.throughput();
         Ok((cluster, figures))
     };
-    let few_shards = start_and_load(FEW_SHARDS)?.1;
-    let many_shards = start_and_load(MANY_SHARDS)?.1;
-    let (cluster, deep) = start_and_load(SHARDS)?;
+    let mut costs = [0.0; 3];
+    for (cost, shards) in costs.iter_mut().zip(GROWING_SHARDS) {
+        *cost = 1e6 / start_and_load(shards)?.1.per_second;
+    }
+    let (cluster, deep) = start_and_load(StoreCluster::DEFAULT_SHARDS)?;
     let mut open_loop = DEEP.arguments("enqueue", 1, seconds);
     let open_rate = (deep.per_second * 2.0 / 3.0).ceil();
     open_loop.push(format!("--rate={open_rate}"));
@@ -58,17 +58,18 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
         cost(id, description, figure(&deep), unit).peer(&nats, figure)
     };
     let open = format!("latency of a batch at {open_rate} messages per second, p99");
-    let costs = [few_shards, deep, many_shards].map(|figures| 1e6 / figures.per_second);
     Ok(vec![
         load("C7.rate", DEEP.describe(ENQUEUED), deep).peer_load(&nats),
         load("C7.default", DEEP.describe(ENQUEUED), deep).peer_load(&unsynced),
         load("C7.times", "the same, relative to the peer", deep)
             .peer_load(&nats)
-            .target_times_peer(2.5),
+            .target_times_peer(4.0),
         compared("C7.cpu", "CPU of all nodes per message", "us", |run| run.cpu_us),
         compared("C7.p99", "latency at that load, p99", "ms", |run| run.p99_ms),
         compared("C7.p50", "latency at that load, p50", "ms", |run| run.p50_ms),
-        load("C7.few", SHALLOW.describe(ENQUEUED), shallow).peer_load(&synced(SHALLOW)),
+        load("C7.few", SHALLOW.describe(ENQUEUED), shallow)
+            .peer_load(&synced(SHALLOW))
+            .target_times_peer(2.5),
         load("C7.paced", format!("{ENQUEUED}, two thirds of the highest rate"), open_loop),
         cost("C7.open", open, open_loop.p99_ms, "ms").target(25.0),
         ReportEntry::growth("C7.growth", "cost with 4 or 64 shards instead of 16", costs),

@@ -1,6 +1,6 @@
 //! C5: look-ups of users over gRPC streams, with 32 batches of 64 users in flight.
 //!
-//! A store node with 16 shards and `switchboard bench locate` run on the same machine. The node
+//! A store node and `switchboard bench locate` run on the same machine. The node
 //! checks its leader leases for each batch. The SDK combines queued batches into one gRPC message.
 //! Each user has two connected devices with keys, a device list and a push token. Growth is measured
 //! with a quarter and a sixteenth of the users. The peer is Redis with a connection for each batch, on
@@ -21,7 +21,6 @@ use crate::workload::{mix, user};
 
 const WARM_UP_SECONDS: u64 = 2;
 const SECONDS: u64 = 5;
-const SHARDS: u32 = 16;
 const USERS: u64 = 400_000;
 
 pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
@@ -30,8 +29,10 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
         run.print_progress(format_args!("C5: {users} users"));
         let mut arguments = DEEP.arguments("locate", run.scaled(WARM_UP_SECONDS), seconds);
         arguments.push(format!("--users={users}"));
-        let (cluster, runtime) =
-            (StoreCluster::start::<1>(run, SHARDS)?, tokio::runtime::Runtime::new()?);
+        let (cluster, runtime) = (
+            StoreCluster::start::<1>(run, StoreCluster::DEFAULT_SHARDS)?,
+            tokio::runtime::Runtime::new()?,
+        );
         let _gateway =
             runtime.block_on(add_keys_and_second_devices(&cluster.addresses(), users))?;
         Ok(cluster.bench(&arguments)?.throughput())

@@ -22,7 +22,6 @@ use crate::run::BenchRun;
 const SECONDS: u64 = 5;
 /// Long enough for every node to become a shard leader and to create its log segments.
 const WARM_UP_SECONDS: u64 = 8;
-const SHARDS: u32 = 16;
 const CALLERS: usize = 256;
 const FILL_BATCH: u64 = 1_000;
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -32,23 +31,23 @@ pub(super) fn measure(run: &BenchRun) -> Result<Vec<ReportEntry>> {
     let (puts, gets) = measure_cluster(run, duration)?;
     run.print_progress("C21: etcd");
     let loads = [
-        ("put", puts, etcd::measure_puts(run, CALLERS, 1, duration)),
-        ("get", gets, etcd::measure_gets(run, CALLERS, duration)),
+        ("put", 6.0, puts, etcd::measure_puts(run, CALLERS, 1, duration)),
+        ("get", 10.0, gets, etcd::measure_gets(run, CALLERS, duration)),
     ];
     let mut entries = Vec::new();
-    for (call, own, etcd) in loads {
+    for (call, times_peer, own, etcd) in loads {
         let (id, etcd) = (format!("C21.{call}"), PeerOutcome::new("etcd", etcd));
         let rate = load(&id, format!("{call}s, three nodes, {CALLERS} calls in flight"), own);
         let cpu =
             cost(&format!("{id}.cpu"), format!("CPU of all nodes per {call}"), own.cpu_us, "us");
-        entries.push(rate.peer_load(&etcd).target_times_peer(5.0));
+        entries.push(rate.peer_load(&etcd).target_times_peer(times_peer));
         entries.push(cpu.peer(&etcd, |run| run.cpu_us));
     }
     Ok(entries)
 }
 
 fn measure_cluster(run: &BenchRun, duration: Duration) -> Result<(Throughput, Throughput)> {
-    let cluster = StoreCluster::start::<3>(run, SHARDS)?;
+    let cluster = StoreCluster::start::<3>(run, StoreCluster::DEFAULT_SHARDS)?;
     let runtime = tokio::runtime::Runtime::new()?;
     let callers = vec![runtime.block_on(connect_and_fill(&cluster))?; CALLERS];
     let put_for = |duration| runtime.block_on(call_from_tasks(callers.clone(), duration, put));

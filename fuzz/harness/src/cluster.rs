@@ -73,14 +73,14 @@ impl TestBinary {
     }
 }
 
-/// The arguments of the command that makes a cluster of these stores.
+/// The arguments of the command that makes a cluster of these stores. 0 shards are the default.
 pub fn cluster_init_args(stores: &[&TestProcess], shards: u32) -> Vec<String> {
     let peer =
         |store: &&TestProcess| format!("{}={}", store.arg("--node-id"), store.arg("--listen"));
     let peers = stores.iter().map(peer).collect::<Vec<_>>().join(",");
-    let (first, shards) = (stores[0].arg("--listen"), shards.to_string());
-    let init = ["cluster", "init", "--store", &first, "--peers", &peers, "--shards", &shards];
-    init.map(str::to_owned).into()
+    let (first, count) = (stores[0].arg("--listen"), shards.to_string());
+    let init = ["cluster", "init", "--store", &first, "--peers", &peers, "--shards", &count];
+    init.into_iter().take(if shards == 0 { 6 } else { 8 }).map(str::to_owned).collect()
 }
 
 /// The value of `--store` for these stores.
