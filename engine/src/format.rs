@@ -16,7 +16,7 @@
 //! | 4 | `SetListedDevices`, the history of a mailbox, waiting messages for a first device |
 //! | | the recipient in the hash of a message id |
 //! | 5 | `Access`, `EnqueueFromUser`, one-time keys in reserve, `WriteValue`, `Split`, `HandOver` |
-//! | 6 | `CorrectDate`, removed cells |
+//! | 6 | `CorrectDate`, removed cells, the default number of shards, blocks of remembered replies |
 
 /// The oldest format that this build reads.
 pub const FORMAT_OLDEST: u32 = 1;
@@ -54,6 +54,10 @@ pub const FORMAT_NEWEST_MARK: u32 = 6;
 pub const FORMAT_DISK_HISTORY: u32 = 6;
 /// The first format in which a cell can be removed, and asks the others before it serves.
 pub const FORMAT_CELL_REMOVAL: u32 = 6;
+/// The first format with [`SplitCommand::NoteDefaultCount`](crate::SplitCommand).
+pub const FORMAT_DEFAULT_SHARDS: u32 = 6;
+/// The first format in which the remembered replies to neighbouring request ids share a record.
+pub(crate) const FORMAT_REPLY_BLOCKS: u32 = 6;
 /// The first format in which body files are compressed.
 pub(crate) const FORMAT_COMPRESSED_BODIES: u32 = 3;
 /// The first format with `AddApiKey` and `RemoveApiKey`.

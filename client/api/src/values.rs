@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use bytes::Bytes;
+use bytes::{BufMut as _, Bytes, BytesMut};
 
 use crate::v1::{
     ItemStatus, ValueRef, ValueWrite, WriteOutcome,
@@ -64,12 +64,14 @@ impl ValueWrite {
     /// `first_id` on, so that it has few to remember. Pass 1 if their number is unknown.
     pub fn assign_ids(writes: &mut [Self], shards: u32, first_id: u128, sequence: u64) {
         // During a split, two neighbours share their memory of ids.
-        let (mut counts, shards) = (BTreeMap::new(), (shards / 2).max(1));
+        let (mut counts, pairs) = (BTreeMap::new(), shards / 2);
+        // All ids share one allocation.
+        let mut ids = BytesMut::with_capacity(writes.len() * size_of_val(&first_id));
         for write in writes.iter_mut().filter(|it| it.request_id.is_empty()) {
-            let count = counts.entry(crate::shard_of(write.routing_key(), shards));
-            let index = *count.and_modify(|count| *count += 1).or_insert(0);
-            write.request_id = first_id.wrapping_add(index).to_be_bytes().to_vec().into();
-            write.request_sequence = sequence;
+            let pair = if pairs > 1 { crate::shard_of(write.routing_key(), pairs) } else { 0 };
+            let index = *counts.entry(pair).and_modify(|count| *count += 1).or_insert(0);
+            ids.put_u128(first_id.wrapping_add(index));
+            (write.request_id, write.request_sequence) = (ids.split().freeze(), sequence);
         }
     }
 }

@@ -19,6 +19,8 @@ pub enum SplitCommand {
     Double(ShardRange),
     /// Records that this range is split, and goes on to the next.
     Advance(ShardRange),
+    /// Records that the operator has named no number of shards.
+    NoteDefaultCount,
 }
 
 /// A step of a [`HandOver`](crate::HandOver), in a shard. The number is the hand-over's id. An outdated
@@ -47,6 +49,7 @@ impl SplitCommand {
             Self::Abort => (2, 0),
             Self::Double(range) => (3, range.0),
             Self::Advance(range) => (4, range.0),
+            Self::NoteDefaultCount => (5, 0),
         };
         out.put_u8(step);
         out.put_u32_le(argument);
@@ -59,6 +62,7 @@ impl SplitCommand {
             2 if reader.u32()? == 0 => Self::Abort,
             3 => Self::Double(ShardRange::decode(reader)?),
             4 => Self::Advance(ShardRange::decode(reader)?),
+            5 if reader.u32()? == 0 => Self::NoteDefaultCount,
             tag => return Err(DecodeError::Tag { what: "step of a split", tag, at }),
         })
     }

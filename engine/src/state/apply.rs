@@ -157,6 +157,7 @@ impl ReplicatedState {
                 replies.push(self.apply_command(at, place, now_ms, decoded, hash));
             }
         }
+        self.values.table.lock().close_reply_block();
         replies
     }
 
@@ -178,6 +179,12 @@ impl ReplicatedState {
             return SmallVec::from_elem(None, commands.len());
         }
         self.users.prefetch(commands.iter().filter_map(|decoded| user_of(&decoded.command)));
+        if commands.len() > 1 && matches!(commands[0].command, Command::WriteValue(_)) {
+            self.values.table.lock().prefetch(commands.iter().filter_map(|it| match &it.command {
+                Command::WriteValue(write) => Some(&write.key),
+                _ => None,
+            }));
+        }
         let hashes = commands.iter().map(|decoded| {
             let (Command::Enqueue(enqueue)
             | Command::EnqueueForDevices(EnqueueForDevices { enqueue, .. })
@@ -272,7 +279,7 @@ impl ReplicatedState {
                 if let Expiry::AtMs(at_ms) = &mut c.expiry {
                     *at_ms = at_ms.saturating_add_signed(offset_ms);
                 }
-                Reply::Value(self.values.table.lock().apply(&c, record, position.get(), now_ms))
+                Reply::Value(self.values.table.lock().apply(&c, record, &context))
             }
             Command::InitCluster(_)
             | Command::SetNode(_)

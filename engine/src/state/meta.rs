@@ -48,6 +48,7 @@ pub struct MetaState {
     pub(crate) api_keys: BTreeMap<ApiKeyId, ApiKeyInfo>,
     /// How often the number of shards has doubled.
     pub(crate) doublings: u8,
+    pub(crate) has_default_shards: bool,
     pub(crate) split: Option<ShardSplit>,
     pub(crate) cells: Option<CellMap>,
     pub(crate) other_gateways: BTreeMap<CellId, CellGateways>,
@@ -65,6 +66,7 @@ impl Default for MetaState {
             placement: Placement::default(),
             api_keys: BTreeMap::new(),
             doublings: 0,
+            has_default_shards: false,
             split: None,
             cells: None,
             other_gateways: BTreeMap::new(),

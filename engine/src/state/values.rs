@@ -8,6 +8,8 @@
 //! A write replaces a whole record in all three. An expired record is hidden at once, and each log
 //! entry frees a bounded number of them.
 
+mod replies;
+mod reply_block;
 mod table;
 mod watchers;
 mod write;
@@ -19,10 +21,11 @@ use std::sync::{
 
 use foldhash::fast::RandomState;
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 
 use self::table::ValueTable;
 use crate::{
-    limits::{EXPIRED_VALUES_PER_ENTRY, RETIRED_VALUES_MAX},
+    limits::{EXPIRED_VALUES_PER_ENTRY, PREFETCH_COMMANDS, RETIRED_VALUES_MAX},
     value::{ValueInfo, ValueKey, ValueRecord},
 };
 
@@ -93,6 +96,19 @@ impl HashIndex {
     /// Where the record is in its bucket.
     fn slot_of(&self, key: &ValueKey) -> Option<usize> {
         self.0.get()?.pin().get(key).map(|(_, slot)| *slot)
+    }
+
+    /// Like [`Self::slot_of`], and also loads the start of each record into the cache.
+    fn prefetch<'a>(
+        &self,
+        keys: impl Iterator<Item = &'a ValueKey>,
+    ) -> SmallVec<[(&'a ValueKey, usize); PREFETCH_COMMANDS]> {
+        let Some(map) = self.0.get().map(papaya::HashMap::pin) else { return SmallVec::new() };
+        let found: SmallVec<[_; PREFETCH_COMMANDS]> =
+            keys.filter_map(|key| Some((key, map.get(key)?))).collect();
+        // If the loaded values were not used, the compiler would remove the loads.
+        std::hint::black_box(found.iter().fold(0, |sum, (_, it)| sum ^ it.0.version()));
+        found.iter().map(|(key, it)| (*key, it.1)).collect()
     }
 
     fn insert(&self, record: ValueRecord, slot: usize) {

@@ -76,6 +76,10 @@ impl ValueKey {
         Self::join(&[&[REPLY_MARK], request_id])
     }
 
+    pub(crate) fn of_reply_block(first_id: &[u8; 16]) -> Self {
+        Self::join(&[&[REPLY_MARK], first_id, &[0]])
+    }
+
     /// The prefix of a user's values in all namespaces.
     pub(crate) fn of_user(user: &[u8]) -> Self {
         Self::join(&[&[user.len() as u8], user])

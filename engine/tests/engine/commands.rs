@@ -110,11 +110,12 @@ fn any_command() -> impl Strategy<Value = Command> {
 }
 
 fn any_split_command() -> impl Strategy<Value = Command> {
-    (0_usize..8, 0_u32..4_096, any::<u64>()).prop_map(|(step, shard, id)| {
+    (0_usize..9, 0_u32..4_096, any::<u64>()).prop_map(|(step, shard, id)| {
         let range = ShardRange::new(shard, 4_096).unwrap();
         let of_meta = [
             SplitCommand::Begin(shard),
             SplitCommand::Abort,
+            SplitCommand::NoteDefaultCount,
             SplitCommand::Double(range),
             SplitCommand::Advance(range),
         ];
@@ -124,7 +125,9 @@ fn any_split_command() -> impl Strategy<Value = Command> {
             HandOverCommand::Seal(id),
             HandOverCommand::Trim(id),
         ];
-        [of_meta.map(Command::Split), of_shard.map(Command::HandOver)].concat().swap_remove(step)
+        [&of_meta.map(Command::Split)[..], &of_shard.map(Command::HandOver)]
+            .concat()
+            .swap_remove(step)
     })
 }
 

@@ -7,8 +7,8 @@ zones: []
 # Pods advertise names in this domain. All other cells must resolve and reach them.
 clusterDomain: cluster.local
 
-# The number of shards of a new cell: a power of two.
-shards: 16
+# The number of shards of a new cell: a power of two, or 0 for one for every four cores of a store.
+shards: 0
 
 store:
   nodesPerZone: 1

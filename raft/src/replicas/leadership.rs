@@ -92,14 +92,23 @@ fn distribute_leaders(replicas: &BTreeMap<GroupId, Vec<NodeId>>) -> BTreeMap<Gro
 /// The desired leader of each shard, by the placement in the meta group.
 fn compute_desired_leaders(meta: &Group) -> BTreeMap<GroupId, NodeId> {
     let mut replicas = BTreeMap::new();
-    meta.shard().meta(|state| {
+    let has_default_shards = meta.shard().meta(|state| {
         let shards = state.shard_groups().filter_map(|(shard, group)| {
             let replicas = state.placement().replicas(shard)?.to_vec();
             Some((group, replicas))
         });
         replicas.extend(shards);
+        state.has_default_shards()
     });
-    distribute_leaders(&replicas)
+    let mut leaders = distribute_leaders(&replicas);
+    // An only shard has nothing to balance, so it stays on the first node. Release 0.3.0 disagrees, but
+    // is never part of a cluster with the default number.
+    if has_default_shards
+        && let Ok([(group, voters)]) = <[_; 1]>::try_from(Vec::from_iter(replicas))
+    {
+        leaders.extend(voters.into_iter().min().map(|first| (group, first)));
+    }
+    leaders
 }
 
 /// Returns the groups whose leadership this node should transfer, each with its target node.

@@ -14,7 +14,7 @@ use crate::{
     },
     inspection::{
         comparison::ReplicaComparison, mailbox_search::MailboxSearch, metrics::report_metrics,
-        probe::Probes, status::NodeStatuses,
+        probe::Probes, shard_load::watch_shard_load, status::NodeStatuses,
     },
     placement::{Placement, PlacementLock, move_steps::MoveSteps, mover::Mover},
 };
@@ -50,7 +50,7 @@ impl Admin {
     /// Builds the parts and starts their tasks, which end with the node's shutdown.
     ///
     /// `http_address` is where the node serves its console. A new cluster gets `shards_default`
-    /// shards unless the operator names a number.
+    /// shards unless the operator names a number; 0 stands for a number that suits this machine.
     pub fn start(
         node: &StoreNode,
         readiness: &Readiness,
@@ -82,6 +82,8 @@ impl Admin {
         shutdown.spawn(mover.clone().run(shutdown.clone()));
         let metrics = report_metrics(replicas.clone(), statuses.clone(), readiness.clone());
         shutdown.spawn(shutdown.token().run_until_cancelled_owned(metrics));
+        let load = watch_shard_load(replicas.clone(), statuses.clone());
+        shutdown.spawn(shutdown.token().run_until_cancelled_owned(load));
 
         let admin = Arc::new(Self {
             replicas: replicas.clone(),

@@ -22,7 +22,10 @@ use crate::{
         upgrade::Upgrades,
     },
     errors,
-    placement::{Placement, PlacementLock},
+    placement::{
+        Placement, PlacementLock,
+        default_shards::{note_default_shards, shards_for_this_machine},
+    },
 };
 
 /// Creates a cluster.
@@ -32,7 +35,7 @@ pub(crate) struct Bootstrap {
     members: Arc<Members>,
     upgrades: Arc<Upgrades>,
     lock: PlacementLock,
-    /// The number of shards of a new cluster, unless the request specifies it.
+    /// The number of shards of a new cluster, unless the request specifies it. May be 0.
     shards_default: u32,
 }
 
@@ -76,7 +79,9 @@ impl Bootstrap {
         request: v1::InitClusterRequest,
     ) -> Result<v1::InitClusterResponse, Status> {
         let _placement = self.lock.lock().await;
-        let shards = if request.shards == 0 { self.shards_default } else { request.shards };
+        let named = [request.shards, self.shards_default].into_iter().find(|it| *it != 0);
+        let default = shards_for_this_machine();
+        let shards = named.or(self.replicas.shard_count()).unwrap_or(default);
         let (members, invited) = self.identify_members(&request.peers).await?;
         let membership = match self.peers.membership() {
             Some(membership) if membership.members == members => {
@@ -118,6 +123,9 @@ impl Bootstrap {
         // format that all its nodes read.
         if let Err(status) = self.upgrades.upgrade(v1::UpgradeRequest::default()).await {
             tracing::info!(reason = status.message(), "the cluster begins in an older format");
+        }
+        if named.is_none() && shards == default && self.replicas.meta().is_leader() {
+            note_default_shards(self.replicas.raft()).await;
         }
         // The first message must already meet the rules of this format. This node still leads the
         // shards. After a failure, their leaders raise the format at their next check.

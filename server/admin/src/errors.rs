@@ -10,6 +10,11 @@ use tonic::{Code, Status};
 
 use crate::limits::RETRY_AFTER;
 
+pub(crate) fn splitting_first() -> Status {
+    let message = "this command needs 16 shards, so the cluster is being split first".to_owned();
+    status(Code::Unavailable, "SPLITTING_FIRST", message, Some(RETRY_AFTER))
+}
+
 // Cluster membership
 
 pub(crate) fn from_membership_file_error(error: &dyn std::error::Error) -> Status {

@@ -5,4 +5,5 @@ pub(crate) mod comparison;
 pub(crate) mod mailbox_search;
 pub(crate) mod metrics;
 pub(crate) mod probe;
+pub(crate) mod shard_load;
 pub(crate) mod status;

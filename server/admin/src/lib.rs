@@ -36,4 +36,5 @@ pub use self::{
     },
     cluster::api_keys::ApiKeys,
     inspection::status::NodeStatuses,
+    placement::default_shards::{note_default_shards, shards_for_this_machine},
 };

@@ -12,6 +12,20 @@ pub(crate) use switchboard_node::limits::{
 /// A plan adds replicas to a shard until it has this many.
 pub const REPLICAS_PER_SHARD: usize = 3;
 
+// The number of shards
+
+/// Cores for each shard of a new cluster. One runs the shard; the others serve its connections, and
+/// write its log and its checkpoints.
+pub const CORES_PER_SHARD: usize = 4;
+/// How long one call waits for the split that creates the shard which it names. Callers repeat it.
+pub const FIRST_SPLIT_WAIT_MAX: Duration = Duration::from_millis(1_500);
+/// An event loop that takes this share of a core is busy.
+pub const LOOP_BUSY_SHARE: f64 = 0.8;
+/// How often the CPU time of the loops is read.
+pub const LOAD_SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
+/// The load of a loop is its mean over this many intervals.
+pub const LOAD_SAMPLES: usize = 6;
+
 // Status
 
 /// A node that takes longer to return its status counts as down.

@@ -11,6 +11,7 @@
 //!  meta_voters.rs    chooses the nodes that vote in the meta group
 //! ```
 
+pub(crate) mod default_shards;
 mod meta_voters;
 pub(crate) mod move_steps;
 pub(crate) mod mover;

@@ -55,8 +55,23 @@ pub(crate) fn block_on_with_shutdown_timeout(
 pub(crate) fn block_on_servers(
     servers: impl Future<Output = Result<(), CommandError>>,
 ) -> Result<(), CommandError> {
+    block_on_loops(0, servers)
+}
+
+/// Like [`block_on_servers`], but leaves a core to the log and the checkpoints, unless the operator
+/// has set the number of threads.
+pub(crate) fn block_on_store(
+    servers: impl Future<Output = Result<(), CommandError>>,
+) -> Result<(), CommandError> {
+    block_on_loops(std::env::var_os("TOKIO_WORKER_THREADS").is_none().into(), servers)
+}
+
+fn block_on_loops(
+    spare_cores: usize,
+    servers: impl Future<Output = Result<(), CommandError>>,
+) -> Result<(), CommandError> {
     let runtime = runtime()?;
-    let loops = EventLoops::start(runtime.metrics().num_workers());
+    let loops = EventLoops::start(runtime.metrics().num_workers() - spare_cores);
     let loops = loops.context("cannot start the event loops")?;
     let result = runtime.block_on(servers);
     runtime.shutdown_timeout(RUNTIME_SHUTDOWN_TIMEOUT);

@@ -10,3 +10,5 @@ pub(crate) const PLAN_BYTES_MAX: u64 = 1 << 20;
 pub(crate) const REVOCATION_TIMEOUT: Duration = Duration::from_secs(15);
 /// Longest wait for blocked threads at the end of a command. They cannot be cancelled.
 pub(crate) const RUNTIME_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The replicas that a plan gives each shard.
+pub(crate) const REPLICAS_PER_SHARD: usize = 3;

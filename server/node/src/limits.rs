@@ -149,6 +149,8 @@ pub const WRONG_KEYS_PER_S: u32 = 10;
 pub(crate) const VALUE_HOLD_MAX: Duration = Duration::from_secs(10);
 /// The pause between two attempts doubles up to this time.
 pub(crate) const VALUE_RETRY_PAUSE_MAX: Duration = Duration::from_millis(50);
+/// Bytes of keys and values up to which the writes of several clients share a batch.
+pub(crate) const VALUE_BATCH_BYTES_MAX: usize = 512 << 10;
 /// Maximum total length of the values in one response. The rest of its limit is for keys.
 pub(crate) const VALUE_RESPONSE_BYTES: usize = limits::RESPONSE_BYTES_MAX / 2;
 /// The size of a page unless the request names one.

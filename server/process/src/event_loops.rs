@@ -1,4 +1,4 @@
-//! The event loops of a server process, one for each core (ADR 0027).
+//! The event loops of a server process, about one for each core (ADR 0027).
 //!
 //! A loop is one thread with its own run queue, sockets and timers. A task stays on the loop that it
 //! was spawned on, and so do the tasks that it spawns. Waking a task on the same loop needs no system
@@ -28,6 +28,7 @@ use std::{
     time::Duration,
 };
 
+use rustix::time::{ClockId, clock_gettime};
 use tokio::{
     runtime::{Builder, Handle},
     sync::oneshot,
@@ -96,6 +97,22 @@ fn start_loop(number: usize) -> io::Result<LoopThread> {
 #[must_use]
 pub fn all() -> Vec<Handle> {
     LOOPS.get().cloned().unwrap_or_else(|| vec![Handle::current()])
+}
+
+/// Whether this process has [`EventLoops`].
+#[must_use]
+pub fn are_started() -> bool {
+    LOOPS.get().is_some()
+}
+
+/// The CPU time that each loop has used, in the order of [`all`]. Empty without [`EventLoops`].
+pub async fn cpu_times() -> Vec<Duration> {
+    let mut times = Vec::new();
+    for event_loop in LOOPS.get().into_iter().flatten() {
+        let time = event_loop.spawn(async { clock_gettime(ClockId::ThreadCPUTime) }).await;
+        times.push(time.ok().and_then(|it| it.try_into().ok()).unwrap_or_default());
+    }
+    times
 }
 
 /// Returns the loop for a new connection or stream. The loops take turns.

@@ -36,9 +36,9 @@ settings! {
         #[flag]
         pub single: bool,
         /// Number of shards of a new cluster: a power of two from 1 to 4,096, which `shard split`
-        /// can raise later. In `dev`, 0 means about one for each core, from 4 to 16.
+        /// can raise later. 0 means one for every four cores, from 1 to 16.
         #[flag]
-        pub shards: u32 = contract::SHARDS_DEFAULT,
+        pub shards: u32,
         #[shared(SharedSettings)]
         pub listen: SocketAddr = loopback(7400),
         #[shared(SharedSettings)]
@@ -138,7 +138,8 @@ settings! {
         /// How far back a shard detects duplicate message ids, in ms of log time; 1 second to 1
         /// day.
         pub dedup_horizon_ms: u64 = Rules::default().dedup_horizon_ms,
-        /// How many message ids a shard keeps to detect duplicates; 1,000 to 100,000,000.
+        /// How many message ids a shard keeps to detect duplicates; 1,000 to 100,000,000. If the
+        /// cluster has the default number of shards, they together keep at least 16 times as many.
         pub dedup_ids_max: u32 = Rules::default().dedup_ids_max,
         /// Drop the oldest messages of a full mailbox to make room, although they were already
         /// reported as sent. If false, new messages are refused (MAILBOX_FULL). A user's message
@@ -211,9 +212,9 @@ impl Config for StoreConfig {
         let has_data = !self.data.as_os_str().is_empty();
         faults.check(has_data, "data", "is missing: set the data directory with --data DIR");
         faults.check_range("node_id", self.node_id, 1, u64::from(u32::MAX));
-        faults.check_range("shards", self.shards, 1, contract::SHARDS_MAX);
+        faults.check_range("shards", self.shards, 0, contract::SHARDS_MAX);
         faults.check(
-            self.shards.is_power_of_two(),
+            self.shards == 0 || self.shards.is_power_of_two(),
             "shards",
             &format!("is {}; it must be a power of two", self.shards),
         );

@@ -56,7 +56,10 @@ pub(crate) fn encode_meta(out: &mut BytesMut, meta: &MetaState) {
         out.put_u8(u8::from(gateway.live));
         out.put_u64_le(gateway.registered_at_ms);
     }
-    let has_splits = meta.doublings > 0 || meta.split.is_some() || meta.cells.is_some();
+    let has_splits = meta.doublings > 0
+        || meta.has_default_shards
+        || meta.split.is_some()
+        || meta.cells.is_some();
     if meta.api_keys.is_empty() && !has_splits {
         encode_placement(out, &meta.placement);
     } else {

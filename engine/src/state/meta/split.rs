@@ -18,6 +18,9 @@ use crate::{
     limits::SHARDS_MAX,
 };
 
+/// Shares a byte with the number of doublings.
+const DEFAULT_SHARDS_BIT: u8 = 0x80;
+
 /// A split that has begun and not ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -47,6 +50,12 @@ impl MetaState {
     #[must_use]
     pub fn original_shards(&self) -> u32 {
         self.shards() >> self.doublings
+    }
+
+    /// Whether the cluster was created without a number of shards, by a release after 0.3.0.
+    #[must_use]
+    pub fn has_default_shards(&self) -> bool {
+        self.has_default_shards
     }
 
     /// The group that has this range, that had it before a split, or that will have it after one.
@@ -88,6 +97,10 @@ impl MetaState {
     pub(super) fn apply_split(&mut self, command: SplitCommand) -> CommandStatus {
         let shards = self.shards();
         let split = match (command, self.split) {
+            (SplitCommand::NoteDefaultCount, _) => {
+                self.has_default_shards = true;
+                return CommandStatus::Ok;
+            }
             (SplitCommand::Begin(to), _) if to < shards || ShardRange::new(0, to).is_none() => {
                 return CommandStatus::Invalid;
             }
@@ -134,7 +147,7 @@ impl MetaState {
     }
 
     pub(super) fn encode_splits(&self, out: &mut BytesMut) {
-        out.put_u8(self.doublings);
+        out.put_u8(self.doublings | if self.has_default_shards { DEFAULT_SHARDS_BIT } else { 0 });
         out.put_u8(self.split.is_some().into());
         if let Some(ShardSplit { to, range }) = self.split {
             out.put_u32_le(to);
@@ -144,7 +157,9 @@ impl MetaState {
 
     pub(super) fn decode_splits(&mut self, reader: &mut ByteReader) -> Result<(), DecodeError> {
         let (at, shards) = (reader.offset(), self.shards());
-        self.doublings = reader.u8()?;
+        let byte = reader.u8()?;
+        self.doublings = byte & !DEFAULT_SHARDS_BIT;
+        self.has_default_shards = byte & DEFAULT_SHARDS_BIT != 0;
         if reader.bool("split flag")? {
             self.split = Some(ShardSplit { to: reader.u32()?, range: ShardRange::decode(reader)? });
         }

@@ -11,7 +11,7 @@ use std::{
 
 use slab::Slab;
 
-use super::{HashIndex, watchers::ValueWatchers};
+use super::{HashIndex, reply_block::ReplyBlock, watchers::ValueWatchers};
 use crate::{
     ShardRange,
     limits::{VALUE_BUCKETS, VALUE_PAGE_MAX},
@@ -32,6 +32,7 @@ pub(crate) struct ValueTable {
     pub(super) next_snapshot: u64,
     /// For each open snapshot, the replaced records of the buckets that it has yet to visit.
     pub(super) snapshots: BTreeMap<u64, Vec<Vec<ValueRecord>>>,
+    pub(super) replies: ReplyBlock,
     pub(crate) watchers: ValueWatchers,
     pub(super) date_offset_ms: i64,
 }
@@ -52,9 +53,18 @@ impl ValueTable {
             stored_bytes: 0,
             next_snapshot: 0,
             snapshots: BTreeMap::new(),
+            replies: ReplyBlock::default(),
             watchers: ValueWatchers::default(),
             date_offset_ms: 0,
         }
+    }
+
+    /// Loads into the cache what writes to these keys will need. The waits for memory overlap here,
+    /// whereas each write would wait for its own.
+    pub(crate) fn prefetch<'a>(&self, keys: impl Iterator<Item = &'a ValueKey>) {
+        let found = self.index.prefetch(keys);
+        let slots = found.iter().filter_map(|(key, at)| self.buckets[key.bucket()].slots.get(*at));
+        std::hint::black_box(slots.fold(0, |sum, slot| sum ^ slot.first_snapshot));
     }
 
     /// Adds or replaces a record. Returns whether its name is new.
@@ -92,7 +102,9 @@ impl ValueTable {
     fn retire(&mut self, key: &ValueKey, ValueSlot { record, first_snapshot }: &ValueSlot) {
         self.stats.memory_bytes -= record.memory_bytes();
         self.stored_bytes -= record.stored_bytes();
-        self.expiries.remove(&expiry_order(key, record));
+        if record.expires_at_ms() != NEVER {
+            self.expiries.remove(&expiry_order(key, record));
+        }
         let snapshots = self.snapshots.range_mut(first_snapshot..);
         for replaced in snapshots.filter_map(|(_, buckets)| buckets.get_mut(key.bucket())) {
             replaced.push(record.clone());

@@ -1,65 +1,53 @@
 //! Applies `WriteValue`.
-//!
-//! The reply to a write with a request id is remembered as a record with a reserved name. So it is in
-//! checkpoints and state hashes, expires and counts against the memory limit like a value.
 
 use std::cmp::Ordering;
 
 use super::table::ValueTable;
 use crate::{
     command::{RecordRef, ValueCondition, ValueOperation, WriteValue},
-    limits::{USER_VALUES_MAX, VALUE_REPLY_LIFE_MS},
+    limits::USER_VALUES_MAX,
     reply::{ValueOutcome, ValueReply},
+    state::apply::ApplyContext,
     value::{Expiry, FileLocation, NEVER, ValueChange, ValueKey, ValueRecord},
 };
-
-/// The index of an outcome is stored in remembered replies.
-const STORED_OUTCOMES: [ValueOutcome; 7] = [
-    ValueOutcome::Applied,
-    ValueOutcome::NotFound,
-    ValueOutcome::ConditionFailed,
-    ValueOutcome::NotAnInteger,
-    ValueOutcome::Overflow,
-    ValueOutcome::MemoryFull,
-    ValueOutcome::UserFull,
-];
 
 /// Reads a decimal number in its shortest form, as an increment writes it: no `+`, space or leading 0.
 #[must_use]
 pub fn parse_integer(text: &[u8]) -> Option<i64> {
-    let is_shortest = matches!(text, b"0" | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
-    str::from_utf8(text).ok().filter(|_| is_shortest)?.parse().ok()
+    let (sign, digits) = match text {
+        b"0" | [b'1'..=b'9', ..] => (1, text),
+        [b'-', b'1'..=b'9', ..] => (-1, &text[1..]),
+        _ => return None,
+    };
+    digits.iter().try_fold(0_i64, |number, digit| {
+        number.checked_mul(10)?.checked_add(sign * i64::from(char::from(*digit).to_digit(10)?))
+    })
 }
 
 impl ValueTable {
-    /// `in_entry` says where a large value is. `position` becomes the version.
-    pub(crate) fn apply(
+    /// `in_entry` says where a large value is. The command's position becomes the version.
+    pub(in crate::state) fn apply(
         &mut self,
         write: &WriteValue,
         in_entry: Option<RecordRef>,
-        position: u64,
-        now_ms: u64,
+        context: &ApplyContext,
     ) -> ValueReply {
+        let (position, now_ms) = (context.position.get(), context.now_ms);
         let Some((id, sequence)) = write.request else {
             return self.execute(write, in_entry, position, now_ms);
         };
-        let key = ValueKey::of_reply(&id);
-        let remembered = self.get_live(&key, now_ms).and_then(|it| decode_reply(it.data()?));
-        match remembered.map(|(highest, reply)| (sequence.cmp(&highest), reply)) {
+        match self.recall_reply(&id, now_ms).map(|(highest, it)| (sequence.cmp(&highest), it)) {
             Some((Ordering::Less, _)) => ValueReply::new(ValueOutcome::Superseded, 0),
             Some((Ordering::Equal, reply)) => reply,
             Some((Ordering::Greater, _)) | None => {
                 let reply = self.execute(write, in_entry, position, now_ms);
-                let until_ms = now_ms.saturating_add(VALUE_REPLY_LIFE_MS);
-                let data = encode_reply(sequence, reply);
-                let record = ValueRecord::new(&key, position, until_ms, data.as_flattened(), None);
-                self.insert(&key, record);
+                self.remember_reply(&id, sequence, reply, context);
                 reply
             }
         }
     }
 
-    fn get_live(&mut self, key: &ValueKey, now_ms: u64) -> Option<ValueRecord> {
+    pub(super) fn get_live(&mut self, key: &ValueKey, now_ms: u64) -> Option<ValueRecord> {
         let record = self.index.get(key)?;
         if record.expires_at_ms() > now_ms {
             return Some(record);
@@ -159,16 +147,4 @@ fn holds(condition: ValueCondition, old_expiry_ms: Option<u64>, new_ms: u64) -> 
         ValueCondition::ExpiresLater => old_ms > new_ms && old_ms != NEVER,
         ValueCondition::LivesLonger => old_ms > new_ms,
     }
-}
-
-fn encode_reply(sequence: u64, reply: ValueReply) -> [[u8; 8]; 4] {
-    let outcome = STORED_OUTCOMES.iter().take_while(|it| **it != reply.outcome).count();
-    [sequence, outcome as u64, reply.version, reply.number.cast_unsigned()].map(u64::to_le_bytes)
-}
-
-fn decode_reply(data: &[u8]) -> Option<(u64, ValueReply)> {
-    let [sequence, outcome, version, number] =
-        data.as_chunks().0.first_chunk()?.map(u64::from_le_bytes);
-    let outcome = *STORED_OUTCOMES.get(usize::try_from(outcome).ok()?)?;
-    Some((sequence, ValueReply { outcome, version, number: number.cast_signed() }))
 }

@@ -147,6 +147,41 @@ fn a_repeated_write_gets_its_first_reply_also_after_a_restart() {
 }
 
 #[test]
+fn neighbouring_request_ids_are_remembered_and_forgotten_each_by_itself() {
+    let mut replica = TestReplica::new(1, PURGING);
+    let mut driver = LogDriver::initialize(&[&replica], Rules::default());
+    let add = |driver: &mut LogDriver, replica: &TestReplica, ids: &[u128]| {
+        let commands = ids.iter().map(|id| {
+            let mut write = WriteValue::new(key("", "n"), Increment(1), Expiry::Never);
+            write.request = Some((id.to_be_bytes(), 1));
+            Command::WriteValue(write)
+        });
+        let number = |reply| match reply {
+            Reply::Value(reply) => reply.number,
+            other => panic!("{other:?}"),
+        };
+        Vec::from_iter(
+            driver.propose(&[replica], &Vec::from_iter(commands)).into_iter().map(number),
+        )
+    };
+    driver.propose_one(&[&replica], Command::RaiseFormat(RaiseFormat { to: 5 }));
+    assert_eq!(add(&mut driver, &replica, &[14]), [1]);
+    driver.propose_one(&[&replica], Command::RaiseFormat(RaiseFormat { to: 6 }));
+    assert_eq!(add(&mut driver, &replica, &[15, 14, 16, 3, 15, 16]), [2, 1, 3, 4, 2, 3]);
+    driver.now_ms += VALUE_REPLY_LIFE_MS - 1;
+    assert_eq!(add(&mut driver, &replica, &[4, 3]), [5, 4]);
+    replica.shard.checkpoint().unwrap();
+    replica = replica.reopen();
+    assert_eq!(add(&mut driver, &replica, &[3, 4, 14, 15, 16]), [4, 5, 1, 2, 3]);
+    driver.now_ms += 1;
+    assert_eq!(add(&mut driver, &replica, &[3, 4, 14, 15, 16]), [6, 5, 7, 8, 9]);
+
+    driver.now_ms += VALUE_REPLY_LIFE_MS;
+    driver.propose_one(&[&replica], command("n", Delete, Expiry::Keep));
+    assert_eq!(replica.shard.value_stats().memory_bytes, 0);
+}
+
+#[test]
 fn values_that_expire_together_are_hidden_at_once_and_freed_in_small_steps() {
     let replica = TestReplica::new(1, PURGING);
     let mut driver = LogDriver::initialize(&[&replica], Rules::default());

@@ -33,8 +33,9 @@ rpc_table! {
         serve: Ok(admin.statuses.list_shards().await),
     }
     ClusterService::TransferLeader for [Operator] {
-        check: admin.replicas.check_own_shard(request.shard),
         serve: {
+            admin.placement.split_for_shard(Some(request.shard)).await?;
+            admin.replicas.check_own_shard(request.shard)?;
             let leader = admin.leaders.leader_of(request.shard).unwrap_or(admin.replicas.node_id());
             admin.forwarder.ask_node(leader, request, |it| admin.answer_here(it)).await
         },
@@ -45,7 +46,10 @@ rpc_table! {
         serve: admin.upgrades.upgrade(request).await,
     }
     ClusterService::CompareReplicas for [Operator] {
-        serve: admin.comparison.compare_replicas(request).await,
+        serve: {
+            admin.placement.split_for_shard(request.shards.iter().max().copied()).await?;
+            admin.comparison.compare_replicas(request).await
+        },
     }
     ClusterService::Backup for [Operator] {
         serve: admin.backups.backup(request.groups),
@@ -110,8 +114,12 @@ rpc_table! {
 
     // Cells.
     CellService::Change for [Operator] {
-        serve: admin.cells.change_cells(request).await
-            .map(|lost_shards| v1::ChangeCellsResponse { lost_shards }),
+        serve: {
+            if let Some(v1::change_cells_request::Change::BeginMove(it)) = &request.change {
+                admin.placement.split_for_cell_move(it.shard).await?;
+            }
+            Ok(v1::ChangeCellsResponse { lost_shards: admin.cells.change_cells(request).await? })
+        },
     }
     CellService::List for [Operator] {
         serve: admin.cells.list_cells().await,
@@ -160,11 +168,15 @@ pub fn admin_rpcs(admin: &Arc<Admin>) -> Vec<Rpc> {
 /// Begins moves and reports their progress until all have ended.
 async fn apply_plan(
     admin: &Admin,
-    request: v1::ApplyPlanRequest,
+    mut request: v1::ApplyPlanRequest,
 ) -> Result<ResponseStream<v1::MoveProgress>, Status> {
     let permit = admin.watches.acquire_watch_permit()?;
+    admin.placement.split_for_shard(request.moves.iter().map(|it| it.shard).max()).await?;
+    let is_done = admin.placement.remove_inherited_moves(&mut request.moves);
     let shards = request.moves.iter().map(|replica_move| replica_move.shard).collect();
-    admin.placement.request_change(Change::BeginMoves(request)).await?;
+    if !is_done {
+        admin.placement.request_change(Change::BeginMoves(request)).await?;
+    }
     let (progress, receiver) = mpsc::channel(1);
     let (mover, token) = (admin.mover.clone(), admin.shutdown.token());
     admin.shutdown.spawn(async move {

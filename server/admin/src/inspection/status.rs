@@ -6,7 +6,7 @@ use std::{
     net::SocketAddr,
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU32, Ordering},
     },
     time::Instant,
 };
@@ -31,6 +31,8 @@ pub struct NodeStatuses {
     http_address: SocketAddr,
     started_at: Instant,
     has_single_setting: AtomicBool,
+    /// The number of shards that would suit the load; 0 if the present one does.
+    split_advice: AtomicU32,
 }
 
 impl NodeStatuses {
@@ -51,12 +53,17 @@ impl NodeStatuses {
             http_address,
             started_at,
             has_single_setting: AtomicBool::new(false),
+            split_advice: AtomicU32::new(0),
         })
     }
 
     /// Records that the node runs with `single`, which is an alarm once it has other members.
     pub fn note_single_setting(&self) {
         self.has_single_setting.store(true, Ordering::Relaxed);
+    }
+
+    pub(super) fn set_split_advice(&self, shards: Option<u32>) {
+        self.split_advice.store(shards.unwrap_or(0), Ordering::Relaxed);
     }
 
     /// The latest actions of operators.
@@ -133,6 +140,13 @@ impl NodeStatuses {
                  and run `switchboard node add {node_id} {address} --lost-disk`"
             );
             alarms.push(("old_disk", text));
+        }
+        if let to @ 1.. = self.split_advice.load(Ordering::Relaxed) {
+            let text = format!(
+                "a shard keeps its core busy, while other cores have no shard to lead: \
+                 `switchboard shard split --to {to}` spreads the load"
+            );
+            alarms.push(("split", text));
         }
         let own = self
             .replicas

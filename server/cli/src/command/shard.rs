@@ -9,7 +9,7 @@ mod split;
 use clap::{Args, Subcommand};
 use switchboard_output::{CommandError, OutputFormat, row};
 
-use super::store_client::StoreArgs;
+use super::store_client::{StoreArgs, after_first_split};
 
 /// List, compare and split shards, and move their replicas
 #[derive(Debug, Subcommand)]
@@ -69,7 +69,7 @@ impl ShardTransferLeaderArgs {
     async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let client = self.store.connect().await?;
         let (shard, leader) = (self.shard, self.to);
-        client.transfer_leader(shard, leader).await?;
+        after_first_split(|| client.transfer_leader(shard, leader)).await?;
         let transferred = serde_json::json!({ "shard": shard, "leader": leader });
         let row = row![shard, leader];
         output.print_row(&transferred, ["shard", "leader"], row)

@@ -9,7 +9,7 @@ use switchboard_output::format::format_with_causes;
 use switchboard_process::addresses;
 use switchboard_store::{Environment, StoreConfig, StoreStartError};
 
-use super::block_on_servers;
+use super::block_on_store;
 use super::server::{ConfigArgs, ServerLayout, run_server, start_error, start_traces};
 use super::settings::SettingFlags;
 
@@ -42,7 +42,7 @@ impl StoreCommand {
             return Ok(());
         };
         start_traces(&config.traces, format!("node-{}", config.node_id))?;
-        block_on_servers(async {
+        block_on_store(async {
             let data = config.data.clone();
             let write = |bound: &[_]| write_addresses(&data, bound);
             let start = start_store(config, Environment::default(), ServerLayout::Separate);

@@ -5,8 +5,8 @@
 //!       ▲                                          │       strings, expiries, scan
 //!       └──────────── replies ◀── pipeline ◀─ steps ┘
 //! ```
-//! A command becomes steps. The pipeline sends neighbouring reads, or neighbouring writes, to the
-//! store as one batch.
+//! A command becomes steps. The pipeline sends neighbouring reads, or neighbouring writes, of one
+//! shard to the store as one batch.
 
 mod commands;
 mod connection;

@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use switchboard_api::limits::SHARDS_DEFAULT;
 use switchboard_engine::{AccessPolicy, Command, FORMAT_ACCESS, MetaState, RaiseFormat};
 use switchboard_raft::{Group, Node, Overloaded, ProposeError};
 use tokio_util::sync::CancellationToken;
@@ -56,7 +57,14 @@ pub(crate) async fn keep_up_to_date(
 /// Proposes the configured limits and the format of the cluster if the shard's current values
 /// differ.
 pub async fn set_rules(node: &Node, group: &Group) -> Result<(), SetRulesError> {
-    let (rules, format) = (node.options().rules, node.meta().shard().meta(MetaState::format));
+    let (mut rules, meta) = (node.options().rules, node.meta().shard());
+    let format = meta.meta(MetaState::format);
+    // With the default number of shards, a cluster remembers as many ids as 16 shards would.
+    if let Some(shards @ 1..SHARDS_DEFAULT) =
+        meta.meta(|it| it.has_default_shards().then(|| it.shards()))
+    {
+        rules.dedup_ids_max = rules.dedup_ids_max.saturating_mul(SHARDS_DEFAULT / shards);
+    }
     let mut commands = Vec::new();
     if group.shard().rules() != rules {
         tracing::info!(group = group.id(), ?rules, "setting the configured limits of a shard");

@@ -10,6 +10,7 @@ pub(crate) mod read;
 mod retry;
 mod scan;
 mod write;
+mod write_batches;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -23,7 +24,7 @@ use switchboard_api::{
 use switchboard_engine::{
     FORMAT_VALUES, ValueChange, ValueInfo, ValueKey, limits as engine_limits,
 };
-use switchboard_raft::Group;
+use switchboard_raft::{Group, shard_of};
 use switchboard_transport::RequestIdPool;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -43,6 +44,7 @@ pub struct Values {
     /// The limit for all shards together.
     memory_bytes_max: u64,
     request_ids: RequestIdPool,
+    open_batches: write_batches::OpenBatches,
     /// Shards that have long had no leader. Requests for their values fail at once.
     lost_shards: Mutex<BTreeSet<u32>>,
 }
@@ -60,6 +62,7 @@ impl Values {
             forwarder: forwarder.clone(),
             memory_bytes_max,
             request_ids: RequestIdPool::default(),
+            open_batches: Mutex::default(),
             lost_shards: Mutex::default(),
         })
     }
@@ -67,6 +70,16 @@ impl Values {
     /// The memory that the values of all shards together may take.
     pub fn memory_bytes_max(&self) -> u64 {
         self.memory_bytes_max
+    }
+
+    /// How many of the first `keys` have the shard of the first one, and that shard.
+    pub(crate) fn count_in_first_shard<'a>(
+        &self,
+        mut keys: impl Iterator<Item = &'a [u8]>,
+    ) -> (usize, u32) {
+        let shards = self.replicas.shard_count().unwrap_or(1);
+        let Some(first) = keys.next().map(|key| shard_of(key, shards)) else { return (0, 0) };
+        (1 + keys.take_while(|key| shards == 1 || shard_of(key, shards) == first).count(), first)
     }
 
     fn check_format_supports_values(&self) -> Result<(), Status> {

@@ -3,6 +3,7 @@
 
 use std::{net::SocketAddr, sync::Arc};
 
+use switchboard_admin::{note_default_shards, shards_for_this_machine};
 use switchboard_engine::META_GROUP;
 use switchboard_node::{PeerNodes, set_rules};
 use switchboard_process::event_loops;
@@ -28,6 +29,7 @@ pub(super) async fn open_node(
     options.clock = environment.clock.clone();
     options.files = environment.files.clone();
     options.runtimes = event_loops::all();
+    options.writes_on_runtimes = event_loops::are_started();
     options.transport = peers.clone();
     options.rules = config.limits.rules();
     options.formats = config.formats;
@@ -71,12 +73,17 @@ pub(super) async fn open_single_node_cluster(
     // An existing cluster keeps its shard count, but the count may be unknown until the log is
     // applied. If the configured count differs, the first bootstrap fails with an error that
     // contains the right count. A running split can change it again.
-    let mut shards = node.shard_count().unwrap_or(config.shards);
+    let has_default_shards = config.shards == 0 && is_new(node);
+    let configured = if config.shards == 0 { shards_for_this_machine() } else { config.shards };
+    let mut shards = node.shard_count().unwrap_or(configured);
     loop {
         match node.bootstrap_single_node(shards).await {
             Err(BootstrapError::OtherShardCount { found, .. }) => shards = found,
             other => break other?,
         }
+    }
+    if has_default_shards {
+        note_default_shards(node).await;
     }
     for group in node.shards().iter() {
         let set = set_rules(node, group).await;

@@ -143,3 +143,45 @@ async fn a_client_logs_in_over_tls_and_loses_access_with_its_key() {
     expect("GET n", "-NOAUTH").await;
     store.server.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pipeline_takes_effect_in_its_order_across_shards() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = StoreConfig { shards: 16, ..config(dir.path()) };
+    let server = start_configured(config).await.unwrap().server;
+    let keys = || (0..200).map(|n| format!("key-{n}"));
+    let writes: String = keys().map(|key| format!("SET {key} 1\n")).collect();
+    let reads: String = keys().rev().map(|key| format!("EXISTS {key}\n")).collect();
+    let watch = async {
+        loop {
+            // The reads go backwards, so they find no key missing once they have found one.
+            let found = exchange(&server, &reads).await;
+            assert!(found.is_sorted(), "{found:?}");
+            if found[0] == ":1" {
+                return;
+            }
+        }
+    };
+    let (replies, ()) = tokio::join!(exchange(&server, &writes), watch);
+    assert_eq!(replies, ["+OK"; 200]);
+    let all = keys().collect::<Vec<_>>().join(" ");
+    let replies = exchange(&server, &format!("DEL {all}\nSET key-0 2\nEXISTS {all}\n")).await;
+    assert_eq!(replies, [":200", "+OK", ":1"]);
+    server.shutdown().await;
+}
+
+#[tokio::test]
+async fn connections_that_share_a_batch_get_their_own_replies() {
+    let dir = tempfile::tempdir().unwrap();
+    let config = StoreConfig { shards: 1, ..config(dir.path()) };
+    let server = start_configured(config).await.unwrap().server;
+    // Together they exceed a batch, by their number and by their size.
+    let clients = (1..=40).map(async |client| {
+        let input = format!("INCRBY n{client} {client}\n").repeat(client * 3) + &set("big", 30_000);
+        let sums = (1..=client * 3).map(|count| format!(":{}", count * client));
+        let expected: Vec<_> = sums.chain(["+OK".to_owned()]).collect();
+        assert_eq!(exchange(&server, &input).await, expected);
+    });
+    futures::future::join_all(clients).await;
+    server.shutdown().await;
+}

@@ -12,7 +12,7 @@ use tonic::Code;
 use crate::{
     cluster::{TestStores, fetch_message_ids, send},
     disk_failures::GatedFiles,
-    harness::{assert_error, config, device, single, start, start_on},
+    harness::{assert_error, config, device, single, start, start_configured, start_on},
     retries::{retry_unavailable, wait_for, wait_until},
     values::{connect, write_at},
 };
@@ -165,4 +165,33 @@ async fn a_split_names_a_full_disk_and_can_be_aborted_or_wait_for_room() {
     wait_until("the split has ended", async || has_ended(&client).await).await;
     assert_eq!(client.list_shards().await.unwrap().len(), 8);
     store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_default_number_of_shards_grows_to_16_for_a_command_that_names_one_of_them() {
+    for (shards, named, is_split) in [(0, 15, true), (0, 16, false), (4, 15, false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let config = switchboard_store::StoreConfig { shards, ..config(dir.path()) };
+        let store = start_configured(config.clone()).await.unwrap();
+        write_at(&store, ValueWrite::put(ValueRef::new("k"), "v")).await;
+        let before = connect(&store).list_shards().await.unwrap().len();
+        store.server.shutdown().await;
+
+        let store = start_configured(config).await.unwrap();
+        let client = connect(&store);
+        let compared = wait_for("an answer", async || {
+            Some(client.compare_replicas(vec![named]).await).filter(|it| match it {
+                Ok(_) => true,
+                Err(error) => error.is_rejected(),
+            })
+        })
+        .await;
+        assert_eq!(compared.is_ok(), is_split, "{compared:?}");
+        assert_eq!(client.list_shards().await.unwrap().len(), if is_split { 16 } else { before });
+        assert!(client.get_value(ValueRef::new("k")).await.unwrap().is_some());
+        let inherited = v1::ReplicaMove { shard: 0, from_node_id: 2, to_node_id: 1 };
+        let plan = v1::ApplyPlanRequest { placement_version: 0, moves: vec![inherited] };
+        assert_eq!(client.apply_plan(plan).await.is_ok(), is_split);
+        store.server.shutdown().await;
+    }
 }

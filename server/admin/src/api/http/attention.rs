@@ -13,7 +13,7 @@ use super::{
     cluster_view::{ClusterView, NodeView, ShardView, is_majority},
     plans::OperatorAction,
 };
-use crate::limits::{LAG_ATTENTION_ENTRIES, LISTED_IDS_MAX};
+use crate::limits::{LAG_ATTENTION_ENTRIES, LISTED_IDS_MAX, REPLICAS_PER_SHARD};
 
 /// The most urgent first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -171,6 +171,13 @@ fn check_node_placement(view: &ClusterView, node: &NodeView, items: &mut Vec<Att
         let remedy = "A rebalance gives it its share.";
         let item = Severity::Notice.item(problem, remedy, "resize.md#add-nodes");
         items.push(AttentionItem { action: Some(OperatorAction::Rebalance {}), ..item });
+    } else if node.reachable
+        && view.shards.iter().all(|it| it.replicas.len() >= REPLICAS_PER_SHARD)
+        && !view.nodes.iter().any(|it| it.draining)
+    {
+        let problem = format!("Node {id} has no replicas, because there are too few shards");
+        let remedy = "Double them with `switchboard shard split`, and rebalance.";
+        items.push(Severity::Notice.item(problem, remedy, "split.md#split"));
     }
 }
 

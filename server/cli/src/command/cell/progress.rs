@@ -9,6 +9,7 @@ use switchboard_process::telemetry;
 use switchboard_sdk::{Client, Error};
 
 use super::losses::{describe_forced_removal, describe_forced_resume};
+use crate::command::store_client::after_first_split;
 
 /// A node may wait for another cell, which waits for a third.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -100,7 +101,8 @@ impl CellOperation {
     async fn request(&mut self) -> Result<Vec<u32>, Error> {
         let mut heard_at = Instant::now();
         loop {
-            let message = match self.client.change_cells(self.change.clone()).await {
+            let call = || self.client.change_cells(self.change.clone());
+            let message = match after_first_split(call).await {
                 Err(Error::Rejected { reason, message }) if reason == "CELL_BUSY" => {
                     heard_at = Instant::now();
                     message

@@ -27,9 +27,6 @@ pub(super) const SERVER_ROLES: [CertificateRole; 3] =
 const VAPID_SUBJECT: &str = "mailto:switchboard-dev@example.org";
 const LOG_FILTER: &str = "warn,openraft=error,traces=info";
 
-/// The value of `shards` that stands for [`shards_for_cores`].
-const SHARDS_BY_CORES: u32 = 0;
-
 /// The keys that say how separate processes find each other.
 const WIRING_KEYS: &[&str] = &["store", "name", "listen", "advertise", "http", "node_id", "single"];
 
@@ -158,7 +155,6 @@ impl DevConfig {
         StoreConfig {
             data: data.to_owned(),
             single: true,
-            shards: self.servers.shards(),
             insecure: self.insecure,
             credentials: self.credentials.clone(),
             ..self.servers.store.clone()
@@ -211,25 +207,8 @@ settings! {
         #[serde(flatten)]
         pub(super) chat: ChatConfig,
         #[serde(flatten)]
-        pub(super) store: StoreConfig =
-            StoreConfig { shards: SHARDS_BY_CORES, ..StoreConfig::default() },
+        pub(super) store: StoreConfig,
     }
-}
-
-impl ServerSettings {
-    pub(super) fn shards(&self) -> u32 {
-        match self.store.shards {
-            SHARDS_BY_CORES => {
-                shards_for_cores(std::thread::available_parallelism().map_or(1, usize::from))
-            }
-            shards => shards,
-        }
-    }
-}
-
-/// A shard can use one core. With more shards than cores, each shard only batches less.
-fn shards_for_cores(cores: usize) -> u32 {
-    cores.clamp(4, 16).next_power_of_two() as u32
 }
 
 /// An unset key must become `None` at any depth, because TOML has no `null`.
@@ -289,8 +268,6 @@ mod tests {
         let (chat, store) = (config.chat(), config.store("data".as_ref()));
         assert_eq!((config.gateway().sends_burst, chat.receipt_merge_ms), (7, 8));
         assert_eq!(store.limits.devices_max, 9);
-        assert!([4, 8, 16].contains(&store.shards));
-        assert_eq!([1, 4, 6, 96].map(shards_for_cores), [4, 4, 8, 16]);
         assert_eq!(chat.events.webhook.as_deref(), Some("http://localhost/"));
         for (name, value, key) in [("SHARDS", "3", "`shards`"), ("LEASE_MS", "long", "`lease_ms`")]
         {

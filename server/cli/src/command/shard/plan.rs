@@ -18,8 +18,8 @@ use switchboard_sdk::Client;
 use switchboard_transport::text_from_bytes;
 
 use crate::command::moves::{EndedMoves, MoveProgress, PlannedMove, follow_moves, shard_bytes};
-use crate::command::store_client::StoreArgs;
-use crate::limits::PLAN_BYTES_MAX;
+use crate::command::store_client::{StoreArgs, after_first_split};
+use crate::limits::{PLAN_BYTES_MAX, REPLICAS_PER_SHARD};
 
 /// Plan moves that add missing replicas, balance the cluster and empty drained nodes, without
 /// executing them
@@ -74,8 +74,11 @@ impl ShardPlanArgs {
             write_json_file(path, &plan)?;
         }
         let nodes = client.list_nodes().await?;
+        let shards = client.list_shards().await?.len();
         output.print(&plan, |plan| {
-            format!("{}\n{}", plan.to_table(&shard_bytes(&nodes)), self.describe_next_step(plan))
+            let table = plan.to_table(&shard_bytes(&nodes));
+            let advice = advise_split(&nodes, shards).map(|it| format!("\n{it}"));
+            format!("{table}\n{}{}", self.describe_next_step(plan), advice.unwrap_or_default())
         })
     }
 
@@ -103,6 +106,20 @@ impl ShardPlanArgs {
     }
 }
 
+/// Says why more shards would help, if they would.
+fn advise_split(nodes: &[v1::list_nodes_response::Node], shards: usize) -> Option<String> {
+    let active = nodes.iter().filter(|it| it.state() == v1::NodeState::NodeActive).count();
+    if shards > 0 && active > shards * REPLICAS_PER_SHARD {
+        let to = active.next_power_of_two();
+        return Some(format!(
+            "there are too few shards to use all {active} nodes: run `switchboard shard split --to \
+             {to}`, and plan again"
+        ));
+    }
+    let mut alarms = nodes.iter().flat_map(|it| &it.status).flat_map(|it| &it.alarms);
+    alarms.find(|alarm| alarm.contains("`switchboard shard split ")).cloned()
+}
+
 impl ShardApplyArgs {
     pub(super) async fn run(self, output: OutputFormat) -> Result<(), CommandError> {
         let plan = MovePlan::read(&self.plan)?;
@@ -123,7 +140,7 @@ pub(super) async fn execute_moves(
     if !moves.is_empty() {
         let replica_moves = moves.iter().map(|planned| v1::ReplicaMove::from(*planned)).collect();
         let request = v1::ApplyPlanRequest { placement_version, moves: replica_moves };
-        client.apply_plan(request).await?;
+        after_first_split(|| client.apply_plan(request.clone())).await?;
     }
     let progress = MoveProgress::new(client, output, moves.len()).await;
     let EndedMoves { done, undone } = follow_moves(client, moves, progress).await?;

@@ -1,6 +1,9 @@
 //! Executes the steps of one connection in their order.
+//!
+//! Only a shard keeps the order within a batch. So a batch has steps of one shard, or the steps of one
+//! command with several keys.
 
-use std::{collections::VecDeque, time::Instant};
+use std::{collections::VecDeque, sync::Arc, time::Instant};
 
 use switchboard_api::{
     limits::ITEMS_PER_BATCH_MAX,
@@ -23,11 +26,13 @@ pub(super) struct RespPipeline {
     pub(super) replies: ReplyBuffer,
     /// For an open [`RespStep::Sum`]: the steps that remain, and the sum or the first error.
     sum: Option<(usize, RespResult<i64>)>,
+    /// The number of steps behind the latest command with several keys.
+    steps_behind_command: Option<usize>,
 }
 
 impl RespPipeline {
     /// Executes steps until none is left, or until they have added about one response of replies.
-    pub(super) async fn run(&mut self, values: &Values) {
+    pub(super) async fn run(&mut self, values: &Arc<Values>) {
         let bytes_max = self.replies.bytes.len() + VALUE_RESPONSE_BYTES;
         // A write may go to a new leader, so the reader does not outlive an `await`.
         let mut reader = None;
@@ -43,6 +48,9 @@ impl RespPipeline {
             }
             reader = None;
             let started = Instant::now();
+            if let RespStep::Sum(keys) | RespStep::Reply(RespReply::ArrayHead(keys)) = step {
+                self.steps_behind_command = self.steps.len().checked_sub(keys);
+            }
             match step {
                 RespStep::Reply(RespReply::Error(error)) => self.reply(Err(error)),
                 RespStep::Reply(reply) => self.reply(Ok(reply)),
@@ -61,6 +69,16 @@ impl RespPipeline {
             if started.elapsed() >= VALUE_HOLD_MAX {
                 self.refuse_waiting_steps();
             }
+        }
+        self.steps_behind_command.take_if(|_| self.steps.is_empty());
+    }
+
+    /// The number of steps in the next batch. `key_of` returns `None` for a step of another kind.
+    fn count_batch(&self, values: &Values, key_of: fn(&RespStep) -> Option<&[u8]>) -> usize {
+        let keys = self.steps.iter().take(ITEMS_PER_BATCH_MAX).map_while(key_of);
+        match self.steps_behind_command.map(|behind| self.steps.len().saturating_sub(behind)) {
+            Some(in_command @ 1..) => keys.take(in_command).count(),
+            _ => values.count_in_first_shard(keys).0,
         }
     }
 
@@ -89,12 +107,15 @@ impl RespPipeline {
 
     async fn read_batch(&mut self, values: &Values) {
         let mut request = GetValuesRequest { keys: Vec::new(), without_data: true };
-        for step in self.steps.iter().take(ITEMS_PER_BATCH_MAX) {
+        let count = self.count_batch(values, |step| match step {
+            RespStep::Get(name) | RespStep::Inspect(name, _) => Some(name.routing_key()),
+            _ => None,
+        });
+        for step in self.steps.iter().take(count) {
             let (RespStep::Get(key) | RespStep::Inspect(key, _)) = step else { break };
             request.keys.push(key.clone());
             request.without_data &= matches!(step, RespStep::Inspect(..));
         }
-        let count = request.keys.len();
         let results = match values.get_values(request).await {
             Ok(results) => results,
             Err(status) => {
@@ -114,14 +135,17 @@ impl RespPipeline {
     }
 
     /// The connection parses a bounded amount of input at a time, so the batch fits into a request.
-    async fn write_batch(&mut self, values: &Values) {
-        let (mut writes, mut replies) = (Vec::new(), Vec::new());
-        while writes.len() < ITEMS_PER_BATCH_MAX
-            && let Some(RespStep::Write(write, reply)) =
-                self.steps.pop_front_if(|step| matches!(step, RespStep::Write(..)))
-        {
-            writes.push(write);
-            replies.push(reply);
+    async fn write_batch(&mut self, values: &Arc<Values>) {
+        let count = self.count_batch(values, |step| match step {
+            RespStep::Write(write, _) => Some(write.routing_key()),
+            _ => None,
+        });
+        let (mut writes, mut replies) = (Vec::with_capacity(count), Vec::with_capacity(count));
+        for step in self.steps.drain(..count) {
+            if let RespStep::Write(write, reply) = step {
+                writes.push(write);
+                replies.push(reply);
+            }
         }
         match values.write_values(writes).await {
             Ok(results) => {

@@ -12,8 +12,8 @@ use std::{
 };
 
 use switchboard_api::v1::ItemStatus;
-use switchboard_engine::{Command, Reply};
-use switchboard_raft::{Overloaded, PendingReplies, ProposeError, shard_of};
+use switchboard_engine::{Command, GroupId, Reply};
+use switchboard_raft::{Group, Overloaded, PendingReplies, ProposeError, shard_of};
 use tonic::Status;
 
 use super::{Replicas, activity::ActivityHistory};
@@ -58,7 +58,7 @@ impl BatchProposal {
         let count = u32::try_from(shards.len()).unwrap_or(0);
         let items = items.into_iter();
         let mut replies = Vec::with_capacity(items.size_hint().0);
-        let mut by_shard = BTreeMap::<u32, (Vec<usize>, Vec<Command>)>::new();
+        let mut by_group = BTreeMap::<GroupId, (&Group, Vec<usize>, Vec<Command>)>::new();
         // Each shard's list gets room for 25 % more items than the average, so that few lists
         // reallocate.
         let capacity = items.size_hint().0 * 5 / 4 / shards.len().max(1) + 1;
@@ -68,9 +68,11 @@ impl BatchProposal {
             replies.push(Err(item.as_ref().err().copied().unwrap_or(ItemStatus::Unavailable)));
             let Ok(command) = item else { continue };
             let Some(user) = command.routing_key().filter(|_| count > 0) else { continue };
-            let (positions, commands) = by_shard
-                .entry(shard_of(user, count))
-                .or_insert_with(|| (Vec::with_capacity(capacity), Vec::with_capacity(capacity)));
+            // During a split, two shards have one group, and their commands keep their order.
+            let Some(Some(group)) = shards.get(shard_of(user, count) as usize) else { continue };
+            let (_, positions, commands) = by_group.entry(group.id()).or_insert_with(|| {
+                (group, Vec::with_capacity(capacity), Vec::with_capacity(capacity))
+            });
             positions.push(position);
             commands.push(command);
         }
@@ -82,8 +84,7 @@ impl BatchProposal {
             activity: replicas.activity.clone(),
         };
         let mut refused: Option<Overloaded> = None;
-        for (shard, (positions, commands)) in by_shard {
-            let Some(Some(group)) = shards.get(shard as usize) else { continue };
+        for (group, positions, commands) in by_group.into_values() {
             match group.propose_within(commands, wait_max) {
                 Ok(proposed) => batch.proposals.push((positions, proposed)),
                 Err(overloaded) => {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::join_all;
+use futures::{FutureExt as _, future::join_all};
 use switchboard_api::v1::{self, ItemStatus, get_values_response};
 use switchboard_engine::{Command, ShardRange, Value, ValueInfo, ValueKey, planted::PlantedBug};
 use switchboard_raft::{Consistency, Group, shard_of};
@@ -23,6 +23,8 @@ use crate::{
 const STALE_REDIS_READ: PlantedBug = PlantedBug("stale-redis-read");
 
 type GetResult = get_values_response::Result;
+/// A live value, with its replica and with that replica's current time.
+type FoundValue = (Arc<Group>, ValueInfo, u64);
 
 impl Values {
     pub(crate) async fn get_values(
@@ -58,17 +60,17 @@ impl Values {
         &self,
         request: v1::GetValuesRequest,
     ) -> Result<v1::GetValuesResponse, Status> {
-        let found = join_all(request.keys.iter().map(|key| self.find_on_leader(key))).await;
+        let found = self.find_all_on_leaders(&request.keys).await;
         let (mut results, mut room) = (Vec::with_capacity(found.len()), ResponseRoom::default());
         for (found, name) in found.into_iter().zip(&request.keys) {
             let (status, value) = match found {
-                Err(_) => (ItemStatus::Unavailable, None),
-                Ok(None) => (ItemStatus::Ok, None),
-                Ok(Some((_, info, now_ms))) if request.without_data => {
+                None => (ItemStatus::Unavailable, None),
+                Some(None) => (ItemStatus::Ok, None),
+                Some(Some((_, info, now_ms))) if request.without_data => {
                     (ItemStatus::Ok, Some(describe(&info, now_ms)))
                 }
-                Ok(Some((_, info, _))) if !room.take(info.size()) => (ItemStatus::TooLarge, None),
-                Ok(Some((group, info, now_ms))) => match load(&group, info, now_ms).await? {
+                Some(Some((_, info, _))) if !room.take(info.size()) => (ItemStatus::TooLarge, None),
+                Some(Some((group, info, now_ms))) => match load(&group, info, now_ms).await? {
                     None if !group.owns(name.routing_key()) => (ItemStatus::Unavailable, None),
                     value => (ItemStatus::Ok, value),
                 },
@@ -78,19 +80,30 @@ impl Values {
         Ok(v1::GetValuesResponse { results })
     }
 
-    /// Finds a live value. Returns it with its replica and with that replica's current time.
-    async fn find_on_leader(
-        &self,
-        name: &v1::ValueRef,
-    ) -> Result<Option<(Arc<Group>, ValueInfo, u64)>, Status> {
+    /// Reads keys of one shard in their order, and keys of several shards at the same time. `None`
+    /// for a key that has to be asked for again.
+    async fn find_all_on_leaders(&self, names: &[v1::ValueRef]) -> Vec<Option<Option<FoundValue>>> {
+        if self.count_in_first_shard(names.iter().map(v1::ValueRef::routing_key)).0 < names.len() {
+            return join_all(names.iter().map(|it| self.find_on_leader(it).map(Result::ok))).await;
+        }
+        let mut found = Vec::with_capacity(names.len());
+        for name in names {
+            let Ok(value) = self.find_on_leader(name).await else { break };
+            found.push(Some(value));
+        }
+        found.resize_with(names.len(), || None);
+        found
+    }
+
+    async fn find_on_leader(&self, name: &v1::ValueRef) -> Result<Option<FoundValue>, Status> {
         let (group, key) =
             (self.replicas.replica_for_user(name.routing_key())?, engine_key(name, &name.key)?);
         group.barrier(Consistency::Lease).await.map_err(|it| errors::from_barrier_error(&it))?;
         let mut now_ms = group.known_time_ms().ok_or_else(errors::no_leader_of_value)?;
+        let log_time_ms = group.shard().log_time_ms();
         let mut found = group.shard().find_value(&key);
-        if found.as_ref().is_some_and(|it| is_expired(it, now_ms))
-            && !self.replicas.is_disk_almost_full()
-        {
+        let has_just_expired = |it| is_expired(it, now_ms) && !is_expired(it, log_time_ms);
+        if found.as_ref().is_some_and(has_just_expired) && !self.replicas.is_disk_almost_full() {
             // The log must pass the expiry first. Otherwise a touch in flight, or a new leader with
             // a slower clock, could bring back a value that a client has seen gone.
             propose(&group, Command::Tick).await?;

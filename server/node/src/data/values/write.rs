@@ -1,5 +1,7 @@
 //! Writes values, each at most once.
 
+use std::sync::Arc;
+
 use futures::FutureExt as _;
 use switchboard_api::v1::{
     self, ItemStatus, ValueWrite, WriteOutcome,
@@ -16,11 +18,26 @@ use crate::cluster::{
     forwarding::batches::BatchRequest as _,
     replicas::proposals::{BatchProposal, ItemReply, status_of},
 };
+use crate::errors;
 
-type WriteResult = write_values_response::Result;
+pub(super) type WriteResult = write_values_response::Result;
 
 impl Values {
+    /// The writes of one shard take effect in their order.
     pub(crate) async fn write_values(
+        self: &Arc<Self>,
+        writes: Vec<ValueWrite>,
+    ) -> Result<Vec<WriteResult>, Status> {
+        match self.count_in_first_shard(writes.iter().map(ValueWrite::routing_key)) {
+            (count, shard) if count == writes.len() => self
+                .join_batch(shard, writes)
+                .await
+                .unwrap_or_else(|_| Err(errors::shutting_down())),
+            _ => Box::pin(self.write_through_leaders(writes)).await,
+        }
+    }
+
+    pub(super) async fn write_through_leaders(
         &self,
         mut writes: Vec<ValueWrite>,
     ) -> Result<Vec<WriteResult>, Status> {
@@ -42,7 +59,7 @@ impl Values {
     }
 
     /// Makes one write at the leader of its shard, in whichever cell that is.
-    pub async fn write_value(&self, write: ValueWrite) -> Result<WriteResult, Status> {
+    pub async fn write_value(self: &Arc<Self>, write: ValueWrite) -> Result<WriteResult, Status> {
         Ok(self.write_values(vec![write]).await?.pop().unwrap_or_default())
     }
 
