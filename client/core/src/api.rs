@@ -138,7 +138,9 @@ impl From<MessengerEvent> for Event {
                 Self::SettingsChanged { conversation: format_user(&conversation) }
             }
             MessengerEvent::Transient(message) => Self::Transient { message: message.into() },
-            MessengerEvent::RecoveryChanged => Self::RecoveryChanged,
+            MessengerEvent::RecoveryChanged | MessengerEvent::BackupFound { .. } => {
+                Self::RecoveryChanged
+            }
             MessengerEvent::AccessChanged => Self::AccessChanged,
             MessengerEvent::AccessRefused { reason } => Self::AccessRefused { reason },
             MessengerEvent::Reported { user } => Self::Reported { user: format_user(&user) },

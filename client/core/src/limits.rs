@@ -118,6 +118,11 @@ pub(crate) const HEAD_SEARCH_ROWS_MAX: usize = 50_000;
 /// Row ids that stay free before a gap, so that its messages appear in their place.
 pub(crate) const GAP_ROWS_MAX: u64 = 1 << 16;
 
+/// The newest rows of a conversation among which a late message finds its place.
+pub(crate) const SORTED_ROWS_MAX: usize = 2 * MISSING_PER_USER_MAX;
+/// The same for a user to whom this user has never written.
+pub(crate) const SORTED_ROWS_OF_STRANGER_MAX: usize = SCANNED_MESSAGES_MAX;
+
 /// The longest time for which the store keeps a message. A message that is still not delivered is
 /// repeated, and fails after this time again.
 pub const DELIVERY_WAIT_MS: u64 = 30 * 24 * HOUR_MS;

@@ -14,6 +14,7 @@ mod content_call;
 mod effects;
 mod gaps;
 mod input;
+mod late_messages;
 mod read_receipts;
 mod row_changes;
 mod ticks;
@@ -28,7 +29,7 @@ pub use self::{
     effects::{Effects, RuntimeEvent, UnreadableMessage},
     input::Input,
 };
-use self::{gaps::GapChanges, ticks::Ticks};
+use self::{gaps::GapChanges, late_messages::LateMessages, ticks::Ticks};
 pub use crate::content::{ContentCall, NewUpload};
 use crate::{
     encryption::{Stamp, StoredRecord},
@@ -37,7 +38,7 @@ use crate::{
         Action, Change, HeldMessages, LocalMessage, MessageBody, MessageKey, MessageState,
         MessengerEvent, MessengerOutput, MessengerState, RowWork,
     },
-    store::{Placement, Rows, Store},
+    store::{Rows, Store},
 };
 
 /// The states of the messages that [`MessengerState::restore`] needs.
@@ -54,6 +55,7 @@ pub struct Runtime {
     reported: HashMap<[u8; 16], Vec<u8>>,
     /// Whether the database may have shown messages that `reported` lacks.
     has_unreported_reads: bool,
+    late_messages: LateMessages,
     ticks: Ticks,
     /// Whether the mailbox has arrived, and [`RuntimeEvent::Drained`] is still to come.
     is_draining: bool,
@@ -98,6 +100,7 @@ impl Runtime {
             inputs: Vec::new(),
             reported: HashMap::new(),
             has_unreported_reads: true,
+            late_messages: LateMessages::default(),
             ticks: Ticks::default(),
             is_draining: false,
             undo: None,
@@ -195,6 +198,8 @@ impl Runtime {
             let output = self.messenger.poll_signals(now_ms);
             self.store_output(store, output).await?;
         }
+        self.create_due_recovery_key(store).await?;
+        self.place_late_messages(store).await?;
         self.report_shown_messages(store).await?;
         self.follow_row_changes(store).await?;
         if self.is_draining && !self.messenger.is_receiving() && !self.messenger.is_sending() {
@@ -237,9 +242,9 @@ impl Runtime {
         output: MessengerOutput,
     ) -> Result<(), R::Error> {
         let mut outputs = VecDeque::from([(output, self.messenger.take_row_work())]);
-        while let Some((output, RowWork { stamps, tasks, blocked })) = outputs.pop_front() {
+        while let Some((output, RowWork { stamps, tasks, blocked, late })) = outputs.pop_front() {
             let (MessengerOutput { changes, mut actions, events }, now_ms) = (output, self.now_ms);
-            let mut gaps = GapChanges::default();
+            let mut gaps = GapChanges::new(late);
             self.store_changes(store, changes, stamps, events, &mut gaps).await?;
             for user in &blocked {
                 read_receipts::dismiss_unread(store, user).await?;
@@ -309,13 +314,8 @@ impl Runtime {
                     added.extend(self.add_message(store, message, stamp, gaps).await?);
                 }
                 Change::AddHistory { position, message } => {
-                    let (stamp, key) = (take_stamp(&mut stamps, &message.key), message.key.clone());
-                    let is_missing = message.state == MessageState::Missing;
-                    let row =
-                        store.add_stamped(message, stamp, Placement::History(position)).await?;
-                    if is_missing && row.is_none() && self.has_text(store, &key).await? {
-                        gaps.closed.push(key);
-                    }
+                    let stamp = take_stamp(&mut stamps, &message.key);
+                    self.add_history(store, (message, stamp), position, gaps).await?;
                 }
                 Change::Refuse { message, reason } => {
                     if store.refuse(&message, reason).await? {

@@ -10,7 +10,7 @@
 mod amendments;
 mod attempts;
 mod chains;
-
+mod order;
 mod queries;
 mod rows;
 mod stored_message;

@@ -273,6 +273,24 @@ export class BaseMessenger implements CoreMethods {
     await this.#recover("restore", recoveryKey);
   }
 
+  /**
+   * Whether this device is new, and its user has a backup. Then ask for the recovery key before
+   * `resetAccount`. The event `recoveryChanged` says when to ask again.
+   */
+  hasBackupToRestore(): Promise<boolean> {
+    return this.#ask("hasBackupToRestore");
+  }
+
+  /** Whether this device is new, and the account has a device that could link it. */
+  canBeLinked(): Promise<boolean> {
+    return this.#ask("canBeLinked");
+  }
+
+  /** Whether `backUp` has failed because the user has a backup with an unknown key. */
+  hasOtherBackup(): Promise<boolean> {
+    return this.#ask("hasOtherBackup");
+  }
+
   /** The event `recoveryChanged` says when to ask again. */
   recoveryStatus(): Promise<RecoveryStatus> {
     return this.#ask("recoveryStatus");

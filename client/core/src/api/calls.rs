@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     CustomContent, MessageDetails, MessengerState,
-    messenger::{AccessChange, LocalMessage, MessageBody, MessageKey},
+    messenger::{AccessChange, LocalMessage, MessageBody, MessageKey, RecoveryError},
     runtime::{Call, CallOutput, ContentCall},
     store::{Rows, Store},
     text_ids::{format_message_id, parse_message_id, parse_valid_user},

@@ -452,6 +452,15 @@ macro_rules! with_call_definition {
                 fn recovery_status() -> RecoveryStatus {
                     state.recovery_status().into()
                 }
+                /// Whether this device is new, and its user has a backup. Then ask for the recovery
+                /// key before `reset_account`. The event `RecoveryChanged` says when to ask again.
+                fn has_backup_to_restore() -> bool { state.has_backup_to_restore() }
+                /// Whether `back_up` has failed because the user has a backup with an unknown key.
+                fn has_other_backup() -> bool {
+                    state.recovery_status().failure == Some(RecoveryError::BackupExists)
+                }
+                /// Whether this device is new, and the account has a device that could link it.
+                fn can_be_linked() -> bool { state.can_be_linked() }
                 /// The number of reports that the server does not have yet.
                 fn unsent_reports() -> u32 { state.unsent_reports() as u32 }
             }

@@ -42,7 +42,8 @@ impl Cipher {
     }
 
     /// Encrypts a value for a row. It can be decrypted only as a value of this row.
-    pub(crate) fn encrypt(&self, row: &[u8], value: &[u8]) -> Vec<u8> {
+    #[must_use]
+    pub fn encrypt(&self, row: &[u8], value: &[u8]) -> Vec<u8> {
         let random = [uuid::Uuid::new_v4().into_bytes(), uuid::Uuid::new_v4().into_bytes()];
         let mut nonce = [0; NONCE_BYTES];
         nonce.copy_from_slice(&random.as_flattened()[..NONCE_BYTES]);
@@ -54,7 +55,8 @@ impl Cipher {
     }
 
     /// `None` if the value was changed, or was encrypted with another key or for another row.
-    pub(crate) fn decrypt(&self, row: &[u8], value: &[u8]) -> Option<Vec<u8>> {
+    #[must_use]
+    pub fn decrypt(&self, row: &[u8], value: &[u8]) -> Option<Vec<u8>> {
         let (nonce, encrypted) = value.split_first_chunk::<NONCE_BYTES>()?;
         let payload = Payload { msg: encrypted, aad: row };
         self.aead.decrypt(&XNonce::from(*nonce), payload).ok()

@@ -65,6 +65,8 @@ pub(crate) struct AccessState {
     answered_request: u64,
     /// Whether this process is sending the unblocks to the user's other devices.
     is_sharing: bool,
+    /// True if a block has ended since the last [`Self::take_has_new_unblock`].
+    has_new_unblock: bool,
 }
 
 impl AccessState {
@@ -268,6 +270,15 @@ impl AccessState {
             unblocks.remove(0);
         }
         unblocks.push(unblock);
+        self.has_new_unblock = true;
+    }
+
+    pub(crate) fn unblocks(&self) -> &[Unblock] {
+        &self.stored.unblocks
+    }
+
+    pub(crate) fn take_has_new_unblock(&mut self) -> bool {
+        std::mem::take(&mut self.has_new_unblock)
     }
 
     /// Merges the unblocks that another device of this user has sent.

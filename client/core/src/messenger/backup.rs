@@ -9,6 +9,7 @@
 
 mod format;
 mod recovery;
+mod search;
 mod status;
 
 use std::ops::Range;
@@ -23,13 +24,16 @@ use switchboard_api::{
 };
 
 pub use self::status::{RecoveryError, RecoveryStatus};
-pub(crate) use self::{
-    format::PartRows,
-    recovery::{Join, Recovery},
-};
 use self::{
-    format::{BackupIndex, BackupRecord, DeviceSection, RowRange, encode_part, key_version_of},
+    format::{
+        BackupIndex, BackupRecord, DeviceSection, RowRange, encode_state, has_index, key_version_of,
+    },
     status::check_response,
+};
+pub(crate) use self::{
+    format::{BackupSettings, PartRows},
+    recovery::{Join, Recovery},
+    search::BackupSearch,
 };
 use super::{
     account::Account,
@@ -40,7 +44,7 @@ use super::{
 use crate::{
     content::{Amendment, AmendmentKind},
     encryption::{Cipher, RecoveryKey, StoredRecord, key_prefix, random_bytes},
-    limits::{BACKUP_ATTEMPTS_MAX, BACKUP_INTERVAL_MS, BACKUP_PART_BYTES_MAX, BACKUP_RETRY_MS},
+    limits::{BACKUP_ATTEMPTS_MAX, BACKUP_INTERVAL_MS, BACKUP_RETRY_MS},
 };
 
 const RECORD_NAME: &str = "backup";
@@ -53,10 +57,12 @@ struct BackupUpdate {
     ranges_left: usize,
     /// The id and the operation of the request in flight.
     request: Option<(u64, Operation)>,
-    /// The ids and contents of the parts with contacts, if the server may lack them.
-    contact_parts: Vec<(Vec<u8>, Vec<u8>)>,
+    /// The ids and contents of the parts with contacts and settings, if the server may lack them.
+    state_parts: Vec<(Vec<u8>, Vec<u8>)>,
     attempts: u32,
     has_later_changes: bool,
+    /// True if the index shows that a first recovery key may replace it.
+    is_key_due: bool,
 }
 
 /// See the module documentation.
@@ -113,6 +119,12 @@ impl Backup {
         }
     }
 
+    /// Like [`Self::note_change`], and ends the pause between two updates.
+    pub(crate) fn note_urgent_change(&mut self) {
+        self.note_change();
+        self.ended_at_ms = 0;
+    }
+
     pub(crate) fn note_row(&mut self, row_id: u64) {
         if let Some(range) = self.stored.parts.iter_mut().rfind(|it| it.first_row <= row_id) {
             self.is_changed |= std::mem::take(&mut range.is_current);
@@ -147,7 +159,8 @@ impl Backup {
     }
 
     /// Asks for an update, or with `is_on` false for the deletion of the backup. Returns the
-    /// amendment for the user's other devices if the key changes.
+    /// amendment for the user's other devices if the key changes. Without `wants_new_key`, a first
+    /// key waits for [`Self::is_key_due`].
     pub(crate) fn request(
         &mut self,
         is_on: bool,
@@ -165,15 +178,27 @@ impl Backup {
         let mut amendment =
             Amendment::new(AmendmentKind::RecoveryKey, if is_on { &new_key } else { &[] });
         amendment.version = io.server_time_ms().max(self.stored.key_version.saturating_add(1));
-        let is_new = wants_new_key || self.recovery_key(account).is_none();
-        if is_new {
+        if wants_new_key {
             self.adopt_key(amendment.version, amendment.value.clone(), io);
         }
         self.update = None;
         let stored = self.change();
-        stored.is_key_new |= is_new;
-        (stored.is_requested, stored.failure) = (true, None);
-        is_new.then_some(amendment)
+        stored.is_key_new |= wants_new_key;
+        (stored.is_requested, stored.needs_key, stored.failure) = (true, !wants_new_key, None);
+        wants_new_key.then_some(amendment)
+    }
+
+    pub(crate) fn is_key_due(&self) -> bool {
+        self.update.as_ref().is_some_and(|it| it.is_key_due)
+    }
+
+    /// A backup whose key this device has never had may hold the only copy of a history.
+    fn admit_first_key(&mut self, old: &FileResponse) -> Result<(), RecoveryError> {
+        if has_index(&old.data) && key_version_of(&old.data) > self.stored.key_version {
+            return Err(RecoveryError::BackupExists);
+        }
+        self.update.get_or_insert_default().is_key_due = true;
+        Ok(())
     }
 
     /// Adopts a recovery key if it is newer than the known one.
@@ -220,7 +245,7 @@ impl Backup {
                 ranges[at].first_row..ranges.get(at + 1).map_or(u64::MAX, |it| it.first_row),
             );
         }
-        match update.contact_parts.pop() {
+        match update.state_parts.pop() {
             Some((id, part)) => self.upload_part(id, &part, account, io),
             None => self.send_request(Operation::ReadIndex, FileRequest::default(), io),
         }
@@ -267,16 +292,18 @@ impl Backup {
 
     pub(crate) fn receive_response(
         &mut self,
-        id: u64,
-        response: Result<Response, String>,
+        (id, response): (u64, Result<Response, String>),
+        settings: &BackupSettings,
         account: &Account,
         contacts: &Contacts,
         io: &mut MessengerIo,
     ) {
         let Some(update) = &mut self.update else { return };
         let Some((_, operation)) = update.request.take_if(|it| it.0 == id) else { return };
+        let needs_key = self.stored.needs_key && self.recovery_key(account).is_none();
         let result = check_response(response).and_then(|response| match operation {
-            Operation::ReadIndex => self.write_index(&response, account, contacts, io),
+            Operation::ReadIndex if needs_key => self.admit_first_key(&response),
+            Operation::ReadIndex => self.write_index(&response, settings, account, contacts, io),
             Operation::WriteIndex => self.receive_index_result(&response, io),
             _ => Ok(()),
         });
@@ -288,6 +315,7 @@ impl Backup {
     fn write_index(
         &mut self,
         old: &FileResponse,
+        settings: &BackupSettings,
         account: &Account,
         contacts: &Contacts,
         io: &mut MessengerIo,
@@ -308,13 +336,13 @@ impl Backup {
                 others.contains(&(it.device as u16))
                     && it.replaced_version >= stored.restored_version
             });
-            let contact_parts = encode_contacts(contacts, account.device(), &cipher);
+            let state_parts = encode_state(contacts, settings, account.device(), &cipher);
             let mut own = DeviceSection {
                 device: account.device().into(),
                 replaced_version: old.version,
                 parts: Vec::new(),
             };
-            contact_parts.iter().for_each(|(id, _)| own.parts.extend_from_slice(id));
+            state_parts.iter().for_each(|(id, _)| own.parts.extend_from_slice(id));
             stored.parts.iter().for_each(|range| own.parts.extend_from_slice(&range.part));
             for part in stored.unread_parts.as_chunks::<16>().0 {
                 if old_parts.as_chunks().0.contains(part) {
@@ -324,7 +352,7 @@ impl Backup {
             index.sections.insert(0, own);
             parts = index.parts();
             data.extend(cipher.encrypt(&data, &index.encode_to_vec()));
-            self.update.get_or_insert_default().contact_parts = contact_parts;
+            self.update.get_or_insert_default().state_parts = state_parts;
         }
         if parts.len() > 16 * BACKUP_PARTS_MAX {
             return Err(RecoveryError::NoRoom);
@@ -353,7 +381,7 @@ impl Backup {
             return Ok(());
         }
         let is_missing = |id: &[u8]| response.data.chunks(16).any(|it| it == id);
-        update.contact_parts.retain(|(id, _)| is_missing(id));
+        update.state_parts.retain(|(id, _)| is_missing(id));
         for (at, range) in stored.parts.iter_mut().enumerate() {
             if is_missing(&range.part) {
                 (range.is_current, update.ranges_left) = (false, at + 1);
@@ -370,26 +398,8 @@ impl Backup {
     fn end(&mut self, failure: Option<RecoveryError>, io: &mut MessengerIo) {
         (self.update, self.ended_at_ms) = (None, io.now_ms());
         let stored = self.change();
-        (stored.is_requested, stored.failure) = (false, failure.map(|it| it as u32));
+        (stored.is_requested, stored.needs_key) = (false, false);
+        stored.failure = failure.map(|it| it as u32);
         io.emit(MessengerEvent::RecoveryChanged);
     }
-}
-
-/// Returns the id and the content of each part with contacts. The id is a hash of the content, so
-/// the server can tell which parts have changed.
-fn encode_contacts(all: &Contacts, device: u16, cipher: &Cipher) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let (mut parts, mut contacts, mut bytes) = (Vec::new(), Vec::new(), 0);
-    let count = all.iter().len();
-    for (position, (user, contact)) in all.iter().enumerate() {
-        if let Some(known) = contact.to_known(user) {
-            bytes += user.len() + known.device_list.len();
-            contacts.push(known);
-        }
-        if bytes > BACKUP_PART_BYTES_MAX / 2 || position + 1 == count {
-            let part = encode_part(std::mem::take(&mut contacts), Vec::new());
-            parts.push((cipher.hash(&[&device.to_le_bytes(), &part]), part));
-            bytes = 0;
-        }
-    }
-    parts
 }

@@ -42,8 +42,10 @@ pub(crate) enum KeyRequestPurpose {
     /// Submits the report with this id.
     Report(bytes::Bytes),
     Backup,
+    BackupSearch,
     Recovery,
-    DeleteFile,
+    /// Has the name of its record.
+    DeleteFile(String),
 }
 
 /// A reading of the access list, which takes one request for each page.
@@ -258,6 +260,12 @@ impl MessengerIo {
     pub(crate) fn note_blocked(&mut self, user: &[u8]) {
         if let Some(work) = &mut self.row_work {
             work.blocked.push(user.to_vec());
+        }
+    }
+
+    pub(crate) fn note_late(&mut self, key: &MessageKey) {
+        if let Some(work) = &mut self.row_work {
+            work.late.insert(key.clone());
         }
     }
 

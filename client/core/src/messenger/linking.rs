@@ -27,6 +27,20 @@ use crate::{
 };
 
 const RECORD_PREFIX: &str = "new-device-";
+/// Precedes the mark of a key change in a backup. No encoded message begins with it, so release
+/// 0.3.0 skips the entry.
+const KEY_CHANGE_PREFIX: &[u8] = &[0];
+
+/// Where the messages of a part come from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PartSource {
+    LinkingDevice,
+    /// The newest section of a backup. Its contacts are in earlier parts, and its messages have no
+    /// positions.
+    Backup,
+    /// A part of a backup that may add messages between those that are stored.
+    BackupSupplement,
+}
 
 /// The progress of one setup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -90,6 +104,10 @@ impl DeviceSetups {
 
     pub(crate) fn contains(&self, device: u16) -> bool {
         self.by_device.contains_key(&device)
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.by_device.is_empty()
     }
 
     fn devices(&self) -> DeviceSet {
@@ -264,6 +282,9 @@ fn state_at_new_device(state: MessageState) -> MessageState {
 /// message is too long. Only unencrypted messages can be that long.
 pub(crate) fn encode_for_history((message, stamp): &StampedMessage) -> Vec<u8> {
     let mut encoded = message.encode();
+    if message.is_key_change() {
+        return [KEY_CHANGE_PREFIX, &encoded].concat();
+    }
     encoded.extend(Extension { stamp: stamp.clone(), notice: None }.encode_to_vec());
     encoded.push(state_at_new_device(message.state) as u8);
     match encoded.len() > HISTORY_MESSAGE_BYTES_MAX {
@@ -272,17 +293,27 @@ pub(crate) fn encode_for_history((message, stamp): &StampedMessage) -> Vec<u8> {
     }
 }
 
-/// Stores the messages of a part of the history or of a backup. A backup has its contacts in
-/// earlier parts, and its messages have no positions.
+/// Stores the messages of a part of the history or of a backup.
 pub(crate) fn import_messages(
     part: &HistoryPart,
-    is_backup: bool,
+    source: PartSource,
     missing: &mut MissingMessages,
     contacts: &mut Contacts,
     io: &mut MessengerIo,
 ) {
     let first = (part.messages_sent + 1).saturating_sub(part.messages.len() as u64);
+    let is_backup = source != PartSource::LinkingDevice;
     for (position, bytes) in (first..).zip(&part.messages) {
+        let position = if is_backup { 1 } else { position };
+        if let Some(mark) = bytes.strip_prefix(KEY_CHANGE_PREFIX) {
+            // Each device has marks of its own for the same changes.
+            if source == PartSource::Backup
+                && let Some(mark) = LocalMessage::decode(mark, MessageState::Missing)
+            {
+                io.change(Change::AddHistory { position, message: mark.into_key_change() });
+            }
+            continue;
+        }
         let Some((state, message)) = bytes.split_last() else { continue };
         let state = MessageState::from_number(*state).unwrap_or(MessageState::ReadReported);
         let stamp = Extension::decode(message).ok().and_then(|extension| extension.stamp);
@@ -304,7 +335,9 @@ pub(crate) fn import_messages(
             _ => missing.forget(&message.key, io),
         }
         contacts.remember_recipient(&message, io);
-        let position = if is_backup { 1 } else { position };
+        if source == PartSource::BackupSupplement {
+            io.note_late(&message.key);
+        }
         io.change(Change::AddHistory { position, message });
     }
 }

@@ -206,6 +206,16 @@ impl LocalMessage {
         }
     }
 
+    /// Turns a placeholder into the mark of a key change, as a backup has it. No other placeholder
+    /// is unencrypted.
+    pub(crate) fn into_key_change(self) -> Self {
+        Self { is_encrypted: false, ..self }
+    }
+
+    pub(crate) fn is_key_change(&self) -> bool {
+        self.state == MessageState::Missing && !self.is_encrypted
+    }
+
     /// Encodes everything except the state, which changes.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {

@@ -1,5 +1,7 @@
 //! What the caller of a [`MessengerState`](super::MessengerState) has to do after each call.
 
+use std::collections::HashSet;
+
 use switchboard_api::device::v1::key_request;
 
 use super::local_message::{LocalMessage, MessageKey, MessageState, SendAttempt};
@@ -312,6 +314,13 @@ pub enum MessengerEvent {
     Transient(LocalMessage),
     /// The [`RecoveryStatus`](super::RecoveryStatus) has changed.
     RecoveryChanged,
+    /// This device is new, and its user has a backup: ask for the recovery key. [`Self::NotLinked`]
+    /// follows.
+    BackupFound {
+        /// Whether the account has devices that could link this one. If not, this device waits
+        /// until it is restored, or until the account is reset.
+        has_devices: bool,
+    },
     /// The server has all reports of this device about a user.
     Reported {
         /// The reported user.
@@ -337,6 +346,8 @@ pub(crate) struct RowWork {
     pub(crate) tasks: Vec<RowTask>,
     /// The users who have just been blocked.
     pub(crate) blocked: Vec<Vec<u8>>,
+    /// The messages of the output that may belong before others that are stored already.
+    pub(crate) late: HashSet<MessageKey>,
 }
 
 /// A user and the number of a device.

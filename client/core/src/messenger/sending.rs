@@ -7,8 +7,10 @@
 //! | `ReadNotices` | tells the user's other devices which messages were read |
 //! | `SignalState` | typing and presence, in both directions |
 //! | `Uploads` | files whose messages are not written yet |
+//! | `FileDeletions` | files that the server has yet to delete |
 //! | `UnsentReports` | reports about other users |
 
+mod file_deletions;
 mod outbox;
 mod read_notices;
 mod reports;
@@ -16,14 +18,15 @@ mod signals;
 mod undelivered;
 mod uploads;
 
-pub use self::{
-    outbox::WriteError, reports::ReportSummary, signals::WatchPresenceError, uploads::Upload,
-};
 pub(crate) use self::{
+    file_deletions::{FileDeletions, delete_file},
     outbox::{NOT_ALLOWED, Outbox, SendPass, Setback, UnsentMessage},
     read_notices::ReadNotices,
     reports::UnsentReports,
     signals::{SignalChannel, SignalState},
     undelivered::UndeliveredMessages,
-    uploads::{Uploads, delete_file},
+    uploads::Uploads,
+};
+pub use self::{
+    outbox::WriteError, reports::ReportSummary, signals::WatchPresenceError, uploads::Upload,
 };

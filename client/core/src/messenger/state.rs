@@ -6,12 +6,14 @@
 //! | `account` | devices and keys, linking |
 //! | `sending` | writing, the gateway's answers, signals, uploads and reports |
 //! | `receiving` | received messages and receipts, showing |
-//! | `repair` | notices, requests and repeats; the backup |
+//! | `repair` | notices, requests and repeats |
+//! | `recovery` | the backup |
 //! | `loading` | the state from the database |
 
 mod account;
 mod loading;
 mod receiving;
+mod recovery;
 mod repair;
 mod sending;
 
@@ -24,7 +26,7 @@ use switchboard_api::{
 use super::{
     access::{AccessChange, AccessList, AccessState},
     account::Account,
-    backup::{Backup, Recovery},
+    backup::{Backup, BackupSearch, Recovery},
     contacts::Contacts,
     io::{KeyRequestPurpose, MessengerIo},
     linking::DeviceSetups,
@@ -33,8 +35,8 @@ use super::{
     receiving::{Expiries, HeldMessages},
     repair::{CatchUp, MissingMessages, ResendRequests},
     sending::{
-        Outbox, ReadNotices, SignalChannel, SignalState, UndeliveredMessages, UnsentReports,
-        Uploads,
+        FileDeletions, Outbox, ReadNotices, SignalChannel, SignalState, UndeliveredMessages,
+        UnsentReports, Uploads,
     },
 };
 use crate::protocol::{KeyStatus, Login};
@@ -51,6 +53,7 @@ pub struct MessengerState {
     read_notices: ReadNotices,
     signals: SignalState,
     uploads: Uploads,
+    file_deletions: FileDeletions,
     reports: UnsentReports,
     catch_up: CatchUp,
     missing: MissingMessages,
@@ -59,6 +62,7 @@ pub struct MessengerState {
     expiries: Expiries,
     setups: DeviceSetups,
     backup: Backup,
+    backup_search: BackupSearch,
     recovery: Recovery,
 }
 
@@ -139,7 +143,9 @@ impl MessengerState {
         }
         self.continue_access();
         self.reports.send_next(&mut self.io);
+        self.file_deletions.send_next(&mut self.io);
         self.continue_recovery();
+        self.backup_search.begin(&self.backup, &self.account, &mut self.io);
         self.account.check_keys(&mut self.contacts, &mut self.io);
         self.change_device_list();
         self.contacts.retry_missing_keys();
@@ -180,7 +186,7 @@ impl MessengerState {
             Ok(Response::Error(error)) => Err(error.message),
             other => other,
         };
-        let Self { io, access, contacts, account, backup, missing, .. } = self;
+        let Self { io, access, contacts, account, .. } = self;
         match purpose {
             KeyRequestPurpose::Devices { user } => match response {
                 Ok(Response::Devices(response)) => self.receive_devices(id, &user, response),
@@ -216,22 +222,12 @@ impl MessengerState {
                 self.apply_access();
             }
             KeyRequestPurpose::Report(id) => self.reports.receive_result(id, response, io),
-            KeyRequestPurpose::Backup => {
-                backup.receive_response(id, response, account, contacts, io)
+            KeyRequestPurpose::Backup => self.receive_backup_response(id, response),
+            KeyRequestPurpose::BackupSearch => {
+                self.backup_search.receive_response(response, contacts, io)
             }
-            KeyRequestPurpose::Recovery => {
-                if self.recovery.receive_response(
-                    (id, response),
-                    backup,
-                    missing,
-                    account,
-                    contacts,
-                    io,
-                ) {
-                    self.continue_recovery();
-                }
-            }
-            KeyRequestPurpose::DeleteFile => {}
+            KeyRequestPurpose::Recovery => self.receive_recovery_response(id, response),
+            KeyRequestPurpose::DeleteFile(name) => self.file_deletions.end(name, io),
         }
     }
 
@@ -325,6 +321,9 @@ impl MessengerState {
         self.handle_setbacks();
         if self.contacts.take_is_changed() {
             self.backup.note_change();
+        }
+        if self.access.take_has_new_unblock() {
+            self.backup.note_urgent_change();
         }
         self.backup.store_changes(&mut self.io);
         let (signals, mut channel) = self.signal_parts();

@@ -8,6 +8,7 @@ use crate::{
         Amendment, AmendmentDraft, AmendmentKind, ContentCall, ContentError, DELETION_TEXT, Extras,
         MessageDetails, Scope, Target,
     },
+    encryption::random_bytes,
     limits::{DELETED_IDS_MAX, NAME_BYTES_MAX, TRANSIENT_LIFE_MS},
     messenger::{MessageBody, Upload, WriteError},
     store::{Rows, Store, settings_key},
@@ -133,6 +134,25 @@ impl Runtime {
             }
             call => call.into_amendment()?.map_or(Draft::Nothing, Draft::Amendment),
         })
+    }
+
+    /// Turns recovery on, once it is known that this replaces no backup by mistake.
+    pub(super) async fn create_due_recovery_key<R: Rows>(
+        &mut self,
+        store: &Store<'_, R>,
+    ) -> Result<(), R::Error> {
+        if self.messenger.is_recovery_key_due() {
+            let (id, call) = (self.new_message_id(), ContentCall::BackUp { new_key: true });
+            // The message with the key is too short to be refused.
+            let _ = self.handle_content_call(store, id, call).await?;
+        }
+        Ok(())
+    }
+
+    /// For a message that no call of the application has asked for.
+    pub(super) fn new_message_id(&self) -> [u8; 16] {
+        let random = random_bytes().first_chunk().copied().unwrap_or_default();
+        uuid::Builder::from_unix_timestamp_millis(self.now_ms, &random).into_uuid().into_bytes()
     }
 
     fn draft_recovery_key(&mut self, is_on: bool, new_key: bool) -> Draft {

@@ -1,6 +1,8 @@
 //! Leaves a gap for each message that a chain names and the database lacks, and does the other
 //! [`RowTask`]s.
 
+use std::collections::HashSet;
+
 use sha2::{Digest as _, Sha256};
 
 use super::{Runtime, RuntimeEvent, effects::UnreadableMessage};
@@ -8,18 +10,29 @@ use crate::{
     encryption::Stamp,
     messenger::{
         Action, LocalMessage, MessageKey, MessageState, MessengerEvent, MessengerOutput, RowTask,
-        SendAttempt,
+        SendAttempt, StampedMessage,
     },
-    store::{Placement, Rows, Store},
+    store::{AddedRow, Placement, Rows, Store},
 };
 
 /// What the messenger has to learn about the rows.
-#[derive(Default)]
 pub(super) struct GapChanges {
     /// Newest first.
     opened: Vec<LocalMessage>,
     /// Messages that the messenger takes for missing, although they are stored or withdrawn.
-    pub(super) closed: Vec<MessageKey>,
+    closed: Vec<MessageKey>,
+    /// The messages that are late even if they fill no gap.
+    late: HashSet<MessageKey>,
+}
+
+impl GapChanges {
+    pub(super) fn new(late: HashSet<MessageKey>) -> Self {
+        Self { opened: Vec::new(), closed: Vec::new(), late }
+    }
+
+    fn is_late(&self, key: &MessageKey, row: &AddedRow) -> bool {
+        row.has_filled_gap || (row.has_text && self.late.contains(key))
+    }
 }
 
 impl Runtime {
@@ -52,6 +65,9 @@ impl Runtime {
             }
             return Ok(None);
         };
+        if gaps.is_late(&key, &row) {
+            self.late_messages.add(&conversation, &key);
+        }
         if row.has_filled_gap {
             self.report(MessengerEvent::GapFilled { conversation: conversation.clone() });
         } else if !row.has_text {
@@ -61,6 +77,28 @@ impl Runtime {
             self.open_gap(store, previous, conversation, Placement::Before(row.id), gaps).await?;
         }
         Ok(row.visible)
+    }
+
+    /// Stores a message from another device of this user, or from a backup.
+    pub(super) async fn add_history<R: Rows>(
+        &mut self,
+        store: &Store<'_, R>,
+        (message, stamp): StampedMessage,
+        position: u64,
+        gaps: &mut GapChanges,
+    ) -> Result<(), R::Error> {
+        let placement = Placement::History(position);
+        if message.is_key_change() {
+            return store.add_key_change(message, placement).await;
+        }
+        let (key, conversation) = (message.key.clone(), message.conversation.clone());
+        let is_missing = message.state == MessageState::Missing;
+        match store.add_stamped(message, stamp, placement).await? {
+            Some(row) if gaps.is_late(&key, &row) => self.late_messages.add(&conversation, &key),
+            None if is_missing && self.has_text(store, &key).await? => gaps.closed.push(key),
+            _ => {}
+        }
+        Ok(())
     }
 
     /// Stores the copy of a message whose id the back end has used for another recipient before.
@@ -118,7 +156,7 @@ impl Runtime {
         has_changes.then(|| self.messenger.update_gaps(&opened, &gaps.closed, self.now_ms))
     }
 
-    pub(super) async fn has_text<R: Rows>(
+    async fn has_text<R: Rows>(
         &self,
         store: &Store<'_, R>,
         key: &MessageKey,
@@ -203,8 +241,9 @@ impl Runtime {
         let Some((id, conversation)) = store.locate(&key).await? else { return Ok(()) };
         if store.withdraw(&key, stamp).await? {
             self.report(MessengerEvent::GapFilled { conversation: conversation.clone() });
-            gaps.closed.push(key);
+            gaps.closed.push(key.clone());
             if let Some(previous) = previous {
+                self.late_messages.add(&conversation, &key);
                 self.open_gap(store, previous, conversation, Placement::Before(id), gaps).await?;
             }
         }

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 
 use super::{
-    ID_END, Placement, Rows, Store,
+    ID_END, MessageRow, Placement, Rows, Store,
     stored_message::{Note, StoredMessage, is_without_text},
 };
 use crate::{
@@ -90,9 +90,21 @@ impl<R: Rows> Store<'_, R> {
     pub(crate) async fn note_key_change(&self, user: &[u8], now_ms: u64) -> Result<(), R::Error> {
         let message_id = uuid::Uuid::new_v4().into_bytes();
         let key = MessageKey { from_user: user.to_vec(), message_id };
-        let mut stored = StoredMessage::new(LocalMessage::missing(key, user.to_vec(), now_ms));
+        self.add_key_change(LocalMessage::missing(key, user.to_vec(), now_ms), Placement::End).await
+    }
+
+    /// Does nothing if the mark is stored already.
+    pub(crate) async fn add_key_change(
+        &self,
+        mark: LocalMessage,
+        placement: Placement,
+    ) -> Result<(), R::Error> {
+        if self.row_id(&mark.key).await?.is_some() {
+            return Ok(());
+        }
+        let mut stored = StoredMessage::new(mark);
         stored.note = Some(Note::KeyChange);
-        self.put(self.free_id(Placement::End).await?, &stored).await
+        self.put(self.free_id(placement).await?, &stored).await
     }
 
     /// The message `key` and those before it in its chain, newest first, as far as `is_reader` holds.
@@ -115,6 +127,22 @@ impl<R: Rows> Store<'_, R> {
         Ok(ids)
     }
 
+    /// The next rows of a conversation with ids below `before`, newest first.
+    pub(super) async fn rows_with_hidden(
+        &self,
+        user: &[u8],
+        before: u64,
+    ) -> Result<Vec<MessageRow>, R::Error> {
+        let (visible, hidden) = (self.row_name(user), self.hidden_row_name(user));
+        let mut rows =
+            self.rows.messages_before(Some(&visible), before, SCANNED_MESSAGES_MAX).await?;
+        for row in self.rows.messages_before(Some(&hidden), before, SCANNED_MESSAGES_MAX).await? {
+            rows.insert(rows.partition_point(|it| it.id > row.id), row);
+        }
+        rows.truncate(SCANNED_MESSAGES_MAX);
+        Ok(rows)
+    }
+
     /// The stamped or missing messages that no later one follows, oldest first, of one conversation
     /// or of all. Messages that were not sent do not count. The second list has all messages that
     /// have failed or were retried.
@@ -122,21 +150,13 @@ impl<R: Rows> Store<'_, R> {
         &self,
         user: Option<&[u8]>,
     ) -> Result<[Vec<StampedMessage>; 2], R::Error> {
-        let conversation = user.map(|user| self.row_name(user));
         let (mut heads, mut followed, mut before) = (Vec::new(), HashSet::new(), ID_END);
         let mut failed_or_retried = Vec::new();
         for _ in 0..HEAD_SEARCH_ROWS_MAX / SCANNED_MESSAGES_MAX {
-            let rows =
-                self.rows.messages_before(conversation.as_deref(), before, SCANNED_MESSAGES_MAX);
-            let mut rows = rows.await?;
-            if let Some(hidden) = user.map(|user| self.hidden_row_name(user)) {
-                for row in
-                    self.rows.messages_before(Some(&hidden), before, SCANNED_MESSAGES_MAX).await?
-                {
-                    rows.insert(rows.partition_point(|it| it.id > row.id), row);
-                }
-                rows.truncate(SCANNED_MESSAGES_MAX);
-            }
+            let rows = match user {
+                Some(user) => self.rows_with_hidden(user, before).await?,
+                None => self.rows.messages_before(None, before, SCANNED_MESSAGES_MAX).await?,
+            };
             let Some(oldest) = rows.last() else { break };
             before = oldest.id;
             let stored = rows.iter().filter_map(|row| self.decode(row));

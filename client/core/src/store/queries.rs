@@ -107,7 +107,8 @@ impl<R: Rows> Store<'_, R> {
         Ok(self.find_stored(key).await?.and_then(|(_, stored)| stored.into_annotated()))
     }
 
-    /// Passes the messages with these row ids to `take`, newest first, until it returns false.
+    /// Passes the messages and the marks of key changes with these row ids to `take`, newest first,
+    /// until it returns false.
     pub(crate) async fn scan(
         &self,
         mut ids: std::ops::Range<u64>,
@@ -119,10 +120,12 @@ impl<R: Rows> Store<'_, R> {
             let Some(oldest) = rows.last() else { return Ok(()) };
             ids.end = oldest.id;
             for row in &rows {
-                let stored = self.decode(row).filter(|it| it.note.is_none());
-                if row.id < ids.start
-                    || stored.is_some_and(|it| !take(row.id, (it.message, it.stamp)))
-                {
+                let stamped = self.decode(row).and_then(|it| match it.note {
+                    None => Some((it.message, it.stamp)),
+                    Some(Note::KeyChange) => Some((it.message.into_key_change(), None)),
+                    Some(Note::Withdrawn) => None,
+                });
+                if row.id < ids.start || stamped.is_some_and(|it| !take(row.id, it)) {
                     return Ok(());
                 }
             }

@@ -17,14 +17,18 @@ fn handle(state: &mut WorkerState, input: Input) -> Result<Effects, DatabaseErro
 /// Logs in, and answers the requests with which the first device creates its account.
 fn create_account(state: &mut WorkerState) {
     let online = Event::Online { epoch: 1, backlog: 0, server_time_ms: unix_ms() };
-    let mut input = Input::Event(online, Login::default());
+    let input = Input::Event(online, Login::default());
     let published = PublishKeysResponse { status: ItemStatus::Ok.into() };
-    for response in [Response::Devices(DevicesResponse::default()), Response::Publish(published)] {
-        let actions = handle(state, input).unwrap().actions;
-        let [Action::RequestKeys { id, .. }] = actions[..] else { panic!("{actions:?}") };
-        input = Input::Keys(id, Ok(response));
-    }
-    handle(state, input).unwrap();
+    let actions = handle(state, input).unwrap().actions;
+    let [Action::RequestKeys { id: search, .. }, Action::RequestKeys { id, .. }] = actions[..]
+    else {
+        panic!("{actions:?}")
+    };
+    handle(state, Input::Keys(search, Ok(Response::File(<_>::default())))).unwrap();
+    let no_devices = Input::Keys(id, Ok(Response::Devices(DevicesResponse::default())));
+    let actions = handle(state, no_devices).unwrap().actions;
+    let [Action::RequestKeys { id, .. }] = actions[..] else { panic!("{actions:?}") };
+    handle(state, Input::Keys(id, Ok(Response::Publish(published)))).unwrap();
 }
 
 #[test]

@@ -63,7 +63,7 @@ fn a_device_that_answers_before_it_has_caught_up_passes_on_what_it_learns() {
     let restored = world.start_backup(phone).unwrap();
     world.connect(laptop);
     world.send(restored, "carol", "hello");
-    assert_eq!(world.texts(laptop, "carol"), ["hello", "from a stranger"]);
+    assert_eq!(world.texts(laptop, "carol"), ["from a stranger", "hello"]);
 }
 
 #[test]

@@ -5,6 +5,7 @@ mod content;
 mod failed_messages;
 mod public_reports;
 mod recovery;
+mod same_account;
 mod unreachable_users;
 
 use switchboard_accounts::{DeviceIndex, PlantedBug, Tally, World, run_history};

@@ -272,6 +272,12 @@ impl Account {
         }
     }
 
+    /// Reports that this device does not belong to the account, which has only a backup left.
+    pub(crate) fn await_recovery(&mut self, io: &mut MessengerIo) {
+        self.unconfirmed_list = None;
+        io.emit(MessengerEvent::NotLinked { code: self.link_code(), is_number_taken: false });
+    }
+
     pub(crate) fn begin_reset(&mut self) {
         self.stored.begin_reset();
     }

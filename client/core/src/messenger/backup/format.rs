@@ -4,9 +4,9 @@
 use prost::Message as _;
 
 use crate::{
-    encryption::{Cipher, Content, ContentKind, HistoryPart, KnownContact},
+    encryption::{Cipher, Content, ContentKind, HistoryPart, KnownContact, Unblock},
     limits::BACKUP_PART_BYTES_MAX,
-    messenger::{linking::encode_for_history, local_message::StampedMessage},
+    messenger::{contacts::Contacts, linking::encode_for_history, local_message::StampedMessage},
 };
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -41,6 +41,20 @@ pub(super) struct BackupRecord {
     /// attempt.
     #[prost(bytes = "vec", tag = "10")]
     pub(super) unread_parts: Vec<u8>,
+    /// True if the requested update has to turn recovery on, should it be off.
+    #[prost(bool, tag = "11")]
+    pub(super) needs_key: bool,
+}
+
+/// What decides what a user sees, and is in no row. These are further fields of an empty part,
+/// which release 0.3.0 ignores.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct BackupSettings {
+    /// Without them, a restored device would fetch what was written during a block.
+    #[prost(message, repeated, tag = "40")]
+    pub(crate) unblocks: Vec<Unblock>,
+    #[prost(bool, tag = "41")]
+    pub(crate) is_presence_allowed: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -72,7 +86,7 @@ pub(super) struct DeviceSection {
     /// The version of the index that the device has replaced.
     #[prost(uint64, tag = "2")]
     pub(super) replaced_version: u64,
-    /// 16 bytes each: first the contacts, then the messages from the oldest on.
+    /// 16 bytes each: first the contacts and the settings, then the messages from the oldest on.
     #[prost(bytes = "vec", tag = "3")]
     pub(super) parts: Vec<u8>,
 }
@@ -80,6 +94,10 @@ pub(super) struct DeviceSection {
 /// Reads the version of the recovery key, which precedes the index. A deleted backup has no index.
 pub(super) fn key_version_of(stored: &[u8]) -> u64 {
     stored.first_chunk().map_or(0, |it| u64::from_le_bytes(*it))
+}
+
+pub(super) fn has_index(stored: &[u8]) -> bool {
+    stored.len() > size_of::<u64>()
 }
 
 impl BackupIndex {
@@ -96,10 +114,42 @@ impl BackupIndex {
 }
 
 /// A part has the form of a part of the history.
-pub(super) fn encode_part(contacts: Vec<KnownContact>, messages: Vec<Vec<u8>>) -> Vec<u8> {
+fn encode_part(contacts: Vec<KnownContact>, messages: Vec<Vec<u8>>) -> Vec<u8> {
     let part =
         HistoryPart { messages_sent: 0, messages_total: 0, messages, contacts, is_last: false };
     Content::new(&[][..], 0, ContentKind::History(part)).encode()
+}
+
+/// Returns the id and the content of each part with contacts or settings. The id is a hash of the
+/// content, so the server can tell which parts have changed.
+pub(super) fn encode_state(
+    all: &Contacts,
+    settings: &BackupSettings,
+    device: u16,
+    cipher: &Cipher,
+) -> Vec<(Vec<u8>, Vec<u8>)> {
+    let (mut parts, mut contacts, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let count = all.iter().len();
+    for (position, (user, contact)) in all.iter().enumerate() {
+        if let Some(known) = contact.to_known(user) {
+            bytes += user.len() + known.device_list.len();
+            contacts.push(known);
+        }
+        if bytes > BACKUP_PART_BYTES_MAX / 2 || position + 1 == count {
+            parts.push(encode_part(std::mem::take(&mut contacts), Vec::new()));
+            bytes = 0;
+        }
+    }
+    if *settings != BackupSettings::default() {
+        parts.push(settings.encode_as_part());
+    }
+    parts.into_iter().map(|part| (cipher.hash(&[&device.to_le_bytes(), &part]), part)).collect()
+}
+
+impl BackupSettings {
+    fn encode_as_part(&self) -> Vec<u8> {
+        [encode_part(Vec::new(), Vec::new()), self.encode_to_vec()].concat()
+    }
 }
 
 /// Collects the rows of one part, newest first. If they do not fit, the part takes half as many as
@@ -132,5 +182,21 @@ impl PartRows {
         }
         self.entries.reverse();
         (encode_part(Vec::new(), self.entries), is_split.then_some(self.half.1))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::encryption::hex;
+
+    #[test]
+    fn the_settings_have_their_golden_bytes_and_are_an_empty_part() {
+        let unblock = Unblock { user: "eve".into(), at_ms: 7, ..<_>::default() };
+        let settings = BackupSettings { unblocks: vec![unblock], is_presence_allowed: true };
+        let part = settings.encode_as_part();
+        assert_eq!(hex(&part), "4200c202070a036576651007c80201");
+        assert_eq!(BackupSettings::decode(&part[..]), Ok(settings));
+        assert_eq!(Content::decode(&part), Content::decode(&encode_part(vec![], vec![])));
     }
 }

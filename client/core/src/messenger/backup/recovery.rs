@@ -3,6 +3,7 @@
 //!
 //! Importing a part twice changes nothing, so a restore that is interrupted begins again.
 
+use prost::Message as _;
 use switchboard_api::device::v1::{
     FileRequest, FileResponse, file_request::Operation, key_request::Request,
     key_response::Response,
@@ -10,7 +11,7 @@ use switchboard_api::device::v1::{
 
 use super::{
     Backup,
-    format::{BackupIndex, key_version_of},
+    format::{BackupIndex, BackupSettings, has_index, key_version_of},
     status::{RecoveryError, check_response},
 };
 use crate::{
@@ -20,7 +21,7 @@ use crate::{
         account::Account,
         contacts::Contacts,
         io::{KeyRequestPurpose, MessengerIo},
-        linking::import_messages,
+        linking::{PartSource, import_messages},
         output::MessengerEvent,
         repair::MissingMessages,
     },
@@ -49,6 +50,8 @@ pub(crate) struct Recovery {
     remaining: Vec<[u8; 16]>,
     messages: u64,
     unread_parts: Vec<u8>,
+    /// The settings of the last part, until they are taken.
+    settings: Option<BackupSettings>,
     /// The user key from the index. Set when all parts are finished.
     joining_key: Option<[u8; 32]>,
     /// True after a failure. A wrong recovery key must not make the device start a new account.
@@ -138,11 +141,14 @@ impl Recovery {
         let result = check_response(response).and_then(|response| {
             let Some(part) = part else { return self.accept_index(key, &response, backup, io) };
             let content = key.cipher(io.user()).decrypt(&part, &response.data);
-            let content = content.and_then(|it| Content::decode(&it));
-            self.import_part(part, content, account.device(), missing, contacts, io);
+            self.import_part(part, &content.unwrap_or_default(), account, missing, contacts, io);
             Ok(())
         });
         result.map_err(|failure| self.end(Some(failure), backup, io)).is_ok()
+    }
+
+    pub(crate) fn take_settings(&mut self) -> Option<BackupSettings> {
+        self.settings.take()
     }
 
     fn accept_index(
@@ -152,7 +158,7 @@ impl Recovery {
         backup: &mut Backup,
         io: &mut MessengerIo,
     ) -> Result<(), RecoveryError> {
-        if response.data.len() <= size_of::<u64>() {
+        if !has_index(&response.data) {
             return Err(RecoveryError::NoBackup);
         }
         let index = BackupIndex::open(&key.cipher(io.user()), &response.data)
@@ -174,17 +180,18 @@ impl Recovery {
         Ok(())
     }
 
-    /// `content` is `None` if the part is missing or damaged.
+    /// `content` is empty if the part is missing or damaged.
     fn import_part(
         &mut self,
         id: [u8; 16],
-        content: Option<Content>,
-        device: u16,
+        content: &[u8],
+        account: &Account,
         missing: &mut MissingMessages,
         contacts: &mut Contacts,
         io: &mut MessengerIo,
     ) {
-        let Some(Content { kind: ContentKind::History(mut part), .. }) = content else {
+        let Some(Content { kind: ContentKind::History(mut part), .. }) = Content::decode(content)
+        else {
             return self.index = None;
         };
         let newest = self.index.as_ref().and_then(|it| it.sections.first());
@@ -195,12 +202,21 @@ impl Recovery {
                 contacts.import(contact, io);
             }
         }
-        import_messages(&part, true, missing, contacts, io);
+        let mut settings = BackupSettings::decode(content).unwrap_or_default();
+        // Each device has its own choice.
+        settings.is_presence_allowed &= is_newest;
+        self.settings = Some(settings).filter(|it| *it != BackupSettings::default());
+        // A linked device repeats a restore that was incomplete.
+        let source = match is_newest && !account.is_linked(contacts) {
+            true => PartSource::Backup,
+            false => PartSource::BackupSupplement,
+        };
+        import_messages(&part, source, missing, contacts, io);
         self.remaining.pop();
         self.finished.push(id);
         if is_newest && !part.messages.is_empty() {
             self.messages += part.messages.len() as u64;
-            self.report_progress(device, false, io);
+            self.report_progress(account.device(), false, io);
         }
     }
 

@@ -26,6 +26,10 @@ pub enum RecoveryError {
     NoRoom = 7,
     #[error("parts of the backup are missing or damaged: the rest is restored")]
     Incomplete = 8,
+    #[error(
+        "this user has a backup with another recovery key: restore it, or replace it by asking for a new key"
+    )]
+    BackupExists = 9,
 }
 
 /// The state of recovery on one device.

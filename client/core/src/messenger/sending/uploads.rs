@@ -1,14 +1,13 @@
 //! Remembers the keys of unfinished uploads, so that they can be resumed. An upload is in no queue
 //! until its chunks are durable, so it delays no message.
 
-use switchboard_api::device::v1::file_request::Operation;
-
+use super::file_deletions::delete_file;
 use crate::{
     content::{Attachment, ContentError, Extras},
     encryption::{StoredRecord, hex, random_bytes},
     limits::{MESSAGE_BYTES_MAX, UPLOADS_MAX},
     messenger::{
-        io::{KeyRequestPurpose, MessengerIo},
+        io::MessengerIo,
         local_message::{LocalMessage, MessageBody, MessageState},
     },
 };
@@ -108,9 +107,4 @@ impl Uploads {
             delete_file(&upload.file, io);
         }
     }
-}
-
-/// If this process ends before the request leaves, the file expires later.
-pub(crate) fn delete_file(file: &Attachment, io: &mut MessengerIo) {
-    io.send_request(KeyRequestPurpose::DeleteFile, file.request(Operation::Delete, 0, &[]));
 }

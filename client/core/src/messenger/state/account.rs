@@ -11,7 +11,7 @@ use crate::{
     messenger::{
         account::{LinkCodeError, RemoveDeviceError},
         backup::Join,
-        linking::{import_messages, report_history},
+        linking::{PartSource, import_messages, report_history},
         local_message::{LocalMessage, StampedMessage},
         output::{MessengerEvent, MessengerOutput},
     },
@@ -38,6 +38,20 @@ impl MessengerState {
     #[must_use]
     pub fn is_only_device(&self) -> bool {
         self.account.is_only_device(&self.contacts)
+    }
+
+    /// Whether this device is new, and the account has a device that could link it.
+    #[must_use]
+    pub fn can_be_linked(&self) -> bool {
+        self.account.awaits_link()
+    }
+
+    pub(crate) fn is_sending_history(&self) -> bool {
+        !self.setups.is_empty()
+    }
+
+    pub(crate) fn has_written_to(&self, user: &[u8]) -> bool {
+        self.contacts.has_written_to(user)
     }
 
     /// The known devices of a user.
@@ -157,7 +171,9 @@ impl MessengerState {
         }
         match self.recovery.decide_join(list.as_ref(), backup, account, io) {
             Join::No => {
-                if account.reconcile_list(list, contacts, io) {
+                if self.backup_search.admits_list(list.is_some(), backup, account, io)
+                    && account.reconcile_list(list, contacts, io)
+                {
                     self.missing.request_again_soon(io.user());
                 }
             }
@@ -392,7 +408,7 @@ impl MessengerState {
     pub(super) fn receive_history(&mut self, part: &HistoryPart, source: u16) {
         let Self { io, contacts, account, outbox, catch_up, missing, .. } = self;
         part.contacts.iter().for_each(|contact| contacts.import(contact.clone(), io));
-        import_messages(part, false, missing, contacts, io);
+        import_messages(part, PartSource::LinkingDevice, missing, contacts, io);
         if part.is_last {
             account.stop_awaiting_history();
             // Another device may have reported a failure before it knew this device, and `source`

@@ -14,7 +14,9 @@ use crate::{
         local_message::{LocalMessage, MessageState},
         receiving::{Expiries, HeldMessages, ReceivedMessage},
         repair::{CatchUp, MissingMessages, ResendRequests},
-        sending::{ReadNotices, SignalState, UndeliveredMessages, UnsentReports, Uploads},
+        sending::{
+            FileDeletions, ReadNotices, SignalState, UndeliveredMessages, UnsentReports, Uploads,
+        },
     },
 };
 
@@ -33,13 +35,14 @@ type Loader = fn(&mut MessengerState, &StoredRecord) -> Option<()>;
 type RecordFilter = fn(&StoredRecord) -> bool;
 
 /// Which part owns which records.
-const LOADERS: [(RecordFilter, Loader); 12] = [
+const LOADERS: &[(RecordFilter, Loader)] = &[
     (AccessState::matches_record, |this, it| this.access.add_record(it)),
     (Contacts::matches_record, |this, it| this.contacts.add_record(it)),
     (UndeliveredMessages::matches_record, |this, it| this.undelivered.add_record(it)),
     (ReadNotices::matches_record, |this, it| this.read_notices.add_record(it)),
     (SignalState::matches_record, |this, it| this.signals.add_record(it)),
     (Uploads::matches_record, |this, it| this.uploads.add_record(it)),
+    (FileDeletions::matches_record, |this, it| this.file_deletions.add_record(it)),
     (UnsentReports::matches_record, |this, it| this.reports.add_record(it)),
     (CatchUp::matches_record, |this, it| this.catch_up.add_record(it)),
     (ResendRequests::matches_record, |this, it| this.resends.add_record(it)),
@@ -70,6 +73,7 @@ impl MessengerState {
             read_notices: <_>::default(),
             signals: <_>::default(),
             uploads: <_>::default(),
+            file_deletions: <_>::default(),
             reports: <_>::default(),
             catch_up: <_>::default(),
             missing: <_>::default(),
@@ -78,6 +82,7 @@ impl MessengerState {
             expiries: <_>::default(),
             setups: <_>::default(),
             backup: <_>::default(),
+            backup_search: <_>::default(),
             recovery: <_>::default(),
         }
     }
@@ -199,6 +204,7 @@ impl MessengerState {
         self.read_notices.refresh(loaded.read_notices);
         self.signals.refresh(&loaded.signals);
         self.uploads = loaded.uploads;
+        self.file_deletions = loaded.file_deletions;
         self.reports.refresh(loaded.reports);
         self.catch_up.refresh(loaded.catch_up);
         self.missing.load(unfinished, requests);

@@ -303,6 +303,9 @@ impl MessengerState {
             refusal: None,
             body,
         };
+        if repeats.is_some() {
+            io.note_late(&message.key);
+        }
         accept_stamp(&message, extension.stamp, contacts, io);
         store_message(message, missing, contacts, io);
     }

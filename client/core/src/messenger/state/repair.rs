@@ -1,15 +1,10 @@
-//! The calls and notices with which devices find and replace lost messages, and the calls about
-//! the backup.
-
-use std::ops::Range;
+//! The calls and notices with which devices find and replace lost messages.
 
 use super::MessengerState;
 use crate::{
-    content::Amendment,
     encryption::{DeviceIdentity, EarlierMessages, Extension, Notice, Stamp, Withdrawal},
     limits::IDS_PER_NOTICE_MAX,
     messenger::{
-        backup::{PartRows, RecoveryStatus},
         local_message::{LocalMessage, MessageKey, SendAttempt, StampedMessage},
         output::{DeviceAddress, MessengerOutput, RowTask},
         repair::{accept_heads, select_heads},
@@ -238,50 +233,6 @@ impl MessengerState {
             for device in self.account.other_devices(user, &self.contacts) {
                 self.resends.accept(user, device, &review.repeats, &self.contacts, &mut self.io);
             }
-        }
-    }
-
-    /// Whether recovery is on, and how the last backup or restore has ended.
-    #[must_use]
-    pub fn recovery_status(&self) -> RecoveryStatus {
-        self.backup.status(&self.account)
-    }
-
-    pub(crate) fn request_backup(&mut self, is_on: bool, wants_new_key: bool) -> Option<Amendment> {
-        self.backup.request(is_on, wants_new_key, &self.account, &self.contacts, &mut self.io)
-    }
-
-    pub(crate) fn adopt_recovery_key(&mut self, version: u64, key: Vec<u8>) {
-        self.backup.adopt_key(version, key, &mut self.io);
-    }
-
-    pub(crate) fn note_written_row(&mut self, row_id: u64) {
-        self.backup.note_row(row_id);
-    }
-
-    /// Takes the next step, if one is due. Returns the rows that [`Self::upload_rows`] needs for
-    /// it.
-    pub(crate) fn continue_backup(&mut self) -> Option<Range<u64>> {
-        self.backup.continue_update(&self.account, &self.contacts, &mut self.io)
-    }
-
-    pub(crate) fn upload_rows(&mut self, rows: PartRows) {
-        self.backup.upload_rows(rows, &self.account, &mut self.io);
-    }
-
-    pub(crate) fn begin_recovery(&mut self, text: &str) {
-        if self.recovery.begin(text, &mut self.backup, &self.account, &self.contacts, &mut self.io)
-        {
-            self.continue_recovery();
-        }
-    }
-
-    pub(super) fn continue_recovery(&mut self) {
-        if self.recovery.advance(&mut self.backup, &self.account, &mut self.contacts, &mut self.io)
-        {
-            // Messages that came after the last backup are found like lost ones.
-            self.catch_up.begin_after_loss(&self.contacts, &mut self.io);
-            self.continue_catch_up();
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::{
         local_message::{LocalMessage, MessageBody, MessageState, StampedMessage},
         output::{Change, MessengerEvent, MessengerOutput},
         sending::{
-            NOT_ALLOWED, ReportSummary, SendPass, Setback, UnsentMessage, Upload,
+            FileDeletions, NOT_ALLOWED, ReportSummary, SendPass, Setback, UnsentMessage, Upload,
             WatchPresenceError, WriteError, delete_file,
         },
     },
@@ -130,6 +130,7 @@ impl MessengerState {
         self.account.is_changing_list()
             || self.contacts.has_look_ups()
             || (self.io.is_online() && !self.knows_blocks())
+            || (self.io.is_online() && FileDeletions::is_in_flight(&self.io))
             || self.outbox.is_active(&self.contacts)
     }
 
@@ -318,6 +319,7 @@ impl MessengerState {
         self.call(now_ms, |this| {
             let (signals, mut channel) = this.signal_parts();
             signals.allow_presence(is_allowed, &mut channel);
+            this.backup.note_change();
         })
     }
 
