@@ -54,6 +54,8 @@ pub const FORMAT_NEWEST_MARK: u32 = 6;
 pub const FORMAT_DISK_HISTORY: u32 = 6;
 /// The first format in which a cell can be removed, and asks the others before it serves.
 pub const FORMAT_CELL_REMOVAL: u32 = 6;
+/// The first format with [`AccessMark::Muted`](crate::AccessMark::Muted).
+pub const FORMAT_MUTES: u32 = 6;
 /// The first format in which body files are compressed.
 pub(crate) const FORMAT_COMPRESSED_BODIES: u32 = 3;
 /// The first format with `AddApiKey` and `RemoveApiKey`.

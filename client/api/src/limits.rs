@@ -228,6 +228,7 @@ mod tests {
             body: Bytes::from(vec![0; body]),
             franking_tag: vec![0; crate::franking::TAG_BYTES].into(),
             prev_seq: POSITION_MAX,
+            is_muted: true,
         };
         let page = |messages: usize| v1::FetchResponse {
             messages: vec![message(FETCH_BYTES_MAX as usize / messages); messages],
@@ -251,6 +252,7 @@ mod tests {
             enqueued_at_ms: TIME_MS_MAX,
             franking_tag: vec![0; crate::franking::TAG_BYTES].into(),
             expires_at_ms: TIME_MS_MAX,
+            is_muted: true,
         };
         let response = v1::EnqueueResponse { results: vec![result; ITEMS_PER_BATCH_MAX] };
         let response = v1::EnqueueStreamResponse { id: u64::MAX, response: Some(response) };

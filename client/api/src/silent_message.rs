@@ -1,9 +1,12 @@
-//! Messages between the devices of one user that wake no device, such as a notice about what the
-//! user has read. Their message ids begin with a fixed prefix.
+//! Messages that wake no device, because they have nothing to read: notices, reactions, deletions.
 //!
-//! A message to another user, such as a reaction, needs a UUIDv7. It has a mark in its random part.
+//! A silent message to any user has a mark in the random part of its id. Between the devices of one
+//! user, a fixed prefix of the id has the same effect.
 
-use crate::own_copy;
+use crate::{
+    own_copy,
+    v1::{Message, message::Kind},
+};
 
 /// No UUIDv7 begins with these bytes before the year 10,000.
 const ID_PREFIX: [u8; 6] = *b"\xffQUIET";
@@ -18,7 +21,7 @@ pub fn mark(mut id: [u8; 16]) -> [u8; 16] {
     id
 }
 
-/// Turns 16 random bytes into the id of a silent message.
+/// Turns 16 random bytes into the id of a silent message to the own user.
 #[must_use]
 pub fn id(mut random: [u8; 16]) -> [u8; 16] {
     random[..ID_PREFIX.len()].copy_from_slice(&ID_PREFIX);
@@ -33,9 +36,41 @@ pub fn is_silent(message_id: &[u8], from_user: &[u8], to_user: &[u8]) -> bool {
         || message_id.get(8..12) == Some(&MARK)
 }
 
+/// Whether a message in the mailbox of `user` wakes a device that has not received it.
+#[must_use]
+pub fn wakes_device(message: &Message, user: &[u8]) -> bool {
+    let from_user = message.from.as_ref().map_or(&[][..], |from| &from.user);
+    let is_own_copy = from_user == user && own_copy::original(&message.message_id).is_some();
+    message.kind() == Kind::Content
+        && !message.is_muted
+        && !is_own_copy
+        && !is_silent(&message.message_id, from_user, user)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::v1::DeviceRef;
+
+    #[test]
+    fn only_a_message_with_something_to_read_wakes_a_device() {
+        let message = |from: &'static str, id: [u8; 16]| Message {
+            from: Some(DeviceRef { user: from.into(), device: 1 }),
+            message_id: id.to_vec().into(),
+            ..Message::default()
+        };
+        let text = message("alice", [0x70; 16]);
+        assert!(wakes_device(&text, b"bob"));
+        for quiet in [
+            Message { is_muted: true, ..text.clone() },
+            Message { kind: Kind::Receipt.into(), ..text },
+            message("alice", mark([0x70; 16])),
+            message("bob", id([0x70; 16])),
+            message("bob", own_copy::id(&[0x70; 16]).unwrap()),
+        ] {
+            assert!(!wakes_device(&quiet, b"bob"), "{quiet:?}");
+        }
+    }
 
     #[test]
     fn no_silent_message_has_the_id_of_a_copy() {

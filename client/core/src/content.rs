@@ -12,6 +12,7 @@ mod amendment;
 mod attachment;
 mod chunks;
 mod kinds;
+mod timer;
 
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
@@ -22,6 +23,7 @@ pub(crate) use self::{
     kinds::{
         AmendmentDraft, AmendmentKind, DELETED_TEXT, DELETION_TEXT, EDIT_PREFIX, Scope, Target,
     },
+    timer::describe_timer,
 };
 pub use self::{
     attachment::Attachment,
@@ -131,6 +133,8 @@ pub enum ContentError {
     FileTooLarge,
     #[error("the upload was cancelled")]
     Cancelled,
+    #[error("a change of the timer cannot be deleted for everyone: set the timer again")]
+    TimerNotice,
 }
 
 macro_rules! define_details {

@@ -44,8 +44,8 @@ pub(crate) use envelope::is_for_one_device;
 pub use envelope::{MessageHeader, is_envelope};
 pub use error::{DeviceListError, OpenError, SealError, SessionError, StoredStateError};
 pub(crate) use extension::{
-    EarlierMessages, Extension, Head, Heads, KeyPrefix, Notice, Stamp, Unblock, Unblocks,
-    Withdrawal, key_prefix,
+    EarlierMessages, Extension, Head, Heads, KeyPrefix, Notice, Stamp, TimerSetting, Unblock,
+    Unblocks, Withdrawal, key_prefix,
 };
 pub use identity::{DeviceIdentity, OneTimeKey};
 pub use keyring::{Keyring, StoredRecord};

@@ -189,8 +189,18 @@ pub const UNSENT_SIGNALS_MAX: usize = 64;
 pub const SIGNAL_CLOCK_SKEW_MAX_MS: u64 = 5 * 60 * 1000;
 
 /// A messenger is called at least once a minute. If its clock has moved more than this between two
-/// calls, the clock was set.
+/// calls, the device has slept or the clock was set.
 pub const CLOCK_STEP_MAX_MS: u64 = 5 * 60 * 1000;
+
+/// How often a device with running timers looks at its clock. The timers of a platform stand still
+/// during a sleep, so they cannot wait for the next expiry.
+pub(crate) const TIMER_CHECK_INTERVAL_MS: u64 = 1_000;
+
+/// How often a device with running timers stores how much time has passed.
+pub(crate) const TIMER_CLOCK_STORE_INTERVAL_MS: u64 = 60_000;
+
+/// The shortest life of a message of release 0.3 whose timer has to be estimated.
+pub(crate) const ESTIMATED_LIFE_MIN_MS: u64 = 60_000;
 
 /// Interval between the typing signals that a device sends while its user types.
 pub const TYPING_INTERVAL_MS: u64 = 3_000;

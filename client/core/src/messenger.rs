@@ -20,6 +20,7 @@
 //! | `contacts` | the devices and keys of each user, and the work that a user may cause |
 //! | `access` | who may write to this user |
 //! | `io` | the time, the state of the connection, and the output of the current call |
+//! | `clock` | how much time has passed, whatever the clock of the device says |
 //! | `output`, `local_message` | what the caller has to do, and the messages that it stores |
 //!
 //! Invariants:
@@ -30,6 +31,7 @@
 mod access;
 mod account;
 mod backup;
+mod clock;
 mod contacts;
 mod io;
 mod linking;

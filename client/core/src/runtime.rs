@@ -17,6 +17,7 @@ mod input;
 mod late_messages;
 mod read_receipts;
 mod row_changes;
+mod settings;
 mod ticks;
 
 use std::{
@@ -29,7 +30,9 @@ pub use self::{
     effects::{Effects, RuntimeEvent, UnreadableMessage},
     input::Input,
 };
-use self::{gaps::GapChanges, late_messages::LateMessages, ticks::Ticks};
+use self::{
+    gaps::GapChanges, late_messages::LateMessages, settings::SettingsRepairs, ticks::Ticks,
+};
 pub use crate::content::{ContentCall, NewUpload};
 use crate::{
     encryption::{Stamp, StoredRecord},
@@ -57,6 +60,7 @@ pub struct Runtime {
     has_unreported_reads: bool,
     late_messages: LateMessages,
     ticks: Ticks,
+    settings_repairs: SettingsRepairs,
     /// Whether the mailbox has arrived, and [`RuntimeEvent::Drained`] is still to come.
     is_draining: bool,
     /// Whether the application has chosen no number for the device.
@@ -102,6 +106,7 @@ impl Runtime {
             has_unreported_reads: true,
             late_messages: LateMessages::default(),
             ticks: Ticks::default(),
+            settings_repairs: SettingsRepairs::default(),
             is_draining: false,
             undo: None,
             now_ms,
@@ -110,7 +115,7 @@ impl Runtime {
             deferred_actions: Vec::new(),
         };
         runtime.messenger.set_time(now_ms);
-        if is_new || runtime.messenger.next_expiry_at_ms().is_some_and(|at_ms| at_ms <= now_ms) {
+        if is_new || runtime.messenger.expiry_due_after_ms(now_ms) == Some(0) {
             // The first tick of a messenger returns its keys. No read may see an expired message.
             runtime.transact(store, Vec::new(), Vec::new(), false, now_ms).await?;
             runtime.deferred_actions = runtime.commit().actions;
@@ -141,7 +146,7 @@ impl Runtime {
     pub fn wake_after(&self, now_ms: u64) -> Duration {
         let signals_ms = self.messenger.signals_wake_at_ms().map(|at| at.saturating_sub(now_ms));
         let pause_ms = self.ticks.due_after_ms(now_ms).min(signals_ms.unwrap_or(u64::MAX));
-        let expiry_ms = self.messenger.next_expiry_at_ms().map(|at| at.saturating_sub(now_ms));
+        let expiry_ms = self.messenger.expiry_due_after_ms(now_ms);
         let pause_ms = pause_ms.min(expiry_ms.unwrap_or(u64::MAX));
         match &self.undo {
             Some(_) if self.is_retrying() => STORAGE_RETRY_PAUSE,
@@ -172,7 +177,7 @@ impl Runtime {
             let (records, unfinished) =
                 (store.records().await?, store.unfinished(&RESTORED_STATES).await?);
             if let Some((held, was_draining)) = failed {
-                self.is_draining = was_draining;
+                (self.is_draining, self.settings_repairs) = (was_draining, <_>::default());
                 self.messenger.reload(records, unfinished, held)?;
             } else if R::IS_SHARED {
                 self.messenger.refresh(records, &unfinished)?;
@@ -201,6 +206,7 @@ impl Runtime {
         self.create_due_recovery_key(store).await?;
         self.place_late_messages(store).await?;
         self.report_shown_messages(store).await?;
+        self.check_mutes(store).await?;
         self.follow_row_changes(store).await?;
         if self.is_draining && !self.messenger.is_receiving() && !self.messenger.is_sending() {
             self.is_draining = false;

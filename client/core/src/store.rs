@@ -14,14 +14,18 @@ mod order;
 mod queries;
 mod rows;
 mod stored_message;
+mod timers;
 
 use std::cell::{Cell, RefCell};
 
 pub(crate) use self::amendments::{RowChange, settings_key};
-use self::stored_message::{StoredMessage, is_without_text};
 pub use self::{
     queries::{Mark, MarkKind, Page},
     rows::{MessageRow, RecordRow, Rows},
+};
+use self::{
+    stored_message::{StoredMessage, is_without_text},
+    timers::is_seen,
 };
 pub use crate::encryption::Cipher;
 use crate::{
@@ -179,6 +183,12 @@ impl<'a, R: Rows> Store<'a, R> {
         let is_higher = state as u8 > row.state;
         if is_higher {
             self.record(RowChange::Written(row.id));
+            if is_seen(state)
+                && !MessageState::from_number(row.state).is_some_and(is_seen)
+                && self.decode(&row).is_some_and(|it| it.unstarted_life_ms().is_some())
+            {
+                self.record(RowChange::TimerStarts(key.clone()));
+            }
             self.rows.put_message(MessageRow { state: state as u8, ..row }).await?;
         }
         Ok(is_higher)
@@ -272,6 +282,9 @@ impl<'a, R: Rows> Store<'a, R> {
         let conversation =
             if stored.is_hidden() { self.hidden_row_name(user) } else { self.row_name(user) };
         self.record(RowChange::Written(id));
+        if is_seen(stored.message.state) && stored.unstarted_life_ms().is_some() {
+            self.record(RowChange::TimerStarts(stored.message.key.clone()));
+        }
         let state = stored.row_state();
         self.rows.put_message(MessageRow { id, key, conversation, state, content }).await
     }

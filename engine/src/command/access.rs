@@ -35,9 +35,11 @@ pub enum AccessMark {
     Allowed,
     /// Messages are refused under every policy.
     Forbidden,
+    /// Messages wake no device. Needs [`FORMAT_MUTES`](crate::FORMAT_MUTES).
+    Muted,
 }
 
-byte_tag!(AccessMark, "access mark", Blocked = 1, Allowed = 2, Forbidden = 4);
+byte_tag!(AccessMark, "access mark", Blocked = 1, Allowed = 2, Forbidden = 4, Muted = 8);
 
 /// Changes the access list, the budgets or the reports of one user.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -13,6 +13,12 @@ impl Shard {
         self.state().read_access(|table| table.sender_access(user, sender, Some(default)))
     }
 
+    /// Whether `user` has muted `sender`.
+    #[must_use]
+    pub fn is_muted(&self, user: &[u8], sender: &[u8]) -> bool {
+        self.state().read_access(|table| table.is_muted(user, sender))
+    }
+
     /// The user's settings, and the debts that remain at `now_ms`.
     #[must_use]
     pub fn access_status(&self, user: &[u8], now_ms: u64) -> AccessStatus {

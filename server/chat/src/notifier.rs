@@ -246,14 +246,16 @@ impl WakeUpTask {
 /// Returns the devices that have the message in their mailbox but no session.
 ///
 /// A message answered DUPLICATE counts too: if the store's answer to the first attempt was lost, no
-/// wake-up has been scheduled yet. Receipts and silent messages wake up no device.
+/// wake-up has been scheduled yet. Receipts, silent messages and those of a muted
+/// sender wake up no device.
 fn offline_devices<'a>(
     item: &'a enqueue_request::Item,
     result: &'a enqueue_response::Result,
 ) -> impl Iterator<Item = DeviceRef> + 'a {
     let user = item.to.as_ref().filter(|_| item.kind() == Kind::Content).map(|to| &to.user);
     let from_user = item.from.as_ref().map_or(&[][..], |from| &from.user);
-    let user = user.filter(|user| !is_silent(&item.message_id, from_user, user));
+    let user =
+        user.filter(|user| !result.is_muted && !is_silent(&item.message_id, from_user, user));
     let is_connected = |number: u32| {
         let mut devices = result.sessions.iter().filter_map(|session| session.device.as_ref());
         devices.any(|device| device.device == number)

@@ -37,7 +37,7 @@ pub(crate) fn message_kind(kind: i32) -> MessageKind {
     }
 }
 
-pub(crate) fn message(stored: StoredMessage, franking_tag: Bytes) -> v1::Message {
+pub(crate) fn message(stored: StoredMessage, franking_tag: Bytes, is_muted: bool) -> v1::Message {
     let kind = match stored.kind {
         MessageKind::Content => message::Kind::Content,
         MessageKind::Receipt => message::Kind::Receipt,
@@ -52,6 +52,7 @@ pub(crate) fn message(stored: StoredMessage, franking_tag: Bytes) -> v1::Message
         body: stored.body,
         prev_seq: stored.prev_seq,
         franking_tag,
+        is_muted,
     }
 }
 

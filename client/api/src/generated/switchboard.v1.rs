@@ -60,6 +60,9 @@ pub struct Message {
     /// The store's proof for a report: see `ReportedMessage`. Empty unless the body has a commitment.
     #[prost(bytes = "bytes", tag = "9")]
     pub franking_tag: ::prost::bytes::Bytes,
+    /// The recipient has muted the sender, so the message wakes no device.
+    #[prost(bool, tag = "10")]
+    pub is_muted: bool,
 }
 /// Nested message and enum types in `Message`.
 pub mod message {
@@ -229,6 +232,10 @@ pub struct AccessEntry {
     /// This user is refused with NOT_ALLOWED under every policy. A device cannot change this field.
     #[prost(bool, optional, tag = "4")]
     pub forbidden: ::core::option::Option<bool>,
+    /// Messages of this user wake no device. A change is ignored unless it is from a device, and the
+    /// cluster writes storage format 6.
+    #[prost(bool, optional, tag = "5")]
+    pub muted: ::core::option::Option<bool>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeAccessRequest {
@@ -2720,6 +2727,9 @@ pub mod enqueue_response {
         /// See `Message.franking_tag`.
         #[prost(bytes = "bytes", tag = "6")]
         pub franking_tag: ::prost::bytes::Bytes,
+        /// See `Message.is_muted`.
+        #[prost(bool, tag = "7")]
+        pub is_muted: bool,
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]

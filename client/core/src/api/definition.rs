@@ -87,7 +87,7 @@ macro_rules! with_api_definition {
             struct ConversationSettings {
                 /// Whether the application should show no notifications.
                 muted: bool,
-                /// New messages disappear this long after they were written; 0: never.
+                /// New messages disappear this long after they were sent or shown; 0: never.
                 timer_seconds: u32,
             }
 
@@ -136,7 +136,8 @@ macro_rules! with_api_definition {
                 /// At most one of each user. Unset if there are none.
                 reactions: Option<Vec<Reaction>> = None
                     => |_, annotations| to_nonempty(&annotations.reactions),
-                /// When the message disappears.
+                /// When the message disappears. Until it is sent or shown, it stays, and this is
+                /// only the earliest time.
                 expires_at: Option<SystemTime> = None
                     => |_, annotations| annotations.expires_at_ms.map(to_time),
                 /// The message says that its sender has set the timer to this; 0: off.

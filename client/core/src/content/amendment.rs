@@ -5,6 +5,7 @@
 //! final.
 
 use super::kinds::{AmendmentKind, Annotations, ConversationSettings};
+use crate::encryption::TimerSetting;
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct Amendment {
@@ -85,6 +86,10 @@ impl Amendments {
             losers.push(self.0.remove(position));
         }
         losers
+    }
+
+    pub(crate) fn timer(&self) -> Option<TimerSetting> {
+        self.get(AmendmentKind::Timer).map(TimerSetting::from_amendment)
     }
 
     pub(crate) fn is_removed(&self) -> bool {

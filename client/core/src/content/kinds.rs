@@ -1,7 +1,10 @@
 //! All that differs between kinds of content: the call that writes each, its rules, and what the
 //! application sees of it. `docs/content.md` says how to add a kind.
 
-use super::{Attachment, ContentError, CustomContent, InvalidDetails, MessageDetails, MessageKey};
+use super::{
+    Attachment, ContentError, CustomContent, InvalidDetails, MessageDetails, MessageKey,
+    describe_timer,
+};
 use crate::{
     limits::REACTION_BYTES_MAX,
     text_ids::{format_message_id, format_user, parse_message_id, parse_valid_user},
@@ -162,10 +165,7 @@ impl ContentCall {
                 (Kind::DeleteForMe, Target::Message(key), Vec::new(), DELETION_TEXT.into())
             }
             Self::SetTimer(user, seconds) => {
-                let text = match seconds {
-                    0 => "(turned disappearing messages off)".to_owned(),
-                    _ => format!("(set messages to disappear after {seconds} s)"),
-                };
+                let text = describe_timer(seconds);
                 (Kind::Timer, Target::Conversation(user), seconds.to_le_bytes().into(), text)
             }
             Self::SetMuted(user, is_muted) => (
@@ -207,7 +207,8 @@ pub struct Annotations {
     pub is_deleted: bool,
     /// At most one of each user.
     pub reactions: Vec<Reaction>,
-    /// When the message disappears, Unix milliseconds by the servers' clock.
+    /// When the message disappears, Unix milliseconds by the servers' clock. Until the message is
+    /// sent or shown, it stays, and this is only the earliest time.
     pub expires_at_ms: Option<u64>,
 }
 
@@ -233,9 +234,10 @@ impl Annotations {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConversationSettings {
-    /// Whether the application should show no notifications. The other user is not told.
+    /// Whether messages wake no device, and the application should show no notifications. The
+    /// other user is not told.
     pub is_muted: bool,
-    /// New messages of both users disappear this long after they were written; 0: never.
+    /// New messages of both users disappear this long after they were sent or shown; 0: never.
     pub timer_seconds: u32,
 }
 

@@ -15,7 +15,7 @@ pub(crate) struct Extension {
     #[prost(message, optional, tag = "12")]
     pub(crate) stamp: Option<Stamp>,
     /// Comes with a `Resend`, which may have no ids.
-    #[prost(oneof = "Notice", tags = "13, 14, 15, 16, 17, 18, 22")]
+    #[prost(oneof = "Notice", tags = "13, 14, 15, 16, 17, 18, 22, 23")]
     pub(crate) notice: Option<Notice>,
 }
 
@@ -44,12 +44,52 @@ pub(crate) struct Stamp {
     /// How often the device that wrote the message has retried it after a failure.
     #[prost(uint32, tag = "7")]
     pub(crate) retries: u32,
-    /// When the message disappears, by the servers' clock; 0: never.
+    /// When the message disappears, by the servers' clock; 0: never. Until the timer has started,
+    /// this is the earliest time, and only release 0.3 acts on it.
     #[prost(uint64, tag = "8")]
     pub(crate) expires_at_ms: u64,
+    /// The timer that was in force for the writer. `None` for an amendment, and in a conversation
+    /// that never had a timer.
+    #[prost(message, optional, tag = "9")]
+    pub(crate) timer: Option<TimerSetting>,
+    /// Whether the timer of the message runs. Only the history and the backup pass it on.
+    #[prost(bool, tag = "10")]
+    pub(crate) has_timer_started: bool,
+    /// When the message left its device, by the servers' clock; 0 if the time of writing is close
+    /// to that.
+    #[prost(uint64, tag = "11")]
+    pub(crate) sent_at_ms: u64,
+}
+
+/// The change of a conversation's timer that is in force on a device.
+#[derive(Clone, PartialEq, prost::Message)]
+pub(crate) struct TimerSetting {
+    /// 0: messages stay.
+    #[prost(uint32, tag = "1")]
+    pub(crate) seconds: u32,
+    /// The version of the change.
+    #[prost(uint64, tag = "2")]
+    pub(crate) version: u64,
+    /// The id of the message that has made the change. It decides between equal versions.
+    #[prost(bytes = "vec", tag = "3")]
+    pub(crate) change_id: Vec<u8>,
 }
 
 impl Stamp {
+    /// The life of a disappearing message whose timer has not started.
+    pub(crate) fn unstarted_life_ms(&self) -> Option<u64> {
+        let timer = self.timer.as_ref().filter(|it| it.seconds > 0 && !self.has_timer_started)?;
+        Some(u64::from(timer.seconds) * 1_000)
+    }
+
+    /// Stops the timer, so that the next device gives the message its whole life.
+    pub(crate) fn rewind_timer(&mut self, server_time_ms: u64) {
+        self.has_timer_started = false;
+        if let Some(life_ms) = self.unstarted_life_ms() {
+            self.expires_at_ms = server_time_ms.saturating_add(life_ms);
+        }
+    }
+
     /// The previous message that a device should have. `is_own`: it is a device of the sender.
     pub(crate) fn previous_for(&self, is_own: bool) -> Option<[u8; 16]> {
         self.previous[..].try_into().ok().filter(|_| is_own || !self.is_first_for_key)
@@ -77,6 +117,9 @@ pub(crate) enum Notice {
     /// For the other devices of the same user.
     #[prost(message, tag = "22")]
     Unblocks(Unblocks),
+    /// The other device has written with an outdated timer. This one is in force.
+    #[prost(message, tag = "23")]
+    Timer(TimerSetting),
 }
 
 #[derive(Clone, PartialEq, prost::Message)]

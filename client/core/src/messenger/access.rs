@@ -11,7 +11,7 @@ mod list;
 use prost::Message as _;
 use switchboard_api::{
     device::v1::{key_request::Request, key_response::Response},
-    v1::{GetAccessRequest, GetAccessResponse, change_access_request::Item},
+    v1::{AccessEntry, GetAccessRequest, GetAccessResponse, change_access_request::Item},
     validate::{self, ValidationError},
 };
 
@@ -122,7 +122,23 @@ impl AccessState {
         change: AccessChange,
         user: &[u8],
     ) -> Result<(), ValidationError> {
-        let change = Item { user: user.to_vec().into(), ..change.into() };
+        self.add_item(change.into(), user)
+    }
+
+    /// Like [`Self::add_change`], for whether the messages of `other` wake devices.
+    pub(crate) fn add_mute(
+        &mut self,
+        other: &[u8],
+        is_muted: bool,
+        user: &[u8],
+    ) -> Result<(), ValidationError> {
+        let entry =
+            AccessEntry { user: other.to_vec().into(), muted: Some(is_muted), ..<_>::default() };
+        self.add_item(Item { entries: vec![entry], ..Item::default() }, user)
+    }
+
+    fn add_item(&mut self, change: Item, user: &[u8]) -> Result<(), ValidationError> {
+        let change = Item { user: user.to_vec().into(), ..change };
         validate::access_change(&change)?;
         let (count, max) = (self.stored.unsent.len() + 1, UNSENT_ACCESS_CHANGES_MAX);
         if count > max {
@@ -214,7 +230,8 @@ impl AccessState {
             self.confirm(list, false, io);
             // A reading in flight may return the list from before the change.
             io.abandon_requests(|it| matches!(it, KeyRequestPurpose::ReadAccess(_)));
-        } else {
+        } else if !change.entries.iter().any(|it| it.muted.is_some()) {
+            // A mute is in force on the devices in any case, also if the servers keep no lists.
             io.emit(MessengerEvent::AccessRefused { reason: response.err().unwrap_or_default() });
         }
     }

@@ -185,7 +185,7 @@ impl Contacts {
         io: &mut MessengerIo,
     ) -> Stamp {
         let contact = self.entry(user);
-        let stamp = contact.keys.stamp(message_id, contact.key_prefix(), io.now_ms());
+        let stamp = contact.keys.stamp(message_id, contact.key_prefix(), io.server_time_ms());
         io.put_record(contact.keys.to_record(user));
         stamp
     }

@@ -9,12 +9,13 @@ use switchboard_api::{
 };
 
 use super::{
+    clock::ClockStep,
     local_message::{MessageKey, MessageState, SendAttempt},
     output::{Action, Change, MessengerEvent, MessengerOutput, RowTask, RowWork},
 };
 use crate::{
     encryption::{SignedDeviceList, Stamp, StoredRecord},
-    limits::{CLOCK_STEP_MAX_MS, SIGNAL_CLOCK_SKEW_MAX_MS},
+    limits::SIGNAL_CLOCK_SKEW_MAX_MS,
 };
 
 /// The purpose of a request to the store.
@@ -67,6 +68,9 @@ pub(crate) struct MessengerIo {
     now_ms: u64,
     /// The same time by the clock of the gateway; `None` before the first login.
     server_ms: Option<u64>,
+    /// What the clock has skipped during this connection. It counts as a sleep when the connection
+    /// ends.
+    skipped_ms: u64,
     is_online: bool,
     /// True once all messages that were waiting when the device connected have arrived.
     is_mailbox_drained: bool,
@@ -101,16 +105,21 @@ impl MessengerIo {
         MessageKey { from_user: self.user.clone(), message_id }
     }
 
-    /// Advances the servers' time by the same step, unless the clock of this device has jumped.
+    /// Advances the servers' time by the time that has passed. While the device is connected, a
+    /// jump is more likely a clock that was set, and must not make deliveries look overdue.
     pub(crate) fn set_time(&mut self, now_ms: u64) {
-        let step_ms = now_ms.checked_sub(self.now_ms).filter(|it| *it <= CLOCK_STEP_MAX_MS);
-        self.server_ms = self.server_ms.map(|it| it.saturating_add(step_ms.unwrap_or(0)));
+        let step = ClockStep::new(self.now_ms, now_ms, self.server_ms);
+        if step.is_jump && self.is_online {
+            self.skipped_ms = self.skipped_ms.saturating_add(step.passed_ms);
+        } else {
+            self.server_ms = self.server_ms.map(|it| it.saturating_add(step.passed_ms));
+        }
         self.now_ms = now_ms;
     }
 
     /// Adopts the time that the gateway has named at a login, and reports a wrong clock.
     pub(crate) fn compare_clocks(&mut self, server_ms: u64) {
-        self.server_ms = Some(server_ms);
+        (self.server_ms, self.skipped_ms) = (Some(server_ms), 0);
         let ahead_ms = self.now_ms.wrapping_sub(self.server_time_ms()).cast_signed();
         if ahead_ms != 0 {
             self.emit(MessengerEvent::WrongClock { ahead_ms });
@@ -155,6 +164,8 @@ impl MessengerIo {
 
     pub(crate) fn note_disconnected(&mut self) {
         self.is_online = false;
+        let slept_ms = std::mem::take(&mut self.skipped_ms);
+        self.server_ms = self.server_ms.map(|it| it.saturating_add(slept_ms));
     }
 
     /// Returns the id of the request.

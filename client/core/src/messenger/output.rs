@@ -7,7 +7,7 @@ use switchboard_api::device::v1::key_request;
 use super::local_message::{LocalMessage, MessageKey, MessageState, SendAttempt};
 use crate::{
     content::Annotations,
-    encryption::{Stamp, StoredRecord},
+    encryption::{Stamp, StoredRecord, TimerSetting},
 };
 
 /// The result of a call. First store all changes in one transaction, then carry out the actions in
@@ -370,4 +370,6 @@ pub(crate) enum RowTask {
     FindHeads { asker: DeviceAddress },
     /// Leaves a gap for each of these messages that is not stored.
     AddHeads { sender: DeviceAddress, missing: Vec<LocalMessage> },
+    /// This user has named the timer of the conversation.
+    AdoptTimer { user: Vec<u8>, timer: TimerSetting },
 }

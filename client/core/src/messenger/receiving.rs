@@ -16,9 +16,10 @@ use super::{
     output::{Action, Change, MessengerEvent, RowTask},
     repair::MissingMessages,
 };
+use crate::content::AmendmentKind;
 use crate::encryption::{
-    Content, DeviceIdentity, Extension, FrankingTag, MessageHeader, OpenError, Stamp, encode_proof,
-    is_envelope,
+    Content, DeviceIdentity, Extension, FrankingTag, MessageHeader, OpenError, Stamp, TimerSetting,
+    encode_proof, is_envelope,
 };
 
 /// A message from the mailbox of this device.
@@ -139,6 +140,8 @@ impl ReceivedMessage {
             previous: previous.map(Vec::from).unwrap_or_default(),
             proof: proof.unwrap_or_default(),
             expires_at_ms: stamp.expires_at_ms,
+            timer: stamp.timer,
+            sent_at_ms: stamp.sent_at_ms,
             ..Stamp::default()
         })
     }
@@ -201,17 +204,27 @@ fn to_body(bytes: Vec<u8>) -> MessageBody {
 }
 
 /// Stores the stamp of a decrypted message, and learns from it which key the message was written
-/// for.
+/// for. `stored_at_ms` is when the store got the message.
 pub(crate) fn accept_stamp(
     message: &LocalMessage,
     stamp: Option<Stamp>,
+    stored_at_ms: u64,
     contacts: &mut Contacts,
     io: &mut MessengerIo,
 ) {
     let LocalMessage { key, conversation, .. } = message;
     io.learn_attempt(key, SendAttempt::new(stamp.as_ref(), None));
     // The first text with this key stays, and must not get the proof of another one.
-    let Some(stamp) = stamp.filter(|_| !io.has_emitted_message(key)) else { return };
+    let Some(mut stamp) = stamp.filter(|_| !io.has_emitted_message(key)) else { return };
+    // No time of the sender decides when the message disappears here.
+    let deadline_ms = std::mem::take(&mut stamp.expires_at_ms);
+    if message.amendment().is_some_and(|it| it.kind() != AmendmentKind::Tombstone) {
+        stamp.timer = None;
+    } else if stamp.timer.is_none() && deadline_ms != 0 {
+        let written_at_ms = message.written_at_ms;
+        stamp.timer = Some(TimerSetting::from_deadline(deadline_ms, written_at_ms, stored_at_ms));
+    }
+    stamp.rewind_timer(io.server_time_ms());
     if key.from_user == io.user()
         && contacts.learn_written_for(conversation, &stamp.user_key, false, io)
     {

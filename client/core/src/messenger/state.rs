@@ -8,6 +8,7 @@
 //! | `receiving` | received messages and receipts, showing |
 //! | `repair` | notices, requests and repeats |
 //! | `recovery` | the backup |
+//! | `settings` | timers of messages, and muted conversations |
 //! | `loading` | the state from the database |
 
 mod account;
@@ -16,6 +17,7 @@ mod receiving;
 mod recovery;
 mod repair;
 mod sending;
+mod settings;
 
 use switchboard_api::{
     device::v1::{error::Code, key_response::Response},
@@ -83,7 +85,10 @@ impl MessengerState {
     /// [`WrongClock`](super::MessengerEvent::WrongClock) if the clock of this device differs. Call
     /// it on `Event::Online`, before [`Self::connected`].
     pub fn compare_clocks(&mut self, server_time_ms: u64, now_ms: u64) -> MessengerOutput {
-        self.call(now_ms, |this| this.io.compare_clocks(server_time_ms))
+        self.call(now_ms, |this| {
+            this.io.compare_clocks(server_time_ms);
+            this.expiries.compare_clocks(server_time_ms, &mut this.io);
+        })
     }
 
     /// Marks the device as online, and resumes pending requests and sends. Call it when the device
@@ -307,6 +312,7 @@ impl MessengerState {
 
     pub(crate) fn set_time(&mut self, now_ms: u64) {
         self.io.set_time(now_ms);
+        self.expiries.set_time(now_ms);
     }
 
     /// Runs one call, and returns what its caller has to do.

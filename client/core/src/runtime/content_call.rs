@@ -38,10 +38,8 @@ impl Runtime {
         if store.find(&self.messenger.own_key(message_id)).await?.is_some() {
             return Ok(Ok(()));
         }
-        let life_ms = u64::from(store.settings(to_user).await?.timer_seconds) * 1_000;
-        let expires = life_ms != 0 && body.extras().amendment.is_none();
-        let expires_at_ms = if expires { self.messenger.server_time_ms() + life_ms } else { 0 };
-        match self.messenger.send_expiring(message_id, to_user, body, expires_at_ms, self.now_ms) {
+        let timer = store.timer(to_user).await?.filter(|_| body.extras().amendment.is_none());
+        match self.messenger.send_with_timer(message_id, to_user, body, timer, self.now_ms) {
             Ok(output) => self.store_output(store, output).await.map(Ok),
             Err(error) => Ok(Err(error)),
         }
@@ -187,6 +185,10 @@ impl Runtime {
                     _ => ContentError::NoSuchMessage,
                 }));
             };
+            let is_notice = message.amendment().is_some_and(|it| it.timer_seconds().is_some());
+            if is_notice && kind == AmendmentKind::DeleteForEveryone {
+                return Ok(Err(ContentError::TimerNotice));
+            }
             if annotations.is_deleted && kind != AmendmentKind::DeleteForMe {
                 return Ok(Err(ContentError::NoSuchMessage));
             }

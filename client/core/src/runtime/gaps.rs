@@ -58,6 +58,7 @@ impl Runtime {
             None => matches!(message.state, MessageState::Missing | MessageState::Unsupported),
         };
         let placement = if follows_gap { Placement::AfterGap } else { Placement::End };
+        let timer = stamp.as_ref().and_then(|it| it.timer.clone());
         let Some(row) = store.add_stamped(message, stamp, placement).await? else {
             let stored = store.find(&key).await?;
             if is_missing && stored.is_none_or(|it| it.state != MessageState::Missing) {
@@ -75,6 +76,12 @@ impl Runtime {
         }
         if let Some(previous) = previous {
             self.open_gap(store, previous, conversation, Placement::Before(row.id), gaps).await?;
+        }
+        if let Some(message) = &row.visible
+            && !is_written_here
+            && message.amendment().is_none()
+        {
+            self.compare_settings(store, message, timer).await?;
         }
         Ok(row.visible)
     }
@@ -180,6 +187,10 @@ impl Runtime {
                     actions.retain(|action| *action != Action::Acknowledge { seq });
                     self.effects.unreadable.push(UnreadableMessage { seq, key, from_device });
                 }
+            }
+            RowTask::AdoptTimer { user, timer } => {
+                let known = store.timer(&user).await?;
+                store.adopt_timer(&user, &timer, &user, known.as_ref()).await?;
             }
             RowTask::Withdraw { key, stamp } => self.withdraw(store, key, stamp, gaps).await?,
             RowTask::MergeAttempt { key, attempt } => {

@@ -60,7 +60,7 @@ impl Runtime {
             Event::Online { server_time_ms, epoch, .. } => {
                 let output = messenger.compare_clocks(server_time_ms, now_ms);
                 self.store_output(store, output).await?;
-                self.is_draining = false;
+                (self.is_draining, self.settings_repairs) = (false, <_>::default());
                 self.messenger.logged_in(login, epoch, now_ms)
             }
             Event::Offline { .. } => {

@@ -1,5 +1,7 @@
 //! What follows from the rows that a transaction has written: events, expiries and the backup.
 
+use std::collections::BTreeMap;
+
 use super::{Runtime, RuntimeEvent};
 use crate::{
     messenger::{MessageKey, MessengerEvent, PartRows},
@@ -20,10 +22,21 @@ impl Runtime {
             if changes.is_empty() {
                 break;
             }
+            let mut timers = BTreeMap::new();
             for change in changes {
                 match change {
                     RowChange::Written(id) => self.messenger.note_written_row(id),
-                    RowChange::Expires(key, at_ms) => self.messenger.add_expiry(key, at_ms),
+                    RowChange::Timer { conversation, is_changed } => {
+                        *timers.entry(conversation).or_insert(false) |= is_changed;
+                    }
+                    RowChange::TimerStarts(key) => {
+                        let now_ms = self.messenger.server_time_ms();
+                        if let Some(life_ms) = store.start_timer(&key, now_ms).await? {
+                            self.messenger.start_timer(key, life_ms);
+                        }
+                    }
+                    RowChange::Expires(key, at_ms) => self.messenger.resume_timer(key, at_ms),
+                    RowChange::Mute(user) => self.share_mute(store, &user).await?,
                     RowChange::Unsent(tombstone) => self.messenger.replace_unsent(&tombstone),
                     RowChange::FileDeleted(file) => self.messenger.delete_file(&file),
                     RowChange::RecoveryKey(it) => {
@@ -35,8 +48,16 @@ impl Runtime {
                     RowChange::Forbidden(from_user) => {
                         self.report(MessengerEvent::Forged { from_user })
                     }
-                    RowChange::Amended(conversation, key) => amended.push((conversation, key)),
+                    RowChange::Amended(conversation, key) => {
+                        let change = (conversation, key);
+                        if amended.last() != Some(&change) {
+                            amended.push(change);
+                        }
+                    }
                 }
+            }
+            for (conversation, is_changed) in timers {
+                self.announce_timer(store, &conversation, is_changed).await?;
             }
         }
         let mut events = Vec::new();

@@ -24,7 +24,17 @@ pub(crate) enum RowChange {
     /// The application sees a message of this conversation differently, or no longer.
     Amended(Vec<u8>, MessageKey),
     Settings(Vec<u8>),
+    /// The last notice of the timer in a conversation may name another one than that in force.
+    Timer {
+        conversation: Vec<u8>,
+        is_changed: bool,
+    },
+    /// A disappearing message was sent or shown.
+    TimerStarts(MessageKey),
+    /// A message has come with a running timer, which ends at this time of the servers.
     Expires(MessageKey, u64),
+    /// This device, or another one of its user, has changed whether a conversation is muted.
+    Mute(Vec<u8>),
     /// A waiting message has become this tombstone.
     Unsent(LocalMessage),
     /// No device shows this file of this user any more.
@@ -105,7 +115,7 @@ impl<R: Rows> Store<'_, R> {
             self.rows.purge_message(note_id).await;
             self.put(note_id, &note).await?;
         }
-        if let Some(at_ms) = new.expires_at_ms() {
+        if let Some(at_ms) = new.expires_at_ms().filter(|_| new.unstarted_life_ms().is_none()) {
             self.record(RowChange::Expires(key.clone(), at_ms));
         }
         if new.expires_at_ms().is_some() || !new.amendments.0.is_empty() {
@@ -161,6 +171,9 @@ impl<R: Rows> Store<'_, R> {
             Scope::Conversation => {
                 (target, ids) = (settings_key(), vec![0; 16]);
                 self.record(RowChange::Settings(conversation.clone()));
+                if kind == AmendmentKind::Mute {
+                    self.record(RowChange::Mute(conversation.clone()));
+                }
             }
             Scope::AnyMessage | Scope::OwnMessage if kind == AmendmentKind::Edit => {
                 let text = message.body.text().unwrap_or_default();
@@ -175,10 +188,10 @@ impl<R: Rows> Store<'_, R> {
         Ok(())
     }
 
-    /// Removes a message whose time has come.
+    /// Removes a message whose time has come. Its file stays at the servers, because the timer on
+    /// another device may end later.
     pub(crate) async fn expire(&self, key: &MessageKey) -> Result<(), R::Error> {
         let Some((_, stored)) = self.find_stored(key).await? else { return Ok(()) };
-        self.release_file(&stored.message);
         self.amend(
             &stored.message.conversation,
             key,
@@ -187,7 +200,7 @@ impl<R: Rows> Store<'_, R> {
         .await
     }
 
-    async fn amend(
+    pub(super) async fn amend(
         &self,
         conversation: &[u8],
         target: &MessageKey,
@@ -205,7 +218,8 @@ impl<R: Rows> Store<'_, R> {
                 (self.free_id(Placement::End).await?, note)
             }
         };
-        let was_hidden = stored.is_hidden();
+        let (was_hidden, is_timer) = (stored.is_hidden(), amendment.kind() == AmendmentKind::Timer);
+        let old_seconds = stored.amendments.settings().timer_seconds;
         for loser in stored.amendments.merge(amendment) {
             if loser.kind() == AmendmentKind::Edit
                 && let Some(&message_id) = loser.ids.first_chunk()
@@ -216,6 +230,10 @@ impl<R: Rows> Store<'_, R> {
                 self.rows.purge_message(edit_id).await;
                 self.put(edit_id, &edit).await?;
             }
+        }
+        if is_timer {
+            let is_changed = stored.amendments.settings().timer_seconds != old_seconds;
+            self.record(RowChange::Timer { conversation: conversation.to_vec(), is_changed });
         }
         if stored.amendments.is_deleted() {
             self.erase_text(&mut stored);

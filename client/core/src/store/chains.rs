@@ -42,8 +42,16 @@ impl<R: Rows> Store<'_, R> {
         }))
     }
 
-    pub(crate) async fn set_stamp(&self, key: &MessageKey, stamp: Stamp) -> Result<(), R::Error> {
+    /// The timer of the message stays as it is.
+    pub(crate) async fn set_stamp(
+        &self,
+        key: &MessageKey,
+        mut stamp: Stamp,
+    ) -> Result<(), R::Error> {
         let Some((id, mut stored)) = self.find_stored(key).await? else { return Ok(()) };
+        let old = stored.stamp.take().unwrap_or_default();
+        (stamp.timer, stamp.has_timer_started) = (old.timer, old.has_timer_started);
+        stamp.expires_at_ms = old.expires_at_ms;
         stored.stamp = Some(stamp);
         self.put(id, &stored).await
     }

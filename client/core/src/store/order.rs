@@ -48,6 +48,9 @@ impl<R: Rows> Store<'_, R> {
             self.record(RowChange::Written(place.id));
             self.rows.put_message(MessageRow { id: place.id, ..(*row).clone() }).await?;
         }
+        if !moves.is_empty() {
+            self.record(RowChange::Timer { conversation: user.to_vec(), is_changed: false });
+        }
         Ok(!moves.is_empty())
     }
 

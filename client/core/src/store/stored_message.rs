@@ -6,7 +6,7 @@
 use prost::Message as _;
 
 use crate::{
-    content::{Amendment, AmendmentKind, Amendments, Annotations, DELETED_TEXT},
+    content::{Amendment, AmendmentKind, Amendments, Annotations, DELETED_TEXT, describe_timer},
     encryption::Stamp,
     messenger::{LocalMessage, MessageBody, MessageState},
 };
@@ -103,6 +103,11 @@ impl StoredMessage {
         if !self.has_text() || self.is_hidden() {
             return None;
         }
+        if let Some(seconds) = self.message.amendment().and_then(|it| it.timer_seconds()) {
+            // The sender can neither reword nor delete a change of the timer.
+            self.message.body = self.message.body.with_text(&describe_timer(seconds));
+            self.amendments.0.retain(|it| it.kind() == AmendmentKind::Reaction);
+        }
         if self.amendments.is_deleted() {
             self.message.body = MessageBody::Text(DELETED_TEXT.to_owned());
         } else if let Some(edit) = self.amendments.get(AmendmentKind::Edit) {
@@ -114,6 +119,11 @@ impl StoredMessage {
 
     pub(super) fn expires_at_ms(&self) -> Option<u64> {
         self.stamp.as_ref().map(|it| it.expires_at_ms).filter(|at_ms| *at_ms != 0)
+    }
+
+    /// See [`Stamp::unstarted_life_ms`].
+    pub(super) fn unstarted_life_ms(&self) -> Option<u64> {
+        self.stamp.as_ref().filter(|_| self.note.is_none())?.unstarted_life_ms()
     }
 
     /// An amendment that has failed is visible, so that its sender can retry it.

@@ -72,7 +72,8 @@ impl Messenger {
         self.call_content(ContentCall::DeleteConversation(check_user(user)?)).await.map(drop)
     }
 
-    /// Lets new messages of both users disappear this long after they were written; 0: never.
+    /// Lets new messages of both users disappear this long after they were sent or shown; 0:
+    /// never.
     pub async fn set_timer(
         &self,
         user: impl Into<Vec<u8>>,

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use super::{AccessTable, ByUser};
 use crate::{AccessChange, AccessMark, AccessPolicy, CommandStatus, limits::BUDGETS};
 
-const MARKS: [AccessMark; 3] = [AccessMark::Blocked, AccessMark::Allowed, AccessMark::Forbidden];
+const MARKS: [AccessMark; 4] =
+    [AccessMark::Blocked, AccessMark::Allowed, AccessMark::Forbidden, AccessMark::Muted];
 
 /// The marks of one user in an access list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -153,10 +154,14 @@ impl AccessTable {
         }
     }
 
+    pub(crate) fn is_muted(&self, user: &[u8], sender: &[u8]) -> bool {
+        self.list(user).is_some_and(|list| list.marks(sender).has(AccessMark::Muted))
+    }
+
     pub(crate) fn status(&self, user: &[u8], now_ms: u64) -> AccessStatus {
         let no_list = AccessList::default();
         let list = self.list(user).unwrap_or(&no_list);
-        let [blocked, _, forbidden] = list.counts;
+        let [blocked, _, forbidden, _] = list.counts;
         AccessStatus {
             version: list.version,
             policy: list.policy,

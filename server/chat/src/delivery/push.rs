@@ -41,6 +41,7 @@ pub(crate) fn make_pushes<'a>(
             body: item.body.clone(),
             prev_seq,
             franking_tag: result.franking_tag.clone(),
+            is_muted: result.is_muted,
         };
         let gateway =
             TargetGateway { gateway_id: session.gateway_id, incarnation: session.incarnation };

@@ -8,11 +8,9 @@
 use std::collections::{HashMap, VecDeque};
 
 use switchboard_api::{
-    own_copy,
-    silent_message::is_silent,
+    silent_message::wakes_device,
     v1::{
         DeliverRequest, DeliverResponse, DeviceRef, ItemStatus, RelayedItem, deliver_request::Push,
-        message::Kind,
     },
 };
 use switchboard_transport::RequestQueue;
@@ -138,14 +136,11 @@ impl RequestQueue for PushQueue {
     }
 }
 
-/// Returns the device that must be woken up if this push is not delivered. `None` for a receipt, a
-/// silent message or a copy of the user's own message.
+/// Returns the device that must be woken up if this push is not delivered. `None` if the message wakes
+/// no device.
 pub(super) fn device_to_wake_up(push: &Push) -> Option<DeviceRef> {
     let (device, message) = (push.device.as_ref()?, push.message.as_ref()?);
-    let from_user = message.from.as_ref().map_or(&[][..], |from| &from.user);
-    let is_own_copy = own_copy::original(&message.message_id).is_some() && from_user == device.user;
-    let is_exempt = is_own_copy || is_silent(&message.message_id, from_user, &device.user);
-    (message.kind() == Kind::Content && !is_exempt).then(|| device.clone())
+    wakes_device(message, &device.user).then(|| device.clone())
 }
 
 fn body_bytes(push: &Push) -> usize {
@@ -155,7 +150,7 @@ fn body_bytes(push: &Push) -> usize {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use switchboard_api::v1::Message;
+    use switchboard_api::v1::{Message, message::Kind};
 
     use super::*;
 

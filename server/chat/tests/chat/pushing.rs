@@ -7,8 +7,8 @@ use axum::http::StatusCode;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bytes::Bytes;
 use switchboard_api::v1::{
-    ItemStatus, Read, RouteRequest, claim_request, register_request::Kind, release_request,
-    stat_request,
+    AccessEntry, ItemStatus, Read, RouteRequest, change_access_request, claim_request,
+    register_request::Kind, release_request, stat_request,
 };
 use switchboard_chat::{ApnsConfig, ChatConfig, EventsConfig, PushConfig};
 use switchboard_device::{
@@ -322,6 +322,36 @@ async fn a_message_that_a_lost_connection_did_not_deliver_wakes_the_device_up() 
     gateway.shutdown().await;
     cluster.shut_down().await;
     assert!(receiver.is_quiet(), "a device was woken up after it had removed its push token");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_muted_sender_wakes_no_device_that_is_away_or_loses_its_connection() {
+    let mut receiver = WebhookReceiver::start().await;
+    let cluster = ClusterWithWebhook::start(receiver.url()).await;
+    cluster.register_offline_users(&["bob", "carol"]).await;
+    let mute = change_access_request::Item {
+        user: "bob".into(),
+        entries: vec![AccessEntry { user: "alice".into(), muted: Some(true), ..<_>::default() }],
+        is_from_device: true,
+        ..<_>::default()
+    };
+    assert_eq!(cluster.client.change_access(vec![mute]).await.unwrap()[0].status(), ItemStatus::Ok);
+    let mut route = RouteClient::open(cluster.chat_address()).await.unwrap();
+    send_messages(&mut route, "bob", 1..2).await;
+    send_messages(&mut route, "carol", 2..3).await;
+    let woken = receiver.next().await.json()["wake_ups"].clone();
+    assert_eq!((woken.as_array().unwrap().len(), &woken[0]["user"]), (1, &"carol".into()));
+
+    let (gateway, tcp) = cluster.start_gateway().await;
+    let mut bob = DeviceWithToken::start("bob", tcp);
+    bob.next_message().await;
+    send_messages(&mut route, "bob", 3..4).await;
+    bob.next_message().await;
+    bob.device.go_offline(Offline::Drop).await;
+    gateway.shutdown().await;
+    // A shutdown sends all wake-ups that are scheduled.
+    cluster.shut_down().await;
+    assert!(receiver.is_quiet());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

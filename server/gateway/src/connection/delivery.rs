@@ -167,7 +167,8 @@ impl Delivery {
     pub(crate) fn has_missed_messages(&self, user: &[u8]) -> bool {
         let is_missed = |message: &DeliveredMessage| {
             let is_new = message.seq > self.epoch;
-            let is_exempt = message.is_own_copy(user)
+            let is_exempt = message.is_muted
+                || message.is_own_copy(user)
                 || is_silent(&message.message_id, &message.from.user, user);
             is_new && message.kind == Kind::Content && !is_exempt
         };

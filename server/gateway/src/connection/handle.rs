@@ -13,7 +13,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use switchboard_api::{
     device::v1::{Receipt, Signal},
-    v1::{ConnectionRef, DeviceRef, Message, message::Kind, release_request},
+    silent_message::wakes_device,
+    v1::{ConnectionRef, DeviceRef, Message, release_request},
 };
 use tokio::sync::{Notify, futures::Notified};
 
@@ -266,13 +267,13 @@ impl ConnectionHandle {
         true
     }
 
-    /// Refuses all further pushes. Returns true if the connection's task has not yet handled a
-    /// pushed message or a new mailbox tail.
+    /// Refuses all further pushes. Returns true if the connection's task has not yet handled a new
+    /// mailbox tail, or a pushed message that wakes the device.
     pub(crate) fn close(&self) -> bool {
         let closed = PendingEvents { is_closed: true, ..PendingEvents::default() };
         let Some(pending) = self.pending.lock().replace(Box::new(closed)) else { return false };
         let is_message = |event: &ConnectionEvent| match event {
-            ConnectionEvent::Push { message, .. } => message.kind() == Kind::Content,
+            ConnectionEvent::Push { message, .. } => wakes_device(message, &self.device_ref().user),
             _ => false,
         };
         pending.tail != 0 || pending.events.iter().any(is_message)
@@ -315,6 +316,8 @@ impl ConnectionHandle {
 
 #[cfg(test)]
 mod tests {
+    use switchboard_api::v1::message::Kind;
+
     use super::*;
 
     fn handle(device: &DeviceRef) -> ConnectionHandle {
@@ -393,7 +396,8 @@ mod tests {
         let device = DeviceRef::default();
         assert!(!handle(&device).close());
         let receipt = Message { kind: Kind::Receipt.into(), ..message(1) };
-        for (pushed, has_missed) in [(message(1), true), (receipt, false)] {
+        let muted = Message { is_muted: true, ..message(1) };
+        for (pushed, has_missed) in [(message(1), true), (receipt, false), (muted, false)] {
             let handle = handle(&device);
             assert_eq!(handle.push(5, pushed, None), PushOutcome::Queued);
             assert_eq!(handle.close(), has_missed);

@@ -14,7 +14,7 @@ use switchboard_api::{
 };
 use switchboard_engine::{
     AccessChange, AccessCommand, AccessMark, AccessPolicy, AccessStatus, BudgetCharge, Command,
-    SenderAccess, Shard, limits as engine_limits,
+    FORMAT_MUTES, SenderAccess, Shard, limits as engine_limits,
 };
 use tonic::Status;
 
@@ -52,8 +52,10 @@ impl AccessLists {
         request: v1::ChangeAccessRequest,
     ) -> Result<v1::ChangeAccessResponse, Status> {
         let users: Vec<_> = request.items.iter().map(|item| item.user.clone()).collect();
+        let keeps_mutes = self.replicas.active_format() >= FORMAT_MUTES;
+        let build = |item| build_change(item, keeps_mutes);
         let statuses =
-            propose_items(&self.replicas, request.items, build_change, |it| status_of(&it)).await?;
+            propose_items(&self.replicas, request.items, build, |it| status_of(&it)).await?;
         let changed = users.iter().zip(&statuses).filter(|(_, status)| **status == ItemStatus::Ok);
         let changed: Vec<_> = changed.map(|(user, _)| user.clone()).collect();
         let unreached = self.notices.notify_access_changed(changed).await;
@@ -87,6 +89,7 @@ impl AccessLists {
             blocked: Some(marks.has(AccessMark::Blocked)),
             allowed: Some(marks.has(AccessMark::Allowed)),
             forbidden: Some(marks.has(AccessMark::Forbidden)),
+            muted: Some(marks.has(AccessMark::Muted)),
         });
         Ok(v1::GetAccessResponse {
             entries: entries.take(ACCESS_PAGE_ENTRIES_MAX).collect(),
@@ -141,7 +144,10 @@ impl AccessLists {
     }
 }
 
-fn build_change(item: change_access_request::Item) -> Result<Command, ItemStatus> {
+fn build_change(
+    item: change_access_request::Item,
+    keeps_mutes: bool,
+) -> Result<Command, ItemStatus> {
     validate::access_change(&item).map_err(|fault| fault.status())?;
     let mut change = AccessChange::default();
     for entry in &item.entries {
@@ -149,6 +155,7 @@ fn build_change(item: change_access_request::Item) -> Result<Command, ItemStatus
             (AccessMark::Blocked, entry.blocked),
             (AccessMark::Allowed, entry.allowed),
             (AccessMark::Forbidden, entry.forbidden),
+            (AccessMark::Muted, entry.muted.filter(|_| keeps_mutes && item.is_from_device)),
         ];
         let with_user = |(mark, is_set): (_, Option<_>)| Some((entry.user.clone(), mark, is_set?));
         change.marks.extend(marks.into_iter().filter_map(with_user));

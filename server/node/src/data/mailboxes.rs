@@ -96,7 +96,8 @@ impl Mailboxes {
         let messages = page.messages.into_iter().map(|stored| {
             let franked = FrankedMessage::new(&stored.from.user, &user, &stored.body);
             let tag = franked.map(|it| it.tag(group.shard(), stored.enqueued_at_ms));
-            convert::message(stored, tag.unwrap_or_default())
+            let is_muted = group.shard().is_muted(&user, &stored.from.user);
+            convert::message(stored, tag.unwrap_or_default(), is_muted)
         });
         Ok(v1::FetchResponse { messages: messages.collect(), more: page.more, tail: page.tail })
     }

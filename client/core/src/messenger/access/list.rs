@@ -47,7 +47,7 @@ impl From<AccessChange> for Item {
                 return Self { policy: Some(policy.into()), ..Self::default() };
             }
         };
-        let entry = AccessEntry { user: user.into(), blocked, allowed, forbidden: None };
+        let entry = AccessEntry { user: user.into(), blocked, allowed, ..AccessEntry::default() };
         Self { entries: vec![entry], ..Self::default() }
     }
 }
@@ -66,6 +66,8 @@ pub struct AccessList {
     pub policy: AccessPolicy,
     /// Whether the server has yet to answer a change of this device.
     pub has_unsent_changes: bool,
+    /// The messages of these users wake no device. It follows the settings of the conversations.
+    pub(crate) muted: Vec<Vec<u8>>,
 }
 
 impl AccessList {
@@ -85,6 +87,7 @@ impl AccessList {
                 v1::AccessPolicy::AllowedOnly => AccessPolicy::AllowedOnly,
             },
             has_unsent_changes: !unsent.is_empty(),
+            muted: users(AccessEntry::muted),
         }
     }
 
@@ -103,6 +106,7 @@ pub(super) fn apply_change(list: &mut GetAccessResponse, change: &Item) {
                 let old = &mut list.entries[at];
                 (old.blocked, old.allowed) =
                     (new.blocked.or(old.blocked), new.allowed.or(old.allowed));
+                old.muted = new.muted.or(old.muted);
             }
             Err(at) => list.entries.insert(at, new.clone()),
         }

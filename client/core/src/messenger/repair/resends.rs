@@ -59,6 +59,14 @@ fn record_name(request_id: [u8; 16]) -> String {
     format!("{RECORD_PREFIX}{}", uuid::Uuid::from_bytes(request_id))
 }
 
+/// Whether a repeat of a message gives its recipient something new to read.
+fn has_news(message: &LocalMessage) -> bool {
+    let id = message.key.message_id;
+    silent_message::mark(id) != id
+        && message.amendment().is_none()
+        && message.state != MessageState::Read
+}
+
 /// See the module documentation.
 #[derive(Debug, Default)]
 pub(crate) struct ResendRequests {
@@ -209,15 +217,33 @@ impl ResendRequests {
             let notice = Notice::Withdrawal(Withdrawal { message_id: message_id.to_vec(), reason });
             return outbox.queue_request(for_user, for_device, Vec::new(), Some(notice), stamp, io);
         }
-        undelivered.record_repeat(for_user, message_id, request_id, io);
+        let for_user = for_user.clone();
+        let request_id = match has_news(message) {
+            true => request_id,
+            false => self.silence(request_id, io),
+        };
+        undelivered.record_repeat(&for_user, message_id, request_id, io);
         outbox.queue(
-            for_user,
+            &for_user,
             request_id,
             content,
             Some(for_device),
             Extension { stamp, notice: None },
             io,
         );
+    }
+
+    /// Gives a request the id of a message that wakes no device, and returns that id.
+    fn silence(&mut self, request_id: [u8; 16], io: &mut MessengerIo) -> [u8; 16] {
+        let silent_id = silent_message::mark(request_id);
+        if silent_id != request_id
+            && let Some(request) = self.requests.remove(&request_id)
+        {
+            io.delete_record(record_name(request_id));
+            io.put_record(request.to_record(silent_id));
+            self.requests.insert(silent_id, request);
+        }
+        silent_id
     }
 
     /// Deletes the requests of a device that a withdrawal has answered.

@@ -12,12 +12,13 @@ mod pass;
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
+use switchboard_api::silent_message;
 use thiserror::Error;
 
 pub(crate) use self::pass::SendPass;
 use super::undelivered::UndeliveredMessages;
 use crate::{
-    content::Extras,
+    content::{AmendmentKind, Extras},
     encryption::{Content, ContentKind, Extension, Notice, Stamp},
     limits::{MESSAGE_BYTES_MAX, WAITING_REPAIRS_MAX},
     messenger::{
@@ -69,6 +70,14 @@ impl UnsentMessage {
         Some(Extras::unpack(data).transient_until_ms).filter(|until_ms| *until_ms != 0)
     }
 
+    /// The id under which the gateway gets the message; see [`content_to_send`].
+    fn sending_id(&self) -> [u8; 16] {
+        match self.to_device.is_none() && self.content.repeats.is_some() {
+            true => silent_message::mark(self.message_id),
+            false => self.message_id,
+        }
+    }
+
     fn is_readable_by(&self, recipient: &Contact) -> bool {
         match &self.extension.stamp {
             Some(stamp) => recipient.may_read(&stamp.user_key),
@@ -80,6 +89,15 @@ impl UnsentMessage {
     pub(crate) fn has_lost_copy(&self) -> bool {
         self.is_postponed && self.to_device.is_none() && self.transient_until_ms().is_none()
     }
+}
+
+/// The tombstone of a deleted text has nothing to read, but the id of the text would wake devices.
+/// So it is sent as a repeat of the text, under a silent id.
+fn content_to_send(message: &LocalMessage) -> Option<Content> {
+    let id = message.key.message_id;
+    let is_tombstone = message.amendment().is_some_and(|it| it.kind() == AmendmentKind::Tombstone);
+    let repeats = (is_tombstone && silent_message::mark(id) != id).then_some(id);
+    Some(Content { repeats, ..message.content()? })
 }
 
 /// A message that has left the outbox without being sent. The part that queued it has to learn
@@ -203,7 +221,7 @@ impl Outbox {
         undelivered: &UndeliveredMessages,
         io: &MessengerIo,
     ) {
-        if let Some(content) = message.content() {
+        if let Some(content) = content_to_send(message) {
             let (to_user, id) = (&message.conversation, message.key.message_id);
             let extension = Extension { stamp: undelivered.stamp(to_user, id), notice: None };
             self.queue(to_user, id, content, None, extension, io);
@@ -212,7 +230,7 @@ impl Outbox {
 
     /// Queues a message to another device of this user. The message is not in the database.
     pub(crate) fn queue_to_own_device(&mut self, device: u16, kind: ContentKind, io: &MessengerIo) {
-        let message_id = *uuid::Uuid::new_v4().as_bytes();
+        let message_id = silent_message::mark(uuid::Uuid::new_v4().into_bytes());
         let content = Content::new(io.user(), io.now_ms(), kind);
         self.queue(io.user(), message_id, content, Some(device), Extension::default(), io);
     }
@@ -229,7 +247,7 @@ impl Outbox {
         io: &MessengerIo,
     ) {
         let content = Content::new(user, io.now_ms(), ContentKind::Resend { message_ids });
-        let id = switchboard_api::silent_message::id(uuid::Uuid::new_v4().into_bytes());
+        let id = silent_message::mark(uuid::Uuid::new_v4().into_bytes());
         self.queue(user, id, content, Some(device), Extension { stamp, notice }, io);
     }
 
@@ -270,7 +288,7 @@ impl Outbox {
         if let Some(queue) = self.queues.get_mut(&tombstone.conversation)
             && let Some(unsent) =
                 queue.waiting.iter_mut().find(|it| it.message_id == tombstone.key.message_id)
-            && let Some(content) = tombstone.content()
+            && let Some(content) = content_to_send(tombstone)
         {
             unsent.content = content;
         }
@@ -303,7 +321,7 @@ impl Outbox {
         message_id: [u8; 16],
     ) -> Option<(Vec<u8>, UnsentMessage)> {
         self.queues.iter_mut().find_map(|(user, queue)| {
-            let position = queue.in_flight.iter().position(|it| it.message_id == message_id)?;
+            let position = queue.in_flight.iter().position(|it| it.sending_id() == message_id)?;
             Some((user.clone(), queue.in_flight.remove(position)?))
         })
     }
@@ -328,7 +346,8 @@ impl Outbox {
     pub(crate) fn postpone(&mut self, ids: &[[u8; 16]], io: &MessengerIo) {
         for (user, queue) in &mut self.queues {
             for message in &mut queue.in_flight {
-                if !message.is_postponed && user != io.user() && ids.contains(&message.message_id) {
+                if !message.is_postponed && user != io.user() && ids.contains(&message.sending_id())
+                {
                     message.is_postponed = true;
                     self.abandoned_copies += 1;
                 }
@@ -411,7 +430,7 @@ impl Outbox {
         let mut unsent = queue.in_flight.iter().chain(waiting);
         !contact.has_no_usable_list()
             && !account.is_only_device(contacts)
-            && unsent.any(|it| it.message_id == message_id)
+            && unsent.any(|it| it.sending_id() == message_id)
     }
 
     /// Whether any message waits for the store. Messages to users who have no keys or are

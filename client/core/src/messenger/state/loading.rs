@@ -170,7 +170,9 @@ impl MessengerState {
         std::mem::swap(&mut loaded.io, &mut self.io);
         std::mem::swap(&mut loaded.access, &mut self.access);
         std::mem::swap(&mut loaded.signals, &mut self.signals);
+        std::mem::swap(&mut loaded.expiries, &mut self.expiries);
         loaded.io.roll_back();
+        loaded.expiries.refresh(std::mem::take(&mut self.expiries));
         loaded.access.refresh(std::mem::take(&mut self.access));
         loaded.signals.refresh(&self.signals);
         loaded.signals.report_again();
@@ -209,7 +211,7 @@ impl MessengerState {
         self.catch_up.refresh(loaded.catch_up);
         self.missing.load(unfinished, requests);
         self.resends.refresh(loaded.resends);
-        self.expiries = loaded.expiries;
+        self.expiries.refresh(loaded.expiries);
         self.setups.refresh(loaded.setups);
         self.backup.refresh(loaded.backup);
         Ok(())

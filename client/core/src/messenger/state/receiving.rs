@@ -206,9 +206,12 @@ impl MessengerState {
 
     fn accept_decrypted(&mut self, message: ReceivedMessage, decrypted: DecryptedMessage) {
         let DecryptedMessage { content, extension, sender, is_sender_verified } = decrypted;
+        let sent_at_ms = extension.stamp.as_ref().map(|it| it.sent_at_ms).filter(|it| *it != 0);
         if let Some(message_id) = content.repeats
             && let key = (MessageKey { from_user: message.from_user.clone(), message_id })
-            && self.access.is_before_unblock(&key.from_user, content.written_at_ms)
+            && self
+                .access
+                .is_before_unblock(&key.from_user, sent_at_ms.unwrap_or(content.written_at_ms))
             && !self.missing.has_arrived_unreadable(&key)
         {
             message.acknowledge_unreadable(&mut self.io);
@@ -263,6 +266,7 @@ impl MessengerState {
     ) {
         let Self { io, contacts, account, missing, .. } = self;
         message.acknowledge(io);
+        let stored_at_ms = message.stored_at_ms;
         let Content { to_user, written_at_ms, repeats, kind } = content;
         let (user, device) = (&message.from_user, message.from_device);
         let is_own = user == io.user();
@@ -306,7 +310,7 @@ impl MessengerState {
         if repeats.is_some() {
             io.note_late(&message.key);
         }
-        accept_stamp(&message, extension.stamp, contacts, io);
+        accept_stamp(&message, extension.stamp, stored_at_ms, contacts, io);
         store_message(message, missing, contacts, io);
     }
 
@@ -392,17 +396,5 @@ impl MessengerState {
     #[must_use]
     pub fn is_present(&self, user: &[u8]) -> bool {
         self.signals.is_present(user)
-    }
-
-    pub(crate) fn add_expiry(&mut self, key: MessageKey, at_ms: u64) {
-        self.expiries.add(key, at_ms, &mut self.io);
-    }
-
-    pub(crate) fn next_expiry_at_ms(&self) -> Option<u64> {
-        self.expiries.next_at_ms(&self.io)
-    }
-
-    pub(crate) fn take_expired(&mut self) -> Vec<MessageKey> {
-        self.expiries.take_due(&mut self.io)
     }
 }

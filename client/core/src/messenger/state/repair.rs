@@ -65,7 +65,16 @@ impl MessengerState {
                 self.send_all_waiting();
             }
             Some(Notice::Unblocks(unblocks)) if is_own => access.accept_unblocks(unblocks, io),
-            Some(Notice::AskHeads(_) | Notice::SessionLost(_) | Notice::Unblocks(_)) | None => {}
+            Some(Notice::Timer(timer)) if !is_own => {
+                io.add_row_task(RowTask::AdoptTimer { user: asker.0, timer });
+            }
+            Some(
+                Notice::AskHeads(_)
+                | Notice::SessionLost(_)
+                | Notice::Unblocks(_)
+                | Notice::Timer(_),
+            )
+            | None => {}
         }
     }
 

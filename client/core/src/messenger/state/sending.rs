@@ -5,7 +5,7 @@ use switchboard_api::{device::v1::error::Code, v1, validate::ValidationError};
 use super::MessengerState;
 use crate::{
     content::{Attachment, ContentError, Extras},
-    encryption::{Content, ContentKind, Notice, Stamp},
+    encryption::{Content, ContentKind, Notice, Stamp, TimerSetting},
     limits::MESSAGE_BYTES_MAX,
     messenger::{
         local_message::{LocalMessage, MessageBody, MessageState, StampedMessage},
@@ -29,15 +29,15 @@ impl MessengerState {
         body: MessageBody,
         now_ms: u64,
     ) -> Result<MessengerOutput, WriteError> {
-        self.send_expiring(message_id, to_user, body, 0, now_ms)
+        self.send_with_timer(message_id, to_user, body, None, now_ms)
     }
 
-    pub(crate) fn send_expiring(
+    pub(crate) fn send_with_timer(
         &mut self,
         message_id: [u8; 16],
         to_user: &[u8],
         body: MessageBody,
-        expires_at_ms: u64,
+        timer: Option<TimerSetting>,
         now_ms: u64,
     ) -> Result<MessengerOutput, WriteError> {
         let length = body.as_bytes().len();
@@ -60,8 +60,8 @@ impl MessengerState {
                 outbox.drop_expired(to_user, io);
                 outbox.queue_stored(&message, undelivered, io);
             } else {
-                let stamp =
-                    Stamp { expires_at_ms, ..contacts.extend_chain(to_user, message_id, io) };
+                let mut stamp = Stamp { timer, ..contacts.extend_chain(to_user, message_id, io) };
+                stamp.rewind_timer(io.server_time_ms());
                 undelivered.keep(to_user, message_id, stamp, io);
                 outbox.queue_stored(&message, undelivered, io);
                 contacts.remember_recipient(&message, io);
@@ -168,6 +168,7 @@ impl MessengerState {
     pub fn accepted(&mut self, message_id: [u8; 16], now_ms: u64) -> MessengerOutput {
         self.call(now_ms, |this| {
             let Some((user, message)) = this.outbox.take_in_flight(message_id) else { return };
+            let message_id = message.message_id;
             let Self { io, contacts, account, outbox, undelivered, resends, .. } = this;
             if message.to_device.is_none() {
                 undelivered.confirm_sent(&user, message_id, io);
@@ -207,6 +208,7 @@ impl MessengerState {
     ) -> MessengerOutput {
         self.call(now_ms, |this| {
             let Some((user, message)) = this.outbox.take_refused(message_id) else { return };
+            let message_id = message.message_id;
             match code {
                 Code::DevicesChanged => {
                     this.undelivered.forget_readers(&user, message_id, &mut this.io);

@@ -106,7 +106,8 @@ fn print_access(output: OutputFormat, access: &GetAccessResponse) -> Result<(), 
         let name = Budget::try_from(index).ok()?.as_str_name().to_lowercase();
         Some((name, debt_ns.div_ceil(BUDGET_REFILL_NS / 100)))
     });
-    let entries = access.entries.iter().map(|it| {
+    let entries = access.entries.iter().filter(|it| it.blocked() || it.allowed() || it.forbidden());
+    let entries = entries.map(|it| {
         let (blocked, allowed, forbidden) = (it.blocked(), it.allowed(), it.forbidden());
         object! { user: format_user(&it.user), blocked, allowed, forbidden }
     });
@@ -141,7 +142,8 @@ impl AccessListCommand {
             Self::Clear(args) => (args, None, Some(false), Some(false)),
         };
         let item = |user: &Bytes, other: &Bytes| {
-            let entries = vec![AccessEntry { user: other.clone(), blocked, allowed, forbidden }];
+            let entries =
+                vec![AccessEntry { user: other.clone(), blocked, allowed, forbidden, muted: None }];
             Item { user: user.clone(), entries, ..Item::default() }
         };
         let mut items = Vec::new();

@@ -33,12 +33,13 @@ pub(super) async fn describe(api: Arc<HttpApi>, request: ApiRequest) -> ApiResul
         let name = Budget::try_from(index).ok()?.as_str_name().to_lowercase();
         Some((name, debt_ns.div_ceil(BUDGET_REFILL_NS / 100).into()))
     });
+    let entries = page.entries.iter().filter(|it| it.blocked() || it.allowed() || it.forbidden());
     Ok(json!({
         "policy": page.policy().as_str_name().to_lowercase(),
         "default_policy": page.default_policy().as_str_name().to_lowercase(),
         "budget_factor": page.budget_factor,
         "budgets_used_percent": budgets.collect::<Map<_, _>>(),
-        "entries": page.entries.iter().map(entry_json).collect::<Vec<_>>(),
+        "entries": entries.map(entry_json).collect::<Vec<_>>(),
         "next_cursor": page.entries.last().filter(|_| page.more).map(|last| hex(&last.user)),
     }))
 }
@@ -131,7 +132,8 @@ impl PairChange {
         };
         let reverse = self.mutual.then(|| (other.clone(), user.clone()));
         let items = [(user, other)].into_iter().chain(reverse).map(|(user, other)| {
-            let entries = vec![AccessEntry { user: other, blocked, allowed, forbidden }];
+            let entries =
+                vec![AccessEntry { user: other, blocked, allowed, forbidden, muted: None }];
             Item { user, entries, ..Item::default() }
         });
         Ok(items.collect())

@@ -12,13 +12,17 @@ use switchboard_engine::{
     FORMAT_ACCESS, FORMAT_DEVICE_KEYS, Reply, Session,
 };
 use switchboard_process::traces::{BatchSpans, TraceStep, TracedItem};
+use switchboard_raft::shard_of;
 use tonic::Status;
 
 use super::{FrankedMessage, Mailboxes};
 use crate::{
     cluster::{
         forwarding::batches::{BatchPart, BatchRequest as _, DividedBatch, MergedResults, divide},
-        replicas::proposals::{BatchProposal, ItemReply, status_of},
+        replicas::{
+            Replicas,
+            proposals::{BatchProposal, ItemReply, status_of},
+        },
     },
     convert, errors,
 };
@@ -28,16 +32,31 @@ struct PendingResponse {
     spans: BatchSpans,
     /// The messages that get a tag, with their positions in the request.
     franked: Vec<(usize, FrankedMessage)>,
+    /// The positions of the messages whose recipients have muted their senders.
+    muted: Vec<usize>,
 }
 
 impl PendingResponse {
-    fn new(request: &v1::EnqueueRequest) -> Self {
+    fn new(request: &v1::EnqueueRequest, replicas: &Replicas) -> Self {
         let franked = request.items.iter().enumerate().filter_map(|(position, item)| {
             let (from, to) = (item.from.as_ref()?, item.to.as_ref()?);
             Some((position, FrankedMessage::new(&from.user, &to.user, &item.body)?))
         });
-        Self { spans: begin_spans(request), franked: franked.collect() }
+        let muted = find_muted(request, replicas);
+        Self { spans: begin_spans(request), franked: franked.collect(), muted }
     }
+}
+
+fn find_muted(request: &v1::EnqueueRequest, replicas: &Replicas) -> Vec<usize> {
+    let shards = replicas.shard_table();
+    let count = u32::try_from(shards.len()).ok().filter(|count| *count > 0);
+    let muted = request.items.iter().enumerate().filter_map(|(position, item)| {
+        let from = item.from.as_ref().filter(|_| item.kind() == v1::message::Kind::Content)?;
+        let user = &item.to.as_ref()?.user;
+        let group = shards.get(shard_of(user, count?) as usize)?.as_ref()?;
+        group.shard().is_muted(user, &from.user).then_some(position)
+    });
+    muted.collect()
 }
 
 impl Mailboxes {
@@ -46,7 +65,7 @@ impl Mailboxes {
         &self,
         request: v1::EnqueueRequest,
     ) -> Result<v1::EnqueueResponse, Status> {
-        let pending = PendingResponse::new(&request);
+        let pending = PendingResponse::new(&request, &self.replicas);
         let replies = self.propose_enqueues(request).replies().await.into_call_replies()?;
         Ok(self.enqueue_response(replies, pending))
     }
@@ -61,7 +80,7 @@ impl Mailboxes {
     ) -> impl Future<Output = Result<v1::EnqueueResponse, Status>> + Send {
         let mut results = MergedResults::new(request.items.len());
         let DividedBatch { local, remote } = divide(request, &self.leaders.remote_leaders());
-        let pending = PendingResponse::new(&local.request);
+        let pending = PendingResponse::new(&local.request, &self.replicas);
         let batch = self.propose_enqueues(local.request);
         let forwarded: Vec<_> = remote
             .into_iter()
@@ -149,6 +168,11 @@ impl Mailboxes {
             };
             replies.into_iter().map(result).collect()
         });
+        for position in pending.muted {
+            if let Some(result) = results.get_mut(position) {
+                result.is_muted = true;
+            }
+        }
         for (position, message) in pending.franked {
             // Only a message that is pushed needs its tag now.
             let Some(result) = results.get_mut(position).filter(|it| !it.sessions.is_empty())
@@ -212,5 +236,6 @@ fn enqueue_result(enqueued: EnqueueReply, is_live: impl Fn(&Session) -> bool) ->
         enqueued_at_ms: enqueued.enqueued_at_ms,
         expires_at_ms: enqueued.expires_at_ms,
         franking_tag: bytes::Bytes::new(),
+        is_muted: false,
     }
 }

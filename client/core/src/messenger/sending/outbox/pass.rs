@@ -5,7 +5,7 @@ use switchboard_api::limits::BODY_BYTES_MAX;
 use super::{Outbox, Setback, UnsentMessage};
 use crate::{
     encryption::{ContentKind, DeviceIdentity, Extension, MessageHeader, Stamp},
-    limits::{ENCRYPTED_AHEAD_MAX, ENCRYPTED_AHEAD_RESERVE},
+    limits::{ENCRYPTED_AHEAD_MAX, ENCRYPTED_AHEAD_RESERVE, SIGNAL_CLOCK_SKEW_MAX_MS},
     messenger::{
         access::AccessState,
         account::Account,
@@ -185,7 +185,11 @@ impl SendPass<'_> {
         recipients: &[DeviceIdentity],
         own: &[DeviceIdentity],
     ) {
-        let (user, message_id, to_device) = (self.user, message.message_id, message.to_device);
+        let (user, message_id, to_device) = (self.user, message.sending_id(), message.to_device);
+        let is_tombstone = message_id != message.message_id;
+        if is_tombstone {
+            self.undelivered.record_repeat(user, message.message_id, message_id, self.io);
+        }
         let to_one: Vec<DeviceIdentity> =
             recipients.iter().filter(|it| Some(it.device) == to_device).copied().collect();
         let is_to_self = user == self.io.user();
@@ -197,7 +201,8 @@ impl SendPass<'_> {
         };
         let extension = self.prepare_extension(&mut message, readers);
         // A device that cannot decrypt such an envelope leaves no gap for it.
-        let has_no_row = to_device.is_some() || message.transient_until_ms().is_some();
+        let has_no_row =
+            to_device.is_some() || is_tombstone || message.transient_until_ms().is_some();
         let header = MessageHeader {
             message_id,
             from_user: self.io.user(),
@@ -254,7 +259,11 @@ impl SendPass<'_> {
                 !had_old_key && !stamp.user_key.is_empty() && stamp.user_key != key;
             stamp.user_key = key;
         }
+        let server_ms = self.io.server_time_ms();
         if message.to_device.is_none() {
+            let is_far =
+                server_ms.abs_diff(message.content.written_at_ms) > SIGNAL_CLOCK_SKEW_MAX_MS;
+            stamp.sent_at_ms = if is_far { server_ms } else { 0 };
             self.undelivered.record_encryption(
                 user,
                 message.message_id,
@@ -267,6 +276,7 @@ impl SendPass<'_> {
         let has_own_readers = !own.is_empty() || is_to_self;
         let user_key = if has_own_readers { stamp.user_key.clone() } else { Vec::new() };
         *stamp = Stamp { user_key, repeats: 0, ..stamp.clone() };
+        stamp.rewind_timer(server_ms);
         extension
     }
 }

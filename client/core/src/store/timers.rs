@@ -1,0 +1,97 @@
+//! Starts the timers of messages, and keeps the timer of a conversation visible.
+//!
+//! Invariant: the last notice of the timer in a conversation names the timer that is in force.
+
+use super::{ID_END, Placement, RowChange, Rows, Store, settings_key};
+use crate::{
+    content::{Amendment, AmendmentKind, Extras, describe_timer},
+    encryption::TimerSetting,
+    messenger::{LocalMessage, MessageBody, MessageKey, MessageState},
+};
+
+/// Whether a message in this state has left, or was shown on a device of this user.
+pub(super) fn is_seen(state: MessageState) -> bool {
+    use MessageState as State;
+    match state {
+        State::Sent | State::Delivered | State::Read | State::Shown | State::ReadReported => true,
+        State::Missing | State::Waiting | State::Refused | State::Unsupported | State::Unread => {
+            false
+        }
+    }
+}
+
+impl<R: Rows> Store<'_, R> {
+    /// Returns the life of the message, unless its timer runs already.
+    pub(crate) async fn start_timer(
+        &self,
+        key: &MessageKey,
+        server_time_ms: u64,
+    ) -> Result<Option<u64>, R::Error> {
+        let Some((id, mut stored)) = self.find_stored(key).await? else { return Ok(None) };
+        let (Some(life_ms), Some(stamp)) = (stored.unstarted_life_ms(), &mut stored.stamp) else {
+            return Ok(None);
+        };
+        stamp.expires_at_ms = server_time_ms.saturating_add(life_ms);
+        stamp.has_timer_started = true;
+        self.put(id, &stored).await?;
+        if !stored.is_hidden() {
+            self.record(RowChange::Amended(stored.message.conversation, key.clone()));
+        }
+        Ok(Some(life_ms))
+    }
+
+    /// The timer of the conversation with `user`. `None` if it never had one.
+    pub(crate) async fn timer(&self, user: &[u8]) -> Result<Option<TimerSetting>, R::Error> {
+        Ok(self.amendments(user, &settings_key()).await?.timer())
+    }
+
+    /// Puts a timer into force that `named_by` has named, unless `known` is as late.
+    pub(crate) async fn adopt_timer(
+        &self,
+        conversation: &[u8],
+        timer: &TimerSetting,
+        named_by: &[u8],
+        known: Option<&TimerSetting>,
+    ) -> Result<(), R::Error> {
+        if known.is_some_and(|known| !timer.is_later_than(known)) {
+            return Ok(());
+        }
+        self.record(RowChange::Settings(conversation.to_vec()));
+        self.amend(conversation, &settings_key(), timer.to_amendment(named_by)).await
+    }
+
+    /// Adds a notice of the timer to a conversation whose last notice names another one, and
+    /// returns it. That happens if a change was lost, and if two changes have crossed. If the timer
+    /// `is_changed`, a notice before the newest rows does not count.
+    pub(crate) async fn announce_timer(
+        &self,
+        conversation: &[u8],
+        is_changed: bool,
+        now_ms: u64,
+    ) -> Result<Option<LocalMessage>, R::Error> {
+        let settings = self.amendments(conversation, &settings_key()).await?;
+        let Some(timer) = settings.get(AmendmentKind::Timer) else { return Ok(None) };
+        let seconds = settings.settings().timer_seconds;
+        let rows = self.rows_with_hidden(conversation, ID_END).await?;
+        let named =
+            rows.iter().find_map(|row| self.decode(row)?.message.amendment()?.timer_seconds());
+        if named.map_or(!is_changed, |named| named == seconds) {
+            return Ok(None);
+        }
+        // With such a low id, the notice does not replace the change that it stands for.
+        let mut message_id = uuid::Uuid::new_v4().into_bytes();
+        message_id[..6].fill(0);
+        let amendment = Amendment::new(AmendmentKind::Timer, &seconds.to_le_bytes());
+        let amendment = Some(Amendment { version: timer.version, ..amendment });
+        let key = MessageKey { from_user: timer.user.clone(), message_id };
+        let is_received = timer.user == conversation;
+        let notice = LocalMessage {
+            state: if is_received { MessageState::ReadReported } else { MessageState::Sent },
+            body: MessageBody::Data(
+                Extras { amendment, ..<_>::default() }.pack(&describe_timer(seconds)),
+            ),
+            ..LocalMessage::missing(key, conversation.to_vec(), now_ms)
+        };
+        Ok(self.add_stamped(notice, None, Placement::End).await?.and_then(|row| row.visible))
+    }
+}
