@@ -1,43 +1,52 @@
-//! Two people edit, react, delete and lose their devices. A model applies each action at once. In the
-//! end every device must show what the model has, although it got the actions in another order.
+//! The everyday life of two people: they write, send files, edit, delete, set timers, mute and block,
+//! while their devices sleep, close, have wrong clocks and are recovered. A model applies each action
+//! at once. In the end every device must show what the model has, although it got the actions in
+//! another order.
+//!
+//! | module | contents |
+//! |---|---|
+//! | this one | chooses the events |
+//! | `model` | what the devices must show in the end |
+//! | `screens` | what each device has shown over time: timers, and what must not appear |
 
-use std::collections::{BTreeMap, BTreeSet};
+mod model;
+mod screens;
 
 use rand::{RngExt as _, seq::IndexedRandom as _};
 use switchboard_core::{
-    messenger::{MessageKey, MessengerEvent},
-    runtime::ContentCall,
+    messenger::{AccessChange, MessageBody, MessageKey},
+    runtime::{Call, ContentCall},
 };
 
+use self::{
+    model::{ConversationModel, ShownMessage, read_screen},
+    screens::ScreenLog,
+};
 use crate::{device::DeviceIndex, world::World};
 
 const EVENTS: usize = 70;
 const USERS: [&str; 2] = ["alice", "bob"];
-const HOUR_MS: u64 = 3_600_000;
+const MINUTE_MS: u64 = 60_000;
+const HOUR_MS: u64 = 60 * MINUTE_MS;
+const TIMERS_SECONDS: [u32; 4] = [0, 0, 600, 5 * 3_600];
+const PAUSES_MS: [u64; 4] = [MINUTE_MS, 20 * MINUTE_MS, 2 * HOUR_MS, 8 * HOUR_MS];
 
-#[derive(Clone, Debug, Default, PartialEq)]
-struct ShownMessage {
-    /// `None` for a placeholder.
-    text: Option<String>,
-    reactions: BTreeMap<Vec<u8>, String>,
-}
+/// The index of a user in [`USERS`].
+type Side = usize;
 
-#[derive(Default)]
-struct ConversationModel {
-    messages: BTreeMap<MessageKey, ShownMessage>,
-    /// Every text that a message has had.
-    texts: Vec<(MessageKey, String)>,
-    timer_seconds: u32,
-    /// The index of these is that of [`USERS`].
-    removed: [BTreeSet<MessageKey>; 2],
-    is_muted: [bool; 2],
-    devices: [Vec<DeviceIndex>; 2],
+struct ConversationHistory {
+    world: World,
+    model: ConversationModel,
+    screens: ScreenLog,
+    has_wrong_clocks: bool,
+    /// What has happened, for the report of a violation.
+    events: Vec<String>,
 }
 
 /// Runs the conversation of a seed.
 ///
 /// # Errors
-/// How a device differs from the model, followed by the events.
+/// The violation of a promise, followed by the events.
 pub fn run_conversation(seed: u64) -> Result<(), String> {
     let (mut world, mut model) = (World::new(seed, 10_000, None), ConversationModel::default());
     world.use_few_keys();
@@ -45,193 +54,287 @@ pub fn run_conversation(seed: u64) -> Result<(), String> {
         let first = world.install(user, None);
         vec![first, world.link(first)]
     });
-    model.write(&mut world, 0, model.devices[0][0], "<hello>");
-    let safety_number = world.state(model.devices[0][0]).safety_number(b"bob");
-    world.kill_probability = if seed.is_multiple_of(2) { 0.03 } else { 0.0 };
-    let events: Vec<_> =
-        (0..EVENTS).filter_map(|step| model.random_event(&mut world, step)).collect();
-    model.settle(&mut world);
-    for (side, devices) in model.devices.iter().enumerate() {
-        for &device in devices {
-            let has_same_keys = world.state(device).safety_number(USERS[1 - side].as_bytes())
-                == safety_number
-                && !world
-                    .events(device)
-                    .iter()
-                    .any(|it| matches!(it, MessengerEvent::KeyChanged { .. }));
-            let result = if has_same_keys {
-                model.check(&world, side, device)
-            } else {
-                Err("a key has changed".to_owned())
-            };
-            result
-                .map_err(|fault| format!("device {device}: {fault}\n  {}", events.join("\n  ")))?;
-        }
-    }
-    Ok(())
+    let (screens, events) = (ScreenLog::default(), Vec::new());
+    let has_wrong_clocks = seed.is_multiple_of(3);
+    let mut history = ConversationHistory { world, model, screens, has_wrong_clocks, events };
+    history.run(seed).map_err(|fault| format!("{fault}\n  {}", history.events.join("\n  ")))
 }
 
-impl ConversationModel {
-    fn settle(&self, world: &mut World) {
-        self.devices.iter().flatten().for_each(|device| world.connect(*device));
-        (0..2).for_each(|_| world.wait(2 * HOUR_MS));
+impl ConversationHistory {
+    fn run(&mut self, seed: u64) -> Result<(), String> {
+        let first = self.model.devices[0][0];
+        self.write(0, first, false);
+        let safety_number = self.world.state(first).safety_number(b"bob");
+        self.world.kill_probability = if seed.is_multiple_of(2) { 0.03 } else { 0.0 };
+        for _ in 0..EVENTS {
+            self.random_event()?;
+            self.observe(false)?;
+        }
+        self.settle()?;
+        for side in 0..2 {
+            self.check_mute(side)?;
+        }
+        for (side, device) in self.model.all_devices() {
+            self.read(side, device);
+        }
+        (0..2).try_for_each(|_| self.wait(8 * HOUR_MS))?;
+        self.model.check(&self.world, safety_number.as_ref())
     }
 
-    fn write(&mut self, world: &mut World, side: usize, device: DeviceIndex, text: &str) {
-        let disappears = world.settings(device, USERS[1 - side]).timer_seconds != 0;
-        let key = MessageKey {
-            from_user: USERS[side].into(),
-            message_id: world.send(device, USERS[1 - side], text),
-        };
-        self.removed.iter_mut().filter(|_| disappears).for_each(|it| _ = it.insert(key.clone()));
-        self.texts.push((key.clone(), text.to_owned()));
-        self.messages.insert(key, ShownMessage { text: Some(text.to_owned()), ..<_>::default() });
+    fn observe(&mut self, has_logged_in: bool) -> Result<(), String> {
+        self.world.oracle.check_wake_ups()?;
+        self.screens.observe(&self.world, &self.model, has_logged_in)
     }
 
-    fn random_event(&mut self, world: &mut World, step: usize) -> Option<String> {
-        let side = world.rng.random_range(0..2);
-        let device = *self.devices[side].choose(&mut world.rng)?;
-        let what = match world.rng.random_range(0..100) {
-            0..25 => {
-                self.write(world, side, device, &format!("<text {step}>"));
-                "writes".to_owned()
+    fn wait(&mut self, ms: u64) -> Result<(), String> {
+        self.observe(false)?;
+        self.world.wait(ms);
+        self.observe(true)
+    }
+
+    /// Connects all devices, and gives them the time to repair their losses.
+    fn settle(&mut self) -> Result<(), String> {
+        self.model.all_devices().for_each(|(_, device)| self.world.connect(device));
+        (0..2).try_for_each(|_| self.wait(2 * HOUR_MS))?;
+        self.screens.check_unread(&self.model)
+    }
+
+    fn describe(&mut self, side: Side, device: DeviceIndex, what: &str) {
+        self.events.push(format!("{}: {} on {device} {what}", self.events.len(), USERS[side]));
+    }
+
+    /// A text that no other message has.
+    fn new_text(&self) -> String {
+        format!("<text {}>", self.model.texts.len())
+    }
+
+    fn write(&mut self, side: Side, device: DeviceIndex, may_close: bool) -> MessageKey {
+        let (to, text) = (USERS[1 - side], self.new_text());
+        let life_ms = u64::from(self.world.settings(device, to).timer_seconds) * 1_000;
+        let (how, message_id) = match self.world.rng.random_range(0..8) {
+            0 | 1 => ("with a file", self.world.send_file(device, to, &text)),
+            2 if may_close => {
+                let (message_id, world) = (self.world.new_message_id(), &mut self.world);
+                world.oracle.add_message(message_id, device, &world.devices[device], to, &text);
+                let (to_user, body) = (to.into(), MessageBody::Text(text.clone()));
+                world.call_and_close(device, Call::Send { message_id, to_user, body });
+                ("and closes", message_id)
             }
-            25..35 => {
-                world.connect(device);
+            _ => ("as a text", self.world.send(device, to, &text)),
+        };
+        self.describe(side, device, &format!("writes {text} {how}, to live {life_ms} ms"));
+        let key = MessageKey { from_user: USERS[side].into(), message_id };
+        self.model.add(key.clone(), text, device, life_ms, self.world.devices.len());
+        key
+    }
+
+    fn read(&mut self, side: Side, device: DeviceIndex) {
+        self.model.note_reading(side, &read_screen(&self.world, side, device));
+        self.world.read(device, USERS[1 - side]);
+    }
+
+    fn random_event(&mut self) -> Result<(), String> {
+        let side = self.world.rng.random_range(0..2);
+        let device = self.random_device(side);
+        let pause_ms = PAUSES_MS[self.world.rng.random_range(0..PAUSES_MS.len())];
+        let what = match self.world.rng.random_range(0..100) {
+            0..24 => {
+                self.write(side, device, true);
+                return Ok(());
+            }
+            24..33 => {
+                self.world.connect(device);
                 "connects".to_owned()
             }
-            35..47 => {
-                world.disconnect(device);
+            33..40 => {
+                self.world.disconnect(device);
                 "disconnects".to_owned()
             }
-            47..50 => {
-                world.disconnect(device);
-                world.purge(device);
+            40..43 => {
+                self.world.restart(device);
+                "starts again without a network".to_owned()
+            }
+            43..49 => {
+                self.read(side, device);
+                "reads".to_owned()
+            }
+            49..52 => {
+                self.describe(side, device, &format!("waits {} min", pause_ms / MINUTE_MS));
+                return self.wait(pause_ms);
+            }
+            52..56 => {
+                self.describe(side, device, &format!("sleeps {} min", pause_ms / MINUTE_MS));
+                self.world.sleep(device, pause_ms);
+                return self.screens.check_after_sleep(&self.world, side, device);
+            }
+            56..61 if self.has_wrong_clocks => {
+                let days = [-400, -1, 0, 1, 400][self.world.rng.random_range(0..5)];
+                self.screens.note_clock(device, days);
+                self.world.set_clock(device, days);
+                format!("gets a clock that is {days} days ahead")
+            }
+            61..64 => {
+                self.world.disconnect(device);
+                self.world.purge(device);
+                self.model.note_loss(side);
                 "is purged".to_owned()
             }
-            50..54 => {
-                let loses_all = world.rng.random();
-                if loses_all {
-                    // What only a lost device has cannot come back.
-                    self.settle(world);
-                }
-                let key = world.back_up(device);
-                let number =
-                    (loses_all && world.rng.random()).then(|| world.state(device).device());
-                self.devices[side].extract_if(.., |_| loses_all).for_each(|it| world.lose(it));
-                self.devices[side].push(world.recover(USERS[side], number, &key));
-                format!("recovers as {number:?}, and has {:?}", self.devices[side])
-            }
-            _ => {
-                let call = self.random_change(world, side, device, format!("<text {step}>"))?;
-                world.change(device, call.clone());
-                format!("{call:?}")
-            }
+            64..67 => return self.recover(side, device),
+            67..69 => return self.block(side, device),
+            _ => return self.random_change(side, device),
         };
-        Some(format!("{step}: {} on {device} {what}", USERS[side]))
+        self.describe(side, device, &what);
+        Ok(())
     }
 
-    fn random_change(
+    fn random_device(&mut self, side: Side) -> DeviceIndex {
+        *self.model.devices[side].choose(&mut self.world.rng).expect("a user has a device")
+    }
+
+    fn recover(&mut self, side: Side, device: DeviceIndex) -> Result<(), String> {
+        let loses_all = self.world.rng.random();
+        self.describe(side, device, &format!("makes a backup; loses all devices: {loses_all}"));
+        if loses_all {
+            // What only a lost device has cannot come back.
+            self.settle()?;
+        }
+        let (world, devices) = (&mut self.world, &mut self.model.devices[side]);
+        let key = world.back_up(device);
+        let number = (loses_all && world.rng.random()).then(|| world.state(device).device());
+        devices.extract_if(.., |_| loses_all).for_each(|it| world.lose(it));
+        let new = world.recover(USERS[side], number, &key);
+        devices.push(new);
+        self.model.note_loss(side);
+        self.describe(side, new, &format!("is recovered as {number:?}"));
+        Ok(())
+    }
+
+    /// The other user writes during a block, and may change the timer. After the block, one message
+    /// in either direction must bring the two timers together.
+    fn block(&mut self, side: Side, device: DeviceIndex) -> Result<(), String> {
+        let (other_side, other) = (1 - side, USERS[1 - side]);
+        self.describe(side, device, "blocks");
+        self.settle()?;
+        let (bystander, writer) = (self.random_device(side), self.random_device(other_side));
+        if bystander != device {
+            self.world.disconnect(bystander);
+            self.describe(side, bystander, "is away");
+        }
+        self.world.call(device, Call::ChangeAccess(AccessChange::Block(other.into())));
+        self.model.note_reading(side, &read_screen(&self.world, side, device));
+        for _ in 0..self.world.rng.random_range(1..4) {
+            let key = self.write(other_side, writer, false);
+            self.model.blocked.insert(key);
+        }
+        if self.world.rng.random() {
+            let call = self.random_timer(other_side);
+            self.describe(other_side, writer, &format!("{call:?}"));
+            self.world.change(writer, call);
+        }
+        self.wait(MINUTE_MS)?;
+        self.describe(side, device, "unblocks");
+        self.world.call(device, Call::ChangeAccess(AccessChange::Unblock(other.into())));
+        self.wait(MINUTE_MS)?;
+        let (next_side, next) =
+            if self.world.rng.random() { (side, device) } else { (other_side, writer) };
+        self.write(next_side, next, false);
+        let seconds = self.world.settings(device, other).timer_seconds;
+        if seconds != self.model.timer_seconds {
+            return Err(format!("device {device} has a timer of {seconds} s after a message"));
+        }
+        // Each further device learns the timer with the next message to it.
+        self.write(other_side, writer, false);
+        Ok(())
+    }
+
+    fn random_timer(&mut self, side: Side) -> ContentCall {
+        let choice = self.world.rng.random_range(0..TIMERS_SECONDS.len());
+        self.model.timer_seconds = TIMERS_SECONDS[choice];
+        ContentCall::SetTimer(USERS[1 - side].into(), self.model.timer_seconds)
+    }
+
+    fn random_change(&mut self, side: Side, device: DeviceIndex) -> Result<(), String> {
+        let choice = self.world.rng.random_range(0..40);
+        // A deletion for oneself also drops the text where it is not delivered yet. With wrong
+        // clocks, the later change wins only if its device knew the earlier one.
+        if (19..23).contains(&choice) || self.screens.has_seen_wrong_clock() {
+            let was_online = self.world.devices[device].is_online();
+            self.describe(side, device, "lets all devices catch up");
+            self.settle()?;
+            if !was_online {
+                self.world.disconnect(device);
+            }
+        }
+        let Some(call) = self.choose_change(choice, side, device) else { return Ok(()) };
+        let closes = self.world.rng.random_ratio(1, 6);
+        let what = match &call {
+            ContentCall::Edit(_, text) => format!("edits a message to {text}"),
+            call => format!("{call:?}"),
+        };
+        self.describe(side, device, &format!("{what}; closes: {closes}"));
+        let call = Call::Content(self.world.new_message_id(), call);
+        if closes {
+            self.world.call_and_close(device, call)
+        } else {
+            self.world.call(device, call)
+        }
+        Ok(())
+    }
+
+    fn choose_change(
         &mut self,
-        world: &mut World,
-        side: usize,
+        choice: u32,
+        side: Side,
         device: DeviceIndex,
-        text: String,
     ) -> Option<ContentCall> {
-        let (user, other) = (USERS[side].as_bytes(), USERS[1 - side]);
-        let shown: Vec<_> = Self::read_screen(world, device, other).into_keys().collect();
-        let key = shown.choose(&mut world.rng)?.clone();
-        let (is_author, message) = (key.from_user == user, self.messages.get_mut(&key)?);
-        // A deletion for oneself also drops the text where it is not delivered yet, so all settles first.
-        Some(match world.rng.random_range(0..40) {
+        let (user, other, text) = (USERS[side].as_bytes(), USERS[1 - side], self.new_text());
+        self.world.wake(device);
+        let shown = read_screen(&self.world, side, device);
+        let key = shown.choose(&mut self.world.rng)?.0.key.clone();
+        let (is_author, message) = (key.from_user == user, self.model.messages.get_mut(&key)?);
+        Some(match choice {
             0..14 if is_author => {
-                self.texts.push((key.clone(), text.clone()));
-                message.text = message.text.take().and(Some(text.clone()));
+                message.shown.text = message.shown.text.take().and(Some(text.clone()));
+                self.model.texts.push((key.clone(), text.clone()));
                 ContentCall::Edit(key.message_id, text)
             }
             14..19 if is_author => {
-                *message = ShownMessage::default();
+                message.shown = ShownMessage::default();
                 ContentCall::DeleteForEveryone(key.message_id)
             }
-            19..23 => {
-                self.settle(world);
-                self.removed[side].insert(key.clone());
+            19..22 => {
+                self.model.removed[side].insert(key.clone());
                 ContentCall::DeleteForMe(key)
             }
-            23 => {
-                self.settle(world);
-                self.removed[side].extend(self.messages.keys().cloned());
+            22 => {
+                self.model.clear(side);
                 ContentCall::DeleteConversation(other.into())
             }
-            24..27 => {
-                self.timer_seconds = *[0, 0, 600].choose(&mut world.rng)?;
-                ContentCall::SetTimer(other.into(), self.timer_seconds)
-            }
-            27..30 => {
-                self.is_muted[side] ^= true;
-                ContentCall::SetMuted(other.into(), self.is_muted[side])
+            23..29 => self.random_timer(side),
+            29..32 => {
+                self.model.is_muted[side] ^= true;
+                ContentCall::SetMuted(other.into(), self.model.is_muted[side])
             }
             _ => {
-                let emoji = *["👍", "❤️", ""].choose(&mut world.rng)?;
-                message.reactions.insert(user.to_vec(), emoji.to_owned());
-                message.reactions.retain(|_, it| !it.is_empty() && message.text.is_some());
+                let emoji = *["👍", "❤️", ""].choose(&mut self.world.rng)?;
+                let ShownMessage { text, reactions } = &mut message.shown;
+                reactions.insert(user.to_vec(), emoji.to_owned());
+                reactions.retain(|_, it| !it.is_empty() && text.is_some());
                 ContentCall::React(key, emoji.to_owned())
             }
         })
     }
 
-    /// Leaves out the notices about the timer.
-    fn read_screen(
-        world: &World,
-        device: DeviceIndex,
-        other: &str,
-    ) -> BTreeMap<MessageKey, ShownMessage> {
-        let page = world.page(device, other);
-        let messages = page.messages.into_iter().zip(page.annotations);
-        let messages = messages
-            .filter(|(it, _)| !it.body.text().is_some_and(|text| text.contains("disappear")));
-        messages
-            .map(|(message, annotations)| {
-                let text =
-                    message.body.text().filter(|_| !annotations.is_deleted).map(str::to_owned);
-                (
-                    message.key,
-                    ShownMessage {
-                        text,
-                        reactions: annotations
-                            .reactions
-                            .into_iter()
-                            .map(|it| (it.user, it.emoji))
-                            .collect(),
-                    },
-                )
-            })
-            .collect()
-    }
-
-    fn check(&self, world: &World, side: usize, device: DeviceIndex) -> Result<(), String> {
-        let (other, mut expected) = (USERS[1 - side], self.messages.clone());
-        expected.retain(|key, _| !self.removed[side].contains(key));
-        let (shown, settings) =
-            (Self::read_screen(world, device, other), world.settings(device, other));
-        if let Some(key) =
-            expected.keys().chain(shown.keys()).find(|it| shown.get(it) != expected.get(it))
-        {
-            return Err(format!("shows {:?} instead of {:?}", shown.get(key), expected.get(key)));
+    /// A text wakes a device unless its conversation is muted.
+    fn check_mute(&mut self, side: Side) -> Result<(), String> {
+        let (device, writer) = (self.random_device(side), self.random_device(1 - side));
+        let before = self.world.count_wake_ups(device);
+        self.write(1 - side, writer, false);
+        let (is_woken, is_muted) =
+            (self.world.count_wake_ups(device) > before, self.model.is_muted[side]);
+        match is_woken == is_muted {
+            true => Err(format!("device {device} is woken: {is_woken}; it has muted: {is_muted}")),
+            false => Ok(()),
         }
-        if (settings.timer_seconds, settings.is_muted) != (self.timer_seconds, self.is_muted[side])
-        {
-            return Err(format!("has {settings:?}"));
-        }
-        if !world.page(device, other).marks.is_empty() {
-            return Err("shows a gap".to_owned());
-        }
-        let mut deleted = self
-            .texts
-            .iter()
-            .filter(|(key, _)| expected.get(key).is_none_or(|it| it.text.is_none()));
-        deleted
-            .find(|(_, text)| world.stores(device, text))
-            .map_or(Ok(()), |(_, text)| Err(format!("still stores {text}")))
     }
 }

@@ -99,10 +99,17 @@ impl Device {
     }
 
     pub(crate) fn disconnect(&mut self, server: &mut Server) {
+        if self.is_online() {
+            self.drop_connection(server);
+            self.transact(None, server.now_ms);
+        }
+    }
+
+    /// The runtime learns of it in its next transaction.
+    pub(crate) fn drop_connection(&mut self, server: &mut Server) {
         if let Some(connection) = self.connection.take() {
             server.log_out(connection);
             self.protocol.end_connection(&Disconnect::temporary("went offline"));
-            self.transact(None, server.now_ms);
         }
     }
 

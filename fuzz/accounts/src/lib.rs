@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  history   what happens, chosen by a seed
-//!  conversations   the same for kinds of content and recovery, with a model of the result
+//!  conversations   the same for everyday life, with a model of the result
 //!  world     what people and operators can do ──▶ oracle: what they have seen
 //!  device    the real runtime and protocol, on rows in memory
 //!  server    the real engine, behind the rules of a gateway

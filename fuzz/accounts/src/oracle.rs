@@ -1,6 +1,8 @@
 //! Remembers what people have written and seen, and checks the promises against their screens.
 
-use std::collections::{BTreeSet, HashMap};
+mod wake_ups;
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use switchboard_core::{
     messenger::{MessageState, MessengerEvent},
@@ -87,6 +89,10 @@ pub(crate) struct Oracle {
     shown: BTreeSet<(&'static str, [u8; 16])>,
     /// The first message that had two ticks before a device of its recipient showed it.
     early_receipt: Option<String>,
+    /// How often each device was due for a wake-up.
+    wake_ups: BTreeMap<DeviceIndex, usize>,
+    /// The first wake-up that had nothing to show.
+    empty_wake_up: Option<String>,
 }
 
 /// The states of the messages that a device shows, by conversation and id.
@@ -189,6 +195,7 @@ impl Oracle {
                 "`{text}` had two ticks before a device of the recipient showed it"
             ));
         }
+        self.check_wake_ups()?;
         let alarmed = self.devices.iter().filter(|it| it.has_reported_old_copy && !it.has_copy);
         let (written, false_alarms) = (self.messages.len() as u64, alarmed.count() as u64);
         let mut tally = Tally { written, false_alarms, ..Tally::default() };

@@ -7,8 +7,8 @@ mod requests;
 use std::{collections::BTreeSet, path::Path, sync::Arc};
 
 use switchboard_engine::{
-    Command, DeviceId, EntryBuilder, EntryPayload, FORMAT_NEWEST, Init, LogId, RaiseFormat, Reply,
-    Revoke, Rules, Shard, ShardOptions, Unregister,
+    Command, DeviceId, EntryBuilder, EntryPayload, Erase, FORMAT_NEWEST, Init, LogId, RaiseFormat,
+    Reply, Revoke, Rules, Shard, ShardOptions, Unregister,
     fs::{Files, sim::SimFiles},
     log::{Log, LogOptions, Record, WriterMode},
 };
@@ -26,6 +26,12 @@ pub enum PlantedBug {
     NoMailboxHistory,
 }
 
+/// A message for which the servers wake a device, unless it is connected.
+pub(crate) struct WakeUp {
+    pub(crate) device: DeviceId,
+    pub(crate) message_id: [u8; 16],
+}
+
 /// All that is needed to build the shard again.
 #[derive(Clone, Default)]
 pub(crate) struct ServerBackup {
@@ -40,6 +46,10 @@ pub(crate) struct Server {
     pub(crate) now_ms: u64,
     /// The users of a cell that has no link to the others.
     pub(crate) cut_off: Vec<&'static str>,
+    /// The messages that would wake a sleeping device, until the world has looked at them.
+    pub(crate) wake_ups: Vec<WakeUp>,
+    /// The ids of the files that their owners have deleted.
+    pub(crate) deleted_files: BTreeSet<Vec<u8>>,
     generation: u8,
     /// They lie outside the store, so its restore leaves them alone.
     pub(crate) parts: requests::Parts,
@@ -71,6 +81,8 @@ impl Server {
             state,
             now_ms,
             cut_off: Vec::new(),
+            wake_ups: Vec::new(),
+            deleted_files: BTreeSet::new(),
             generation: 0,
             planted,
             parts: <_>::default(),
@@ -111,6 +123,11 @@ impl Server {
         self.state.revoked.insert((device.user.to_vec(), device.device));
         self.apply(&Command::Revoke(Revoke { device: device.clone() }));
         self.apply(&Command::Unregister(Unregister { device }));
+    }
+
+    pub(crate) fn erase(&mut self, user: &'static str) {
+        self.state.indexes.remove(user.as_bytes());
+        self.apply(&Command::Erase(Erase { user: user.into() }));
     }
 
     pub(crate) fn waiting_messages(&self, device: &DeviceId) -> u64 {

@@ -1,5 +1,7 @@
 //! What people and operators can do.
 
+mod everyday;
+
 use std::num::NonZeroUsize;
 
 use bytes::Bytes;
@@ -10,7 +12,7 @@ use switchboard_core::{
     runtime::{Call, ContentCall},
     store::Page,
 };
-use switchboard_engine::{Command, DeviceId, Enqueue, Erase, MessageKind, Purge, Rules};
+use switchboard_engine::{Command, DeviceId, Enqueue, MessageKind, Purge, Rules};
 
 use crate::{
     device::{Device, DeviceIndex},
@@ -98,6 +100,9 @@ impl World {
             }
         };
         self.oracle.observe(index, device);
+        for wake_up in std::mem::take(&mut self.server.wake_ups) {
+            self.oracle.observe_wake_up(&wake_up, &self.devices[index], &self.devices);
+        }
         if is_busy && self.turn_rng.random_bool(self.kill_probability) {
             self.restart(index);
             self.devices[index].connect(&mut self.server);
@@ -109,7 +114,8 @@ impl World {
     pub fn restart(&mut self, index: DeviceIndex) {
         let rows = std::mem::take(&mut self.devices[index].rows);
         let Device { user, number, clock_ahead_ms, .. } = self.devices[index];
-        self.devices[index] = self.open_device(user, number, rows);
+        let now_ms = self.server.now_ms.saturating_add_signed(clock_ahead_ms);
+        self.devices[index] = Device::open(user, number, rows, now_ms, self.key_divisor);
         self.devices[index].clock_ahead_ms = clock_ahead_ms;
     }
 
@@ -223,7 +229,7 @@ impl World {
         message_id
     }
 
-    fn new_message_id(&mut self) -> [u8; 16] {
+    pub(crate) fn new_message_id(&mut self) -> [u8; 16] {
         let mut message_id: [u8; 16] = self.rng.random();
         message_id[..6].copy_from_slice(&self.server.now_ms.to_be_bytes()[2..]);
         message_id[6] = 0x70;
@@ -364,7 +370,7 @@ impl World {
         let devices: Vec<_> =
             (0..self.devices.len()).filter(|it| self.devices[*it].user == user).collect();
         devices.into_iter().for_each(|index| self.lose(index));
-        self.server.apply(&Command::Erase(Erase { user: user.into() }));
+        self.server.erase(user);
     }
 
     /// Checks the promises. All devices that people still have must be connected.

@@ -11,6 +11,7 @@ use switchboard_api::{
     },
     own_copy,
     signed_list::{ListRequest, SignedList, check_change},
+    silent_message::wakes_device,
     v1::{self, ItemStatus},
 };
 use switchboard_core::{
@@ -19,11 +20,11 @@ use switchboard_core::{
 };
 use switchboard_engine::{
     AccessCommand, AccessPolicy, Ack, BudgetCharge, Claim, ClaimKey, Command, CommandStatus,
-    DeviceId, Enqueue, EnqueueFromUser, MessageKind, PublishKeys, Release, Reply, SetDeviceList,
-    SetListedDevices, StoredMessage,
+    DeviceId, Enqueue, EnqueueFromUser, EnqueueReply, MessageKind, PublishKeys, Release, Reply,
+    SetDeviceList, SetListedDevices, StoredMessage,
 };
 
-use super::{PlantedBug, Server};
+use super::{PlantedBug, Server, WakeUp};
 
 pub(crate) struct Connection {
     pub(super) device: DeviceId,
@@ -163,11 +164,28 @@ impl Server {
         None
     }
 
-    pub(crate) fn enqueue(&mut self, enqueue: Enqueue, list_version: Option<u64>) -> CommandStatus {
+    pub(crate) fn enqueue(&mut self, enqueue: Enqueue, list_version: Option<u64>) -> EnqueueReply {
         let checked = EnqueueFromUser::new(AccessPolicy::Everybody, list_version, enqueue);
         let command = Command::EnqueueFromUser(checked);
         let Reply::Enqueued(reply) = self.apply(&command) else { unreachable!() };
-        reply.status
+        reply
+    }
+
+    /// Applies the rule of the chat process.
+    fn note_wake_ups(&mut self, message: &Enqueue, reply: &EnqueueReply) {
+        let Enqueue { to_user, message_id, from, .. } = message;
+        let delivered = v1::Message {
+            message_id: message_id.to_vec().into(),
+            from: Some(v1::DeviceRef { user: from.user.clone(), device: from.device.into() }),
+            is_muted: self.shard.is_muted(to_user, &from.user),
+            ..<_>::default()
+        };
+        if wakes_device(&delivered, to_user) {
+            for stored in reply.stored.iter().filter(|it| it.status == CommandStatus::Ok) {
+                let device = DeviceId::new(to_user.clone(), stored.device);
+                self.wake_ups.push(WakeUp { device, message_id: *message_id });
+            }
+        }
     }
 
     fn send(&mut self, from: DeviceId, send: frames::Send) -> Frame {
@@ -181,7 +199,9 @@ impl Server {
             self.apply(&Command::Access(from.user.clone(), AccessCommand::Charge(charge)));
         }
         let message = Enqueue { to_user, to_device, message_id, from, ttl_ms: 0, kind, body };
-        let code = match self.enqueue(message.clone(), send.device_list_version) {
+        let reply = self.enqueue(message.clone(), send.device_list_version);
+        self.note_wake_ups(&message, &reply);
+        let code = match reply.status {
             CommandStatus::Ok | CommandStatus::Duplicate => {
                 if let Some(message_id) = own_copy::id(&id).filter(|_| send.to_own_devices) {
                     let to_user = message.from.user.clone();

@@ -1,4 +1,4 @@
-//! Answers as a gateway does: about backups, about blocks, and while the cell of another user is
+//! Answers as a gateway does: about backups, files, blocks and mutes, and while the cell of another user is
 //! cut off. Other devices learn of a change of the blocks only at their next login.
 
 use std::collections::BTreeMap;
@@ -55,7 +55,8 @@ impl Server {
                     outcome = Outcome::NotFound;
                 }
             }
-            Operation::Create | Operation::Delete => panic!("no simulated user sends files"),
+            Operation::Delete => drop(self.deleted_files.insert(request.id.to_vec())),
+            Operation::Create => panic!("no simulated user transfers chunks"),
         }
         FileResponse { outcome: outcome.into(), data, version: index.version }
     }
@@ -67,7 +68,10 @@ impl Server {
     pub(super) fn change_blocks(&mut self, item: &Item) -> change_access_response::Result {
         let mut change = AccessChange::default();
         for entry in &item.entries {
-            change.marks.push((entry.user.clone(), AccessMark::Blocked, entry.blocked()));
+            let marks = [(AccessMark::Blocked, entry.blocked), (AccessMark::Muted, entry.muted)];
+            let to_change =
+                |(mark, is_set): (_, Option<_>)| Some((entry.user.clone(), mark, is_set?));
+            change.marks.extend(marks.into_iter().filter_map(to_change));
         }
         change.users_max = ACCESS_USERS_MAX;
         self.apply(&Command::Access(item.user.clone(), AccessCommand::Change(change)));
@@ -82,6 +86,7 @@ impl Server {
         let entries = entries.map(|(user, marks)| AccessEntry {
             user,
             blocked: Some(marks.has(AccessMark::Blocked)),
+            muted: Some(marks.has(AccessMark::Muted)),
             ..<_>::default()
         });
         let (entries, version) = (entries.collect(), self.access_version(user));

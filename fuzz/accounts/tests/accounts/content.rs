@@ -14,7 +14,7 @@ fn key(user: &str, message_id: [u8; 16]) -> MessageKey {
 }
 
 /// An amendment in the documented format, as a faulty client could write it.
-fn amendment(kind: u8, author: &str, id: [u8; 16], text: &str) -> Vec<u8> {
+pub(crate) fn amendment(kind: u8, author: &str, id: [u8; 16], text: &str) -> Vec<u8> {
     let fields = [
         &[8, kind, 18, 5][..],
         b"alice",
@@ -79,19 +79,20 @@ fn a_message_disappears_from_every_place() {
     let (laptop, tablet) = (world.link(alice), world.link(bob));
     world.change(bob, ContentCall::SetTimer("alice".into(), 60));
     world.disconnect(tablet);
-    world.send(tablet, "alice", "a rumour that is never sent");
+    world.send(tablet, "alice", "a rumour that is sent late");
     let id = world.send(alice, "bob", "a rumour");
     world.change(laptop, ContentCall::Edit(id, "another rumour".into()));
     world.change(bob, ContentCall::SetTimer("alice".into(), 0));
     let reply = MessageBody::with_details("noted", &MessageDetails::reply(&key("alice", id)));
     world.send_body(bob, "alice", reply.unwrap());
-    assert!(world.stores(bob, "rumour"));
+    world.connect(tablet);
+    world.read(bob, "alice");
+    world.read(alice, "bob");
+    assert!(world.stores(bob, "rumour") && world.stores(tablet, "rumour"));
+    world.disconnect(tablet);
     world.wait(DAY_MS);
     world.restart(tablet);
     assert!(!world.stores(tablet, "rumour"), "also without a connection");
-    let earlier = world.events(tablet).len();
-    world.connect(tablet);
-    assert!(!format!("{:?}", &world.events(tablet)[earlier..]).contains("rumour"));
     for device in [alice, bob, laptop, tablet, world.link(bob)] {
         assert!(!world.stores(device, "rumour") && world.stores(device, "noted"), "{device}");
     }

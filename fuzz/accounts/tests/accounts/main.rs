@@ -6,7 +6,9 @@ mod failed_messages;
 mod public_reports;
 mod recovery;
 mod same_account;
+mod timers;
 mod unreachable_users;
+mod wake_ups;
 
 use switchboard_accounts::{DeviceIndex, PlantedBug, Tally, World, run_history};
 use switchboard_core::{

@@ -1,0 +1,58 @@
+//! Sleeps, files and wake-ups.
+
+use switchboard_core::{
+    Attachment,
+    runtime::{Call, ContentCall, NewUpload},
+};
+
+use super::World;
+use crate::device::DeviceIndex;
+
+impl World {
+    /// Lets a device look at its clock, as it does when it wakes up.
+    pub fn wake(&mut self, index: DeviceIndex) {
+        self.devices[index].transact(None, self.server.now_ms);
+        self.oracle.observe(index, &mut self.devices[index]);
+        self.run();
+    }
+
+    /// Lets time pass while a device sleeps. It notices only afterwards that its connection is gone.
+    pub fn sleep(&mut self, index: DeviceIndex, ms: u64) {
+        self.devices[index].drop_connection(&mut self.server);
+        self.wait(ms);
+        self.wake(index);
+    }
+
+    /// Makes a call, and closes the application before anything has left.
+    pub fn call_and_close(&mut self, index: DeviceIndex, call: Call) {
+        self.devices[index].transact(Some(call), self.server.now_ms);
+        self.oracle.observe(index, &mut self.devices[index]);
+        self.restart(index);
+    }
+
+    /// Sends a file whose chunks count as uploaded. Returns the id of the message.
+    pub fn send_file(&mut self, from: DeviceIndex, to: &'static str, caption: &str) -> [u8; 16] {
+        let (id, mut file) = (self.new_message_id(), Attachment::default());
+        (file.name, file.media_type, file.bytes) = ("a.txt".into(), "text/plain".into(), 1);
+        let mut digest = [0; 32];
+        digest[..16].copy_from_slice(&id);
+        let upload =
+            NewUpload { to_user: to.into(), file, caption: caption.into(), details: None, digest };
+        self.oracle.add_message(id, from, &self.devices[from], to, caption);
+        self.call(from, Call::Content(id, ContentCall::BeginUpload(upload.into())));
+        self.call(from, Call::Content(id, ContentCall::FinishUpload));
+        id
+    }
+
+    /// Whether the servers still have a file.
+    #[must_use]
+    pub fn has_file(&self, file: &Attachment) -> bool {
+        !self.server.deleted_files.contains(&file.reference[32..48])
+    }
+
+    /// How many messages would have woken a device if it had slept.
+    #[must_use]
+    pub fn count_wake_ups(&self, index: DeviceIndex) -> usize {
+        self.oracle.count_wake_ups(index)
+    }
+}
