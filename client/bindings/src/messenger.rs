@@ -15,8 +15,8 @@ pub use self::files::{FileOptions, TransferProgress};
 use crate::{
     error::{MessengerError, TransferError, parse_user},
     event::{
-        AccessList, AccessPolicy, Conversation, ConversationSettings, Convert as _, Event,
-        HistoryPage, Message, MessageDetails, RecoveryStatus, ReportSummary, Upload,
+        AccessList, AccessPolicy, Conversation, ConversationSettings, Convert as _, DeviceName,
+        Event, HistoryPage, Message, MessageDetails, RecoveryStatus, ReportSummary, Upload,
     },
     options::{MessengerOptions, TokenProvider},
     runtime::{run_transfer, with_runtime},
@@ -92,7 +92,8 @@ impl Messenger {
     }
 
     /// The number that two users compare, to make sure that the server has not replaced their keys.
-    /// There is none before their first message.
+    /// There is none while either has no keys. The device first asks for the present key of `user`;
+    /// `has_current_key` says whether it got an answer.
     pub async fn safety_number(&self, user: String) -> Result<Option<String>, MessengerError> {
         let number = with_runtime(self.native()?.safety_number(parse_user(&user)?)).await?;
         Ok(number.map(|number| number.to_string()))
@@ -195,7 +196,7 @@ macro_rules! export_calls {
     }};
     (@reads $native:ident $name:ident $($argument:expr),*) => {
         with_runtime($native.read_store(async move |store| {
-            calls::$name(store, str::to_lowercase, $($argument),*).await
+            calls::$name(store, native::decompose, $($argument),*).await
         })).await??
     };
 }

@@ -2,7 +2,7 @@
 //!
 //! | kind | form |
 //! |---|---|
-//! | reply | a variant of `MessageDetails` in `api/definition.rs`, sent as JSON |
+//! | reply, forwarded message | a variant of `MessageDetails` in `api/definition.rs`, sent as JSON |
 //! | attachment, content of the application | a field of [`Extras`] |
 //! | reaction, edit, deletion, settings | an [`Amendment`]: it changes something else |
 //!
@@ -135,6 +135,10 @@ pub enum ContentError {
     Cancelled,
     #[error("a change of the timer cannot be deleted for everyone: set the timer again")]
     TimerNotice,
+    #[error("invalid name of a device: use up to 64 bytes, without control characters")]
+    InvalidDeviceName,
+    #[error("no such device: only a linked device of this user can have a name")]
+    NoSuchDevice,
 }
 
 macro_rules! define_details {

@@ -40,8 +40,8 @@ pub(crate) use cipher::{RecoveryKey, random_bytes};
 pub use content::{Content, ContentKind, HistoryPart, KnownContact, UserKeyTransfer};
 pub(crate) use content::{DetailedText, FrankingTag, encode_proof};
 pub use device_list::{DeviceList, SignedDeviceList, UserKey};
-pub(crate) use envelope::is_for_one_device;
 pub use envelope::{MessageHeader, is_envelope};
+pub(crate) use envelope::{has_unknown_version, is_for_one_device};
 pub use error::{DeviceListError, OpenError, SealError, SessionError, StoredStateError};
 pub(crate) use extension::{
     EarlierMessages, Extension, Head, Heads, KeyPrefix, Notice, Stamp, TimerSetting, Unblock,

@@ -41,6 +41,13 @@ pub const MISSING_PER_USER_MAX: usize = 4_096;
 /// Messages of one sender that wait for a newer release. Further ones count as missing.
 pub const UNSUPPORTED_PER_USER_MAX: usize = 256;
 
+/// The cost of the messages of one stranger that are missing or wait for a newer release. A message
+/// costs 1, and 1 more for each full KiB. A stranger is a user to whom this user has not written.
+pub const STRANGER_UNREADABLE_COST_MAX: usize = 256;
+
+/// The same for all strangers together.
+pub const STRANGERS_UNREADABLE_COST_MAX: usize = 2_048;
+
 /// How often a device repeats one message for the devices of its recipient.
 pub const REPEATS_PER_MESSAGE_MAX: u32 = 4 * DEVICES_PER_USER_MAX as u32;
 
@@ -221,6 +228,10 @@ pub const WATCHED_USERS_MAX: usize = 16;
 pub const REACTION_BYTES_MAX: usize = 64;
 /// The longest name or media type of a file, and the longest kind of an application.
 pub const NAME_BYTES_MAX: usize = 255;
+/// The longest name of a device.
+pub const DEVICE_NAME_BYTES_MAX: usize = 64;
+/// Settings of the account that a device keeps. Beyond that, it forgets the oldest name.
+pub(crate) const ACCOUNT_SETTINGS_MAX: usize = 16 * DEVICES_PER_USER_MAX;
 /// The largest preview of an attachment.
 pub const THUMBNAIL_BYTES_MAX: usize = 32 * 1024;
 /// Messages that one deletion names.

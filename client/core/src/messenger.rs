@@ -16,6 +16,7 @@
 //! | `receiving` | holds, decrypts and stores received messages; disappearing messages |
 //! | `repair` | notices lost messages, requests them, and answers such requests |
 //! | `sending` | the outbox, undelivered messages, read notices, signals, uploads and reports |
+//! | `account_settings` | read receipts and the names of devices |
 //! | `account` | the keys of this device, and the list of its user's devices |
 //! | `contacts` | the devices and keys of each user, and the work that a user may cause |
 //! | `access` | who may write to this user |
@@ -30,6 +31,7 @@
 
 mod access;
 mod account;
+mod account_settings;
 mod backup;
 mod clock;
 mod contacts;

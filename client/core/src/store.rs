@@ -13,6 +13,7 @@ mod chains;
 mod order;
 mod queries;
 mod rows;
+mod search_text;
 mod stored_message;
 mod timers;
 
@@ -22,6 +23,7 @@ pub(crate) use self::amendments::{RowChange, settings_key};
 pub use self::{
     queries::{Mark, MarkKind, Page},
     rows::{MessageRow, RecordRow, Rows},
+    search_text::Decompose,
 };
 use self::{
     stored_message::{StoredMessage, is_without_text},

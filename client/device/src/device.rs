@@ -256,6 +256,13 @@ impl Device {
         self.set_mode(ConnectionMode::Online);
     }
 
+    /// Whether the device is connected or tries to connect, as far as the application decides.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn wants_connection(&self) -> bool {
+        self.mode_change.borrow().mode == ConnectionMode::Online
+    }
+
     /// Changes the push token, without waiting for the gateway. The gateway gets the token with the
     /// next login, so a connected device connects again. With an empty token, the device is not
     /// woken up any more, for example because its user has signed out. Then wait for the next

@@ -22,7 +22,7 @@ use switchboard_core::{
 };
 
 pub use error::DatabaseError;
-pub use queries::{ConversationSummary, HistoryPage, Timeline};
+pub use queries::{ConversationSummary, HistoryPage, Timeline, decompose};
 use rows::create_tables;
 pub(crate) use rows::{SqliteRows, complete};
 

@@ -23,7 +23,7 @@ mod update;
 mod worker;
 
 pub use database::{
-    ConversationSummary, Database, DatabaseError, DatabaseKey, HistoryPage, Timeline,
+    ConversationSummary, Database, DatabaseError, DatabaseKey, HistoryPage, Timeline, decompose,
 };
 pub use error::{ConversationError, MessengerError};
 pub use messenger::{FileOptions, Messenger};

@@ -306,6 +306,16 @@ impl Messenger {
         self.show_messages(from_user.into(), message_ids, false).await
     }
 
+    /// The user has passed these messages without seeing them. They are no longer unread on any
+    /// device of this user, and their sender is not told.
+    pub async fn skip(
+        &self,
+        from_user: impl Into<Vec<u8>>,
+        message_ids: Vec<[u8; 16]>,
+    ) -> Result<(), MessengerError> {
+        self.call(Call::Skip { from_user: content::check_user(from_user)?, message_ids }).await
+    }
+
     async fn show_messages(
         &self,
         from_user: Vec<u8>,
@@ -395,6 +405,15 @@ impl Messenger {
     ) -> Result<Vec<LocalMessage>, MessengerError> {
         let text = text.into();
         self.read_database(move |database| database.search(&text, count)).await
+    }
+
+    /// The users whose names contain a text. See [`Database::search_contacts`].
+    pub async fn search_contacts(
+        &self,
+        text: impl Into<String>,
+    ) -> Result<Vec<Vec<u8>>, MessengerError> {
+        let text = text.into();
+        self.read_database(move |database| database.search_contacts(&text)).await
     }
 
     /// The connection, for example to change the push token.

@@ -22,8 +22,8 @@ use crate::{
     task::Task,
 };
 
-fn to_lowercase(text: &str) -> String {
-    JsString::from(text).to_lower_case().into()
+fn decompose(text: &str) -> String {
+    JsString::from(text).normalize("NFKD").to_lower_case().into()
 }
 
 // As in release 0.2, queries and reads take a user whose id is invalid for an unknown one.
@@ -50,7 +50,7 @@ macro_rules! dispatch_calls {
         let cipher = $core.cipher.clone();
         JsValue::from(Task::new(async move {
             let store = Store::new(ScriptRows, cipher.as_ref().as_ref());
-            match calls::$name(&store, to_lowercase, $($argument),*).await {
+            match calls::$name(&store, decompose, $($argument),*).await {
                 Err(ReadError::Rows(error)) => Err(error),
                 found => Ok(found.unwrap_or_default().to_js()),
             }

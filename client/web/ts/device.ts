@@ -19,6 +19,8 @@ const CALLS_PER_TRANSACTION_MAX = 64;
 /** How long a call waits for the present keys of a user. Then it uses those that are known. */
 const LOOK_UP_TIMEOUT_MS = 5_000;
 const LOOK_UP_CHECK_INTERVAL_MS = 20;
+/** The state until the first attempt to connect has ended. */
+const CONNECTING = { online: false, reason: "connecting", stopped: false, tokenRefused: false };
 
 /** What differs between browsers and Node.js. */
 export interface Platform {
@@ -57,9 +59,7 @@ export class Device {
   #isRunning = false;
   #isClosed = false;
   #hasStorageFailed = false;
-  #status: Status = {
-    connection: { online: false, reason: "connecting", stopped: false, tokenRefused: false },
-  };
+  #status: Status = { connection: CONNECTING };
   /**
    * Called when the device has ended by itself, because another tab has taken it over, or because
    * of an error.
@@ -210,9 +210,13 @@ export class Device {
   /** Reads after the store has named the present devices and key of a user. */
   async #lookUp<T>(user: string, read: () => T): Promise<T> {
     const deadline = performance.now() + LOOK_UP_TIMEOUT_MS;
+    const waitWhile = async (isWaiting: () => boolean) => {
+      while ((await this.#read(isWaiting)) && performance.now() < deadline)
+        await new Promise((resolve) => setTimeout(resolve, LOOK_UP_CHECK_INTERVAL_MS));
+    };
+    await waitWhile(() => this.#status.connection === CONNECTING);
     await this.#store(() => this.#core.lookUp(user));
-    while ((await this.#read(() => this.#core.isLookingUp(user))) && performance.now() < deadline)
-      await new Promise((resolve) => setTimeout(resolve, LOOK_UP_CHECK_INTERVAL_MS));
+    await waitWhile(() => this.#core.isLookingUp(user));
     return this.#read(read);
   }
 

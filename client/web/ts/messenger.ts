@@ -20,6 +20,7 @@ import type {
   Attachment,
   Conversation,
   ConversationSettings,
+  DeviceName,
   Listener,
   Message,
   MessageDetails,
@@ -322,6 +323,22 @@ export class BaseMessenger implements CoreMethods {
     return this.#change("markShown", from, ids);
   }
 
+  /** The user has passed these messages without seeing them. Their sender is not told. */
+  async markSkipped(from: string, ids: string[]): Promise<void> {
+    checkUser(from);
+    return this.#change("markSkipped", from, ids);
+  }
+
+  /** Sets whether senders learn that this user has read their messages, on all devices. */
+  setReadReceipts(enabled: boolean): Promise<void> {
+    return this.#change("setReadReceipts", enabled);
+  }
+
+  /** On by default. The event `settingsChanged` says when to ask again. */
+  sendsReadReceipts(): Promise<boolean> {
+    return this.#ask("sendsReadReceipts");
+  }
+
   /** The newest messages of a conversation, or those before an earlier page. */
   async history(
     user: string,
@@ -337,7 +354,15 @@ export class BaseMessenger implements CoreMethods {
     return this.#read("conversations");
   }
 
-  /** The newest messages that contain a text in any letter case, newest first. */
+  /** Like `search`, for the names of the users in `conversations`. */
+  searchContacts(text: string): Promise<string[]> {
+    return this.#read("searchContacts", text);
+  }
+
+  /**
+   * The newest messages that contain a text, also in the name of their file, newest first. Letter
+   * case and accents do not matter.
+   */
   search(text: string, count = 50): Promise<Message[]> {
     return this.#read("search", text, count);
   }
@@ -380,10 +405,26 @@ export class BaseMessenger implements CoreMethods {
 
   /**
    * The number that two users compare, to make sure that nobody reads their messages. A connected
-   * device first asks for the present key of the user.
+   * or starting device first asks for the present key of the user.
    */
   safetyNumber(user: string): Promise<string | undefined> {
     return this.#call("safetyNumber", user);
+  }
+
+  /** False if the last `safetyNumber` got no answer, so that it may be that of a replaced key. */
+  hasCurrentKey(user: string): Promise<boolean> {
+    return this.#ask("hasCurrentKey", user);
+  }
+
+  /** Names a linked device of this user, with up to 64 bytes. An empty name removes the name. */
+  async setDeviceName(device: number, name: string): Promise<void> {
+    checkDevice(device);
+    return this.#change("setDeviceName", device, name);
+  }
+
+  /** The event `settingsChanged` says when to ask again. */
+  deviceNames(): Promise<DeviceName[]> {
+    return this.#ask("deviceNames");
   }
 
   /** The known devices of a user. */

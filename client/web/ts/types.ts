@@ -9,6 +9,7 @@ export type {
   Conversation,
   ConversationSettings,
   CustomContent,
+  DeviceName,
   HistoryPage as Page,
   Message,
   MessageDetails,

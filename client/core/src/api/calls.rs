@@ -1,15 +1,15 @@
 //! Carries out the calls of the definition. An error is a text for the application.
 
 use super::{
-    AccessList, AccessPolicy, Conversation, ConversationSettings, HistoryPage, Message,
+    AccessList, AccessPolicy, Conversation, ConversationSettings, DeviceName, HistoryPage, Message,
     RecoveryStatus, ReportSummary, Upload,
 };
 use crate::{
     CustomContent, MessageDetails, MessengerState,
     messenger::{AccessChange, LocalMessage, MessageBody, MessageKey, RecoveryError},
     runtime::{Call, CallOutput, ContentCall},
-    store::{Rows, Store},
-    text_ids::{format_message_id, parse_message_id, parse_valid_user},
+    store::{Decompose, Rows, Store},
+    text_ids::{format_message_id, format_user, parse_message_id, parse_valid_user},
 };
 
 /// Why a read has failed.
@@ -94,10 +94,10 @@ macro_rules! define_calls {
         $(#[doc = $doc])*
         pub fn $name($state: &MessengerState, $($arguments)*) -> Result<$output, String> { Ok($body) }
     };
-    (@reads($store:ident, $lower:ident) [$($doc:tt)*] $name:ident($($arguments:tt)*) [$output:ty] $body:block) => {
+    (@reads($store:ident, $decompose:ident) [$($doc:tt)*] $name:ident($($arguments:tt)*) [$output:ty] $body:block) => {
         $(#[doc = $doc])*
         pub async fn $name<R: Rows>(
-            $store: &Store<'_, R>, #[allow(unused)] $lower: fn(&str) -> String, $($arguments)*
+            $store: &Store<'_, R>, #[allow(unused)] $decompose: Decompose, $($arguments)*
         ) -> Result<$output, ReadError<R::Error>> { Ok($body) }
     };
 }

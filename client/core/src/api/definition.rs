@@ -35,6 +35,8 @@ macro_rules! with_api_definition {
             enum MessageDetails {
                 /// An answer to the message `id`, which `user` has written in this conversation.
                 Reply { user: String, id: String },
+                /// A copy of another message. It does not say who has written that one.
+                Forwarded {},
             }
 
             /// A reaction to a message.
@@ -89,6 +91,14 @@ macro_rules! with_api_definition {
                 muted: bool,
                 /// New messages disappear this long after they were sent or shown; 0: never.
                 timer_seconds: u32,
+            }
+
+            /// The name that a user has given to one of their devices.
+            struct DeviceName {
+                /// The number of the device.
+                device: u16,
+                /// Only the devices of this user know it.
+                name: String,
             }
 
             /// The state of recovery on this device.
@@ -295,7 +305,8 @@ macro_rules! with_api_definition {
                 MessageChanged { message: Message },
                 /// A message was deleted for this user, or has disappeared.
                 MessageRemoved { conversation: String, from_user: String, id: String },
-                /// The timer or the muting of a conversation may have changed.
+                /// The timer or the muting of a conversation may have changed. If `conversation` is
+                /// this user, so may the read receipts and the names of devices.
                 SettingsChanged { conversation: String },
                 /// Content of the application that is not stored.
                 Transient { message: Message },
@@ -372,6 +383,16 @@ macro_rules! with_call_definition {
                 fn set_muted(user: String, muted: bool) {
                     Call::Content(new_id, ContentCall::SetMuted(parse_valid_user(&user)?, muted))
                 }
+                /// Sets whether senders learn that this user has read their messages, on all
+                /// devices of this user.
+                fn set_read_receipts(enabled: bool) {
+                    Call::Content(new_id, ContentCall::SetReadReceipts(enabled))
+                }
+                /// Names a linked device of this user, with up to 64 bytes. An empty name removes
+                /// the name.
+                fn set_device_name(device: u16, name: String) {
+                    Call::Content(new_id, ContentCall::SetDeviceName(device, name))
+                }
                 /// Gives up on an upload, and frees its quota.
                 fn cancel_upload(id: String) {
                     Call::Content(parse_message_id(&id)?, ContentCall::CancelUpload)
@@ -385,6 +406,12 @@ macro_rules! with_call_definition {
                 fn mark_shown(user: String, ids: Vec<String>) {
                     let message_ids = parse_all(&ids, parse_message_id)?;
                     Call::Show { from_user: parse_valid_user(&user)?, message_ids, on_all_devices: true }
+                }
+                /// The user has passed these messages without seeing them. They are no longer
+                /// unread, and their sender is not told.
+                fn mark_skipped(user: String, ids: Vec<String>) {
+                    let message_ids = parse_all(&ids, parse_message_id)?;
+                    Call::Skip { from_user: parse_valid_user(&user)?, message_ids }
                 }
                 /// Tells a user whether this user is typing. Call it at every key press. Typing
                 /// ends by itself after 6 seconds, and with the next message.
@@ -437,6 +464,19 @@ macro_rules! with_call_definition {
                 fn is_presence_allowed() -> bool { state.is_presence_allowed() }
                 /// Whether a user has a new key that was not confirmed.
                 fn has_changed_key(user: String) -> bool { state.has_changed_key(&parse_valid_user(&user)?) }
+                /// Whether the server has named the key of a user since the last request for the
+                /// safety number. Otherwise the number may be that of a replaced key.
+                fn has_current_key(user: String) -> bool {
+                    state.has_current_key(&parse_valid_user(&user)?)
+                }
+                /// Whether senders learn that this user has read their messages. It is on by
+                /// default.
+                fn sends_read_receipts() -> bool { state.sends_read_receipts() }
+                /// The linked devices of this user that have a name.
+                fn device_names() -> Vec<DeviceName> {
+                    let names = state.device_names();
+                    names.map(|(device, name)| DeviceName { device, name: name.into() }).collect()
+                }
                 /// The known devices of a user.
                 fn devices(user: String) -> Vec<u16> { state.devices(&parse_valid_user(&user)?).collect() }
                 /// The number of this device; 0 until the gateway has given it one.
@@ -465,7 +505,7 @@ macro_rules! with_call_definition {
                 /// The number of reports that the server does not have yet.
                 fn unsent_reports() -> u32 { state.unsent_reports() as u32 }
             }
-            reads(store, to_lowercase) {
+            reads(store, decompose) {
                 /// The newest messages of a conversation, or those before an earlier page.
                 fn history(user: String, before: Option<i64>, count: u32)
                     default(before = None, count = 50) -> HistoryPage
@@ -492,10 +532,17 @@ macro_rules! with_call_definition {
                 fn conversation_settings(user: String) -> ConversationSettings {
                     store.settings(&parse_valid_user(&user).map_err(ReadError::Invalid)?).await?.into()
                 }
-                /// The newest messages that contain a text in any letter case, newest first.
+                /// The other users of the conversations whose names contain a text. Letter case and
+                /// accents do not matter.
+                fn search_contacts(text: String) -> Vec<String> {
+                    let users = store.search_contacts(&text, decompose).await?;
+                    users.iter().map(|it| format_user(it)).collect()
+                }
+                /// The newest messages that contain a text, also in the name of their file, newest
+                /// first. Letter case and accents do not matter.
                 fn search(text: String, count: u32) default(count = 50) -> Vec<Message> {
                     let mut found = Vec::new();
-                    for message in store.search(&text, count as usize, to_lowercase).await? {
+                    for message in store.search(&text, count as usize, decompose).await? {
                         found.push(annotate(store, message).await?);
                     }
                     found

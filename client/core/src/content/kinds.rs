@@ -78,6 +78,8 @@ define_amendment_kinds! {
     RecoveryKey = 7: Nothing, is_private;
     /// Replaces a deleted text, so that the chain of messages has no gap.
     Tombstone = 8: Nothing;
+    ReadReceipts = 14: Nothing, is_private;
+    DeviceName = 15: Nothing, is_private;
 }
 
 /// A call that writes content. A user is the other user of a conversation. An id without a
@@ -92,6 +94,8 @@ pub enum ContentCall {
     DeleteConversation(Vec<u8>),
     SetTimer(Vec<u8>, u32),
     SetMuted(Vec<u8>, bool),
+    SetReadReceipts(bool),
+    SetDeviceName(u16, String),
     SendCustom {
         to_user: Vec<u8>,
         content: CustomContent,
@@ -175,6 +179,8 @@ impl ContentCall {
                 "(changed a setting)".into(),
             ),
             Self::DeleteConversation(_)
+            | Self::SetReadReceipts(_)
+            | Self::SetDeviceName(..)
             | Self::SendCustom { .. }
             | Self::BeginUpload(_)
             | Self::FinishUpload
@@ -258,6 +264,7 @@ impl MessageDetails {
     pub(crate) fn check(&self) -> Result<(), InvalidDetails> {
         let checked = match self {
             Self::Reply { user, id } => parse_reply(user, id).map(drop),
+            Self::Forwarded {} => Ok(()),
         };
         checked.map_err(InvalidDetails)
     }
@@ -272,7 +279,6 @@ impl MessageDetails {
     /// kind.
     #[must_use]
     pub fn replies_to(&self) -> Option<MessageKey> {
-        #[allow(irrefutable_let_patterns, reason = "later releases may add kinds")]
         let Self::Reply { user, id } = self else { return None };
         parse_reply(user, id).ok()
     }

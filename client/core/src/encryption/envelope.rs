@@ -180,6 +180,11 @@ pub(crate) fn is_for_one_device(body: &[u8]) -> bool {
     Envelope::parse(body).is_ok_and(|envelope| envelope.is_for_one_device)
 }
 
+/// Whether only a newer release can parse an envelope.
+pub(crate) fn has_unknown_version(body: &[u8]) -> bool {
+    matches!(Envelope::parse(body), Err(OpenError::Version { .. }))
+}
+
 /// The numbers that vodozemac gives the two kinds of Olm messages.
 const OLM_PRE_KEY: usize = 0;
 const OLM_NORMAL: usize = 1;

@@ -194,6 +194,10 @@ impl Contacts {
         self.recipients.contains(user)
     }
 
+    pub(crate) fn is_stranger(&self, user: &[u8]) -> bool {
+        user != self.own_user && !self.has_written_to(user)
+    }
+
     /// Remembers the recipient of a message, if this user has written it.
     pub(crate) fn remember_recipient(&mut self, message: &LocalMessage, io: &mut MessengerIo) {
         let user = &message.conversation;

@@ -331,7 +331,7 @@ pub(crate) fn import_messages(
         }
         match state {
             MessageState::Missing => missing.add(&message),
-            MessageState::Unsupported => missing.add_unsupported(message.key.clone(), io),
+            MessageState::Unsupported => missing.add_unsupported(&message, io),
             _ => missing.forget(&message.key, io),
         }
         contacts.remember_recipient(&message, io);

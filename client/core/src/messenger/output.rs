@@ -360,6 +360,8 @@ pub(crate) enum RowTask {
     Unreadable { seq: u64, key: MessageKey, from_device: u16 },
     /// The sender has given up on a message.
     Withdraw { key: MessageKey, stamp: Option<Stamp> },
+    /// This device gives up on a message without text.
+    Discard { key: MessageKey },
     /// Another device has reported a failure or a retry.
     MergeAttempt { key: MessageKey, attempt: SendAttempt },
     /// Finds the ids that precede a message in its chain, for `send_earlier_ids`.

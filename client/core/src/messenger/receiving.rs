@@ -187,10 +187,18 @@ impl ReceivedMessage {
     }
 
     /// Keeps a message of a newer release for a later update, if there is room.
-    pub(crate) fn store_unsupported(self, missing: &mut MissingMessages, io: &mut MessengerIo) {
-        let from_user = self.from_user.clone();
-        if missing.has_room_for_unsupported(&from_user) || self.seq == 0 {
-            missing.add_unsupported(self.store_unreadable(MessageState::Unsupported, io).key, io);
+    pub(crate) fn store_unsupported(
+        self,
+        missing: &mut MissingMessages,
+        contacts: &Contacts,
+        access: &AccessState,
+        io: &mut MessengerIo,
+    ) {
+        let (from_user, bytes) = (self.from_user.clone(), self.body.len());
+        if self.seq == 0
+            || missing.has_room_for_unsupported(&from_user, bytes, contacts, access, io)
+        {
+            missing.add_unsupported(&self.store_unreadable(MessageState::Unsupported, io), io);
         } else {
             self.acknowledge_unreadable(io);
         }
@@ -274,14 +282,14 @@ pub(crate) fn accept_read_notice(
     }
 }
 
-/// Marks messages as shown, and sends their read receipts unless the sender is blocked.
+/// Marks messages as shown, and sends their read receipts if `is_reported`.
 pub(crate) fn report_read(
     from_user: &[u8],
     message_ids: Vec<[u8; 16]>,
-    access: &AccessState,
+    is_reported: bool,
     io: &mut MessengerIo,
 ) {
-    if access.is_blocked(from_user) {
+    if !is_reported {
         return io.raise_received_state(from_user, &message_ids, MessageState::ReadReported);
     }
     io.raise_received_state(from_user, &message_ids, MessageState::Shown);

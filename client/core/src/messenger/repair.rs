@@ -5,10 +5,12 @@
 //! | `CatchUp` | notices at a login that messages were lost, and exchanges the heads of chains |
 //! | `MissingMessages` | requests the messages that this device lacks |
 //! | `ResendRequests` | sends messages again to devices that lack them |
+//! | `strangers` | bounds what the unreadable messages of strangers cost |
 
 mod catch_up;
 mod missing;
 mod resends;
+mod strangers;
 
 pub(crate) use self::{
     catch_up::{CatchUp, accept_heads, select_heads},

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | this one | the connection, ticks, the responses of the store, and the access list |
 //! | `account` | devices and keys, linking |
+//! | `account_settings` | read receipts and the names of devices |
 //! | `sending` | writing, the gateway's answers, signals, uploads and reports |
 //! | `receiving` | received messages and receipts, showing |
 //! | `repair` | notices, requests and repeats |
@@ -12,6 +13,7 @@
 //! | `loading` | the state from the database |
 
 mod account;
+mod account_settings;
 mod loading;
 mod receiving;
 mod recovery;
@@ -28,6 +30,7 @@ use switchboard_api::{
 use super::{
     access::{AccessChange, AccessList, AccessState},
     account::Account,
+    account_settings::AccountSettings,
     backup::{Backup, BackupSearch, Recovery},
     contacts::Contacts,
     io::{KeyRequestPurpose, MessengerIo},
@@ -50,6 +53,7 @@ pub struct MessengerState {
     access: AccessState,
     contacts: Contacts,
     account: Account,
+    account_settings: AccountSettings,
     outbox: Outbox,
     undelivered: UndeliveredMessages,
     read_notices: ReadNotices,
@@ -126,6 +130,7 @@ impl MessengerState {
         self.io.note_drained();
         self.call(now_ms, |this| {
             this.look_up_undelivered();
+            this.drop_surplus_of_strangers();
             this.continue_setups();
         })
     }
@@ -158,6 +163,7 @@ impl MessengerState {
         self.continue_catch_up();
         self.catch_up.continue_answers(&mut self.outbox, &mut self.io);
         self.look_up_undelivered();
+        self.drop_surplus_of_strangers();
         self.resends.load_messages(&self.contacts, &mut self.io);
         self.read_notices.queue_next(&mut self.outbox, &self.io);
         self.send_all_waiting();

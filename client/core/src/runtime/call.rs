@@ -31,6 +31,11 @@ pub enum Call {
         message_ids: Vec<[u8; 16]>,
         on_all_devices: bool,
     },
+    /// Ends the state `Unread` of messages that were not shown. Their sender is not told.
+    Skip {
+        from_user: Vec<u8>,
+        message_ids: Vec<[u8; 16]>,
+    },
     SetTyping {
         to_user: Vec<u8>,
         is_typing: bool,
@@ -144,6 +149,9 @@ impl Runtime {
                     true => messenger.show(&from_user, ids, now_ms),
                     false => messenger.show_on_this_device(&from_user, ids, now_ms),
                 })
+            }
+            Call::Skip { from_user, message_ids } => {
+                Ok(self.skip_unread(store, from_user, message_ids).await?)
             }
             Call::SetTyping { to_user, is_typing } => {
                 Ok(messenger.set_typing(&to_user, is_typing, now_ms))

@@ -96,6 +96,14 @@ impl Runtime {
         let messenger = &mut self.messenger;
         Ok(match call {
             ContentCall::DeleteConversation(user) => Draft::Deletions(user),
+            ContentCall::SetReadReceipts(are_sent) => {
+                let change = messenger.draft_read_receipts(are_sent);
+                self.draft_account_setting(change)
+            }
+            ContentCall::SetDeviceName(device, name) => {
+                let change = messenger.draft_device_name(device, &name)?;
+                self.draft_account_setting(change)
+            }
             ContentCall::SendCustom { to_user, content, fallback } => {
                 if !(1..=NAME_BYTES_MAX).contains(&content.kind.len()) {
                     return Err(ContentError::InvalidKind);
@@ -151,6 +159,11 @@ impl Runtime {
     pub(super) fn new_message_id(&self) -> [u8; 16] {
         let random = random_bytes().first_chunk().copied().unwrap_or_default();
         uuid::Builder::from_unix_timestamp_millis(self.now_ms, &random).into_uuid().into_bytes()
+    }
+
+    fn draft_account_setting(&self, change: Amendment) -> Draft {
+        let (to_user, body) = self.address(change, "(changed a setting)");
+        Draft::Message(to_user, body)
     }
 
     fn draft_recovery_key(&mut self, is_on: bool, new_key: bool) -> Draft {

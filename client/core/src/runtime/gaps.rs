@@ -193,6 +193,11 @@ impl Runtime {
                 store.adopt_timer(&user, &timer, &user, known.as_ref()).await?;
             }
             RowTask::Withdraw { key, stamp } => self.withdraw(store, key, stamp, gaps).await?,
+            RowTask::Discard { key } => {
+                if let Some(conversation) = store.discard(&key).await? {
+                    self.report(MessengerEvent::GapFilled { conversation });
+                }
+            }
             RowTask::MergeAttempt { key, attempt } => {
                 self.merge_attempt(store, &key, attempt, gaps).await?
             }

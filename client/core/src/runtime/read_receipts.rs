@@ -1,10 +1,10 @@
 //! Decides when a read receipt may leave. Until a gateway has accepted it, its message stays in the
 //! state [`MessageState::Shown`], so a receipt that is withheld is found again.
 
-use super::{Input, Runtime};
+use super::{Input, Runtime, RuntimeEvent};
 use crate::{
     limits::SCANNED_MESSAGES_MAX,
-    messenger::{Action, MessageKey, MessageState},
+    messenger::{Action, MessageKey, MessageState, MessengerOutput},
     protocol::Event,
     store::{Rows, Store},
 };
@@ -19,7 +19,7 @@ impl Runtime {
             return Ok(());
         }
         for message in store.unfinished(&[MessageState::Shown]).await? {
-            if self.messenger.access_list().is_blocked(&message.key.from_user) {
+            if !self.messenger.reports_reads_to(&message.key.from_user) {
                 store.raise(&message.key, MessageState::ReadReported).await?;
                 continue;
             }
@@ -31,6 +31,26 @@ impl Runtime {
         Ok(())
     }
 
+    /// Lets unread messages count as read on all devices of this user, without a receipt.
+    pub(super) async fn skip_unread<R: Rows>(
+        &mut self,
+        store: &Store<'_, R>,
+        from_user: Vec<u8>,
+        message_ids: Vec<[u8; 16]>,
+    ) -> Result<MessengerOutput, R::Error> {
+        let mut ids = Vec::new();
+        for message_id in message_ids {
+            let found =
+                store.find(&MessageKey { from_user: from_user.clone(), message_id }).await?;
+            ids.extend(found.filter(|it| it.state == MessageState::Unread).map(|_| message_id));
+        }
+        if ids.is_empty() {
+            return Ok(MessengerOutput::default());
+        }
+        self.effects.events.push(RuntimeEvent::Shown(from_user.clone(), ids.clone()));
+        Ok(self.messenger.mark_on_all_devices(&from_user, ids, false, self.now_ms))
+    }
+
     /// Keeps only those receipts of a committed transaction that may leave now.
     pub(super) fn commit_read_receipts(&mut self) {
         for input in &self.inputs {
@@ -40,7 +60,9 @@ impl Runtime {
         }
         for action in &mut self.effects.actions {
             let Action::ReportRead { from_user, message_ids } = action else { continue };
-            let may_leave = self.messenger.knows_blocks() && self.messenger.may_answer(from_user);
+            let may_leave = self.messenger.knows_blocks()
+                && self.messenger.may_answer(from_user)
+                && self.messenger.sends_read_receipts();
             let count = message_ids.len();
             // The gateway's answer names only the id, which two senders may have used.
             message_ids.retain(|id| {

@@ -42,6 +42,7 @@ impl Runtime {
                     RowChange::RecoveryKey(it) => {
                         self.messenger.adopt_recovery_key(it.version, it.value)
                     }
+                    RowChange::AccountSetting(it) => self.messenger.adopt_account_setting(it),
                     RowChange::Settings(conversation) => {
                         self.report(MessengerEvent::SettingsChanged { conversation })
                     }

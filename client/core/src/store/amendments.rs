@@ -40,6 +40,7 @@ pub(crate) enum RowChange {
     /// No device shows this file of this user any more.
     FileDeleted(Attachment),
     RecoveryKey(Amendment),
+    AccountSetting(Amendment),
     /// This user has sent an amendment without the right to it.
     Forbidden(Vec<u8>),
 }
@@ -163,8 +164,12 @@ impl<R: Rows> Store<'_, R> {
         let mut target = MessageKey { from_user: author, message_id: [0; 16] };
         match rules.scope {
             Scope::Nothing => {
-                if kind == AmendmentKind::RecoveryKey {
-                    self.record(RowChange::RecoveryKey(amendment));
+                match kind {
+                    AmendmentKind::RecoveryKey => self.record(RowChange::RecoveryKey(amendment)),
+                    AmendmentKind::ReadReceipts | AmendmentKind::DeviceName => {
+                        self.record(RowChange::AccountSetting(amendment));
+                    }
+                    _ => {}
                 }
                 return Ok(());
             }

@@ -94,6 +94,17 @@ impl<R: Rows> Store<'_, R> {
         self.put(id, &stored).await.map(|()| true)
     }
 
+    /// Replaces a message without text by a note that no start loads. Returns its conversation.
+    pub(crate) async fn discard(&self, key: &MessageKey) -> Result<Option<Vec<u8>>, R::Error> {
+        let stored = self.find_stored(key).await?;
+        let unreadable = stored.filter(|(_, it)| is_without_text(it.row_state()));
+        let Some((id, StoredMessage { message, .. })) = unreadable else { return Ok(None) };
+        let gap = LocalMessage::missing(message.key, message.conversation, message.written_at_ms);
+        let mut note = StoredMessage::new(gap);
+        note.note = Some(Note::Withdrawn);
+        self.put(id, &note).await.map(|()| Some(note.message.conversation))
+    }
+
     /// Adds a mark to the conversation with a user whose key has changed.
     pub(crate) async fn note_key_change(&self, user: &[u8], now_ms: u64) -> Result<(), R::Error> {
         let message_id = uuid::Uuid::new_v4().into_bytes();

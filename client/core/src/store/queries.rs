@@ -2,6 +2,7 @@
 
 use super::{
     ID_END, MessageRow, Rows, Store,
+    search_text::{Decompose, SearchText},
     stored_message::{Note, StoredMessage},
 };
 use crate::{
@@ -216,17 +217,30 @@ impl<R: Rows> Store<'_, R> {
         Ok(found.into_iter().rev().map(|(_, newest, unread)| (newest, unread)).collect())
     }
 
-    /// The newest messages that contain a text in any letter case, at most `count`, newest first.
-    /// The platform supplies `to_lowercase`, so that the web package needs no tables of Unicode.
+    /// The other users of the conversations whose names contain a text, in the order of
+    /// [`Self::conversations`]. Letter case and accents do not matter.
+    pub async fn search_contacts(
+        &self,
+        text: &str,
+        decompose: Decompose,
+    ) -> Result<Vec<Vec<u8>>, R::Error> {
+        let wanted = SearchText::new(text, decompose);
+        let users = self.conversations().await?.into_iter().map(|(newest, _)| newest.conversation);
+        Ok(users.filter(|user| str::from_utf8(user).is_ok_and(|it| wanted.is_in(it))).collect())
+    }
+
+    /// The newest messages that contain a text, also in the name of their file; at most `count`,
+    /// newest first. Letter case and accents do not matter.
     pub async fn search(
         &self,
         text: &str,
         count: usize,
-        to_lowercase: fn(&str) -> String,
+        decompose: Decompose,
     ) -> Result<Vec<LocalMessage>, R::Error> {
-        let wanted = to_lowercase(text);
+        let wanted = SearchText::new(text, decompose);
         let is_match = |message: &LocalMessage| {
-            message.body.text().is_some_and(|text| to_lowercase(text).contains(&wanted))
+            message.body.text().is_some_and(|text| wanted.is_in(text))
+                || message.body.file().is_some_and(|file| wanted.is_in(&file.name))
         };
         let (mut found, mut before) = (Vec::new(), ID_END);
         while found.len() < count {

@@ -5,6 +5,7 @@ use switchboard_core::{
     messenger::{LocalMessage, MessageKey, MessageState},
     store::{Mark, Page},
 };
+use unicode_normalization::UnicodeNormalization as _;
 
 use super::{Database, DatabaseError, complete};
 
@@ -98,11 +99,28 @@ impl Database {
         Ok(found.map(|(newest, unread)| ConversationSummary { newest, unread }).collect())
     }
 
-    /// The newest messages that contain a text in any letter case, at most `count`, newest first.
+    /// The newest messages that contain a text, also in the name of their file; at most `count`,
+    /// newest first. Letter case and accents do not matter.
     ///
     /// # Errors
     /// See [`DatabaseError`].
     pub fn search(&self, text: &str, count: usize) -> Result<Vec<LocalMessage>, DatabaseError> {
-        complete(self.store().search(text, count, str::to_lowercase))
+        complete(self.store().search(text, count, decompose))
     }
+
+    /// The other users of the conversations whose names contain a text. Letter case and accents do
+    /// not matter.
+    ///
+    /// # Errors
+    /// See [`DatabaseError`].
+    pub fn search_contacts(&self, text: &str) -> Result<Vec<Vec<u8>>, DatabaseError> {
+        complete(self.store().search_contacts(text, decompose))
+    }
+}
+
+/// See [`switchboard_core::store::Decompose`].
+#[doc(hidden)]
+#[must_use]
+pub fn decompose(text: &str) -> String {
+    text.nfkd().flat_map(char::to_lowercase).collect()
 }

@@ -343,3 +343,27 @@ fn a_device_starts_without_reading_its_whole_history() {
     let (read, size) = (bytes_read() - read_before, path.metadata().unwrap().len());
     assert!(read < size / 5, "read {read} of {size} bytes");
 }
+
+#[test]
+fn a_search_ignores_accents_but_not_the_marks_that_make_other_syllables() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut database = open(&dir.path().join("a.db"));
+    let texts =
+        ["Łódź", "Nguyễn Đức", "Straße", "İSTANBUL ılık", "ΟΔΌΣ", "שָׁלוֹם", "ﬁn", "がく", "한"];
+    for (id, text) in (1..).zip(texts) {
+        add(&mut database, &message(id, "Zoe\u{308}", "Zoe\u{308}", text));
+    }
+    let find = |text| {
+        let found = database.search(text, 10).unwrap();
+        found.iter().map(|it| it.body.text().unwrap().to_owned()).collect::<Vec<_>>()
+    };
+    let wanted =
+        ["lodz", "nguyen duc", "STRASSE", "istanbul ilik", "οδος", "שלום", "fin", "が", "한"];
+    for (wanted, text) in wanted.into_iter().zip(texts) {
+        assert_eq!(find(wanted), [text]);
+    }
+    for absent in ["か", "하", "\u{301}"] {
+        assert_eq!(find(absent), [""; 0], "{absent}");
+    }
+    assert_eq!(database.search_contacts("ZOË").unwrap(), ["Zoe\u{308}".as_bytes()]);
+}

@@ -19,14 +19,39 @@ use crate::{
 impl Messenger {
     /// Returns the safety number of this device's user and `user`. They compare it to make sure
     /// that the server has not replaced their keys. `None` until the devices of both users are
-    /// known. A connected device first asks the store for the present key of `user`.
+    /// known.
+    ///
+    /// The device first asks the store for the present key of `user`, and waits up to 5 s for a
+    /// connection. [`Self::has_current_key`] says whether it got an answer.
     pub async fn safety_number(
         &self,
         user: impl Into<Vec<u8>>,
     ) -> Result<Option<SafetyNumber>, MessengerError> {
         let user = user.into();
+        self.wait_for_connection().await?;
         self.look_up(&user).await?;
         self.read_state(move |state| state.safety_number(&user)).await
+    }
+
+    /// Whether the store has named the key of a user since the last [`Self::safety_number`].
+    /// Otherwise the number may be that of a replaced key.
+    pub async fn has_current_key(&self, user: impl Into<Vec<u8>>) -> Result<bool, MessengerError> {
+        let user = user.into();
+        self.read_state(move |state| state.has_current_key(&user)).await
+    }
+
+    /// Returns at once if the application has taken the device offline.
+    fn wait_for_connection(&self) -> BoxFuture<'_, Result<(), MessengerError>> {
+        Box::pin(async move {
+            let deadline = Instant::now() + LOOK_UP_TIMEOUT;
+            while self.device.wants_connection()
+                && Instant::now() < deadline
+                && !self.read_state(MessengerState::is_online).await?
+            {
+                sleep(LOOK_UP_CHECK_INTERVAL).await;
+            }
+            Ok(())
+        })
     }
 
     fn look_up<'a>(&'a self, user: &'a [u8]) -> BoxFuture<'a, Result<(), MessengerError>> {

@@ -3,7 +3,7 @@
 
 use switchboard_api::validate;
 use switchboard_core::{
-    Annotations, ConversationSettings, CustomContent,
+    Annotations, ConversationSettings, CustomContent, MessengerState,
     messenger::{LocalMessage, MessageKey},
     runtime::{Call, CallOutput, ContentCall},
 };
@@ -89,6 +89,32 @@ impl Messenger {
         is_muted: bool,
     ) -> Result<[u8; 16], ConversationError> {
         self.call_content(ContentCall::SetMuted(check_user(user)?, is_muted)).await
+    }
+
+    /// Sets whether senders learn that this user has read their messages, on all devices of this
+    /// user.
+    pub async fn set_read_receipts(&self, are_sent: bool) -> Result<[u8; 16], ConversationError> {
+        self.call_content(ContentCall::SetReadReceipts(are_sent)).await
+    }
+
+    /// The setting of [`Self::set_read_receipts`]. It is on by default.
+    pub async fn sends_read_receipts(&self) -> Result<bool, MessengerError> {
+        self.read_state(MessengerState::sends_read_receipts).await
+    }
+
+    /// Names a linked device of this user, with up to 64 bytes. An empty name removes the name.
+    pub async fn set_device_name(
+        &self,
+        device: u16,
+        name: impl Into<String>,
+    ) -> Result<[u8; 16], ConversationError> {
+        self.call_content(ContentCall::SetDeviceName(device, name.into())).await
+    }
+
+    /// The linked devices of this user that have a name, each with its number.
+    pub async fn device_names(&self) -> Result<Vec<(u16, String)>, MessengerError> {
+        self.read_state(|state| state.device_names().map(|(at, it)| (at, it.into())).collect())
+            .await
     }
 
     /// Sends content of the application. Clients that do not know the kind show `fallback`.

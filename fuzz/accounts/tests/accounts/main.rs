@@ -1,11 +1,13 @@
 //! Situations in which people have lost messages with other messengers, and random histories.
 
+mod account_settings;
 mod catching_up;
 mod content;
 mod failed_messages;
 mod public_reports;
 mod recovery;
 mod same_account;
+mod strangers;
 mod timers;
 mod unreachable_users;
 mod wake_ups;
@@ -430,9 +432,10 @@ fn messages_that_a_back_end_sends_with_one_id_appear_in_each_conversation() {
 fn unreadable_messages_of_one_sender_are_bounded() {
     let mut world = World::new(1, 10_000, None);
     let (_, bob) = (world.install("alice", Some(1)), world.install("bob", None));
+    world.send(bob, "alice", "no stranger");
     (0..UNSUPPORTED_PER_USER_MAX + 10)
         .for_each(|_| world.send_bytes("alice", "bob", b"\xffSBE\x09"));
-    assert_eq!(world.count_rows(bob), UNSUPPORTED_PER_USER_MAX);
+    assert_eq!(world.count_rows(bob), 1 + UNSUPPORTED_PER_USER_MAX);
 }
 
 #[test]

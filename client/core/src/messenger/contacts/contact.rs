@@ -33,6 +33,8 @@ pub(crate) struct Contact {
     pub(super) is_request_outdated: bool,
     /// The id of the last answered request for the device list.
     pub(super) answered_request: u64,
+    /// True if the store has answered since the application last asked for the list.
+    pub(super) is_list_fresh: bool,
     /// Whether the store has no list that this device can use. The list is requested again later.
     pub(super) has_no_usable_list: bool,
     /// Whether a request is in flight that claims keys for new encryption sessions.

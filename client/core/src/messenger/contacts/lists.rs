@@ -84,6 +84,17 @@ impl Contacts {
         self.entry(user).checked_at_ms = 0;
     }
 
+    pub(crate) fn doubt_list(&mut self, user: &[u8]) {
+        if let Some(contact) = self.by_user.get_mut(user) {
+            contact.is_list_fresh = false;
+        }
+    }
+
+    /// Whether the store has answered since [`Self::doubt_list`], with a usable list.
+    pub(crate) fn has_fresh_list(&self, user: &[u8]) -> bool {
+        self.get(user).is_some_and(|it| it.is_list_fresh && !it.has_no_usable_list)
+    }
+
     pub(crate) fn is_looking_up(&self, user: &[u8]) -> bool {
         self.look_ups.contains(user)
     }
@@ -122,7 +133,7 @@ impl Contacts {
             self.request_devices(user, io);
             return false;
         }
-        contact.answered_request = id;
+        (contact.answered_request, contact.is_list_fresh) = (id, true);
         self.look_ups.remove(user);
         true
     }

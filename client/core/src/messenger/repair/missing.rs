@@ -2,10 +2,11 @@
 //!
 //! A request is remembered when a gateway has accepted it, and is repeated after growing pauses.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use prost::Message as _;
 
+use super::strangers::{self, UnreadableRow};
 use crate::{
     encryption::{Notice, StoredRecord, hex},
     limits::{
@@ -18,6 +19,7 @@ use crate::{
         contacts::{Contact, Contacts},
         io::MessengerIo,
         local_message::{LocalMessage, MessageKey, MessageState},
+        output::RowTask,
         sending::Outbox,
     },
 };
@@ -39,10 +41,16 @@ struct MissingMessage {
     requests: SentRequests,
 }
 
-impl MissingMessage {
-    fn is_recent(&self, now_ms: u64) -> bool {
-        now_ms.saturating_sub(self.stored_at_ms) <= MISSING_MESSAGE_AGE_MAX_MS
-    }
+/// A message in the state [`MessageState::Unsupported`].
+#[derive(Debug)]
+struct UnsupportedMessage {
+    body_bytes: usize,
+    /// When the store got the message, Unix milliseconds.
+    stored_at_ms: u64,
+}
+
+fn is_recent(stored_at_ms: u64, now_ms: u64) -> bool {
+    now_ms.saturating_sub(stored_at_ms) <= MISSING_MESSAGE_AGE_MAX_MS
 }
 
 /// The requests for one message. It is also the stored form.
@@ -81,8 +89,8 @@ type DueRequest = (u64, [u8; 16], u16);
 #[derive(Debug, Default)]
 pub(crate) struct MissingMessages {
     missing: BTreeMap<MessageKey, MissingMessage>,
-    /// The messages in the state [`MessageState::Unsupported`]. They are not requested.
-    unsupported: HashSet<MessageKey>,
+    /// These are not requested.
+    unsupported: HashMap<MessageKey, UnsupportedMessage>,
     last_order: u64,
 }
 
@@ -95,11 +103,11 @@ impl MissingMessages {
     /// from `records`. Requests that this process is sending stay queued.
     pub(crate) fn load(&mut self, unfinished: &[LocalMessage], mut records: Vec<StoredRecord>) {
         let in_state = |state: MessageState| unfinished.iter().filter(move |it| it.state == state);
-        let keys = |state| in_state(state).map(|it| it.key.clone()).collect::<HashSet<_>>();
-        let stored = keys(MessageState::Missing);
+        let stored: HashSet<_> = in_state(MessageState::Missing).map(|it| it.key.clone()).collect();
         self.missing.retain(|key, _| stored.contains(key));
         in_state(MessageState::Missing).for_each(|message| self.add(message));
-        self.unsupported = keys(MessageState::Unsupported);
+        self.unsupported.clear();
+        in_state(MessageState::Unsupported).for_each(|message| self.insert_unsupported(message));
         records.sort_unstable_by(|one, other| one.name.cmp(&other.name));
         for (key, missing) in &mut self.missing {
             let name = record_name(key);
@@ -133,28 +141,86 @@ impl MissingMessages {
         self.unsupported.remove(key);
     }
 
-    pub(crate) fn add_unsupported(&mut self, key: MessageKey, io: &mut MessengerIo) {
-        self.forget(&key, io);
-        self.unsupported.insert(key);
+    pub(crate) fn add_unsupported(&mut self, message: &LocalMessage, io: &mut MessengerIo) {
+        self.forget(&message.key, io);
+        self.insert_unsupported(message);
     }
 
-    pub(crate) fn has_room_for_unsupported(&self, user: &[u8]) -> bool {
-        self.unsupported.iter().filter(|it| it.from_user == user).count() < UNSUPPORTED_PER_USER_MAX
+    fn insert_unsupported(&mut self, message: &LocalMessage) {
+        let (body_bytes, stored_at_ms) = (message.body.as_bytes().len(), message.written_at_ms);
+        let unsupported = UnsupportedMessage { body_bytes, stored_at_ms };
+        self.unsupported.insert(message.key.clone(), unsupported);
+    }
+
+    pub(crate) fn has_room_for_unsupported(
+        &self,
+        user: &[u8],
+        body_bytes: usize,
+        contacts: &Contacts,
+        access: &AccessState,
+        io: &MessengerIo,
+    ) -> bool {
+        if contacts.is_stranger(user) {
+            return self.room(user, user, contacts, access, io) >= strangers::cost_of(body_bytes);
+        }
+        self.unsupported.keys().filter(|it| it.from_user == user).count() < UNSUPPORTED_PER_USER_MAX
     }
 
     /// How many more missing messages of a user this device stores. Each conversation has its own
     /// room, because a contact can name messages of this device's user. Old gaps take none.
-    pub(crate) fn room(&self, user: &[u8], conversation: &[u8], io: &MessengerIo) -> usize {
+    pub(crate) fn room(
+        &self,
+        user: &[u8],
+        conversation: &[u8],
+        contacts: &Contacts,
+        access: &AccessState,
+        io: &MessengerIo,
+    ) -> usize {
+        if contacts.is_stranger(conversation) {
+            return strangers::room(&self.rows_of_strangers(contacts, access, io), conversation);
+        }
         let now_ms = io.server_time_ms();
         let of_user = self.missing.range(keys_of(user));
-        let open =
-            of_user.filter(|(_, it)| it.conversation == conversation && it.is_recent(now_ms));
+        let open = of_user.filter(|(_, it)| {
+            it.conversation == conversation && is_recent(it.stored_at_ms, now_ms)
+        });
         MISSING_PER_USER_MAX.saturating_sub(open.count())
+    }
+
+    fn rows_of_strangers(
+        &self,
+        contacts: &Contacts,
+        access: &AccessState,
+        io: &MessengerIo,
+    ) -> Vec<UnreadableRow<'_>> {
+        let gaps = self.missing.iter().map(|(key, it)| (key, &it.conversation, 0, it.stored_at_ms));
+        let bodies = self.unsupported.iter();
+        let bodies = bodies.map(|(key, it)| (key, &key.from_user, it.body_bytes, it.stored_at_ms));
+        let rows = gaps.chain(bodies).filter(|(_, user, ..)| contacts.is_stranger(user));
+        rows.map(|(key, conversation, body_bytes, stored_at_ms)| {
+            let is_abandoned =
+                !is_recent(stored_at_ms, io.server_time_ms()) || access.is_blocked(conversation);
+            UnreadableRow { key, conversation, body_bytes, is_abandoned }
+        })
+        .collect()
+    }
+
+    /// Gives up on the messages of strangers that exceed their budget.
+    pub(crate) fn drop_surplus(
+        &mut self,
+        contacts: &Contacts,
+        access: &AccessState,
+        io: &mut MessengerIo,
+    ) {
+        for key in strangers::find_surplus(&self.rows_of_strangers(contacts, access, io)) {
+            self.fill(&key, io);
+            io.add_row_task(RowTask::Discard { key });
+        }
     }
 
     /// Whether a message is missing or unsupported.
     pub(crate) fn contains(&self, key: &MessageKey) -> bool {
-        self.missing.contains_key(key) || self.unsupported.contains(key)
+        self.missing.contains_key(key) || self.unsupported.contains_key(key)
     }
 
     /// Whether the store has delivered a message that this device could not decrypt.
@@ -183,7 +249,7 @@ impl MissingMessages {
             let may_be_in_history = awaits_history && missing.from_device == 0;
             if !missing.is_queued
                 && !access.is_blocked(&key.from_user)
-                && missing.is_recent(now_ms)
+                && is_recent(missing.stored_at_ms, now_ms)
                 && !may_be_in_history
                 && missing.requests.is_due(now_ms)
             {

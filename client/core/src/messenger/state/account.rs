@@ -94,8 +94,10 @@ impl MessengerState {
     /// Asks the store for the present devices and key of a user. Does nothing while offline.
     pub fn look_up(&mut self, user: &[u8], now_ms: u64) -> MessengerOutput {
         self.call(now_ms, |this| {
-            // A look-up of a user without keys would tell the back end that a message waits.
-            if this.io.is_online() && !this.contacts.devices(user).is_empty() {
+            this.contacts.doubt_list(user);
+            // A login fetches the first list of this user.
+            let is_due = user != this.user() || !this.contacts.own_devices().is_empty();
+            if this.io.is_online() && is_due {
                 this.contacts.look_up(user, &mut this.io);
             }
         })
@@ -105,6 +107,19 @@ impl MessengerState {
     #[must_use]
     pub fn is_looking_up(&self, user: &[u8]) -> bool {
         self.io.is_online() && self.contacts.is_looking_up(user)
+    }
+
+    /// Whether the store has named the key of a user since the last [`Self::look_up`]. Otherwise
+    /// the safety number may be that of a replaced key.
+    #[must_use]
+    pub fn has_current_key(&self, user: &[u8]) -> bool {
+        self.contacts.has_fresh_list(user)
+    }
+
+    /// Whether the device is connected to a gateway.
+    #[must_use]
+    pub fn is_online(&self) -> bool {
+        self.io.is_online()
     }
 
     pub(crate) fn keys_unreachable(&mut self, user: &[u8], now_ms: u64) -> MessengerOutput {

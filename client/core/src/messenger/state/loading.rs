@@ -3,10 +3,11 @@
 
 use super::MessengerState;
 use crate::{
-    encryption::{Keyring, StoredRecord, StoredStateError},
+    encryption::{Keyring, StoredRecord, StoredStateError, has_unknown_version},
     messenger::{
         access::AccessState,
         account::{Account, StoredAccount},
+        account_settings::AccountSettings,
         backup::Backup,
         contacts::Contacts,
         io::MessengerIo,
@@ -37,6 +38,7 @@ type RecordFilter = fn(&StoredRecord) -> bool;
 /// Which part owns which records.
 const LOADERS: &[(RecordFilter, Loader)] = &[
     (AccessState::matches_record, |this, it| this.access.add_record(it)),
+    (AccountSettings::matches_record, |this, it| this.account_settings.add_record(it)),
     (Contacts::matches_record, |this, it| this.contacts.add_record(it)),
     (UndeliveredMessages::matches_record, |this, it| this.undelivered.add_record(it)),
     (ReadNotices::matches_record, |this, it| this.read_notices.add_record(it)),
@@ -68,6 +70,7 @@ impl MessengerState {
             access: <_>::default(),
             contacts: Contacts::new(account.user().to_vec()),
             account,
+            account_settings: <_>::default(),
             outbox: <_>::default(),
             undelivered: <_>::default(),
             read_notices: <_>::default(),
@@ -111,7 +114,11 @@ impl MessengerState {
             match message.state {
                 MessageState::Missing => {}
                 MessageState::Unsupported => {
-                    if let Some(message) = ReceivedMessage::from_unsupported(message) {
+                    // Another attempt costs a request for the sender's devices, and a write.
+                    if let Some(message) = ReceivedMessage::from_unsupported(message)
+                        && !(contacts.is_stranger(&message.from_user)
+                            && has_unknown_version(&message.body))
+                    {
                         held.hold(message, None, contacts, access, io);
                     }
                 }
@@ -201,6 +208,7 @@ impl MessengerState {
         self.access.refresh(loaded.access);
         self.contacts.refresh(loaded.contacts);
         self.account.refresh(loaded.account);
+        self.account_settings = loaded.account_settings;
         self.undelivered = loaded.undelivered;
         self.outbox.refresh(unfinished, &self.undelivered, &self.io);
         self.read_notices.refresh(loaded.read_notices);

@@ -198,7 +198,7 @@ impl MessengerState {
                 io.emit(MessengerEvent::Forged { from_user: message.from_user });
             }
             Err(OpenError::Version { .. } | OpenError::Content) => {
-                message.store_unsupported(missing, io)
+                message.store_unsupported(missing, contacts, access, io)
             }
         }
         None
@@ -337,13 +337,25 @@ impl MessengerState {
         message_ids: Vec<[u8; 16]>,
         now_ms: u64,
     ) -> MessengerOutput {
+        self.mark_on_all_devices(from_user, message_ids, self.reports_reads_to(from_user), now_ms)
+    }
+
+    /// Ends the state `Unread` on all devices of this user. The sender gets read receipts if
+    /// `is_reported`.
+    pub(crate) fn mark_on_all_devices(
+        &mut self,
+        from_user: &[u8],
+        message_ids: Vec<[u8; 16]>,
+        is_reported: bool,
+        now_ms: u64,
+    ) -> MessengerOutput {
         self.call(now_ms, |this| {
             for device in this.other_own_devices() {
                 this.read_notices.add(device, from_user, &message_ids, &mut this.io);
             }
             this.read_notices.queue_next(&mut this.outbox, &this.io);
             this.send_to_own_devices();
-            report_read(from_user, message_ids, &this.access, &mut this.io);
+            report_read(from_user, message_ids, is_reported, &mut this.io);
         })
     }
 
@@ -355,7 +367,8 @@ impl MessengerState {
         message_ids: Vec<[u8; 16]>,
         now_ms: u64,
     ) -> MessengerOutput {
-        self.call(now_ms, |this| report_read(from_user, message_ids, &this.access, &mut this.io))
+        let is_reported = self.reports_reads_to(from_user);
+        self.call(now_ms, |this| report_read(from_user, message_ids, is_reported, &mut this.io))
     }
 
     /// Marks messages as `ReadReported`. Call it when the store has accepted their read receipts.

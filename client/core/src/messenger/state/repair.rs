@@ -162,7 +162,14 @@ impl MessengerState {
     }
 
     pub(crate) fn room_for_missing(&self, user: &[u8], conversation: &[u8]) -> usize {
-        self.missing.room(user, conversation, &self.io)
+        self.missing.room(user, conversation, &self.contacts, &self.access, &self.io)
+    }
+
+    /// Waits until all held messages were tried, because this release may be able to read them.
+    pub(super) fn drop_surplus_of_strangers(&mut self) {
+        if self.io.has_runtime() && self.has_received_all() {
+            self.missing.drop_surplus(&self.contacts, &self.access, &mut self.io);
+        }
     }
 
     /// Requests the messages of new gaps, and forgets those whose gaps were closed.
