@@ -55,7 +55,7 @@ pub(super) struct DeviceConfirmArgs {
   switchboard device --as alice --data ./alice search 'train station'
   switchboard device --as alice --data ./alice search '' --limit 10")]
 pub(super) struct DeviceSearchArgs {
-    /// Text that the messages contain, in any letter case
+    /// Text in the messages or in the names of their files; letter case and accents do not matter
     #[arg(value_name = "TEXT")]
     pub(super) text: String,
     /// Maximum number of messages

@@ -1,10 +1,12 @@
 //! A message as a chat shows it.
 
-use switchboard_messenger::{Annotations, LocalMessage, MessageBody, MessageKey, MessageState};
+use switchboard_messenger::{
+    Annotations, LocalMessage, MessageBody, MessageDetails, MessageKey, MessageState,
+};
 use switchboard_output::format::{format_minute, format_user};
 use switchboard_process::telemetry;
 
-/// Maximum length of the message excerpt beside a delivery mark, in characters.
+/// Maximum length of the message excerpt in a quote or beside a delivery mark, in characters.
 const QUOTED_CHARS_MAX: usize = 40;
 /// Starts each continuation line of a multi-line message.
 const LINE_BREAK: &str = "\n  | ";
@@ -15,6 +17,10 @@ pub(crate) struct ChatMessage {
     /// What stands before the text: the sender, and sometimes the time or a warning.
     heading: String,
     text: String,
+    /// The line above the message: the message that it answers.
+    quote: Option<String>,
+    /// The lines below the text.
+    reactions: Vec<String>,
     pub(crate) state: MessageState,
     pub(crate) refusal: Option<String>,
 }
@@ -23,7 +29,8 @@ impl ChatMessage {
     /// A message that the user has just written.
     pub(crate) fn typed(key: MessageKey, text: &str) -> Self {
         let (heading, text) = (format_user(&key.from_user), text.to_owned());
-        Self { key, heading, text, state: MessageState::Waiting, refusal: None }
+        let state = MessageState::Waiting;
+        Self { key, heading, text, quote: None, reactions: Vec::new(), state, refusal: None }
     }
 
     pub(crate) fn received(key: MessageKey, body: &[u8]) -> Self {
@@ -53,13 +60,27 @@ impl ChatMessage {
 
     /// A message that was edited or deleted, or has other reactions.
     pub(crate) fn changed(message: &LocalMessage, annotations: &Annotations) -> Self {
-        let mut changed = Self::stored(message);
-        changed.heading += if annotations.is_edited { " (edited)" } else { " (earlier)" };
-        for reaction in &annotations.reactions {
-            changed.text +=
-                &format!("\n{} reacted with {}", format_user(&reaction.user), reaction.emoji);
-        }
+        let mut changed = Self::stored(message).with_annotations(annotations);
+        changed.heading += if annotations.is_edited { "" } else { " (earlier)" };
         changed
+    }
+
+    pub(crate) fn with_annotations(mut self, annotations: &Annotations) -> Self {
+        self.heading += if annotations.is_edited { " (edited)" } else { "" };
+        for reaction in &annotations.reactions {
+            let (user, emoji) = (format_user(&reaction.user), format_excerpt(&reaction.emoji));
+            self.reactions.push(format!("{user} reacted with {emoji}"));
+        }
+        self
+    }
+
+    /// Makes the message a reply. `original` is `None` if this device does not have it.
+    pub(crate) fn with_quote(self, original: Option<&LocalMessage>) -> Self {
+        let quote = match original.map(Self::stored) {
+            Some(original) => format!("{}: {}", original.heading, format_excerpt(&original.text)),
+            None => "(the original is not on this device)".to_owned(),
+        };
+        Self { quote: Some(quote), ..self }
     }
 
     fn stored_with_sender(sender: &str, message: &LocalMessage) -> Self {
@@ -74,12 +95,13 @@ impl ChatMessage {
         if let Some(file) = message.body.file().filter(|it| it.fallback_text() != text) {
             text += &format!(" {}", file.fallback_text());
         }
+        let is_forwarded = matches!(message.body.details(), Some(MessageDetails::Forwarded {}));
+        let origin = if is_forwarded { " (forwarded)" } else { "" };
         Self {
-            key: message.key.clone(),
-            heading: format!("{sender}{warning}"),
-            text,
+            heading: format!("{sender}{warning}{origin}"),
             state: message.state,
             refusal: message.refusal.clone(),
+            ..Self::typed(message.key.clone(), &text)
         }
     }
 
@@ -92,7 +114,10 @@ impl ChatMessage {
     /// of the chat.
     pub(super) fn format_text(&self) -> String {
         let text = telemetry::printable(&self.text.replace("\r\n", "\n")).replace('\n', LINE_BREAK);
-        format!("{}: {text}", self.heading)
+        let quote = self.quote.iter().map(|quote| format!("  > {quote}"));
+        let reactions = self.reactions.iter().map(|reaction| format!("  + {reaction}"));
+        let lines = quote.chain([format!("{}: {text}", self.heading)]).chain(reactions);
+        lines.collect::<Vec<_>>().join("\n")
     }
 
     /// Formats what follows the text. It is empty for a received message.
@@ -107,9 +132,7 @@ impl ChatMessage {
     /// Formats the state as a line of its own, with an excerpt of the text. Returns `None` for a
     /// received message.
     pub(super) fn format_progress(&self) -> Option<String> {
-        let short: String = self.text.chars().take(QUOTED_CHARS_MAX).collect();
-        let end = if short.len() < self.text.len() { "…" } else { "" };
-        let excerpt = short.replace('\n', " ") + end;
+        let excerpt = format_excerpt(&self.text);
         match self.state {
             MessageState::Refused => {
                 Some(format!("  not sent: {excerpt} ({})", self.refusal_reason()))
@@ -130,6 +153,13 @@ impl ChatMessage {
     fn refusal_reason(&self) -> &str {
         self.refusal.as_deref().unwrap_or("the server has refused it")
     }
+}
+
+/// The beginning of a text, on one line.
+fn format_excerpt(text: &str) -> String {
+    let short: String = text.chars().take(QUOTED_CHARS_MAX).collect();
+    let end = if short.len() < text.len() { "…" } else { "" };
+    telemetry::printable(&short).replace('\n', " ") + end
 }
 
 #[cfg(test)]
@@ -156,6 +186,16 @@ mod tests {
             ChatMessage::received(key, b"a\x1b[2Jb\nc\td\xff\r\ne").format(),
             "bob: a\u{fffd}[2Jb\n  | c\td\u{fffd}\n  | e"
         );
+    }
+
+    #[test]
+    fn a_quote_is_one_line_that_cannot_control_the_terminal() {
+        let mut original = message("alice", MessageState::Read);
+        original.body = MessageBody::Text(format!("a\x1b\nb{}", "c".repeat(50)));
+        let reply = || ChatMessage::stored(&message("bob", MessageState::Shown));
+        let quote = format!("  > alice: a\u{fffd} b{}…", "c".repeat(36));
+        assert_eq!(reply().with_quote(Some(&original)).format(), quote + "\nbob: hello\n  | bob");
+        assert!(reply().with_quote(None).format().starts_with("  > (the original is not"));
     }
 
     #[test]

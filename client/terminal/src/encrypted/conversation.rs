@@ -4,6 +4,8 @@
 //! commands that share the directory.
 
 mod content;
+mod details;
+mod typed_path;
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -98,7 +100,7 @@ impl Conversation for EncryptedConversation {
             while let Some(mark) = marks.next_if(is_next) {
                 console.notify(format_mark(mark))?;
             }
-            if console.show(&ChatMessage::earlier(message))? {
+            if console.show(&self.describe(message, ChatMessage::earlier).await?)? {
                 self.mark_as_read(message).await?;
             }
         }
@@ -107,6 +109,7 @@ impl Conversation for EncryptedConversation {
         if self.messenger().has_changed_key(&self.with[..]).await? {
             self.device.notify(key_changed_notice(&self.with));
         }
+        self.notify_of_similar_name().await?;
         self.notify_of_block().await?;
         self.show_notices(console)?;
         console.greet(&format!("type a line to write to {}, or /help", format_user(&self.with)))
@@ -139,7 +142,8 @@ impl Conversation for EncryptedConversation {
         };
         self.show_notices(console)?;
         for message in &messages {
-            if console.show(&ChatMessage::stored(message))? {
+            let quoting = self.add_quote(ChatMessage::stored(message), message).await?;
+            if console.show(&quoting)? {
                 self.mark_as_read(message).await?;
             }
         }
@@ -163,14 +167,9 @@ impl Conversation for EncryptedConversation {
             DatabaseCommand::History => self.load_earlier_messages().await?,
             DatabaseCommand::Search(text) => {
                 let found = self.messenger().search(text, FOUND_SHOWN).await?;
-                found.iter().map(|message| ChatMessage::found(message).format()).collect()
+                self.format_all(&found, ChatMessage::found).await?
             }
-            DatabaseCommand::Safety => {
-                match self.messenger().safety_number(&self.with[..]).await? {
-                    Some(number) => vec![format!("  safety number: {number}")],
-                    None => vec!["  no safety number before the first message".to_owned()],
-                }
-            }
+            DatabaseCommand::Safety => self.format_safety_number().await?,
             DatabaseCommand::Confirm
                 if self.messenger().has_changed_key(&self.with[..]).await? =>
             {
@@ -193,23 +192,7 @@ impl Conversation for EncryptedConversation {
                 let left = self.find_recent(MessageState::Waiting).await?.len();
                 vec![format!("  messages that are on their way and cannot be cancelled: {left}")]
             }
-            DatabaseCommand::Devices => {
-                let mut lines = Vec::new();
-                for user in [self.messenger().user(), &self.with[..]] {
-                    let devices = self.messenger().devices(user).await?;
-                    let devices: Vec<String> = devices.iter().map(u16::to_string).collect();
-                    lines.push(format!("  {}: {}", format_user(user), devices.join(", ")));
-                }
-                let unlinked = self.messenger().unlinked_devices().await?;
-                let unlinked: Vec<String> = unlinked.iter().map(u16::to_string).collect();
-                if !unlinked.is_empty() {
-                    lines.push(format!(
-                        "  logged in as you, but not linked: {}",
-                        unlinked.join(", ")
-                    ));
-                }
-                lines
-            }
+            DatabaseCommand::Devices => self.format_devices().await?,
             DatabaseCommand::Link(code) => {
                 let device = self.messenger().link(code).await?;
                 vec![format!("  device {device} is being added")]
@@ -289,7 +272,7 @@ impl EncryptedConversation {
             let timeline = self.messenger().timeline(&self.with[..], self.earlier, HISTORY_SHOWN);
             let Timeline { page, marks, .. } = timeline.await?;
             self.earlier = page.before;
-            lines.extend(page.messages.iter().map(|it| ChatMessage::earlier(it).format()));
+            lines = self.format_all(&page.messages, ChatMessage::earlier).await?;
             marks.iter().rev().for_each(|it| lines.insert(it.position, format_mark(it).to_owned()));
         }
         Ok(if lines.is_empty() { vec!["  no earlier messages".to_owned()] } else { lines })

@@ -25,6 +25,7 @@ mod scripts;
 mod shutdown;
 mod store_files;
 mod support;
+mod terminal_chat;
 mod tls_proxy;
 mod top;
 mod traces;

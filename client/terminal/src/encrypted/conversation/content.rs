@@ -1,7 +1,5 @@
 //! The commands of a chat that are about its last message, or about a file.
 
-use std::path::{Path, PathBuf};
-
 use switchboard_messenger::{FileOptions, LocalMessage, MessageBody, MessageDetails};
 use switchboard_output::CommandError;
 use switchboard_process::telemetry;
@@ -9,6 +7,7 @@ use switchboard_process::telemetry;
 use super::{
     super::{super::chat::ContentCommand, files::unused_path},
     EncryptedConversation, RECENT_MESSAGES,
+    typed_path::parse_path,
 };
 
 impl EncryptedConversation {
@@ -52,7 +51,7 @@ impl EncryptedConversation {
                 _ = messenger.delete_for_everyone(self.find_last(own).await?).await?
             }
             ContentCommand::File => {
-                let path = PathBuf::from(argument);
+                let path = parse_path(argument);
                 self.transfers.spawn(async move {
                     match messenger.send_file(with, &path, FileOptions::default(), |_, _| {}).await
                     {
@@ -63,7 +62,7 @@ impl EncryptedConversation {
             }
             ContentCommand::Save => {
                 let file = self.find_last(|it| it.body.file()).await?;
-                let path = unused_path(Path::new(argument), &file.name)?;
+                let path = unused_path(&parse_path(argument), &file.name)?;
                 self.transfers.spawn(async move {
                     match messenger.save_file(&file, &path, |_, _| {}).await {
                         Ok(()) => format!("saved {}", path.display()),
