@@ -1,4 +1,4 @@
-/** The list of conversations. During a search, it has the messages that were found. */
+/** The list of conversations. During a search, it has the contacts and messages that were found. */
 /** @import { Conversation, Message } from "./client/index.js" */
 /** @import { Session } from "./session.js" */
 import { createAvatar, createTime, isolate, summarize } from "./format.js";
@@ -46,28 +46,35 @@ async function loadList(session) {
   const text = find("search", "input").value.trim();
   const conversations = await messenger.conversations();
   const { blocked } = await messenger.accessList();
-  const listed = text
-    ? (await messenger.search(text)).map((newest) => ({
-        user: newest.conversation,
-        newest,
-        unread: 0,
-      }))
-    : conversations;
+  const [contacts, messages] = text
+    ? await Promise.all([messenger.searchContacts(text), messenger.search(text)])
+    : [undefined, []];
   const previous = rows;
   rows = new Map();
-  for (const conversation of listed) {
-    const { user, newest } = conversation;
-    const key = text ? keyOf(newest) : user;
-    const row = previous.get(key) ?? createRow(session, user, text ? newest : undefined);
+  /** @param {string} key @param {string} user @param {Node[]} content @param {Message} [found] */
+  const addRow = (key, user, content, found) => {
+    const row = previous.get(key) ?? createRow(session, user, found);
     const button = row.children[0];
-    button.ariaCurrent = String(!text && user === session.recipient);
-    button.replaceChildren(...describe(conversation, !text && blocked.includes(user)));
+    button.ariaCurrent = String(!found && user === session.recipient);
+    button.replaceChildren(...content);
     rows.set(key, row);
+  };
+  for (const conversation of conversations) {
+    const { user } = conversation;
+    if (contacts?.includes(user) ?? true)
+      addRow(`contact ${user}`, user, describe(conversation, blocked.includes(user)));
+  }
+  for (const found of messages) {
+    const { conversation: user, file } = found;
+    // The name of the file may be what was found.
+    const caption = file?.caption ? `${file.name}: ${file.caption}` : "";
+    const newest = file ? { ...found, file: { ...file, caption } } : found;
+    addRow(keyOf(found), user, describe({ user, newest, unread: 0 }, false), found);
   }
   const focused = document.activeElement;
   updateChildren(find("conversations"), [...rows.values()]);
   if (focused instanceof HTMLElement && focused !== document.activeElement) focused.focus();
-  const hint = text ? "No message has this text." : "No conversations yet.";
+  const hint = text ? "No contact, message or file has this text." : "No conversations yet.";
   find("list-hint").textContent = rows.size > 0 ? "" : hint;
   showUnread(conversations, session.recipient);
 }

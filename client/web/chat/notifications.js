@@ -16,20 +16,27 @@ async function waitUntilActive(registration) {
   }
 }
 
+/** @param {PushSubscription} subscription @param {string} key In base64url, without padding. */
+function isForKey({ options }, key) {
+  const bytes = new Uint8Array(options.applicationServerKey ?? new ArrayBuffer(0));
+  return String.fromCharCode(...bytes) === atob(key.replaceAll("-", "+").replaceAll("_", "/"));
+}
+
 /**
+ * Keeps an existing subscription, because Safari may refuse a new one that no click has caused.
  * @param {ServiceWorkerRegistration} registration @param {string} applicationServerKey
  * @returns {Promise<PushSubscription>}
  */
 async function subscribe({ pushManager }, applicationServerKey) {
-  const options = { userVisibleOnly: true, applicationServerKey };
-  try {
-    return await pushManager.subscribe(options);
-  } catch (error) {
-    if (!(error instanceof Error) || error.name !== "InvalidStateError") throw error;
-    // The existing subscription is for another key of the server.
-    await (await pushManager.getSubscription())?.unsubscribe();
-    return pushManager.subscribe(options);
-  }
+  const existing = await pushManager.getSubscription();
+  if (existing && isForKey(existing, applicationServerKey)) return existing;
+  await existing?.unsubscribe();
+  return pushManager.subscribe({ userVisibleOnly: true, applicationServerKey });
+}
+
+/** Call it within a click. Safari answers any other request with "denied", even after a consent. */
+async function askForPermission() {
+  return Notification.permission === "granted" ? "granted" : Notification.requestPermission();
 }
 
 /** @param {string} reason */
@@ -51,14 +58,15 @@ export async function startNotifications({ messenger, signOutSteps }, pushKey) {
   /** @type {ServiceWorkerRegistration | undefined} */
   let registration;
 
-  const enable = async () => {
-    if ((await Notification.requestPermission()) !== "granted") {
+  const passOnSubscription = async (/** @type {ServiceWorkerRegistration} */ active) =>
+    messenger.setPushToken(JSON.stringify(await subscribe(active, pushKey)));
+  const enable = async (/** @type {Promise<string>} */ permission) => {
+    if ((await permission) !== "granted")
       throw new Error("allow them in the settings of the browser");
-    }
     const script = `service_worker.js?${new URLSearchParams({ as: name })}`;
     registration = await navigator.serviceWorker.register(script, { scope });
     await waitUntilActive(registration);
-    await messenger.setPushToken(JSON.stringify(await subscribe(registration, pushKey)));
+    await passOnSubscription(registration);
   };
   const disable = async () => {
     await messenger.setPushToken("");
@@ -70,7 +78,9 @@ export async function startNotifications({ messenger, signOutSteps }, pushKey) {
   let changing = Promise.resolve();
   const applyChoice = () => {
     problem.textContent = "";
-    changing = changing.then(toggle.checked ? enable : disable).catch(({ message }) => {
+    const permission = toggle.checked ? askForPermission() : undefined;
+    const change = permission ? () => enable(permission) : disable;
+    changing = changing.then(change).catch(({ message }) => {
       showProblem(message);
       return registration?.unregister().catch(() => undefined);
     });
@@ -88,11 +98,13 @@ export async function startNotifications({ messenger, signOutSteps }, pushKey) {
   });
 
   // Browsers replace subscriptions from time to time, so each start passes on the current one.
-  if (
-    Notification.permission === "granted" &&
-    (await navigator.serviceWorker.getRegistration(scope))?.scope.endsWith(scope)
-  ) {
+  // A failure here may pass, so it leaves the registration for the next start.
+  const resume = async () => {
+    const found = await navigator.serviceWorker.getRegistration(scope);
+    if (!found?.scope.endsWith(scope) || Notification.permission === "denied") return;
+    registration = found;
     toggle.checked = true;
-    applyChoice();
-  }
+    await passOnSubscription(found);
+  };
+  changing = changing.then(resume).catch(({ message }) => showProblem(message));
 }

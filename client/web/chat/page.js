@@ -74,7 +74,8 @@ export const reasonOf = (error) => (error instanceof Error ? error.message : Str
 export function showError(error) {
   // The page closes the messenger when it returns to the login.
   if (error instanceof MessengerError && error.code === "closed") return;
-  const place = document.querySelector("dialog[open] [role=alert]");
+  // A dialog that opens over another one follows it in the page.
+  const place = [...document.querySelectorAll("dialog[open] [role=alert]")].at(-1);
   if (place) place.textContent = reasonOf(error);
   else showNotice(reasonOf(error));
 }

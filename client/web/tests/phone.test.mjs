@@ -46,7 +46,7 @@ test("the keyboard reaches another user's message, and a draft stays behind", as
 
   await menu.press("Enter");
   await page.getByRole("searchbox").fill("no such text");
-  await page.getByText("No message has this text").waitFor();
+  await page.getByText("No contact, message or file has this text").waitFor();
   await page.getByRole("searchbox").clear();
   await page.getByRole("button", { name: /^bob/ }).press("Enter");
   assert.equal(await field.inputValue(), "only for bob");

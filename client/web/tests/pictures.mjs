@@ -45,7 +45,6 @@ try {
   await drawing.setContent(LAKE);
   await bob.attach({ name: "lake.png", mimeType: "image/png", buffer: await drawing.screenshot() });
   await say(bob, "Yes! This is where we camp");
-  await say(bob, "The route: https://example.org/lake");
   await alice.choose(1, "Reply");
   await say(alice, "Beautiful. Nine at the station?");
   await alice.attach({
@@ -54,8 +53,12 @@ try {
     buffer: Buffer.alloc(184_000),
   });
   await say(alice, "For both of us");
-  await bob.choose(3, "👍");
+  await bob.choose(2, "👍");
   await page.getByRole("button", { name: "👍 from" }).waitFor();
+  await alice.switchTo("Erin");
+  await bob.write("The route: https://example.org/lake");
+  await page.getByRole("button", { name: /^Bob 1 unread/ }).click();
+  await bob.items.last().getByText("read", { exact: true }).waitFor();
 
   const save = async (name) => {
     await page.mouse.move(0, 0);

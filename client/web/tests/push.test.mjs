@@ -117,3 +117,46 @@ test("a closed tab gets a notification, also after a restart of `dev`", async (t
   await eventually(async () => assert.equal(await bob.page.evaluate(countWorkers), 0));
   assert.deepEqual(problems, []);
 });
+
+/** Refuses each request for permission or for a subscription that no click has caused. */
+function imitateSafari(subscription) {
+  if (!globalThis.PushManager) return;
+  Object.defineProperty(Notification, "permission", {
+    get: () => localStorage.consent ?? "default",
+  });
+  Notification.requestPermission = async () => {
+    if (window.event?.type !== "change") return "denied";
+    localStorage.consent = "granted";
+    return "granted";
+  };
+  PushManager.prototype.getSubscription = async () => {
+    if (!localStorage.key64) return null;
+    const key = atob(localStorage.key64.replaceAll("-", "+").replaceAll("_", "/"));
+    const options = { applicationServerKey: Uint8Array.from(key, (it) => it.charCodeAt(0)).buffer };
+    return { options, toJSON: () => ({ ...subscription, endpoint: `${subscription.endpoint}2` }) };
+  };
+  PushManager.prototype.subscribe = async ({ applicationServerKey }) => {
+    if (!document.querySelector("dialog[open]")) throw new DOMException("", "NotAllowedError");
+    localStorage.key64 = applicationServerKey;
+    return subscription;
+  };
+}
+
+test("notifications stay on after a reload in a browser that asks only after a click", async (t) => {
+  const { environment, subscription } = await startPushService();
+  const server = await new Server([], environment).start();
+  t.after(() => server.kill());
+  const context = await launchProfile(newDirectory());
+  t.after(() => context.close());
+  await context.addInitScript(imitateSafari, subscription);
+  const bob = await Chat.open(context, `${server.url}?as=bob`);
+  const toggle = bob.page.getByRole("checkbox", { name: "Notifications" });
+  await bob.press("Settings");
+  await Promise.all([waitForLogin(bob.page, subscription.endpoint), toggle.check()]);
+
+  // The browser has renewed the subscription meanwhile.
+  await Promise.all([waitForLogin(bob.page, `${subscription.endpoint}2`), bob.page.reload()]);
+  await bob.press("Settings");
+  assert.ok(await toggle.isChecked());
+  assert.deepEqual(problems, []);
+});

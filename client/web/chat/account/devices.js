@@ -1,10 +1,12 @@
 /** Lists, links and removes the devices of the user. */
 /** @import { Messenger } from "../client/index.js" */
 /** @import { Session } from "../session.js" */
+import { isolate } from "../format.js";
 import {
   ask,
   create,
   createButton,
+  createIcon,
   find,
   onClick,
   onSubmit,
@@ -34,6 +36,9 @@ export async function startDevices({ messenger }) {
     void update();
   });
   messenger.on("devicesRemoved", update);
+  messenger.on("settingsChanged", ({ conversation }) => {
+    if (conversation === messenger.user && find("devices", "dialog").open) void update();
+  });
   messenger.on("storageTemporary", () => {
     find("storage-hint").hidden = false;
   });
@@ -76,17 +81,49 @@ async function linkScannedDevice(messenger, code) {
 async function showDevices(messenger) {
   const unlinked = await messenger.unlinkedDevices();
   const own = await messenger.deviceNumber();
+  const names = await messenger.deviceNames();
   const items = [...(await messenger.devices(messenger.user)), ...unlinked].map((device) => {
-    if (device === own) return create("li", {}, `Device ${device} (this device)`);
+    const isLinked = !unlinked.includes(device);
+    const name = names.find((it) => it.device === device)?.name ?? "";
+    const note = device === own ? " (this device)" : isLinked ? "" : " (not linked)";
+    const label = create(
+      "span",
+      { className: "grow" },
+      create("bdi", { className: "line" }, name),
+      create("span", { className: name ? "hint" : "" }, `Device ${device}${note}`),
+    );
+    const rename = createButton(
+      { className: "icon", ariaLabel: `Rename device ${device}`, title: "Rename" },
+      () => askForName(messenger, device, name),
+      createIcon("edit"),
+    );
     const remove = async () => {
       const effect = "It is logged out, and gets no further messages until you link it again.";
-      if (await ask(`Remove device ${device}?`, effect, "Remove it"))
+      if (await ask(`Remove ${name ? isolate(name) : `device ${device}`}?`, effect, "Remove it"))
         await messenger.removeDevice(device);
     };
-    const name = `Device ${device} ${unlinked.includes(device) ? "(not linked)" : ""}`;
-    return create("li", {}, name, createButton({ className: "danger" }, remove, "Remove"));
+    const item = create("li", {}, label);
+    if (device !== own) item.append(createButton({ className: "danger" }, remove, "Remove"));
+    if (isLinked) item.append(rename);
+    return item;
   });
-  find("device-list").replaceChildren(...items);
+  const list = find("device-list");
+  const focused = list.querySelector(":focus")?.ariaLabel;
+  list.replaceChildren(...items);
+  if (focused) [...list.querySelectorAll("button")].find((it) => it.ariaLabel === focused)?.focus();
+}
+
+/** @param {Messenger} messenger @param {number} device @param {string} name */
+function askForName(messenger, device, name) {
+  const field = find("device-name", "input");
+  field.value = name;
+  find("rename-form").onsubmit = showingErrors(async (event) => {
+    event.preventDefault();
+    await messenger.setDeviceName(device, field.value.trim());
+    find("rename", "dialog").close();
+  });
+  openDialog("rename");
+  field.select();
 }
 
 /** @param {string} user @param {string} code */

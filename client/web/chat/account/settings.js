@@ -1,7 +1,7 @@
-/** The user's own name, presence and sign-out. */
+/** The user's own name, presence, read receipts and sign-out. */
 /** @import { Session } from "../session.js" */
 import { createAvatar } from "../format.js";
-import { ask, find, onClick, openDialog, showError, showNotice } from "../page.js";
+import { ask, find, onClick, openDialog, showError, showingErrors, showNotice } from "../page.js";
 
 /** The key in `localStorage` of the name with which the installed app starts. */
 export const LAST_NAME = "last name";
@@ -23,6 +23,7 @@ export async function startSettings(session) {
   });
   messenger.on("wiped", () => leave(session));
 
+  startReadReceipts(session);
   const presence = find("allow-presence", "input");
   presence.addEventListener("change", () =>
     messenger.allowPresence(presence.checked).catch((error) => {
@@ -35,6 +36,17 @@ export async function startSettings(session) {
   });
   presence.checked = await messenger.isPresenceAllowed();
   localStorage.setItem(LAST_NAME, name);
+}
+
+/** @param {Session} session */
+function startReadReceipts({ messenger }) {
+  const toggle = find("read-receipts", "input");
+  const update = showingErrors(async () => {
+    toggle.checked = await messenger.sendsReadReceipts();
+  });
+  toggle.onchange = showingErrors(() => messenger.setReadReceipts(toggle.checked).finally(update));
+  messenger.on("settingsChanged", update);
+  void update();
 }
 
 /** Brings the backup up to date, and says what can be restored. @param {Session} session */

@@ -38,6 +38,10 @@ export class Bubble {
     return OWN_STATES.includes(this.message.state);
   }
 
+  get isRendered() {
+    return Boolean(this.#parts);
+  }
+
   get element() {
     if (this.#parts) return this.#parts.item;
     const openMenu = () => this.#context.openMenu(this);
@@ -158,6 +162,7 @@ export class Bubble {
     details.replaceChildren(createTime(writtenAt, "clock"));
     if (expiresAt) details.prepend(createIcon("timer", "Disappears"));
     if (edited) details.prepend("edited · ");
+    if (this.message.details?.forwarded) details.prepend("forwarded · ");
     if (!encrypted) details.prepend("not encrypted · ");
     if (!this.isOwn) return;
     const label = create(

@@ -24,7 +24,8 @@ export function startHeader(session) {
   onClick("open-contact", () => openDialog("contact"));
   session.onOpen(() => {
     // A dialog about the previous contact must not act on this one.
-    for (const id of ["contact", "safety", "report", "menu"]) find(id, "dialog").close();
+    for (const id of ["contact", "safety", "report", "menu", "emoji-picker"])
+      find(id, "dialog").close();
     for (const name of document.querySelectorAll(".other-user"))
       name.textContent = session.recipient;
     find("contact-avatar").replaceChildren(createAvatar(session.recipient));

@@ -1,12 +1,16 @@
 /**
  * The messages of one conversation. It loads earlier pages when the user scrolls up. Distant pages
  * are emptied and keep only their height, so the work for a frame does not grow with their number.
+ *
+ * The log follows its end, but never so far that an unread message leaves the screen.
  */
 /** @import { Message, Messenger, Page } from "../client/index.js" */
 /** @import { Bubble } from "./bubble.js" */
+/** @import { LogEntry } from "./log_page.js" */
 import { find, onClick, showingErrors } from "../page.js";
 import { keyOf } from "../session.js";
 import { LogPage } from "./log_page.js";
+import { UnreadMessages } from "./unread_messages.js";
 
 const PAGE_SIZE = 25;
 /** This many pages keep their items although they are far from the visible part. */
@@ -14,6 +18,11 @@ const DISTANT_PAGES_MAX = 20;
 /** Earlier messages are loaded this many screens before they become visible. */
 const SCREENS_AHEAD = 6;
 const END_PIXELS = 80;
+/** The room above the first unread message, for the divider and the day. */
+const DIVIDER_PIXELS = 96;
+/** How often the log looks which messages are on the screen, while they change. */
+const READ_INTERVAL_MS = 200;
+const DIVIDER = { note: "Unread messages", className: "divider" };
 
 const scroller = find("log");
 
@@ -30,8 +39,10 @@ export class Log {
   #pages = [];
   /** Distant pages that have items, in the order in which they have left the view. @type {Set<LogPage>} */
   #distant = new Set();
-  /** The ids of loaded messages that the user has not seen. @type {Set<string>} */
-  #unseen = new Set();
+  #unread;
+  #readTimer = 0;
+  /** Until the log has its position, it does not scroll and nothing counts as read. */
+  #isOpening = false;
   #followsEnd = true;
   #scrollTop = 0;
   #distances = new IntersectionObserver((changes) => this.#updatePages(changes), {
@@ -39,26 +50,34 @@ export class Log {
     rootMargin: "300% 0px",
   });
   /** A growing message or the keyboard of a phone must not hide the newest message. */
-  #sizes = new ResizeObserver(() => this.#followsEnd && this.#scrollToEnd());
+  #sizes = new ResizeObserver(() => {
+    if (this.#followsEnd && !this.#isOpening) this.#follow();
+    this.#reportSoon();
+  });
 
   /** @param {Messenger} messenger @param {(message: Message) => Bubble} createBubble */
   constructor(messenger, createBubble) {
     this.#messenger = messenger;
     this.#createBubble = createBubble;
+    this.#unread = new UnreadMessages(messenger, "");
     scroller.addEventListener("scroll", () => this.#handleScroll());
-    document.addEventListener("visibilitychange", () => this.#reportShown());
+    document.addEventListener("visibilitychange", () => this.#reportSoon());
     onClick("to-end", () => {
-      this.#scrollToEnd();
+      this.#skipToEnd();
       scroller.focus();
     });
   }
 
-  /** Shows the end of a conversation, or a message. @param {string} user @param {Message} [found] */
+  /**
+   * Shows a conversation at `found`, or else at its first unread message or its end.
+   * @param {string} user @param {Message} [found]
+   */
   async open(user, found) {
     this.#user = user;
     this.#before = undefined;
     for (const bubble of this.bubbles.values()) bubble.release();
-    for (const collection of [this.bubbles, this.#distant, this.#unseen]) collection.clear();
+    for (const collection of [this.bubbles, this.#distant]) collection.clear();
+    this.#unread = new UnreadMessages(this.#messenger, user);
     this.#distances.disconnect();
     this.#sizes.disconnect();
     this.#sizes.observe(scroller);
@@ -67,9 +86,34 @@ export class Log {
     this.#pages = pages;
     scroller.replaceChildren(pages[0].element);
     this.#scrollToEnd();
-    if (user) await this.#prependPage();
-    if (found && pages === this.#pages) await this.reveal(found);
+    this.#isOpening = true;
+    try {
+      if (user) await this.#loadUnread();
+      if (pages !== this.#pages) return;
+      this.#moveDivider(this.#findFirstUnread());
+      if (found) await this.reveal(found);
+      else this.#follow();
+    } finally {
+      if (pages === this.#pages) {
+        this.#isOpening = false;
+        scroller.ariaBusy = null;
+      }
+    }
+    this.#reportSoon();
     requestAnimationFrame(this.#loadEarlier);
+  }
+
+  /** Loads the newest page, and earlier ones up to the first unread message. */
+  async #loadUnread() {
+    const unread = this.#unread;
+    let [stored] = await Promise.all([unread.countStored(), this.#prependPage()]);
+    while (unread === this.#unread && unread.size < stored && this.#before !== undefined) {
+      scroller.ariaBusy = "true";
+      const loaded = unread.size;
+      await this.#prependPage();
+      // Another tab or device may have shown the rest.
+      if (unread.size === loaded) stored = await unread.countStored();
+    }
   }
 
   /** Scrolls to a message, and marks it. @param {Message} message */
@@ -81,7 +125,7 @@ export class Log {
     }
     const bubble = this.bubbles.get(keyOf(message));
     if (!bubble) return;
-    this.#fill(pages.findIndex(({ entries }) => entries.includes(bubble)));
+    this.#fill(this.#indexOfPage(bubble));
     scroller.querySelector("[aria-current]")?.removeAttribute("aria-current");
     bubble.element.ariaCurrent = "true";
     bubble.element.scrollIntoView({ block: "center" });
@@ -97,18 +141,30 @@ export class Log {
       this.#pages.push(page);
       scroller.append(page.element);
     }
-    page.entries.push(...this.#register(message));
+    const beginsUnread = this.#unread.size === 0 && message.state === "unread";
+    const [bubble] = this.#register(message);
+    if (bubble) page.entries.push(bubble);
     this.#fill(this.#pages.length - 1);
-    if (message.state === "waiting") this.#scrollToEnd();
-    this.#reportShown();
+    if (this.#isOpening) return;
+    if (bubble && beginsUnread && (document.hidden || !this.#followsEnd)) this.#moveDivider(bubble);
+    if (message.state === "waiting") {
+      this.#moveDivider(undefined);
+      this.#skipToEnd();
+    }
+  }
+
+  /** For a message that was deleted, or shown in another tab or device. @param {Bubble} bubble */
+  forgetUnread(bubble) {
+    this.#unread.delete(bubble);
   }
 
   /** @param {Bubble} bubble */
   remove(bubble) {
-    const index = this.#pages.findIndex(({ entries }) => entries.includes(bubble));
+    const index = this.#indexOfPage(bubble);
     const { entries } = this.#pages[index];
     entries.splice(entries.indexOf(bubble), 1);
     this.bubbles.delete(keyOf(bubble.message));
+    this.#unread.delete(bubble);
     bubble.release();
     this.#fill(index);
     // The next message may now be the first of its day.
@@ -122,18 +178,70 @@ export class Log {
     find("to-end").hidden = true;
   }
 
+  #skipToEnd() {
+    this.#scrollToEnd();
+    this.#report({ skipsEarlier: true });
+  }
+
+  /** Scrolls to the end, or to the first unread message if that would leave the screen. */
+  #follow() {
+    const first = this.#findFirstUnread();
+    if (first && !first.isRendered) this.#fill(this.#indexOfPage(first));
+    this.#scrollToEnd();
+    if (!first) return;
+    const findTop = () =>
+      first.element.getBoundingClientRect().top - scroller.getBoundingClientRect().top;
+    if (findTop() >= (this.#isOpening ? DIVIDER_PIXELS : 0)) return;
+    this.#moveDivider(first);
+    scroller.scrollTop += findTop() - DIVIDER_PIXELS;
+    this.#scrollTop = scroller.scrollTop;
+    this.#followsEnd = this.#isAtEnd();
+    find("to-end").hidden = this.#followsEnd;
+  }
+
+  #isAtEnd() {
+    return scroller.scrollHeight - scroller.scrollTop - scroller.clientHeight < END_PIXELS;
+  }
+
+  #findFirstUnread() {
+    if (this.#unread.size === 0) return undefined;
+    return this.#pages.flatMap((page) => page.bubbles).find((it) => this.#unread.isAhead(it));
+  }
+
+  /** @param {LogEntry} entry */
+  #indexOfPage(entry) {
+    return this.#pages.findIndex(({ entries }) => entries.includes(entry));
+  }
+
+  /** Puts the divider before a message, or removes it. @param {Bubble | undefined} bubble */
+  #moveDivider(bubble) {
+    const previous = this.#indexOfPage(DIVIDER);
+    if (previous >= 0) {
+      const { entries } = this.#pages[previous];
+      entries.splice(entries.indexOf(DIVIDER), 1);
+      this.#fill(previous);
+    }
+    if (!bubble) return;
+    const index = this.#indexOfPage(bubble);
+    const { entries } = this.#pages[index];
+    entries.splice(entries.indexOf(bubble), 0, DIVIDER);
+    this.#fill(index);
+  }
+
   #handleScroll() {
-    const { scrollHeight, scrollTop, clientHeight } = scroller;
-    if (scrollHeight - scrollTop - clientHeight < END_PIXELS) this.#followsEnd = true;
-    else if (scrollTop < this.#scrollTop) this.#followsEnd = false;
+    const { scrollTop } = scroller;
+    if (this.#isAtEnd()) {
+      if (!this.#followsEnd && scrollTop > this.#scrollTop) this.#report({ skipsEarlier: true });
+      this.#followsEnd = true;
+    } else if (scrollTop < this.#scrollTop) this.#followsEnd = false;
     this.#scrollTop = scrollTop;
     find("to-end").hidden = this.#followsEnd;
-    this.#reportShown();
+    this.#reportSoon();
     void this.#loadEarlier();
   }
 
   #loadEarlier = showingErrors(async () => {
-    if (this.#isLoading || this.#before === undefined) return;
+    if (this.#isLoading || this.#isOpening || this.#before === undefined) return;
     if (scroller.scrollTop >= SCREENS_AHEAD * scroller.clientHeight) return;
     this.#isLoading = true;
     try {
@@ -165,7 +273,6 @@ export class Log {
       this.#fill(1);
       scroller.prepend(page.element);
     });
-    this.#reportShown();
   }
 
   /** Keeps the visible messages in place. @param {() => void} changeAbove */
@@ -201,7 +308,7 @@ export class Log {
     if (known) return [];
     const bubble = this.#createBubble(message);
     this.bubbles.set(keyOf(message), bubble);
-    if (message.state === "unread") this.#unseen.add(message.id);
+    this.#unread.add(bubble);
     return [bubble];
   }
 
@@ -229,12 +336,23 @@ export class Log {
     }
   }
 
-  #reportShown() {
-    if (document.hidden || !this.#followsEnd || this.#unseen.size === 0) return;
-    const [user, ids] = [this.#user, [...this.#unseen]];
-    this.#unseen.clear();
-    this.#messenger.markShown(user, ids).catch(() => {
-      if (user === this.#user) for (const id of ids) this.#unseen.add(id);
-    });
+  #reportSoon() {
+    if (this.#readTimer || this.#unread.size === 0) return;
+    this.#readTimer = setTimeout(() => {
+      this.#readTimer = 0;
+      this.#report({ skipsEarlier: false });
+    }, READ_INTERVAL_MS);
+  }
+
+  /** Reports the messages on the screen as shown, and optionally those above it as skipped. */
+  #report({ skipsEarlier = false }) {
+    if (document.hidden || this.#isOpening || this.#unread.size === 0) return;
+    const screen = scroller.getBoundingClientRect();
+    this.#unread.markShown(this.#pages.flatMap((page) => page.findOnScreen(screen)));
+    if (!skipsEarlier) return;
+    const bubbles = this.#pages.flatMap((page) => page.bubbles);
+    const isAbove = (/** @type {Bubble} */ bubble) =>
+      !bubble.isRendered || bubble.element.getBoundingClientRect().top < screen.top;
+    this.#unread.markSkipped(bubbles.filter((it) => this.#unread.isAhead(it) && isAbove(it)));
   }
 }

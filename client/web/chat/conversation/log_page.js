@@ -2,7 +2,7 @@ import { createTime, toDate } from "../format.js";
 import { create, updateChildren } from "../page.js";
 import { Bubble } from "./bubble.js";
 
-/** @typedef {Bubble | {note: string}} LogEntry */
+/** @typedef {Bubble | {note: string, className?: string}} LogEntry */
 
 /** @param {Bubble} bubble */
 const dayOf = ({ message }) => toDate(message.writtenAt).toDateString();
@@ -14,6 +14,24 @@ export class LogPage {
   entries = [];
   /** The day or note that an entry shows. @type {WeakMap<LogEntry, HTMLElement>} */
   #marks = new WeakMap();
+
+  get bubbles() {
+    return this.entries.filter((entry) => entry instanceof Bubble);
+  }
+
+  /**
+   * The messages that show half of their height, or fill half of the screen.
+   * @param {DOMRect} screen
+   */
+  findOnScreen(screen) {
+    const visibleHeight = (/** @type {DOMRect} */ { top, bottom }) =>
+      Math.min(bottom, screen.bottom) - Math.max(top, screen.top);
+    if (visibleHeight(this.element.getBoundingClientRect()) <= 0) return [];
+    return this.bubbles.filter((bubble) => {
+      const box = bubble.isRendered && bubble.element.getBoundingClientRect();
+      return box && visibleHeight(box) >= Math.min(box.height, screen.height) / 2;
+    });
+  }
 
   get lastDay() {
     const last = this.entries.findLast((entry) => entry instanceof Bubble);
@@ -61,7 +79,7 @@ export class LogPage {
       this.#marks.get(entry) ??
       (entry instanceof Bubble
         ? create("p", { className: "mark" }, createTime(entry.message.writtenAt, "day"))
-        : create("p", { className: "mark", role: "note" }, entry.note));
+        : create("p", { className: entry.className ?? "mark", role: "note" }, entry.note));
     this.#marks.set(entry, mark);
     return mark;
   }

@@ -1,9 +1,11 @@
 /** What the user can do with a message. */
 /** @import { Composer } from "../composer/composer.js" */
 /** @import { Bubble } from "./bubble.js" */
+/** @import { Forwarding } from "./forwarding.js" */
 /** @import { Message, Messenger } from "../client/index.js" */
 import { typedText } from "../format.js";
 import { ask, create, createButton, createIcon, find } from "../page.js";
+import { openEmojiPicker } from "./emoji_picker.js";
 
 const EMOJIS = ["👍", "❤️", "😂", "😮", "😢", "🙏"];
 const MARGIN_PIXELS = 8;
@@ -17,8 +19,11 @@ function addAction(icon, label, action) {
   menu.append(createButton({ className: "row" }, action, createIcon(icon), label));
 }
 
-/** @param {Bubble} bubble @param {Messenger} messenger @param {Composer} composer */
-export function openMenu(bubble, messenger, composer) {
+/**
+ * @param {Bubble} bubble @param {Messenger} messenger @param {Composer} composer
+ * @param {Forwarding} forwarding
+ */
+export function openMenu(bubble, messenger, composer, forwarding) {
   const { message, attachment } = bubble;
   const hasContent = !message.deleted && message.timerSeconds === undefined;
   const isChangeable = hasContent && message.from === messenger.user && message.state !== "failed";
@@ -30,9 +35,16 @@ export function openMenu(bubble, messenger, composer) {
         "div",
         { className: "emojis" },
         ...EMOJIS.map((emoji) => bubble.createReactionButton(emoji, { className: "icon" })),
+        createButton(
+          { className: "icon", ariaLabel: "More emoji" },
+          () => openEmojiPicker((emoji) => messenger.react(message.from, message.id, emoji)),
+          createIcon("plus"),
+        ),
       ),
     );
     addAction("reply", "Reply", () => composer.reply(message));
+    if (!message.data && !message.custom)
+      addAction("forward", "Forward", () => forwarding.open(bubble.message));
     if (text && navigator.clipboard)
       addAction("copy", "Copy", () => navigator.clipboard.writeText(text));
   }

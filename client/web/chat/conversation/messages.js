@@ -1,5 +1,6 @@
 /** Passes the events of the device to the log. */
 /** @import { Composer } from "../composer/composer.js" */
+/** @import { Forwarding } from "./forwarding.js" */
 /** @import { Session } from "../session.js" */
 /** @import { FileCache } from "../files/file_cache.js" */
 import { showError } from "../page.js";
@@ -11,14 +12,17 @@ import { openMenu } from "./menu.js";
 /** Many missing messages may arrive within this time, and the conversation is loaded once. */
 const RELOAD_PAUSE_MS = 200;
 
-/** @param {Session} session @param {Composer} composer @param {FileCache} files */
-export function startMessages(session, composer, files) {
+/**
+ * @param {Session} session @param {Composer} composer @param {FileCache} files
+ * @param {Forwarding} forwarding
+ */
+export function startMessages(session, composer, files, forwarding) {
   const { messenger } = session;
   /** @type {import("./bubble.js").BubbleContext} */
   const context = {
     messenger,
     files,
-    openMenu: (bubble) => openMenu(bubble, messenger, composer),
+    openMenu: (bubble) => openMenu(bubble, messenger, composer, forwarding),
     reveal: (message) => log.reveal(message),
   };
   const log = new Log(messenger, (message) => new Bubble(message, context));
@@ -46,13 +50,21 @@ export function startMessages(session, composer, files) {
     updateQuotesOf(message);
   });
   messenger.on("messageChanged", ({ message }) => {
-    log.bubbles.get(keyOf(message))?.update(message);
+    const bubble = log.bubbles.get(keyOf(message));
+    bubble?.update(message);
+    if (bubble && message.state !== "unread") log.forgetUnread(bubble);
     updateQuotesOf(message);
   });
   messenger.on("messageRemoved", (removed) => {
     const bubble = log.bubbles.get(keyOf(removed));
     if (bubble) log.remove(bubble);
     updateQuotesOf(removed);
+  });
+  messenger.on("shown", ({ user, ids }) => {
+    for (const id of ids) {
+      const bubble = log.bubbles.get(keyOf({ from: user, id }));
+      if (bubble) log.forgetUnread(bubble);
+    }
   });
   messenger.on("state", ({ id, state }) => findOwn(id)?.setState(state));
   messenger.on("notSent", ({ conversation, id, reason }) => {
