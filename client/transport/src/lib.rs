@@ -31,4 +31,6 @@ pub use in_process_network::{InProcessNetwork, IncomingMessages, LocalStream};
 pub use inbound_streams::{InboundStream, InboundStreams};
 pub use retries::{Backoff, PooledRequestId, RequestIdPool};
 pub use streams::{RequestQueue, RequestSource, RequestStream, for_each_response, open_stream};
-pub use text_file::{decode_text, normalize_pem, read_pem_file, read_text_file, text_from_bytes};
+pub use text_file::{
+    decode_text, hash_file_content, normalize_pem, read_pem_file, read_text_file, text_from_bytes,
+};

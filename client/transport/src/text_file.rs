@@ -3,6 +3,7 @@
 //! Editors on Windows begin a file with a byte order mark, and `>` in Windows PowerShell writes
 //! UTF-16. Neither is visible to the person who wrote the file.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::{borrow::Cow, fs, io, path::Path};
 
 const BYTE_ORDER_MARK: &str = "\u{feff}";
@@ -33,6 +34,16 @@ fn decode_utf16(bytes: &[u8], to_unit: fn([u8; 2]) -> u16) -> Option<String> {
 /// When the file cannot be read, or has another encoding. The error then names the line.
 pub fn read_text_file(path: &Path) -> io::Result<String> {
     text_from_bytes(&fs::read(path)?)
+}
+
+/// A hash that changes with the content of a file. The date and length would not do: reproducible
+/// builds fix the date, and keys of one kind have one length.
+///
+/// `None` if the file cannot be read, or is a pipe, which a read would empty.
+#[must_use]
+pub fn hash_file_content(path: &Path) -> Option<u64> {
+    let content = path.is_file().then(|| fs::read(path).ok())??;
+    Some(BuildHasherDefault::<DefaultHasher>::new().hash_one(content))
 }
 
 /// Converts the content of a file in UTF-8 or UTF-16.

@@ -1,28 +1,21 @@
 //! Detects when files have to be reloaded.
 
-use std::{
-    fs,
-    path::PathBuf,
-    time::{Duration, SystemTime},
-};
+use std::{path::PathBuf, time::Duration};
 
+use switchboard_transport::hash_file_content;
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     time::{Instant, timeout_at},
 };
 use tracing::warn;
 
-/// A file's modification time and length. The mtime alone is not enough: two writes can have the
-/// same mtime, and the file may be read between them.
-type FileVersion = (SystemTime, u64);
-
-/// Watches files for changes, and the process for SIGHUP.
+/// Watches the content of files, and the process for SIGHUP.
 #[derive(Debug)]
 pub struct FileChanges {
     paths: Vec<PathBuf>,
     interval: Duration,
     check_at: Instant,
-    versions: Vec<Option<FileVersion>>,
+    versions: Vec<Option<u64>>,
     hangup: Option<Signal>,
 }
 
@@ -62,10 +55,28 @@ impl FileChanges {
     }
 }
 
-fn read_versions(paths: &[PathBuf]) -> Vec<Option<FileVersion>> {
-    let version = |path: &PathBuf| {
-        let metadata = fs::metadata(path).ok()?;
-        Some((metadata.modified().ok()?, metadata.len()))
-    };
-    paths.iter().map(version).collect()
+fn read_versions(paths: &[PathBuf]) -> Vec<Option<u64>> {
+    paths.iter().map(|path| hash_file_content(path)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs::File, io::Write as _, time::UNIX_EPOCH};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_file_with_the_same_date_and_length_is_noticed_by_its_content() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("key");
+        let write = |key: &[u8]| {
+            let mut file = File::create(&path).unwrap();
+            file.write_all(key).unwrap();
+            file.set_modified(UNIX_EPOCH).unwrap();
+        };
+        write(b"old key");
+        let mut changes = FileChanges::watch(vec![path.clone()], Duration::from_millis(1));
+        write(b"new key");
+        tokio::time::timeout(Duration::from_secs(60), changes.next()).await.unwrap();
+    }
 }

@@ -1,10 +1,8 @@
 //! The TLS settings of a process, and the files that they are loaded from.
 
 use std::{
-    fs,
     path::{Path, PathBuf},
     sync::Arc,
-    time::SystemTime,
 };
 
 use parking_lot::Mutex;
@@ -19,6 +17,7 @@ use rustls::{
 use tracing::{info, warn};
 
 use super::key_pair::{CertificateFileError, crypto_provider, read_authorities, read_key_pair};
+use crate::text_file::hash_file_content;
 
 /// The application protocol (ALPN) of gRPC.
 const HTTP2: &[u8] = b"h2";
@@ -37,8 +36,8 @@ struct LoadedFiles {
     settings: Arc<TlsSettings>,
 }
 
-/// The modification time and size of each file. `None` if the metadata of the file cannot be read.
-type FileVersions = [Option<(SystemTime, u64)>; 3];
+/// The hash of each file. `None` if the file cannot be read.
+type FileVersions = [Option<u64>; 3];
 
 /// The settings for new connections.
 pub(super) struct TlsSettings {
@@ -55,7 +54,7 @@ impl TlsFiles {
     ) -> Result<Self, CertificateFileError> {
         // The versions are read before the files. If a file changes in between, `current` loads the
         // files again.
-        let versions = [authorities, certificate, key].map(file_version);
+        let versions = [authorities, certificate, key].map(hash_file_content);
         let settings = Arc::new(TlsSettings::load(authorities, certificate, key)?);
         Ok(Self {
             authorities: authorities.to_owned(),
@@ -70,11 +69,11 @@ impl TlsFiles {
     }
 
     /// Returns the current settings. Loads the files again if they have changed. Each call reads
-    /// the metadata of three files.
+    /// the three files.
     pub(super) fn current(&self) -> Arc<TlsSettings> {
         let mut loaded = self.loaded.lock();
         let paths = [&*self.authorities, &*self.certificate, &*self.key];
-        let versions = paths.map(file_version);
+        let versions = paths.map(hash_file_content);
         if loaded.versions != versions {
             loaded.versions = versions;
             let certificate = self.certificate.display();
@@ -90,11 +89,6 @@ impl TlsFiles {
         }
         loaded.settings.clone()
     }
-}
-
-fn file_version(path: &Path) -> Option<(SystemTime, u64)> {
-    let metadata = fs::metadata(path).ok()?;
-    Some((metadata.modified().ok()?, metadata.len()))
 }
 
 impl TlsSettings {

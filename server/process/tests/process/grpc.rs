@@ -2,11 +2,11 @@
 //! misbehave.
 
 use std::{
-    fs::{self, File},
+    fs,
     net::SocketAddr,
     path::Path,
     sync::Arc,
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
@@ -238,13 +238,8 @@ async fn new_connections_use_replaced_certificates_and_authorities() {
     new.issue_for_loopback("store-1", CertificateRole::Node);
     let new_chat = new.issue_for_loopback("chat-1", CertificateRole::Chat);
     assert!(call(address, &new_chat).await.is_err());
-    let change_time = |path: &Path, seconds| {
-        let later = SystemTime::now() + Duration::from_secs(seconds);
-        File::options().append(true).open(path).unwrap().set_modified(later).unwrap();
-    };
     for name in ["ca.pem", "store-1.pem", "store-1.key", "chat-1.pem", "chat-1.key"] {
         fs::copy(new.0.path().join(name), old.0.path().join(name)).unwrap();
-        change_time(&old.0.path().join(name), 10);
     }
     call(address, &new_chat).await.unwrap();
     call(address, &chat).await.unwrap();
@@ -252,7 +247,6 @@ async fn new_connections_use_replaced_certificates_and_authorities() {
 
     let certificate = old.0.path().join("store-1.pem");
     fs::write(&certificate, "not a certificate").unwrap();
-    change_time(&certificate, 20);
     call(address, &chat).await.expect("the last valid certificate stays in use");
 }
 
