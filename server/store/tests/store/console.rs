@@ -167,6 +167,7 @@ async fn impossible_actions_are_refused_with_a_reason() {
         (json!({ "type": "drain", "node": 1 }), 409, "NOWHERE_TO_GO"),
         (json!({ "type": "stop_drain", "node": 1 }), 409, "NOTHING_TO_DO"),
         (json!({ "type": "rebalance" }), 409, "NOTHING_TO_DO"),
+        (json!({ "type": "rebalance", "node": null }), 409, "NOTHING_TO_DO"),
         (json!({ "type": "abort_move", "shard": 0 }), 409, "NO_MOVE"),
         (json!({ "type": "step_down", "node": 1, "shard": 4 }), 404, "UNKNOWN_SHARD"),
         (json!({ "type": "step_down", "node": 1 }), 409, "NO_SUCCESSOR"),

@@ -116,6 +116,29 @@ pub(crate) async fn create_back_end(store: &TestStore, scopes: &[&str]) -> (Back
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn null_means_that_a_field_is_not_set() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = start(dir.path()).await;
+    let (shop, _) = create_back_end(&store, &[]).await;
+    for (request, body) in [
+        ("POST /v1/messages", r#"{"to":"bob","text":"hi","from":null,"id":null,"ttl_ms":null}"#),
+        (
+            "POST /v1/access",
+            r#"{"pairs":[{"user":"a","action":"allow","other":"b","mutual":null}]}"#,
+        ),
+        ("POST /v1/users/bob/access", r#"{"policy":"everybody","budget_factor":null}"#),
+        ("POST /v1/users/bob/revoke", r#"{"device":null}"#),
+        ("POST /v1/users/bob/revoke", "null"),
+        ("DELETE /v1/users/bob", r#"{"device":null}"#),
+    ] {
+        let (method, path) = request.split_once(' ').unwrap();
+        let response = shop.request(method, path, body).await;
+        assert_eq!(response.status, 200, "{request} {body}: {}", response.text);
+    }
+    store.server.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_message_is_stored_once_and_counted_for_its_recipient() {
     let dir = tempfile::tempdir().unwrap();
     let mut store = start(dir.path()).await;

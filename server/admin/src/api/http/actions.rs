@@ -36,7 +36,9 @@ struct ExecuteAction {
 /// Reads an action from an object only. serde alone would also take an array, and a number as
 /// `type`.
 fn read_action<'de, D: Deserializer<'de>>(json: D) -> Result<OperatorAction, D::Error> {
-    let object: Map<String, Value> = with_whole_numbers(json)?;
+    let mut object: Map<String, Value> = with_whole_numbers(json)?;
+    // A client with one type for all actions writes null for the fields of the others.
+    object.retain(|_, value| !value.is_null());
     if !object.get("type").is_some_and(Value::is_string) {
         return Err(D::Error::custom("`type` must be the name of an action"));
     }

@@ -103,8 +103,7 @@ struct PairChange {
     action: PairAction,
     other: Option<String>,
     other_base64: Option<String>,
-    #[serde(default)]
-    mutual: bool,
+    mutual: Option<bool>,
 }
 
 #[derive(Deserialize)]
@@ -130,7 +129,7 @@ impl PairChange {
             PairAction::Forbid => (None, Some(false), Some(true)),
             PairAction::Clear => (None, Some(false), Some(false)),
         };
-        let reverse = self.mutual.then(|| (other.clone(), user.clone()));
+        let reverse = self.mutual.unwrap_or_default().then(|| (other.clone(), user.clone()));
         let items = [(user, other)].into_iter().chain(reverse).map(|(user, other)| {
             let entries =
                 vec![AccessEntry { user: other, blocked, allowed, forbidden, muted: None }];

@@ -35,12 +35,13 @@ struct SendMessage {
     body_base64: Option<String>,
     id: Option<String>,
     #[serde(default, deserialize_with = "with_whole_numbers")]
-    ttl_ms: u64,
+    ttl_ms: Option<u64>,
 }
 
 pub(super) async fn send(api: Arc<HttpApi>, request: ApiRequest) -> ApiResult {
     let SendMessage { to, to_base64, from, from_base64, text, body_base64, id, ttl_ms } =
         request.json()?;
+    let ttl_ms = ttl_ms.unwrap_or_default();
     let to = required_bytes("to", to, "to_base64", to_base64)?;
     let from = text_or_base64("from", from, "from_base64", from_base64)?
         .unwrap_or(Bytes::from_static(SYSTEM_USER));

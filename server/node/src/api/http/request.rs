@@ -78,7 +78,7 @@ impl ApiRequest {
     }
 
     pub(super) fn has_body(&self) -> bool {
-        !self.body.is_empty()
+        !matches!(self.body.trim_ascii(), b"" | b"null")
     }
 
     /// Decodes the query. Other and repeated names are refused, because they may be meant to limit
@@ -99,9 +99,9 @@ impl ApiRequest {
 
     /// Refuses a `DELETE` with a body. No route reads it, but it may be meant to limit the effect.
     pub(super) fn refuse_unused_body(&self, method: &Method) -> Result<(), ProblemDetails> {
-        if method == Method::DELETE && !matches!(self.body.trim_ascii(), b"" | b"null") {
+        if method == Method::DELETE && self.has_body() {
             let fields: Map<String, Value> = self.json()?;
-            if let Some(name) = fields.keys().next() {
+            if let Some((name, _)) = fields.iter().find(|(_, value)| !value.is_null()) {
                 return Err(ProblemDetails::unknown_parameter(name, "body"));
             }
         }
