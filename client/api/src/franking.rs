@@ -6,11 +6,14 @@
 //!    sender, the recipient and the time.
 //! 3. The recipient checks the commitment, and keeps key, time and tag.
 //! 4. A report discloses content and key. The store computes the commitment, and checks its tag.
+//!
+//! The key of a message with a file is [derived](derive_content_key) from the description of that
+//! file. So the same commitment also proves the file.
 
 use hmac::{Hmac, KeyInit as _, Mac as _};
-use sha2::Sha256;
+use sha2::{Digest as _, Sha256};
 
-use crate::v1::ReportableContent;
+use crate::v1::{ReportableContent, ReportedFile};
 
 /// Length of a franking key, and of a commitment.
 pub const KEY_BYTES: usize = 32;
@@ -27,6 +30,21 @@ pub fn commit(key: &[u8; KEY_BYTES], content: &ReportableContent) -> [u8; KEY_BY
     let ReportableContent { message_id, body, is_text } = content;
     let fields: [&[u8]; 4] = [b"switchboard commitment", message_id, body, &[u8::from(*is_text)]];
     authenticate(key, &fields).finalize().into_bytes().into()
+}
+
+/// The key that encrypts a message with this file.
+#[must_use]
+pub fn derive_content_key(file: &ReportedFile) -> [u8; KEY_BYTES] {
+    let ReportedFile { name, media_type, bytes, thumbnail, sha256, seed } = file;
+    let (name, media_type, bytes) = (name.as_bytes(), media_type.as_bytes(), bytes.to_le_bytes());
+    let fields = [&b"switchboard file"[..], name, media_type, &bytes, thumbnail, sha256];
+    authenticate(seed, &fields).finalize().into_bytes().into()
+}
+
+/// The key of the commitment. It is a hash, so it does not disclose `content_key`.
+#[must_use]
+pub fn derive_franking_key(content_key: &[u8; KEY_BYTES]) -> [u8; KEY_BYTES] {
+    Sha256::new_with_prefix(b"switchboard franking 1").chain_update(content_key).finalize().into()
 }
 
 /// Adds a commitment to an encoded envelope, as its last field.
@@ -99,6 +117,20 @@ mod tests {
             append_commitment(&mut body, &[7; KEY_BYTES]);
             assert_eq!(commitment_of(&body), is_found.then_some(&[7; KEY_BYTES]));
         }
+    }
+
+    #[test]
+    fn the_key_of_a_file_keeps_its_bytes() {
+        let file = ReportedFile {
+            name: "a.png".into(),
+            media_type: "image/png".into(),
+            bytes: 5,
+            thumbnail: "small".into(),
+            sha256: vec![2; 32].into(),
+            seed: vec![1; 32].into(),
+        };
+        let key = derive_franking_key(&derive_content_key(&file));
+        assert_eq!(key[..8], 0x5a72_d5e9_548e_c60c_u64.to_be_bytes());
     }
 
     #[test]

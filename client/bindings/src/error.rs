@@ -115,7 +115,7 @@ pub enum TransferError {
     /// The file has expired or was deleted.
     #[error("{0}")]
     NotFound(String),
-    /// A chunk is not authentic.
+    /// A chunk is not authentic, or the file has another digest than its message.
     #[error("{0}")]
     Damaged(String),
     /// The server has refused the file.
@@ -151,7 +151,9 @@ impl From<ConversationError> for TransferError {
                 Self::NoRoom(text)
             }
             ConversationError::File(FileError::NotFound) => Self::NotFound(text),
-            ConversationError::File(FileError::Damaged { .. }) => Self::Damaged(text),
+            ConversationError::File(FileError::Damaged { .. } | FileError::WrongDigest) => {
+                Self::Damaged(text)
+            }
             ConversationError::File(_) => Self::Refused(text),
             ConversationError::Recovery(_) => Self::RecoveryFailed(text),
             ConversationError::Io(_) => Self::StorageFailed(text),

@@ -14,7 +14,7 @@ use crate::{
     limits::WRITTEN_AT_MS_MAX,
     messenger::{self, LocalMessage, MessageState as StoredState, MessengerEvent},
     store::{MarkKind, Page},
-    text_ids::{format_hex, format_message_id, format_user},
+    text_ids::{format_message_id, format_user},
 };
 
 macro_rules! define_types {
@@ -245,10 +245,9 @@ impl Attachment {
             .filter(|text| *text != file.fallback_text())
             .unwrap_or_default()
             .to_owned();
-        let content::Attachment { name, media_type, bytes, thumbnail, width, height, reference } =
-            file;
-        let (thumbnail, reference) =
-            ((!thumbnail.is_empty()).then_some(thumbnail), format_hex(&reference));
+        let reference = file.format_reference();
+        let content::Attachment { name, media_type, bytes, thumbnail, width, height, .. } = file;
+        let thumbnail = (!thumbnail.is_empty()).then_some(thumbnail);
         Self { name, media_type, bytes, caption, thumbnail, width, height, reference }
     }
 }

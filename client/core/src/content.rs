@@ -12,6 +12,7 @@ mod amendment;
 mod attachment;
 mod chunks;
 mod kinds;
+pub mod picture;
 mod timer;
 
 use prost::Message as _;
@@ -123,7 +124,7 @@ pub enum ContentError {
     TooLong,
     #[error("invalid kind or media type: use 1 to 255 bytes")]
     InvalidKind,
-    #[error("invalid file name: use 1 to 255 bytes, without a path")]
+    #[error("invalid file name: use one that is not empty, without a path")]
     InvalidFileName,
     #[error(
         "the data has the form of an edit or a deletion: send it as content of the application"
@@ -139,6 +140,11 @@ pub enum ContentError {
     InvalidDeviceName,
     #[error("no such device: only a linked device of this user can have a name")]
     NoSuchDevice,
+    #[error(
+        "the picture is damaged or larger than 256 MiB, so its location cannot be removed: send it \
+         as a file"
+    )]
+    UncleanablePicture,
 }
 
 macro_rules! define_details {

@@ -38,6 +38,8 @@ pub mod store;
 #[doc(hidden)]
 pub mod text_ids;
 
+#[doc(hidden)]
+pub use content::picture;
 pub use content::{
     Annotations, Attachment, ContentError, ConversationSettings, CustomContent, FileError,
     InvalidDetails, MessageDetails, Reaction,

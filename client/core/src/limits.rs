@@ -226,7 +226,7 @@ pub const WATCHED_USERS_MAX: usize = 16;
 
 /// The longest reaction. Emoji of several people have up to 35 bytes.
 pub const REACTION_BYTES_MAX: usize = 64;
-/// The longest name or media type of a file, and the longest kind of an application.
+/// The longest media type of a file, and the longest kind of an application.
 pub const NAME_BYTES_MAX: usize = 255;
 /// The longest name of a device.
 pub const DEVICE_NAME_BYTES_MAX: usize = 64;
@@ -241,10 +241,21 @@ pub(crate) const DELETED_IDS_MAX: usize = 2_048;
 pub const TRANSIENT_LIFE_MS: u64 = 60_000;
 /// Unfinished uploads that a device remembers. A further one replaces the oldest.
 pub(crate) const UPLOADS_MAX: usize = 256;
-/// Chunks in flight on a fast connection. On a slow one there is one.
-pub const CHUNKS_IN_FLIGHT_MAX: usize = 8;
-/// A chunk that takes longer than this halves the number of chunks in flight.
-pub(crate) const CHUNK_DELAY_MAX: Duration = Duration::from_millis(250);
+/// Chunks in flight on a fast connection. On a slow one there is one. Two devices together stay
+/// within the requests that a gateway allows their user.
+pub const CHUNKS_IN_FLIGHT_MAX: usize = 16;
+/// A chunk that waits longer than this behind others halves the number of chunks in flight.
+pub(crate) const CHUNK_QUEUE_DELAY_MAX: Duration = Duration::from_millis(250);
+/// No distance explains a longer time for one chunk, so the link is slow.
+pub(crate) const CHUNK_DISTANCE_DELAY_MAX: Duration = Duration::from_secs(2);
+/// On a slow link, this many chunks travel alone before a second one is tried again.
+pub(crate) const CHUNKS_BETWEEN_PROBES: u32 = 16;
+/// The largest picture whose metadata is removed. It is in memory twice for that.
+pub(crate) const PICTURE_BYTES_MAX: u64 = 256 << 20;
+/// Decoders skip stray bytes between the segments of a JPEG. With more, it counts as damaged.
+pub(crate) const JPEG_STRAY_BYTES_MAX: usize = 64;
+/// The levels of boxes in a HEIC or AVIF picture that are searched for metadata.
+pub(crate) const HEIF_DEPTH_MAX: usize = 8;
 /// The shortest time between two updates of the backup.
 pub(crate) const BACKUP_INTERVAL_MS: u64 = 30_000;
 /// The same after a failure.

@@ -11,6 +11,7 @@
 //!   after the application has acknowledged it. The same applies to receipts and `hold_receipts`.
 
 mod ack_tracker;
+mod chunk_window;
 mod duplicate_filter;
 mod event;
 mod key_requests;

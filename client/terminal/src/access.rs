@@ -157,14 +157,19 @@ impl AccessCommand {
 
     pub(super) fn format(&self, summary: &ReportSummary) -> String {
         let (user, included) = (format_user(&self.user), summary.included.len());
-        match (&self.action, summary.unproven.len()) {
-            (AccessAction::Block, _) => format!("blocked {user}"),
-            (AccessAction::Unblock, _) => format!("unblocked {user}"),
-            (_, 0) => format!("reported {user}; messages: {included}"),
-            (_, unproven) => format!(
-                "reported {user}; messages: {included}; left out for lack of proof: {unproven}"
-            ),
+        match self.action {
+            AccessAction::Block => return format!("blocked {user}"),
+            AccessAction::Unblock => return format!("unblocked {user}"),
+            AccessAction::Report { .. } => {}
         }
+        let files = summary.unproven.iter().filter(|id| summary.included.contains(id)).count();
+        let mut text = format!("reported {user}; messages: {included}");
+        for (what, count) in [("", summary.unproven.len() - files), ("files ", files)] {
+            if count > 0 {
+                text += &format!("; {what}left out for lack of proof: {count}");
+            }
+        }
+        text
     }
 
     pub(super) fn print(

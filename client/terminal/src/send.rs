@@ -32,6 +32,9 @@ pub(super) struct DeviceSendArgs {
     /// Attach a file of up to 2 GiB; needs --data. The same command resumes an interrupted upload
     #[arg(long, value_name = "PATH")]
     pub(super) file: Option<PathBuf>,
+    /// Send a picture unchanged, with its location and other metadata
+    #[arg(long, requires = "file")]
+    pub(super) as_file: bool,
     /// Answer the message with this id; needs --data
     #[arg(long, value_name = "ID", value_parser = parse_message_id)]
     pub(super) reply_to: Option<[u8; 16]>,

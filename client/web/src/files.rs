@@ -7,9 +7,10 @@ use switchboard_api::device::v1::file_request::Operation;
 use switchboard_core::{
     Attachment, FileError,
     api::Upload,
+    picture,
     protocol::{Callback, SendError},
     runtime::{Call, CallOutput, ContentCall, NewUpload},
-    text_ids::{parse_hex, parse_message_id, parse_valid_user},
+    text_ids::{format_hex, parse_hex, parse_message_id, parse_valid_user},
 };
 use wasm_bindgen::prelude::{JsError, JsValue, wasm_bindgen};
 
@@ -25,6 +26,38 @@ pub fn hash_chunk(digest: &[u8], chunk: &[u8]) -> Vec<u8> {
     Sha256::new_with_prefix(digest).chain_update(chunk).finalize().to_vec()
 }
 
+/// SHA-256 of a whole file.
+#[wasm_bindgen]
+#[derive(Default)]
+pub struct FileHasher(Sha256);
+
+#[wasm_bindgen]
+impl FileHasher {
+    #[wasm_bindgen(constructor)]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    pub fn update(&mut self, chunk: &[u8]) {
+        self.0.update(chunk);
+    }
+
+    /// In hexadecimal.
+    pub fn digest(&self) -> String {
+        format_hex(&self.0.clone().finalize())
+    }
+}
+
+#[wasm_bindgen(js_name = isPicture)]
+pub fn is_picture(name: &str, media_type: &str, start: &[u8], bytes: u32) -> Result<bool, JsError> {
+    Ok(picture::is_picture(name, media_type, start, bytes.into())?)
+}
+
+#[wasm_bindgen(js_name = removeMetadata)]
+pub fn remove_metadata(file: Vec<u8>) -> Result<Vec<u8>, JsError> {
+    Ok(picture::remove_metadata(file)?)
+}
+
 fn to_attachment(value: &JsValue) -> Attachment {
     let (mut file, number) =
         (Attachment::default(), |name| to_number(&field(value, name)).unwrap_or(0));
@@ -32,7 +65,8 @@ fn to_attachment(value: &JsValue) -> Attachment {
     (file.bytes, file.width, file.height) =
         (number("bytes"), number("width") as u32, number("height") as u32);
     file.thumbnail = bytes_field(value, "thumbnail");
-    file.reference = parse_hex(&text_field(value, "reference")).unwrap_or_default();
+    file.parse_reference(&text_field(value, "reference"));
+    file.digest = parse_hex(&text_field(value, "sha256")).unwrap_or_default();
     file
 }
 
@@ -72,10 +106,14 @@ impl DeviceCore {
         operation: i32,
         index: u32,
         chunk: &[u8],
+        may_hold: bool,
     ) {
         let (file, transfers) = (to_attachment(file), self.transfers.clone());
         let operation = Operation::try_from(operation).unwrap_or_default();
-        let request = file.request(operation, index, chunk);
+        let request = match may_hold {
+            true => file.holdable_write(index, chunk),
+            false => file.request(operation, index, chunk),
+        };
         let on_response = Callback::new(move |response: Result<_, SendError>| {
             let result =
                 file.read_response(operation, index, response.map_err(|it| it.to_string()));

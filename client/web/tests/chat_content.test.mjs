@@ -113,6 +113,34 @@ test("a picture appears inline, and its copy is deleted with the message", async
   await expectEqual(countCopies, 0);
 });
 
+test("a photo leaves without its location and keeps its rotation, unless it goes as a file", async (t) => {
+  const paula = await meet(t, "paula");
+  const drawn = await page.evaluate(() => {
+    const canvas = Object.assign(document.createElement("canvas"), { width: 64, height: 48 });
+    return canvas.toDataURL("image/jpeg").split(",")[1];
+  });
+  const exif = "MM\0*\0\0\0\x08\0\x01\x01\x12\0\x03\0\0\0\x01\0\x06\0\0\0\0\0\x0052.52N";
+  const start = Buffer.from(`\xff\xd8\xff\xe1\0\x28Exif\0\0${exif}`, "latin1");
+  const photo = Buffer.concat([start, Buffer.from(drawn, "base64").subarray(2)]);
+  for (const name of ["cleaned.jpg", "original.jpg"])
+    await chat.attach({ name, mimeType: "image/jpeg", buffer: photo });
+  await page.getByRole("checkbox", { name: "As a file" }).last().check();
+  await chat.checkAccessibility();
+  await chat.press("Send");
+  await expectEqual(() => fileNamesOf(paula), ["cleaned.jpg", "original.jpg"]);
+  const [cleaned, original] = await Promise.all(
+    (await messagesOf(paula)).map(({ file }) => buffer(paula.readFile(file))),
+  );
+  assert.deepEqual([cleaned.includes("52.52N"), original], [false, photo]);
+  const measure = (it) => [it.naturalWidth, it.naturalHeight];
+  const decoded = await page.evaluate(async (bytes) => {
+    const { width, height } = await createImageBitmap(new Blob([new Uint8Array(bytes)]));
+    return [width, height];
+  }, Array.from(cleaned));
+  assert.deepEqual(decoded, [48, 64]);
+  await expectEqual(() => items.getByAltText("cleaned.jpg").evaluate(measure), [48, 64]);
+});
+
 test("files are chosen, pasted and dropped; one beyond the quota returns to the draft", async (t) => {
   const erin = await meet(t, "erin");
   await chat.attach({ name: "chosen.png", mimeType: "image/png", buffer: PICTURE });

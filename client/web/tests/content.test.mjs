@@ -1,5 +1,6 @@
 /** Kinds of content, attachments and recovery in the package. */
 import assert from "node:assert/strict";
+import { openAsBlob, utimesSync, writeFileSync } from "node:fs";
 import { readdir, readFile } from "node:fs/promises";
 import { after, test } from "node:test";
 import { expectHistory, openDevice } from "./node_device.mjs";
@@ -80,4 +81,40 @@ test("an upload resumes after a restart, and a restored device reads the file", 
   await assert.rejects(restored.downloadFile({ ...file, bytes: 120 * 1024 }), { code: "damaged" });
   await eve.deleteForEveryone(id);
   await eventually(() => assert.rejects(restored.downloadFile(file), { code: "notFound" }));
+});
+
+test("a picture loses its location unless it is sent as a file, and its digest is checked", async (t) => {
+  const [fay, gus] = [await openDevice(t, server, "fay"), await openDevice(t, server, "gus")];
+  const [start, end] = ["\xff\xd8", "\xff\xda\0\x02pixels\xff\xd9"];
+  const photo = `${start}\xff\xe1\0\x15Exif\0\x0052.52N 13.40E${end}`;
+  for (const [asFile, expected] of [
+    [false, start + end],
+    [true, photo],
+  ]) {
+    const chosen = new File([Buffer.from(photo, "latin1")], "cat.jpg");
+    const { file } = await fay.message("fay", await fay.sendFile("gus", chosen, { asFile }));
+    const saved = await (await gus.downloadFile(file)).arrayBuffer();
+    assert.equal(Buffer.from(saved).toString("latin1"), expected);
+    const reference = file.reference.replace(/\..*/, `.${"0".repeat(64)}`);
+    await assert.rejects(gus.downloadFile({ ...file, reference }), { code: "damaged" });
+  }
+  const cut = new File([Buffer.from(photo.slice(0, 20), "latin1")], "cut.jpg");
+  await assert.rejects(fay.sendFile("gus", cut), { code: "invalid", message: /as a file/ });
+});
+
+test("a file that changes while it is sent is not sent", async (t) => {
+  const hal = await openDevice(t, server, "hal");
+  const [path, bytes] = [`${newDirectory()}/notes`, 20 * 120 * 1024];
+  const write = (byte, seconds) => {
+    writeFileSync(path, Buffer.alloc(bytes, byte));
+    utimesSync(path, seconds, seconds);
+  };
+  // With the same date, only the hash shows the change.
+  for (const seconds of [1, 2]) {
+    write(0, 1);
+    const options = { onProgress: (done) => done === 120 * 1024 && write(1, seconds) };
+    const sent = hal.sendFile("hal", await openAsBlob(path), options);
+    await assert.rejects(sent, { code: "invalid", message: /has changed/ });
+    assert.deepEqual(await hal.uploads(), []);
+  }
 });

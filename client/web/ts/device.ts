@@ -175,11 +175,11 @@ export class Device {
     },
     step: (name, argument, id) =>
       this.#store(() => this.#core.step(name, argument, id)) as Promise<Upload | undefined>,
-    transfer: (file, operation, index, chunk = new Uint8Array()) =>
+    transfer: (file, operation, index, chunk = new Uint8Array(), mayHold = false) =>
       new Promise((resolve, reject) => {
         const number = ++this.#lastTransfer;
         this.#transfers.set(number, (it) => (it instanceof Error ? reject(it) : resolve(it)));
-        this.#core.transfer(number, file, operation, index, chunk);
+        this.#core.transfer(number, file, operation, index, chunk, mayHold);
         this.#connection.flush();
       }),
     ask: (name, args) => this.#read(() => this.#core.call(name, args, "")),

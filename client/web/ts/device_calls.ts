@@ -16,7 +16,13 @@ export interface DeviceCalls {
   /** A change that is a part of a longer call. */
   step(name: StepName, argument: unknown, id: string): Upload | undefined;
   /** A `FileRequest` of the device protocol. The core encrypts and decrypts the chunk. */
-  transfer(file: FileReference, operation: number, index: number, chunk?: Uint8Array): Uint8Array<ArrayBuffer>;
+  transfer(
+    file: FileReference,
+    operation: number,
+    index: number,
+    chunk?: Uint8Array,
+    mayHold?: boolean,
+  ): Uint8Array<ArrayBuffer>;
   status(): Status;
   unlinkedDevices(): number[];
   safetyNumber(user: string): string | undefined;

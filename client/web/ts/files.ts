@@ -1,7 +1,7 @@
-/** Moves attachments between blobs and the gateway, a few chunks at a time. */
+/** Moves attachments between blobs and the gateway, several chunks at a time. */
 import type { DeviceCalls, FileReference, Promised } from "./device_calls.js";
-import { MessengerError, toMessengerError } from "./errors.js";
-import { hashChunk } from "./switchboard_web.js";
+import { MessengerError, reasonOf, TransferError, toMessengerError } from "./errors.js";
+import { FileHasher, hashChunk, isPicture, removeMetadata } from "./switchboard_web.js";
 import type { MessageDetails } from "./types.js";
 
 // Numbers of the device protocol.
@@ -9,7 +9,7 @@ const FILE_BYTES_MAX = 2 ** 31;
 const CHUNK_BYTES = 120 * 1024;
 const [READ, CREATE, WRITE] = [0, 1, 2] as const;
 
-const CHUNKS_IN_FLIGHT_MAX = 8;
+const CHUNKS_IN_FLIGHT_MAX = 16;
 /** Types that a browser shows without running anything. */
 const PASSIVE_TYPE = /^(image\/(png|jpeg|gif|webp|avif)|(audio|video)\/[\w.-]+)(?=;|$)/;
 
@@ -27,6 +27,24 @@ export interface FileOptions extends TransferOptions {
   thumbnail?: Uint8Array | undefined;
   width?: number | undefined;
   height?: number | undefined;
+  /** Sends a picture unchanged. By default it loses its location and other metadata. */
+  asFile?: boolean | undefined;
+}
+
+export interface BlobDigests {
+  /** Of the whole content, in hexadecimal. */
+  sha256: string;
+  /** For each chunk, the hash of the previous link and the chunk. The first link is zeros. */
+  chain: Uint8Array[];
+  /** The last link, which finds an unfinished upload. */
+  digest: Uint8Array;
+}
+
+/** The file has changed since it was chosen or hashed. */
+export class FileChangedError extends MessengerError {
+  constructor() {
+    super("invalid", "the file has changed during the upload: send it again");
+  }
 }
 
 export type Transfer = Promised<DeviceCalls>["transfer"];
@@ -64,38 +82,80 @@ async function* mapChunks<T>(
   }
 }
 
-async function readChunk(blob: Blob, index: number): Promise<Uint8Array> {
-  const slice = blob.slice(index * CHUNK_BYTES, (index + 1) * CHUNK_BYTES);
-  const buffer = await slice
-    .arrayBuffer()
-    .catch((error) => Promise.reject(toMessengerError(error)));
-  return new Uint8Array(buffer);
+async function readBlob(blob: Blob): Promise<Uint8Array> {
+  try {
+    return new Uint8Array(await blob.arrayBuffer());
+  } catch (error) {
+    // Browsers and Node.js refuse to read a file whose date has changed.
+    const hasChanged = (error as Error)?.name === "NotReadableError";
+    throw hasChanged ? new FileChangedError() : toMessengerError(error);
+  }
 }
 
-export async function hashBlob(blob: Blob, signal: AbortSignal | undefined): Promise<Uint8Array> {
+const readChunk = (blob: Blob, index: number) =>
+  readBlob(blob.slice(index * CHUNK_BYTES, (index + 1) * CHUNK_BYTES));
+
+function checkBlob(blob: Blob): void {
   if (!(blob instanceof Blob) || blob.size > FILE_BYTES_MAX) {
     throw new MessengerError("invalid", "invalid file: use a Blob of up to 2 GiB");
   }
-  let digest: Uint8Array = new Uint8Array(32);
-  for await (const chunk of mapChunks(blob.size, 0, { signal }, (index) =>
-    readChunk(blob, index),
-  )) {
-    digest = hashChunk(digest, chunk);
-  }
-  return digest;
 }
 
+/** Returns a picture without its metadata, and any other file as it is. */
+export async function cleanPicture(blob: Blob, name: string): Promise<Blob> {
+  checkBlob(blob);
+  try {
+    if (!isPicture(String(name), blob.type, await readChunk(blob, 0), blob.size)) return blob;
+    const cleaned = removeMetadata(await readBlob(blob)) as Uint8Array<ArrayBuffer>;
+    return new Blob([cleaned], { type: blob.type });
+  } catch (error) {
+    throw error instanceof MessengerError ? error : new MessengerError("invalid", reasonOf(error));
+  }
+}
+
+export async function hashBlob(blob: Blob, signal: AbortSignal | undefined): Promise<BlobDigests> {
+  checkBlob(blob);
+  let [digest, bytes]: [Uint8Array, number] = [new Uint8Array(32), 0];
+  const [chain, hasher] = [[digest], new FileHasher()];
+  try {
+    for await (const chunk of mapChunks(blob.size, 0, { signal }, (at) => readChunk(blob, at))) {
+      hasher.update(chunk);
+      digest = hashChunk(digest, chunk);
+      chain.push(digest);
+      bytes += chunk.length;
+    }
+    if (bytes !== blob.size) throw new FileChangedError();
+    return { sha256: hasher.digest(), chain, digest };
+  } finally {
+    hasher.free();
+  }
+}
+
+/** All chunks are durable when this resolves. */
 export async function upload(
   transfer: Transfer,
   file: FileReference,
   blob: Blob,
-  options: TransferOptions,
+  { chain }: BlobDigests,
+  { signal, onProgress }: TransferOptions,
 ) {
-  const durable = await abortable(transfer(file, CREATE, 0), options.signal);
-  const chunks = mapChunks(file.bytes, 0, options, async (index) => {
-    if (!durable[index]) await transfer(file, WRITE, index, await readChunk(blob, index));
-  });
-  while (!(await chunks.next()).done);
+  const writeMissing = async (mayHold: boolean, options: TransferOptions) => {
+    const durable = await abortable(transfer(file, CREATE, 0), signal);
+    const chunks = mapChunks(file.bytes, 0, options, async (index) => {
+      if (durable[index]) return;
+      const chunk = await readChunk(blob, index);
+      // A changed chunk is never encrypted, because an earlier attempt may have used its nonce.
+      if (`${hashChunk(chain[index] as Uint8Array, chunk)}` !== `${chain[index + 1]}`) {
+        throw new FileChangedError();
+      }
+      await transfer(file, WRITE, index, chunk, mayHold);
+    });
+    while (!(await chunks.next()).done);
+  };
+  const mayHold = file.bytes > CHUNK_BYTES;
+  await writeMissing(mayHold, { signal, onProgress });
+  // A gateway loses the chunks that it holds if it stops.
+  if (mayHold) await writeMissing(false, { signal });
 }
 
 export async function* download(
@@ -107,7 +167,24 @@ export async function* download(
   if (!(Number.isInteger(offset) && offset >= 0 && offset <= file?.bytes)) {
     throw new MessengerError("invalid", "invalid file or offset: use the `file` of a message");
   }
-  yield* mapChunks(file.bytes, Math.floor(offset / CHUNK_BYTES), options, async (index) => {
+  const chunks = mapChunks(file.bytes, Math.floor(offset / CHUNK_BYTES), options, async (index) => {
     return (await transfer(file, READ, index)).subarray(Math.max(0, offset - index * CHUNK_BYTES));
   });
+  const sha256 = String(file.reference).split(".")[1];
+  if (!sha256 || offset > 0) return yield* chunks;
+  const hasher = new FileHasher();
+  let bytes = 0;
+  try {
+    for await (const chunk of chunks) {
+      hasher.update(chunk);
+      bytes += chunk.length;
+      if (bytes === file.bytes && hasher.digest() !== sha256) {
+        const message = "the file is damaged: it is not the one that its message describes";
+        throw new TransferError("damaged", message);
+      }
+      yield chunk;
+    }
+  } finally {
+    hasher.free();
+  }
 }

@@ -3,7 +3,9 @@ import type { CoreChanges, CoreQueries, CoreReads } from "./api.js";
 import type { DeviceCalls, Promised, StepName } from "./device_calls.js";
 import { MessengerError, TransferError, toMessengerError } from "./errors.js";
 import {
+  cleanPicture,
   download,
+  FileChangedError,
   type FileOptions,
   hashBlob,
   passiveType,
@@ -209,16 +211,18 @@ export class BaseMessenger implements CoreMethods {
    * a restart, a call with the same recipient, name and content resumes the upload.
    */
   async sendFile(to: string, blob: Blob, options: FileOptions = {}): Promise<string> {
-    const { signal, onProgress, details, ...fields } = options;
-    const digest = await hashBlob(blob, signal);
-    const name = fields.name ?? (blob as File).name ?? "file";
+    const { signal, onProgress, details, asFile, ...fields } = options;
+    const name = fields.name ?? (blob as File | undefined)?.name ?? "file";
+    const content = asFile ? blob : await cleanPicture(blob, name);
+    const digests = await hashBlob(content, signal);
+    const [{ digest, sha256 }, bytes] = [digests, content.size];
     const mediaType = blob.type || "application/octet-stream";
-    const begin = { ...fields, details: withoutProxies(details), to, name, mediaType, digest, bytes: blob.size };
+    const begin = { ...fields, details: withoutProxies(details), to, name, mediaType, digest, sha256, bytes };
     const { id, file } = (await this.#host.call("step", ["beginUpload", begin, newMessageId()])) as Upload;
     try {
-      await upload(this.#transfer, file, blob, { signal, onProgress });
+      await upload(this.#transfer, file, content, digests, { signal, onProgress });
     } catch (error) {
-      if (signal?.aborted) await this.cancelUpload(id);
+      if (signal?.aborted || error instanceof FileChangedError) await this.cancelUpload(id);
       throw error;
     }
     await this.#call("step", "finishUpload", undefined, id);
@@ -235,7 +239,10 @@ export class BaseMessenger implements CoreMethods {
     return this.#change("cancelUpload", id);
   }
 
-  /** Yields the authentic bytes of an attachment from `offset` on. It waits for a connection. */
+  /**
+   * Yields the authentic bytes of an attachment from `offset` on. It waits for a connection. Without
+   * an offset, it checks the file's digest before the last bytes.
+   */
   readFile(
     file: Attachment,
     options: TransferOptions & { offset?: number } = {},

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  FileRequest ─┬─ records   values in the owner's shard: which files exist, and their sizes
-//!               └─ chunks    a directory or an S3 bucket ◀── sweep
+//!               └─ held ─▶ packs ─▶ chunks    a directory or an S3 bucket ◀── sweep, health
 //! ```
 //! A file exists while the store has its record, or while a backup index lists it. Records and
 //! indexes are values, so erasing a user removes them, and records expire. The sweep then deletes
@@ -12,8 +12,11 @@ mod backups;
 mod chunks;
 mod deletion;
 mod directory;
+mod health;
+mod held;
 mod name;
 mod ownership;
+mod packs;
 mod records;
 mod s3;
 mod sweep;
@@ -22,23 +25,31 @@ mod tests;
 
 use std::{
     io::{self, ErrorKind},
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
 use bytes::Bytes;
 use switchboard_api::{
     device::v1::{FileRequest, FileResponse, file_request::Operation, file_response::Outcome},
-    files::{FILE_BYTES_MAX, SEALED_CHUNK_BYTES, sealed_bytes},
+    files::{FILE_BYTES_MAX, FORMAT_FILE_PACKS, SEALED_CHUNK_BYTES, sealed_bytes},
 };
 use switchboard_sdk::{Client, Lane, PerLane};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use self::{chunks::ChunkStore, name::FileName, records::FileRecords};
+use self::{
+    chunks::ChunkStore, health::StorageHealth, held::HeldPacks, name::FileName,
+    records::FileRecords,
+};
 use crate::{config::AttachmentsConfig, limits::FILE_REQUESTS_IN_FLIGHT_MAX};
 
 pub(crate) struct FileService {
     records: FileRecords,
     chunks: ChunkStore,
+    held: HeldPacks,
+    health: StorageHealth,
+    /// True once the cluster is known to have the format for packs.
+    writes_packs: AtomicBool,
     retention: Duration,
     /// How long a backup of the store keeps its files.
     backup_life: Duration,
@@ -54,6 +65,9 @@ impl FileService {
                 has_admitted: false.into(),
             },
             chunks: ChunkStore::new(config)?,
+            held: HeldPacks::default(),
+            health: StorageHealth::default(),
+            writes_packs: false.into(),
             retention: Duration::from_secs(86_400) * config.retention_days,
             backup_life: Duration::from_secs(86_400) * config.backup_days,
             slots: PerLane::new(|_| Semaphore::new(FILE_REQUESTS_IN_FLIGHT_MAX)),
@@ -74,6 +88,19 @@ impl FileService {
         user: Bytes,
         request: FileRequest,
     ) -> Result<FileResponse, FileRequestError> {
+        let had_files = self.records.has_admitted.load(Ordering::Relaxed);
+        let response = self.execute(user, request).await;
+        if had_files != self.records.has_admitted.load(Ordering::Relaxed) {
+            self.health.check_soon.notify_one();
+        }
+        response.inspect_err(|error| self.note_failure(error))
+    }
+
+    async fn execute(
+        &self,
+        user: Bytes,
+        request: FileRequest,
+    ) -> Result<FileResponse, FileRequestError> {
         let operation = Operation::try_from(request.operation)
             .or(Err(FileRequestError::Invalid("unknown operation")))?;
         if request.data.len() > SEALED_CHUNK_BYTES {
@@ -90,19 +117,33 @@ impl FileService {
                 return Err(FileRequestError::Invalid("a part can only be read or written"));
             }
             (Operation::Create, false) => response.data = self.create(&own?, request.bytes).await?,
-            (Operation::Write, false) => self.write(&own?, request.index, request.data).await?,
+            (Operation::Write, false) => {
+                self.write(&own?, request.index, request.data, request.may_hold).await?;
+            }
             (Operation::Read, false) => {
                 let name = FileName::new(request.owner, &request.id, false)?;
                 self.records.size(&name).await?.ok_or(Outcome::NotFound)?;
-                response.data = self.chunks.read(&name, request.index).await?;
+                // A missing chunk may lie in the storage of another gateway.
+                let chunk = self.chunks.read(&name, request.index).await;
+                response.data = chunk.inspect_err(|_| self.health.check_soon.notify_one())?;
             }
             (Operation::Delete, false) => {
                 let name = own?;
+                self.held.forget(&name);
                 self.records.delete(&name).await?;
                 self.discard(&[name]).await?;
             }
         }
         Ok(response)
+    }
+
+    /// Gateways of release 0.3 cannot read packs. An upgrade replaces them before it raises the format.
+    async fn may_write_packs(&self) -> Result<bool, FileRequestError> {
+        if !self.writes_packs.load(Ordering::Relaxed) {
+            let format = self.records.client.shard_map().await?.format_active;
+            self.writes_packs.fetch_or(format >= FORMAT_FILE_PACKS, Ordering::Relaxed);
+        }
+        Ok(self.writes_packs.load(Ordering::Relaxed))
     }
 
     /// Returns a byte for each chunk, which is 1 if the chunk is durable.
@@ -116,6 +157,7 @@ impl FileService {
             Some(_) => return Err(FileRequestError::Invalid("the file exists with another size")),
         }
         let mut durable = vec![0; bytes.div_ceil(SEALED_CHUNK_BYTES as u64) as usize];
+        self.store_held_of(name).await?;
         let stored = self.chunks.list_chunks(name).await?;
         if stored.is_empty() {
             self.note_upload(name).await?;
@@ -135,13 +177,18 @@ impl FileService {
         name: &FileName,
         index: u32,
         data: Bytes,
+        may_hold: bool,
     ) -> Result<(), FileRequestError> {
         let bytes = self.records.size(name).await?.ok_or(Outcome::NotFound)?;
         let rest = bytes.saturating_sub(u64::from(index) * SEALED_CHUNK_BYTES as u64);
         if rest == 0 || data.len() as u64 != rest.min(SEALED_CHUNK_BYTES as u64) {
             return Err(FileRequestError::Invalid("the chunk does not fit the size of the file"));
         }
-        Ok(self.chunks.write(name, index, data).await?)
+        if may_hold && self.may_write_packs().await? {
+            let count = bytes.div_ceil(SEALED_CHUNK_BYTES as u64) as u32;
+            return self.hold_chunk(name, index, count, data).await;
+        }
+        self.chunks.store_chunk(name, index, data).await
     }
 }
 
@@ -156,6 +203,15 @@ pub(crate) enum FileRequestError {
     Store(#[from] switchboard_sdk::Error),
     #[error(transparent)]
     Chunks(io::Error),
+}
+
+impl FileRequestError {
+    /// True if the storage fails until an operator mends it.
+    pub(crate) fn is_lasting(&self) -> bool {
+        use ErrorKind::{NotADirectory, NotFound, PermissionDenied, ReadOnlyFilesystem};
+        let Self::Chunks(error) = self else { return false };
+        matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | NotADirectory | NotFound)
+    }
 }
 
 impl From<Outcome> for FileRequestError {

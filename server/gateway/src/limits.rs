@@ -132,7 +132,25 @@ pub(crate) const PAGE_BYTES_MAX: usize = 256 * 1024;
 /// refused.
 pub(crate) const KEY_REQUESTS_IN_FLIGHT_MAX: usize = 1_024;
 /// Requests about files in flight, over all connections. Each holds at most one chunk.
-pub(crate) const FILE_REQUESTS_IN_FLIGHT_MAX: usize = 256;
+pub(crate) const FILE_REQUESTS_IN_FLIGHT_MAX: usize = 512;
+/// The chunks of a file in one object, 1.9 MiB. This number is part of the storage's format.
+pub(crate) const PACK_CHUNKS: u32 = 16;
+/// Packs in memory, over all connections. Further chunks are stored one by one.
+pub(crate) const HELD_PACKS_MAX: usize = 128;
+/// Packs of one user in memory. It also bounds those that are written at once.
+pub(crate) const HELD_PACKS_PER_USER_MAX: usize = 8;
+/// The chunks of a pack that gets no further one are stored after once or twice this time.
+pub(crate) const HELD_PACK_IDLE_MAX: Duration = Duration::from_secs(15);
+/// Idle packs that are stored at once.
+pub(crate) const IDLE_PACK_WRITES_MAX: usize = 8;
+/// How often a working storage of files is checked.
+pub(crate) const STORAGE_CHECK_INTERVAL: Duration = Duration::from_secs(300);
+/// The shortest time between two checks.
+pub(crate) const STORAGE_CHECK_PAUSE: Duration = Duration::from_secs(5);
+/// A failed request keeps the alarm raised for this long, even if the check passes.
+pub(crate) const STORAGE_FAILURE_MEMORY: Duration = Duration::from_secs(30);
+/// How long the store remembers which storage the gateways use.
+pub(crate) const STORAGE_WITNESS_LIFE: Duration = STORAGE_CHECK_INTERVAL.saturating_mul(2);
 /// The least quota that a file uses, because its record takes memory at the store.
 pub(crate) const FILE_QUOTA_BYTES_MIN: u64 = 256 * 1024;
 /// How long a part of a backup is kept if no index names it.

@@ -167,6 +167,8 @@ fn spawn_background_tasks(gateway: &Gateway, client: Client, stop: &Cancellation
     spawn_until(stop, charging::run(gateway.user_limits.clone(), client.clone()));
     let sweep_interval = Duration::from_millis(gateway.config.attachments.sweep_ms);
     spawn_until(stop, gateway.files.clone().sweep_regularly(sweep_interval));
+    spawn_until(stop, gateway.files.clone().check_regularly());
+    spawn_until(stop, gateway.files.clone().store_idle_regularly());
     let reload_interval = Duration::from_millis(gateway.config.tls_reload_ms);
     spawn_until(stop, gateway.tokens.clone().keep_keys_current(reload_interval));
     spawn_until(

@@ -233,6 +233,11 @@ pub struct FileRequest {
     /// CREATE. It expires after a day unless the index names it.
     #[prost(bool, tag = "9")]
     pub is_backup: bool,
+    /// For WRITE: the gateway may hold the chunk in memory, to store it in one object with its
+    /// neighbours. After its last chunk, the device repeats CREATE, and writes the chunks that are not
+    /// durable again, without this flag.
+    #[prost(bool, tag = "10")]
+    pub may_hold: bool,
 }
 /// Nested message and enum types in `FileRequest`.
 pub mod file_request {
@@ -253,7 +258,8 @@ pub mod file_request {
         Read = 0,
         /// Reserves `bytes` of the user's quota, and returns the chunks that are durable already.
         Create = 1,
-        /// Stores `data` as the chunk `index`. It is durable when the answer comes.
+        /// Stores `data` as the chunk `index`. It is durable when the answer comes, unless `may_hold` is
+        /// set. Other data for a stored chunk is refused with INVALID.
         Write = 2,
         Delete = 3,
         /// Returns the user's backup index.

@@ -3696,6 +3696,9 @@ pub struct ShardMapResponse {
     pub placement: ::prost::alloc::vec::Vec<ShardInfo>,
     #[prost(message, repeated, tag = "5")]
     pub other_cells: ::prost::alloc::vec::Vec<CellRoute>,
+    /// The storage format that the cluster writes. 0: the node runs release 0.3 or an earlier one.
+    #[prost(uint32, tag = "6")]
+    pub format_active: u32,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchShardMapRequest {}
@@ -6817,6 +6820,30 @@ pub struct ReportedMessage {
     pub enqueued_at_ms: u64,
     #[prost(bytes = "bytes", tag = "4")]
     pub franking_tag: ::prost::bytes::Bytes,
+    /// Unset if the message has no file, or no proof of it. Until the cluster writes storage format 6,
+    /// the store leaves it out.
+    #[prost(message, optional, tag = "5")]
+    pub file: ::core::option::Option<ReportedFile>,
+}
+/// The file of a message, as its sender has described it. Fields 1 to 8 have the numbers of the
+/// attachment inside the encryption.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportedFile {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub media_type: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub bytes: u64,
+    #[prost(bytes = "bytes", tag = "4")]
+    pub thumbnail: ::prost::bytes::Bytes,
+    /// SHA-256 of the content. The recipient's device refuses a file with another one.
+    #[prost(bytes = "bytes", tag = "8")]
+    pub sha256: ::prost::bytes::Bytes,
+    /// 32 bytes, from inside the encryption. `franking_key` derives from them and the other fields. The
+    /// store does not keep them.
+    #[prost(bytes = "bytes", tag = "15")]
+    pub seed: ::prost::bytes::Bytes,
 }
 /// At most 65,536 bytes when encoded.
 #[derive(Eq, Hash)]

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use switchboard_core::text_ids::{format_message_id, parse_hex};
+use switchboard_core::text_ids::format_message_id;
 use switchboard_messenger as native;
 
 use super::Messenger;
@@ -37,6 +37,9 @@ pub struct FileOptions {
     /// Like `width`.
     #[uniffi(default = 0)]
     pub height: u32,
+    /// Sends a picture unchanged. By default it loses its location and other metadata.
+    #[uniffi(default = false)]
+    pub as_file: bool,
 }
 
 /// The progress of an upload or a download. Any thread may read it meanwhile.
@@ -79,12 +82,12 @@ impl Messenger {
         options: Option<FileOptions>,
         progress: Option<Arc<TransferProgress>>,
     ) -> Result<String, TransferError> {
-        let FileOptions { name, media_type, caption, details, thumbnail, width, height } =
+        let FileOptions { name, media_type, caption, details, thumbnail, width, height, as_file } =
             options.unwrap_or_default();
         let mut options = native::FileOptions::default();
         (options.name, options.media_type, options.caption) = (name, media_type, caption);
         (options.details, options.thumbnail) = (details.convert(), thumbnail.unwrap_or_default());
-        (options.width, options.height) = (width, height);
+        (options.width, options.height, options.as_file) = (width, height, as_file);
         run_transfer(self.native()?.send_file(parse_user(&to)?, path, options, report_to(progress)))
             .await
             .map(format_message_id)
@@ -100,8 +103,8 @@ impl Messenger {
         progress: Option<Arc<TransferProgress>>,
     ) -> Result<(), TransferError> {
         let mut source = native::Attachment::default();
-        (source.bytes, source.reference) =
-            (file.bytes, parse_hex(&file.reference).unwrap_or_default());
+        source.bytes = file.bytes;
+        source.parse_reference(&file.reference);
         run_transfer(self.native()?.save_file(&source, path, report_to(progress))).await
     }
 }

@@ -63,7 +63,7 @@ macro_rules! with_api_definition {
                 width: u32,
                 /// Like `width`.
                 height: u32,
-                /// Secret: it finds and decrypts the file.
+                /// Secret: it finds, decrypts and checks the file.
                 reference: String,
             }
 
@@ -214,7 +214,7 @@ macro_rules! with_api_definition {
                 /// The report discloses these messages.
                 included: Vec<String>,
                 /// These are left out, because this device cannot prove that the user has sent
-                /// them.
+                /// them. A message is in both lists if only its file is left out.
                 unproven: Vec<String>,
             }
 

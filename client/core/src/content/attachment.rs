@@ -2,11 +2,16 @@
 
 use switchboard_api::files::FILE_BYTES_MAX;
 
-use super::ContentError;
-use crate::limits::{NAME_BYTES_MAX, THUMBNAIL_BYTES_MAX};
+use super::{ContentError, picture::remove_metadata};
+use crate::{
+    limits::{NAME_BYTES_MAX, THUMBNAIL_BYTES_MAX},
+    text_ids::{format_hex, parse_hex},
+};
 
 /// Leaves room for a suffix that makes a name unique.
 const SAFE_NAME_BYTES_MAX: usize = 200;
+/// The end of a long name that can be its extension.
+const EXTENSION_BYTES_MAX: usize = 32;
 
 /// A file that belongs to a message. The sender chooses all fields.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -33,6 +38,10 @@ pub struct Attachment {
     /// Secret. The key (32 bytes), the id (16 bytes) and the owner.
     #[prost(bytes = "vec", tag = "7")]
     pub reference: Vec<u8>,
+    /// SHA-256 of the content, which a download checks. Empty if release 0.3 has sent the file.
+    #[prost(bytes = "vec", tag = "8")]
+    pub digest: Vec<u8>,
+    // A report reads these fields as a `ReportedFile`, which also has tag 15.
 }
 
 /// Separators of any system, and characters that hide or reorder a part of a name.
@@ -53,13 +62,32 @@ fn is_device_name(name: &str) -> bool {
     names.iter().any(|it| it.eq_ignore_ascii_case(start))
 }
 
+/// Keeps the beginning and the extension. The mark between them keeps the cut from forming another
+/// extension.
+fn shorten_name(name: &str) -> String {
+    if name.len() <= SAFE_NAME_BYTES_MAX {
+        return name.to_owned();
+    }
+    let dot = name.rfind('.').filter(|at| name.len() - at <= EXTENSION_BYTES_MAX);
+    let stem = &name[..dot.unwrap_or(name.len())];
+    let extension = &name[stem.strip_suffix(".tar").unwrap_or(stem).len()..];
+    let kept = name.floor_char_boundary(SAFE_NAME_BYTES_MAX - "…".len() - extension.len());
+    [&name[..kept], "…", extension].concat()
+}
+
 impl Attachment {
-    pub(crate) fn check(&self) -> Result<(), ContentError> {
-        if !(1..=NAME_BYTES_MAX).contains(&self.name.len())
-            || self.name.bytes().any(|it| b"/\\\0".contains(&it))
-        {
-            Err(ContentError::InvalidFileName)
-        } else if !(1..=NAME_BYTES_MAX).contains(&self.media_type.len()) {
+    /// Checks an attachment that this user wants to send, and makes it fit to leave.
+    pub(crate) fn prepare(mut self) -> Result<Self, ContentError> {
+        if self.name.is_empty() || self.name.bytes().any(|it| b"/\\\0".contains(&it)) {
+            return Err(ContentError::InvalidFileName);
+        }
+        self.check_bounds()?;
+        self.thumbnail = remove_metadata(self.thumbnail)?;
+        self.sanitize().ok_or(ContentError::FileTooLarge)
+    }
+
+    fn check_bounds(&self) -> Result<(), ContentError> {
+        if !(1..=NAME_BYTES_MAX).contains(&self.media_type.len()) {
             Err(ContentError::InvalidKind)
         } else if self.bytes > FILE_BYTES_MAX || self.thumbnail.len() > THUMBNAIL_BYTES_MAX {
             Err(ContentError::FileTooLarge)
@@ -71,9 +99,7 @@ impl Attachment {
     /// Makes the name harmless. `None` if the attachment breaks a bound.
     pub(crate) fn sanitize(mut self) -> Option<Self> {
         let mut name = String::new();
-        // A long name keeps its end, which has the extension.
-        let skipped = self.name.len().saturating_sub(SAFE_NAME_BYTES_MAX);
-        for (at, character) in self.name.char_indices().filter(|(at, _)| *at >= skipped) {
+        for (at, character) in self.name.char_indices() {
             let is_at_edge = name.is_empty() || at + 1 == self.name.len();
             let is_replaced =
                 is_unsafe(character) || (is_at_edge && matches!(character, '.' | ' ' | '-'));
@@ -82,8 +108,24 @@ impl Attachment {
         if name.is_empty() || is_device_name(&name) {
             name.insert(0, '_');
         }
-        self.name = name;
-        self.check().ok().map(|()| self)
+        self.name = shorten_name(&name);
+        self.check_bounds().ok().map(|()| self)
+    }
+
+    /// The reference and the digest as one text, which is the `reference` of other languages.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn format_reference(&self) -> String {
+        let separator = if self.digest.is_empty() { "" } else { "." };
+        format_hex(&self.reference) + separator + &format_hex(&self.digest)
+    }
+
+    /// The opposite of [`Self::format_reference`].
+    #[doc(hidden)]
+    pub fn parse_reference(&mut self, text: &str) {
+        let (reference, digest) = text.split_once('.').unwrap_or((text, ""));
+        [self.reference, self.digest] =
+            [reference, digest].map(|it| parse_hex(it).unwrap_or_default());
     }
 
     /// The text of a message without a caption.
@@ -99,7 +141,6 @@ mod tests {
 
     #[test]
     fn a_received_name_stays_in_its_directory_and_shows_its_extension() {
-        let (long, cut) = ("é".repeat(500) + ".pdf", "é".repeat(98) + ".pdf");
         for (name, safe) in [
             ("../../.ssh/config", "_._.._.ssh_config"),
             ("C:\\boot.ini", "C__boot.ini"),
@@ -111,10 +152,31 @@ mod tests {
             ("a\nb\x1b", "a_b_"),
             ("NUL.txt", "_NUL.txt"),
             ("résumé 2.pdf", "résumé 2.pdf"),
-            (&long, &cut),
         ] {
             let file = Attachment { name: name.into(), media_type: "a/b".into(), ..<_>::default() };
             assert_eq!(file.sanitize().unwrap().name, safe);
+        }
+    }
+
+    #[test]
+    fn a_long_name_in_any_script_keeps_its_beginning_and_its_extension() {
+        for letter in ["n", "я", "報", "😀"] {
+            for (end, kept) in
+                [(".pdf", ".pdf"), (".tar.gz", ".tar.gz"), (".документ", ".документ")]
+                    .into_iter()
+                    .chain([("", ""), (".exe, and then far too much for an extension", "")])
+            {
+                let name = format!("2026 {}{end}", letter.repeat(300));
+                let file = Attachment { name, media_type: "a/b".into(), ..<_>::default() };
+                let sent = file.clone().prepare().unwrap();
+                assert!(sent.name.starts_with(&format!("2026 {}", letter.repeat(40))));
+                assert!(sent.name.ends_with(&format!("{letter}…{kept}")), "{}", sent.name);
+                assert!(sent.name.len() <= SAFE_NAME_BYTES_MAX);
+                assert_eq!(
+                    [file.sanitize(), sent.clone().sanitize()],
+                    [Some(sent.clone()), Some(sent)]
+                );
+            }
         }
     }
 }

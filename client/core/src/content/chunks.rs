@@ -33,6 +33,8 @@ pub enum FileError {
     StorageFull,
     #[error("the server has refused the file: {reason}")]
     Refused { reason: String },
+    #[error("the file is damaged: it is not the one that its message describes")]
+    WrongDigest,
 }
 
 // The methods are inlined, so that a crate which is optimized in debug builds has a fast cipher.
@@ -73,6 +75,25 @@ impl Attachment {
             request.data = cipher.encrypt(&nonce, chunk).expect("a chunk is short").into();
         }
         Request::File(request)
+    }
+
+    /// A write that is not durable when it is answered: see `FileRequest.may_hold`.
+    #[inline]
+    #[must_use]
+    pub fn holdable_write(&self, index: u32, chunk: &[u8]) -> Request {
+        let mut request = self.request(Operation::Write, index, chunk);
+        if let Request::File(write) = &mut request {
+            write.may_hold = true;
+        }
+        request
+    }
+
+    /// `sha256` is that of the whole download. The sender has the key, so authentic chunks alone do
+    /// not show that all recipients get the same file.
+    pub fn check_digest(&self, sha256: &[u8]) -> Result<(), FileError> {
+        (self.digest.is_empty() || self.digest == sha256)
+            .then_some(())
+            .ok_or(FileError::WrongDigest)
     }
 
     /// Returns the content of a chunk that was read, or else the data of the response.

@@ -4,10 +4,14 @@ use bytes::Bytes;
 use prost::Message as _;
 use switchboard_api::{
     franking::{KEY_BYTES, TAG_BYTES},
-    v1::{ReportableContent, ReportedMessage},
+    v1::{ReportableContent, ReportedFile, ReportedMessage},
 };
 
-use super::compression::{compress, decompress};
+use super::{
+    compression::{compress, decompress},
+    extension::Stamp,
+};
+use crate::limits::MESSAGE_BYTES_MAX;
 
 /// The content of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -342,7 +346,24 @@ pub(crate) fn encode_proof(key: &FrankingKey, enqueued_at_ms: u64, tag: &Frankin
     [key, &enqueued_at_ms.to_le_bytes()[..], tag].concat()
 }
 
+/// The part of the details of a text that a report can disclose.
+#[derive(Clone, PartialEq, prost::Message)]
+struct ReportableDetails {
+    #[prost(message, optional, tag = "3")]
+    file: Option<ReportedFile>,
+}
+
 impl Content {
+    /// `None` without a seed or a file with a digest, and if the file might not fit into a report.
+    pub(super) fn to_reported_file(&self, seed: &[u8]) -> Option<ReportedFile> {
+        let ContentKind::Data(data) = &self.kind else { return None };
+        let details = DetailedText::unpack(data)?.details.strip_prefix(&[0])?;
+        let file = ReportableDetails::decode(details).ok()?.file?;
+        let is_provable =
+            !seed.is_empty() && !file.sha256.is_empty() && data.len() <= MESSAGE_BYTES_MAX;
+        is_provable.then(|| ReportedFile { seed: Bytes::copy_from_slice(seed), ..file })
+    }
+
     /// `None` for a content that no user sees. A text is reported without its details.
     pub(super) fn to_reportable(&self, message_id: [u8; 16]) -> Option<ReportableContent> {
         let (body, is_text) = match &self.kind {
@@ -355,19 +376,20 @@ impl Content {
         Some(ReportableContent { message_id, body: Bytes::copy_from_slice(body), is_text })
     }
 
-    /// `proof` is from [`encode_proof`]. Returns `None` if it is empty.
+    /// Returns `None` if the stamp has no proof.
     pub(crate) fn to_reported(
         &self,
         message_id: [u8; 16],
-        proof: &[u8],
+        stamp: &Stamp,
     ) -> Option<ReportedMessage> {
-        let (key, rest) = proof.split_at_checked(KEY_BYTES)?;
+        let (key, rest) = stamp.proof.split_at_checked(KEY_BYTES)?;
         let (time, tag) = rest.split_first_chunk()?;
         Some(ReportedMessage {
             content: Some(self.to_reportable(message_id)?),
             franking_key: Bytes::copy_from_slice(key),
             enqueued_at_ms: u64::from_le_bytes(*time),
             franking_tag: Bytes::copy_from_slice(tag),
+            file: self.to_reported_file(&stamp.file_proof),
         })
     }
 }

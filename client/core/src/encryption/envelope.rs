@@ -9,7 +9,7 @@ use chacha20poly1305::{
 };
 use prost::Message as _;
 use sha2::{Digest, Sha256};
-use switchboard_api::franking::{commit, commitment_of};
+use switchboard_api::franking::{commit, commitment_of, derive_content_key, derive_franking_key};
 use vodozemac::olm::OlmMessage;
 
 use super::{
@@ -47,8 +47,22 @@ pub(crate) struct Envelope {
     commitment: Vec<u8>,
 }
 
-/// The key is there if the envelope has a commitment.
-pub(crate) type OpenedContent = (Content, Extension, Option<FrankingKey>);
+/// A further field of the content of a message with a file.
+#[derive(Clone, PartialEq, prost::Message)]
+struct FileSeed {
+    #[prost(bytes = "vec", tag = "30")]
+    seed: Vec<u8>,
+}
+
+/// The secrets that open the commitment of an envelope.
+pub(crate) struct CommitmentKeys {
+    pub(crate) franking_key: FrankingKey,
+    /// Empty unless the commitment also proves a file.
+    pub(crate) file_seed: Vec<u8>,
+}
+
+/// The keys are there if the envelope has a commitment.
+pub(crate) type OpenedContent = (Content, Extension, Option<CommitmentKeys>);
 
 /// The content key, encrypted for one device with that device's encryption session.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -83,9 +97,13 @@ impl Envelope {
     ) -> (Self, ContentKey) {
         // A new secret key of Curve25519 consists of 32 random bytes, which serve as the content
         // key.
-        let key = *vodozemac::Curve25519SecretKey::new().to_bytes();
+        let mut key = *vodozemac::Curve25519SecretKey::new().to_bytes();
         let mut plain = content.encode();
         plain.extend(extension.encode_to_vec());
+        if let Some(file) = content.to_reported_file(&key) {
+            plain.extend(FileSeed { seed: key.to_vec() }.encode_to_vec());
+            key = derive_content_key(&file);
+        }
         let (padded, associated) = (pad(plain), encode_associated_data(header));
         let payload = Payload { msg: &padded, aad: &associated };
         let ciphertext = ChaCha20Poly1305::new(&key.into())
@@ -94,8 +112,8 @@ impl Envelope {
         let ciphertext_digest = Sha256::digest(&ciphertext).into();
         let key = ContentKey { key, ciphertext_digest };
         let reportable = content.to_reportable(header.message_id);
-        let commitment =
-            reportable.map_or_else(Vec::new, |it| commit(&key.franking_key(), &it).to_vec());
+        let commitment = reportable
+            .map_or_else(Vec::new, |it| commit(&derive_franking_key(&key.key), &it).to_vec());
         (Self { ciphertext, keys: Vec::new(), is_for_one_device: false, commitment }, key)
     }
 
@@ -137,23 +155,26 @@ impl Envelope {
         }
         let payload = Payload { msg: &self.ciphertext, aad: &encode_associated_data(header) };
         let padded = ChaCha20Poly1305::new(&key.key.into()).decrypt(&nonce(), payload);
-        let content = unpad(padded.map_err(|_| OpenError::Forged)?).ok_or(OpenError::Content)?;
-        let (content, extension) = Content::decode(&content)
-            .zip(Extension::decode(&content[..]).ok())
+        let plain = unpad(padded.map_err(|_| OpenError::Forged)?).ok_or(OpenError::Content)?;
+        let (content, extension) = Content::decode(&plain)
+            .zip(Extension::decode(&plain[..]).ok())
             .ok_or(OpenError::Content)?;
         if self.commitment.is_empty() {
             return Ok((content, extension, None));
         }
-        let franking_key = key.franking_key();
+        let franking_key = derive_franking_key(&key.key);
         // A longer message might not fit into a report.
         let is_provable = content.to_reportable(header.message_id).is_some_and(|it| {
             it.body.len() <= MESSAGE_BYTES_MAX && self.commitment == commit(&franking_key, &it)
         });
-        if is_provable {
-            Ok((content, extension, Some(franking_key)))
-        } else {
-            Err(OpenError::Forged)
+        if !is_provable {
+            return Err(OpenError::Forged);
         }
+        let seed = FileSeed::decode(&plain[..]).unwrap_or_default().seed;
+        let is_bound = seed.len() == KEY_BYTES
+            && content.to_reported_file(&seed).is_some_and(|it| derive_content_key(&it) == key.key);
+        let file_seed = if is_bound { seed } else { Vec::new() };
+        Ok((content, extension, Some(CommitmentKeys { franking_key, file_seed })))
     }
 }
 
@@ -190,11 +211,6 @@ const OLM_PRE_KEY: usize = 0;
 const OLM_NORMAL: usize = 1;
 
 impl ContentKey {
-    /// A hash, so that a report does not disclose the key of the ciphertext.
-    fn franking_key(&self) -> FrankingKey {
-        Sha256::new_with_prefix(b"switchboard franking 1").chain_update(self.key).finalize().into()
-    }
-
     pub(crate) fn to_bytes(&self) -> Vec<u8> {
         [self.key, self.ciphertext_digest].concat()
     }
@@ -239,7 +255,7 @@ mod tests {
     use switchboard_api::franking::append_commitment;
 
     use super::*;
-    use crate::ContentKind;
+    use crate::{ContentKind, encryption::content::DetailedText};
 
     const HEADER: MessageHeader<'_> =
         MessageHeader { message_id: [1; 16], from_user: b"alice", from_device: 1 };
@@ -263,6 +279,20 @@ mod tests {
         assert_eq!(has_proof(&wrong.to_body(), &key), Err(OpenError::Forged));
         let (too_long, key) = seal(MESSAGE_BYTES_MAX + 1);
         assert_eq!(has_proof(&too_long.to_body(), &key), Err(OpenError::Forged));
+    }
+
+    #[test]
+    fn the_key_of_a_message_with_a_digest_derives_from_its_file() {
+        for digest in [&b"\x42\x01d"[..], b""] {
+            let details = [&[0, 0x1a, 3 + digest.len() as u8], &b"\x0a\x01n"[..], digest].concat();
+            let data = DetailedText { text: "look", details: &details }.pack();
+            let content = Content::new("bob", 1, ContentKind::Data(data));
+            let (envelope, key) = Envelope::seal(&HEADER, &content, &Extension::default());
+            let (opened, _, keys) = envelope.open(&HEADER, &key).unwrap();
+            let file = opened.to_reported_file(&keys.unwrap().file_seed);
+            let derived = file.map(|it| derive_content_key(&it));
+            assert_eq!((opened, derived), (content, (!digest.is_empty()).then_some(key.key)));
+        }
     }
 
     #[test]

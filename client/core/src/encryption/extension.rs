@@ -41,6 +41,9 @@ pub(crate) struct Stamp {
     /// it on.
     #[prost(bytes = "vec", tag = "6")]
     pub(crate) proof: Vec<u8>,
+    /// The seed with which `proof` also proves the file of the message.
+    #[prost(bytes = "vec", tag = "15")]
+    pub(crate) file_proof: Vec<u8>,
     /// How often the device that wrote the message has retried it after a failure.
     #[prost(uint32, tag = "7")]
     pub(crate) retries: u32,

@@ -107,11 +107,11 @@ impl ReceivedMessage {
         let mut error = OpenError::NoSession;
         for (sender, is_sender_verified) in senders.chain(unconfirmed.map(|it| (it, false))) {
             match account.keyring_mut().open_extended(&header, &self.body, &sender, &own_user) {
-                Ok((content, mut extension, franking_key)) => {
+                Ok((content, mut extension, keys)) => {
                     if *from_user != own_user {
-                        let proof = franking_key
-                            .zip(tag)
-                            .map(|(key, tag)| encode_proof(&key, stored_at_ms, &tag));
+                        let proof = keys.zip(tag).map(|(keys, tag)| {
+                            (encode_proof(&keys.franking_key, stored_at_ms, &tag), keys.file_seed)
+                        });
                         extension.stamp = self.sanitize_stamp(extension.stamp, proof, access);
                     }
                     return Ok(DecryptedMessage { content, extension, sender, is_sender_verified });
@@ -129,16 +129,18 @@ impl ReceivedMessage {
     fn sanitize_stamp(
         &self,
         stamp: Option<Stamp>,
-        proof: Option<Vec<u8>>,
+        proof: Option<(Vec<u8>, Vec<u8>)>,
         access: &AccessState,
     ) -> Option<Stamp> {
         let stamp = stamp.or_else(|| proof.is_some().then(Stamp::default))?;
+        let (proof, file_proof) = proof.unwrap_or_default();
         let previous = stamp
             .previous_for(false)
             .filter(|_| !access.is_before_unblock(&self.from_user, stamp.previous_at_ms));
         Some(Stamp {
             previous: previous.map(Vec::from).unwrap_or_default(),
-            proof: proof.unwrap_or_default(),
+            proof,
+            file_proof,
             expires_at_ms: stamp.expires_at_ms,
             timer: stamp.timer,
             sent_at_ms: stamp.sent_at_ms,

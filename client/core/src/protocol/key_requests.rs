@@ -13,10 +13,11 @@ use switchboard_api::device::v1::{
 
 use super::{
     Callback,
+    chunk_window::ChunkWindow,
     event::SendError,
     retry::{ProbeBackoff, retry_after},
 };
-use crate::limits::{ANSWER_TIMEOUT, CHUNK_DELAY_MAX, CHUNKS_IN_FLIGHT_MAX};
+use crate::limits::ANSWER_TIMEOUT;
 
 #[derive(Debug)]
 struct PendingRequest {
@@ -26,6 +27,8 @@ struct PendingRequest {
     /// on this connection.
     due_at: Duration,
     is_chunk: bool,
+    /// True if no chunk was in flight when the request was sent.
+    was_alone: bool,
     backoff: ProbeBackoff,
 }
 
@@ -45,8 +48,7 @@ impl PendingRequest {
 pub(super) struct KeyRequests {
     pending: VecDeque<PendingRequest>,
     last_id: u64,
-    /// How many chunks may be in flight beside the first one.
-    further_chunks: usize,
+    window: ChunkWindow,
 }
 
 impl KeyRequests {
@@ -63,23 +65,25 @@ impl KeyRequests {
             on_response,
             due_at: Duration::ZERO,
             is_chunk,
+            was_alone: false,
             backoff: ProbeBackoff::default(),
         });
     }
 
     /// Marks all requests to be sent again on a new connection.
     pub(super) fn restart(&mut self) {
-        self.further_chunks = 0;
+        self.window = ChunkWindow::default();
         self.pending.iter_mut().for_each(|pending| pending.due_at = Duration::ZERO);
     }
 
     pub(super) fn next_to_send(&mut self, is_chunk: bool, now: Duration) -> Option<KeyRequest> {
-        let in_flight = self.pending.iter().filter(|it| it.is_chunk && !it.due_at.is_zero());
-        let has_room = !is_chunk || in_flight.count() <= self.further_chunks;
+        let in_flight =
+            self.pending.iter().filter(|it| it.is_chunk && !it.due_at.is_zero()).count();
+        let has_room = !is_chunk || self.window.has_room(in_flight);
         let due = self.pending.iter_mut().find(|it| {
             it.is_chunk == is_chunk && it.due_at <= now && (has_room || !it.due_at.is_zero())
         })?;
-        due.due_at = now + ANSWER_TIMEOUT;
+        (due.due_at, due.was_alone) = (now + ANSWER_TIMEOUT, in_flight == 0);
         Some(due.request.clone())
     }
 
@@ -116,12 +120,8 @@ impl KeyRequests {
         };
         if let Some(answered) = self.pending.remove(position) {
             if answered.is_chunk {
-                self.further_chunks = match (now + ANSWER_TIMEOUT).saturating_sub(answered.due_at)
-                    > CHUNK_DELAY_MAX
-                {
-                    true => self.further_chunks / 2,
-                    false => (self.further_chunks + 1).min(CHUNKS_IN_FLIGHT_MAX - 1),
-                };
+                let delay = (now + ANSWER_TIMEOUT).saturating_sub(answered.due_at);
+                self.window.count_answer(delay, answered.was_alone);
             }
             answered.on_response.call(result);
         }
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_passes_waiting_chunks_and_a_slow_link_has_one_in_flight() {
+    fn a_text_passes_waiting_chunks_and_a_constant_delay_opens_the_window() {
         let (mut protocol, mut now) = (DeviceProtocol::new(true, 16), Duration::ZERO);
         protocol.start_connection(1, 0, 0);
         (0..99).for_each(|_| {
@@ -176,8 +176,8 @@ mod tests {
         };
         protocol.send_encrypted(text, <_>::default());
         assert!(matches!(protocol.next_frame(now).unwrap().frame, Some(Frame::Send(_))));
-        let in_flight = [9, 9, 9, 9, 900, 900, 900]
-            .map(|ms| exchange(&mut protocol, &mut now, Duration::from_millis(ms)));
-        assert_eq!(in_flight, [1, 2, 4, 8, 8, 1, 1]);
+        let in_flight =
+            [300; 7].map(|ms| exchange(&mut protocol, &mut now, Duration::from_millis(ms)));
+        assert_eq!(in_flight, [1, 2, 3, 5, 9, 16, 16]);
     }
 }

@@ -273,6 +273,7 @@ impl<R: Rows> Store<'_, R> {
             MessageBody::Data(Extras { amendment, ..<_>::default() }.pack(DELETED_TEXT));
         if let Some(stamp) = &mut stored.stamp {
             stamp.proof.clear();
+            stamp.file_proof.clear();
         }
         match stored.message.state {
             MessageState::Unread => stored.message.state = MessageState::ReadReported,

@@ -234,6 +234,7 @@ pub(crate) mod test_routes {
         let map = ShardMapResponse {
             placement_version: 1,
             other_cells: Vec::new(),
+            format_active: 0,
             shards: 4,
             nodes: vec![info(7, "127.0.0.1:7"), info(9, "127.0.0.1:9")],
             placement: (0..4)

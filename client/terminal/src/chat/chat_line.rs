@@ -15,7 +15,8 @@ const DATABASE_HELP: &str = "\
 /react EMOJI  reacts to it
 /edit TEXT    replaces your last message
 /delete       deletes it for everyone
-/file PATH    sends a file
+/file PATH    sends a file; a picture loses its location
+/asfile PATH  sends a picture unchanged
 /save DIR     saves the last file of this chat
 /safety       the safety number: compare it with the other user's
 /confirm      accepts the other user's new key
@@ -56,6 +57,7 @@ pub(crate) enum ContentCommand {
     Edit,
     Delete,
     File,
+    AsFile,
     Save,
 }
 
@@ -105,12 +107,13 @@ impl<'a> ChatLine<'a> {
                 return text_to_send(line).map(Self::Message);
             }
             ("/reply" | "/edit", "") => return Err(format!("{command} needs a text")),
-            ("/file" | "/save", "") => return Err(format!("{command} needs a path")),
+            ("/file" | "/asfile" | "/save", "") => return Err(format!("{command} needs a path")),
             ("/reply", text) => DatabaseCommand::Content(ContentCommand::Reply, text),
             ("/react", emoji) => DatabaseCommand::Content(ContentCommand::React, emoji),
             ("/edit", text) => DatabaseCommand::Content(ContentCommand::Edit, text),
             ("/delete", "") => DatabaseCommand::Content(ContentCommand::Delete, ""),
             ("/file", path) => DatabaseCommand::Content(ContentCommand::File, path),
+            ("/asfile", path) => DatabaseCommand::Content(ContentCommand::AsFile, path),
             ("/save", path) => DatabaseCommand::Content(ContentCommand::Save, path),
             ("/search", "") => return Err("/search needs a text".to_owned()),
             ("/search", text) => DatabaseCommand::Search(text),

@@ -59,7 +59,7 @@ impl EncryptedDevice {
         let id = match (send.file, details) {
             (Some(path), details) => {
                 let mut options = FileOptions::default();
-                (options.caption, options.details) = (text, details);
+                (options.caption, options.details, options.as_file) = (text, details, send.as_file);
                 self.upload(to, &path, options, wait).await?
             }
             (None, Some(details)) => {

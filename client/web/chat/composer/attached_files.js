@@ -4,6 +4,10 @@ import { create, createButton, createIcon, find, onClick } from "../page.js";
 
 /** @type {string[]} */
 const previewUrls = [];
+/** The pictures that the user wants to send unchanged. @type {WeakSet<File>} */
+export const picturesAsFiles = new WeakSet();
+/** Browsers know no type for some of these. */
+const CLEANED_PICTURE = /^image\/(jpeg|png|gif|webp|avif|hei[cf]) |\.(hei[cf]|hif|tiff?)$/i;
 
 /** Reports files that are chosen, pasted or dropped. @param {(files: File[]) => void} attach */
 export function listenForFiles(attach) {
@@ -44,9 +48,18 @@ export function showFiles(files, remove) {
       () => remove(file),
       createIcon("close"),
     );
-    return create("div", {}, ...createPreview(file), button);
+    return create("div", {}, ...createPreview(file), ...createChoice(file), button);
   });
   find("attached").replaceChildren(...cards);
+}
+
+/** @param {File} file */
+function createChoice(file) {
+  if (!CLEANED_PICTURE.test(`${file.type} ${file.name}`)) return [];
+  const box = create("input", { type: "checkbox", checked: picturesAsFiles.has(file) });
+  box.onchange = () => (box.checked ? picturesAsFiles.add(file) : picturesAsFiles.delete(file));
+  const title = "Unchanged, with the place and time at which it was taken";
+  return [create("label", { className: "hint", title }, box, " As a file, with its metadata")];
 }
 
 /** @param {File} file */

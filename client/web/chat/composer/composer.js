@@ -4,7 +4,7 @@
 import { isolate, summarize, typedText } from "../format.js";
 import { find, onClick, onSubmit, reasonOf, showError, showNotice, touchScreen } from "../page.js";
 import { keyOf } from "../session.js";
-import { listenForFiles, showFiles } from "./attached_files.js";
+import { listenForFiles, picturesAsFiles, showFiles } from "./attached_files.js";
 import { VoiceRecorder } from "./voice_recorder.js";
 
 /**
@@ -183,8 +183,9 @@ export class Composer {
     try {
       do {
         const details = quoted && { reply: { user: quoted.from, id: quoted.id } };
+        const asFile = picturesAsFiles.has(files[0]);
         if (files.length > 0)
-          await this.#uploads.send(recipient, files[0], { caption: text, details });
+          await this.#uploads.send(recipient, files[0], { caption: text, details, asFile });
         else await messenger.send(recipient, text, { details });
         [text, quoted, files] = ["", undefined, files.slice(1)];
       } while (files.length > 0);

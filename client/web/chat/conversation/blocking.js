@@ -52,9 +52,11 @@ function startReports(session) {
   onClick("accept-report", async () => {
     const boxes = [...find("report-messages").querySelectorAll("input")];
     const ids = boxes.filter((box) => box.checked).map((box) => box.value);
-    const { unproven } = await messenger.report(session.recipient, ids, reasonField.value);
-    omission =
-      unproven.length > 0 ? ` Messages left out for lack of proof: ${unproven.length}.` : "";
+    const summary = await messenger.report(session.recipient, ids, reasonField.value);
+    const files = summary.unproven.filter((id) => summary.included.includes(id)).length;
+    omission = Object.entries({ Messages: summary.unproven.length - files, Files: files })
+      .map(([what, count]) => (count > 0 ? ` ${what} left out for lack of proof: ${count}.` : ""))
+      .join("");
     showNotice(`Your report is being sent.${omission}`);
   });
 }

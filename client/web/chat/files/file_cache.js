@@ -14,7 +14,9 @@ const IV_BYTES = 12;
 
 /** The reference is secret, and lies only in the encrypted database. @param {Attachment} file */
 async function deriveKey({ reference }) {
-  const key = await crypto.subtle.digest("SHA-256", new TextEncoder().encode(`cache ${reference}`));
+  // Release 0.3 has made copies without the digest, which follows the dot.
+  const secret = new TextEncoder().encode(`cache ${reference.split(".")[0]}`);
+  const key = await crypto.subtle.digest("SHA-256", secret);
   return crypto.subtle.importKey("raw", key, "AES-GCM", false, ["encrypt", "decrypt"]);
 }
 
@@ -32,6 +34,13 @@ async function decrypt(blob, file) {
   const iv = data.slice(0, IV_BYTES);
   const plain = await crypto.subtle.decrypt({ name: "AES-GCM", iv }, key, data.slice(IV_BYTES));
   return new Blob([plain], { type: blob.type });
+}
+
+/** @param {Blob} blob @param {Attachment} file */
+async function hasDigestOf(blob, { reference }) {
+  const digest = new Uint8Array(await crypto.subtle.digest("SHA-256", await blob.arrayBuffer()));
+  const digits = Array.from(digest, (byte) => byte.toString(16).padStart(2, "0")).join("");
+  return (reference.split(".")[1] ?? digits) === digits;
 }
 
 /** Keeps small files as long as their messages: for offline use, and beyond their time on the server. */
@@ -68,6 +77,8 @@ export class FileCache {
     const cache = await this.#cache;
     const file = (await this.#messenger.message(message.from, message.id))?.file;
     if (!cache || !file || blob.size > SMALL_BYTES_MAX) return;
+    // The chosen file may have had a location, which a forwarded copy must not get.
+    if (!(await hasDigestOf(blob, file))) return;
     const response = new Response(await encrypt(blob, file));
     // With a full disk, the file is downloaded again.
     await cache.put(urlOf(message), response).catch(() => undefined);

@@ -24,7 +24,8 @@ export class Uploads {
 
   /**
    * Rejects with an `AbortError` if the user stops it.
-   * @param {string} to @param {File} file @param {{caption: string, details?: MessageDetails}} options
+   * @param {string} to @param {File} file
+   * @param {{caption: string, details?: MessageDetails, asFile?: boolean}} options
    */
   async send(to, file, options) {
     const stop = new AbortController();

@@ -2,7 +2,7 @@
 //! store has the data; the gateway only makes sure that a device acts for its own user, within the
 //! user's limits.
 
-use std::{io::ErrorKind, time::Duration};
+use std::time::Duration;
 
 use switchboard_api::{
     device::v1::{
@@ -206,15 +206,9 @@ fn response_from_file_error(gateway: &Gateway, error: FileRequestError) -> Respo
             Response::Error(build_error(Code::Invalid, &error.to_string(), Duration::ZERO))
         }
         FileRequestError::Store(error) => response_from_store_error(gateway, &error),
-        FileRequestError::Chunks(error) => {
+        FileRequestError::Chunks(_) => {
             tracing::warn!(%error, "the storage of `attachments` has failed");
-            let code = match error.kind() {
-                ErrorKind::PermissionDenied
-                | ErrorKind::ReadOnlyFilesystem
-                | ErrorKind::NotADirectory
-                | ErrorKind::NotFound => Code::Internal,
-                _ => Code::Unavailable,
-            };
+            let code = if error.is_lasting() { Code::Internal } else { Code::Unavailable };
             Response::Error(build_error(
                 code,
                 "the storage of files has failed",

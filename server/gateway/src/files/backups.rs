@@ -113,7 +113,7 @@ impl FileService {
         if self.chunks.list_chunks(name).await?.is_empty() {
             self.note_upload(name).await?;
         }
-        self.chunks.write(name, 0, data).await?;
+        self.chunks.write_part(name, data).await?;
         self.records.admit(name, bytes, UNLISTED_PART_LIFE).await
     }
 }

@@ -1,18 +1,30 @@
-//! Stores chunks in a directory or an S3 bucket. Each attachment has a folder, and each chunk is a
-//! file or object in it, named by its index.
+//! The storage of files: a directory or an S3 bucket. Each file has a folder with objects, which are
+//! named by the index of their first chunk.
 
-use std::{io, path::PathBuf};
+use std::{fmt, io, ops::Range, path::PathBuf};
 
 use bytes::Bytes;
-use switchboard_api::{device::v1::file_response::Outcome, files::SEALED_CHUNK_BYTES};
 use tokio::task::spawn_blocking;
 
-use super::{FileRequestError, directory, name::FileName, s3::S3Bucket};
+use super::{directory, name::FileName, s3::S3Bucket};
 use crate::config::AttachmentsConfig;
 
 pub(super) enum ChunkStore {
     Directory { root: PathBuf, reserve_bytes: u64 },
     S3(S3Bucket),
+}
+
+impl fmt::Display for ChunkStore {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Directory { root, .. } => write!(f, "the directory {}", root.display()),
+            Self::S3(bucket) => write!(f, "the bucket `{}`", bucket.name),
+        }
+    }
+}
+
+fn object_path(name: &FileName, index: u32) -> String {
+    format!("{}/{index}", name.folder())
 }
 
 async fn on_disk<T: Send + 'static>(
@@ -35,48 +47,66 @@ impl ChunkStore {
         })
     }
 
-    /// The chunk is durable when this returns.
-    pub(super) async fn write(&self, name: &FileName, index: u32, data: Bytes) -> io::Result<()> {
+    /// Fails if the storage cannot be used.
+    pub(super) async fn check(&self) -> io::Result<()> {
         match self {
-            &Self::Directory { ref root, reserve_bytes } => {
-                on_disk(root.join(name.folder()), move |it| {
-                    directory::write(it, index, &data, reserve_bytes)
-                })
-                .await
-            }
-            Self::S3(bucket) => bucket.write(&format!("{}/{index}", name.folder()), data).await,
+            Self::Directory { root, .. } => on_disk(root.clone(), directory::check).await,
+            Self::S3(bucket) => bucket.check().await,
         }
     }
 
-    /// Reads a chunk. An oversized chunk is truncated to one byte above the limit, so that the
-    /// device reports it as damaged.
-    pub(super) async fn read(
+    /// Writes or replaces the only object of a part of a backup. It is durable when this returns.
+    pub(super) async fn write_part(&self, name: &FileName, data: Bytes) -> io::Result<()> {
+        match self {
+            &Self::Directory { ref root, reserve_bytes } => {
+                let write = move |it: &_| directory::replace(it, 0, &data, reserve_bytes);
+                on_disk(root.join(name.folder()), write).await
+            }
+            Self::S3(bucket) => bucket.write(&object_path(name, 0), data).await,
+        }
+    }
+
+    /// Returns false if the object exists. Either way it is durable when this returns.
+    pub(super) async fn create_object(
         &self,
         name: &FileName,
         index: u32,
-    ) -> Result<Bytes, FileRequestError> {
-        let (path, bytes_max) =
-            (format!("{}/{index}", name.folder()), SEALED_CHUNK_BYTES as u64 + 1);
-        let chunk = match self {
-            Self::Directory { root, .. } => {
-                on_disk(root.join(path), move |it| directory::read(it, bytes_max)).await
+        data: Bytes,
+    ) -> io::Result<bool> {
+        match self {
+            &Self::Directory { ref root, reserve_bytes } => {
+                let write = move |it: &_| directory::write_new(it, index, &data, reserve_bytes);
+                on_disk(root.join(name.folder()), write).await
             }
-            Self::S3(bucket) => bucket.read(&path, bytes_max).await,
-        };
-        match chunk {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Err(Outcome::NotFound.into()),
-            chunk => Ok(chunk?),
+            Self::S3(bucket) => bucket.create(&object_path(name, index), data).await,
         }
     }
 
-    pub(super) async fn list_chunks(&self, name: &FileName) -> io::Result<Vec<usize>> {
-        let names = match self {
+    /// Returns the part of `range` that the object has, or `None` without an object.
+    pub(super) async fn read_object(
+        &self,
+        name: &FileName,
+        index: u32,
+        range: Range<u64>,
+    ) -> io::Result<Option<Bytes>> {
+        let path = object_path(name, index);
+        match self {
+            Self::Directory { root, .. } => {
+                on_disk(root.join(path), move |it| directory::read(it, range)).await
+            }
+            Self::S3(bucket) => bucket.read(&path, range).await,
+        }
+    }
+
+    /// The index and size of each durable object of a file.
+    pub(super) async fn list_objects(&self, name: &FileName) -> io::Result<Vec<(u32, u64)>> {
+        let listed = match self {
             Self::Directory { root, .. } => {
                 on_disk(root.join(name.folder()), directory::list_durable).await
             }
             Self::S3(bucket) => bucket.list_objects(&name.folder()).await,
         };
-        Ok(names?.iter().filter_map(|name| name.parse().ok()).collect())
+        Ok(listed?.iter().filter_map(|(name, bytes)| Some((name.parse().ok()?, *bytes))).collect())
     }
 
     pub(super) async fn list_folders(&self, parent: &str) -> io::Result<Vec<String>> {

@@ -5,7 +5,7 @@ use switchboard_api::{v1::ValueRef, validate};
 
 use super::FileRequestError;
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct FileName {
     pub(super) owner: Bytes,
     pub(super) id: [u8; 16],

@@ -1,75 +1,137 @@
-//! Chunks in an S3-compatible bucket.
+//! Objects in an S3-compatible bucket.
+
+mod credentials;
+#[cfg(test)]
+mod tests;
+mod transport;
 
 use std::{
     io::{self, ErrorKind},
+    ops::Range,
     sync::Arc,
 };
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _};
-use http_body_util::{BodyExt as _, Full};
 use object_store::{
-    ClientOptions, Error, ObjectStore as _, ObjectStoreExt as _, RetryConfig,
+    Error, ObjectStore as _, ObjectStoreExt as _, PutMode, RetryConfig,
     aws::{AmazonS3, AmazonS3Builder},
-    client::{
-        self, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
-    },
     path::Path,
 };
 use switchboard_process::http_client::{HttpClient, tls_config};
-use switchboard_transport::read_text_file;
+use tokio::sync::OnceCell;
 
-use crate::{
-    config::AttachmentsConfig,
-    limits::{S3_RESPONSE_BYTES_MAX, S3_TIMEOUT},
-};
+use self::transport::{RangeAfterEnd, S3Refusal, S3Transport};
+use crate::config::AttachmentsConfig;
 
-pub(super) struct S3Bucket(AmazonS3);
+pub(super) struct S3Bucket {
+    pub(super) name: String,
+    objects: AmazonS3,
+    /// The folder of the object with which this process tests the bucket.
+    check_folder: String,
+    /// Whether the service obeys `If-None-Match`. Some refuse that header, and some ignore it.
+    obeys_conditions: OnceCell<bool>,
+}
 
 impl S3Bucket {
     pub(super) fn new(url: &str, config: &AttachmentsConfig) -> io::Result<Self> {
-        let file = config.s3_secret_file.clone().unwrap_or_default();
-        let secret = read_text_file(&file).map_err(|error| {
-            io::Error::other(format!("cannot read {}: {error}", file.display()))
-        })?;
         let client = HttpClient::new(tls_config([]).map_err(io::Error::other)?);
-        // With an access key, the builder asks no metadata service. It reads no variable either.
-        let builder = AmazonS3Builder::new()
-            .with_access_key_id(&config.s3_access_key_id)
-            .with_secret_access_key(secret.trim())
+        // This builder reads no variable of the environment.
+        let builder = credentials::add_credentials(AmazonS3Builder::new(), config)?
             .with_endpoint(url)
             .with_region(&config.s3_region)
             .with_bucket_name(&config.s3_bucket)
+            // Not all services have it, and a file has few objects.
+            .with_disable_bulk_delete(true)
             // No retries here: the device repeats a failed request.
             .with_retry(RetryConfig { max_retries: 0, ..RetryConfig::default() })
             .with_http_connector(S3Transport(Arc::new(client)));
-        builder.build().map(Self).map_err(to_io_error)
+        Ok(Self {
+            name: config.s3_bucket.clone(),
+            objects: builder.build().map_err(to_io_error)?,
+            check_folder: format!("check/{:016x}", rand::random::<u64>()),
+            obeys_conditions: OnceCell::new(),
+        })
+    }
+
+    fn check_path(&self) -> String {
+        format!("{}/0", self.check_folder)
+    }
+
+    /// Uses each right that a gateway needs.
+    pub(super) async fn check(&self) -> io::Result<()> {
+        // First, so that the deletion below does not disturb it.
+        self.obeys_conditions().await?;
+        self.write(&self.check_path(), "x".into()).await?;
+        self.read(&self.check_path(), 0..1).await?;
+        self.delete(&self.check_folder).await
+    }
+
+    async fn obeys_conditions(&self) -> io::Result<bool> {
+        let find_out = async || {
+            self.write(&self.check_path(), "x".into()).await?;
+            match self.write_if_absent(&self.check_path(), "x".into()).await {
+                Err(error) if error.kind() == ErrorKind::PermissionDenied => Ok(false),
+                is_written => is_written.map(|it| !it),
+            }
+        };
+        self.obeys_conditions.get_or_try_init(find_out).await.copied()
     }
 
     pub(super) async fn write(&self, path: &str, data: Bytes) -> io::Result<()> {
-        self.0.put(&path.into(), data.into()).await.map(drop).map_err(to_io_error)
+        self.objects.put(&path.into(), data.into()).await.map(drop).map_err(to_io_error)
     }
 
-    pub(super) async fn read(&self, path: &str, bytes_max: u64) -> io::Result<Bytes> {
-        let object = self.0.get(&path.into()).await.map_err(to_io_error)?;
-        let mut data = object.bytes().await.map_err(to_io_error)?;
-        data.truncate(bytes_max as usize);
-        Ok(data)
+    async fn write_if_absent(&self, path: &str, data: Bytes) -> io::Result<bool> {
+        match self.objects.put_opts(&path.into(), data.into(), PutMode::Create.into()).await {
+            Err(Error::AlreadyExists { .. }) => Ok(false),
+            written => written.map(|_| true).map_err(to_io_error),
+        }
     }
 
-    pub(super) async fn list_objects(&self, folder: &str) -> io::Result<Vec<String>> {
-        let names = self.0.list(Some(&folder.into())).map_ok(|it| last_name(&it.location));
-        names.try_collect().await.map_err(to_io_error)
+    /// Returns false if the object exists.
+    pub(super) async fn create(&self, path: &str, data: Bytes) -> io::Result<bool> {
+        if self.obeys_conditions().await? {
+            return self.write_if_absent(path, data).await;
+        }
+        match self.objects.head(&path.into()).await {
+            Err(Error::NotFound { .. }) => self.write(path, data).await.map(|()| true),
+            found => found.map(|_| false).map_err(to_io_error),
+        }
+    }
+
+    /// Returns the part of `range` that the object has, or `None` without an object.
+    pub(super) async fn read(&self, path: &str, range: Range<u64>) -> io::Result<Option<Bytes>> {
+        match self.objects.get_range(&path.into(), range).await {
+            Err(Error::NotFound { .. }) => Ok(None),
+            Err(error) if find_cause::<RangeAfterEnd>(&error).is_some() => Ok(Some(Bytes::new())),
+            data => data.map(Some).map_err(to_io_error),
+        }
+    }
+
+    /// The name and size of each object.
+    pub(super) async fn list_objects(&self, folder: &str) -> io::Result<Vec<(String, u64)>> {
+        let listed = self.objects.list(Some(&folder.into()));
+        let listed = listed.map_ok(|it| (last_name(&it.location), it.size));
+        listed.try_collect().await.map_err(to_io_error)
     }
 
     pub(super) async fn list_folders(&self, parent: &str) -> io::Result<Vec<String>> {
-        let listed = self.0.list_with_delimiter(Some(&parent.into())).await.map_err(to_io_error)?;
-        Ok(listed.common_prefixes.iter().map(last_name).collect())
+        let listed = self.objects.list_with_delimiter(Some(&parent.into())).await;
+        Ok(listed.map_err(to_io_error)?.common_prefixes.iter().map(last_name).collect())
     }
 
     pub(super) async fn delete(&self, folder: &str) -> io::Result<()> {
-        let paths = self.0.list(Some(&folder.into())).map_ok(|it| it.location).boxed();
-        self.0.delete_stream(paths).map_ok(drop).try_collect().await.map_err(to_io_error)
+        let paths = self.objects.list(Some(&folder.into())).map_ok(|it| it.location).boxed();
+        let mut deletions = self.objects.delete_stream(paths);
+        while let Some(deletion) = deletions.next().await {
+            match deletion {
+                // Another gateway may have been faster.
+                Ok(_) | Err(Error::NotFound { .. }) => {}
+                Err(error) => return Err(to_io_error(error)),
+            }
+        }
+        Ok(())
     }
 }
 
@@ -77,52 +139,14 @@ fn last_name(path: &Path) -> String {
     path.filename().unwrap_or_default().to_owned()
 }
 
+fn find_cause<T: std::error::Error + 'static>(error: &Error) -> Option<&T> {
+    let first: &(dyn std::error::Error + 'static) = error;
+    std::iter::successors(Some(first), |it| (*it).source()).find_map(|it| it.downcast_ref())
+}
+
 fn to_io_error(error: Error) -> io::Error {
-    // For listings, `object_store` hides the HTTP status in a generic error. So look for the
-    // `AccessDenied` that `S3Transport` returns for a 403.
-    let first: &(dyn std::error::Error + 'static) = &error;
-    let is_denied =
-        std::iter::successors(Some(first), |it| (*it).source()).any(|it| it.is::<AccessDenied>());
-    let kind = match error {
-        _ if is_denied => ErrorKind::PermissionDenied,
-        Error::NotFound { .. } => ErrorKind::NotFound,
-        _ => ErrorKind::Other,
-    };
-    io::Error::new(kind, error)
-}
-
-#[derive(Debug, thiserror::Error)]
-#[error("access denied: check the access key, its rights, the region and the clock")]
-struct AccessDenied;
-
-/// Sends S3 requests through our HTTP client, so that they use the same proxies, certificates and
-/// limits as all other outgoing requests.
-#[derive(Clone, Debug)]
-struct S3Transport(Arc<HttpClient>);
-
-impl HttpConnector for S3Transport {
-    fn connect(&self, _: &ClientOptions) -> object_store::Result<client::HttpClient> {
-        Ok(client::HttpClient::new(self.clone()))
-    }
-}
-
-#[async_trait::async_trait]
-impl HttpService for S3Transport {
-    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let (head, body) = request.into_parts();
-        let request = hyper::Request::from_parts(head, Full::new(body.collect().await?.to_bytes()));
-        let response = self.0.send(request, S3_TIMEOUT, S3_RESPONSE_BYTES_MAX).await;
-        let (mut head, body) =
-            response.map_err(|it| HttpError::new(HttpErrorKind::Request, it))?.into_parts();
-        if head.status == hyper::StatusCode::FORBIDDEN {
-            return Err(HttpError::new(HttpErrorKind::Unknown, AccessDenied));
-        }
-        let cut_off = || {
-            HttpError::new(HttpErrorKind::Interrupted, io::Error::from(ErrorKind::UnexpectedEof))
-        };
-        let body = body.ok_or_else(cut_off)?;
-        // The HTTP client may have decompressed the body, which changes its length.
-        head.headers.insert(hyper::header::CONTENT_LENGTH, body.len().into());
-        Ok(HttpResponse::from_parts(head, body.into()))
+    match find_cause(&error) {
+        Some(S3Refusal(text)) => io::Error::new(ErrorKind::PermissionDenied, text.clone()),
+        None => io::Error::other(error),
     }
 }

@@ -1,5 +1,7 @@
 //! What is deleted from a storage that real stores and their restored copies share.
 
+mod storage;
+
 use std::{io::Cursor, path::Path, time::Duration};
 
 use switchboard_api::{
@@ -81,7 +83,7 @@ impl TestCluster {
     async fn upload(&self, id: u8) -> FileName {
         let name = FileName::new("alice".into(), &[id; 16], false).unwrap();
         self.files.create(&name, 1).await.unwrap();
-        self.files.write(&name, 0, "x".into()).await.unwrap();
+        self.files.write(&name, 0, "x".into(), false).await.unwrap();
         name
     }
 

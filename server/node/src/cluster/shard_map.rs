@@ -50,6 +50,7 @@ impl ShardMap {
             // For a moment after a doubling, the table has fewer shards than the meta state.
             shards: if count == 0 { meta.shards() } else { count },
             nodes: node_infos(meta),
+            format_active: meta.format(),
             placement,
         })
     }

@@ -3,7 +3,8 @@
 
 use prost::Message as _;
 use switchboard_api::{
-    franking::{FrankedDelivery, commit},
+    files::FORMAT_FILE_PACKS,
+    franking::{FrankedDelivery, commit, derive_content_key, derive_franking_key},
     limits::{REPORT_BYTES_MAX, REPORTS_PAGE_MAX},
     v1::{self, Report, ReportedMessage},
     validate,
@@ -23,12 +24,18 @@ pub(crate) async fn submit_report(
     replicas: &Replicas,
     request: v1::SubmitReportRequest,
 ) -> Result<v1::SubmitReportResponse, Status> {
-    let report = request.report.unwrap_or_default();
+    let mut report = request.report.unwrap_or_default();
     let id = validate::report(&report).and_then(|()| validate::message_id(&report.id));
     let id = id.map_err(|fault| errors::invalid_request(&fault))?;
     let secret = replicas.read_on_leader(&report.reporter, Shard::franking_secret).await?;
     if let Some(index) = report.messages.iter().position(|it| !is_proven(&report, it, &secret)) {
         return Err(errors::forged_report(index));
+    }
+    let keeps_files = replicas.active_format() >= FORMAT_FILE_PACKS;
+    for message in &mut report.messages {
+        // With the seed, a reader of the report could decrypt the envelope.
+        let file = message.file.take().filter(|_| keeps_files);
+        message.file = file.map(|it| v1::ReportedFile { seed: <_>::default(), ..it });
     }
     let add = AccessCommand::AddReport(id, report.encode_to_vec().into());
     let status = propose_for_status(replicas, Command::Access(report.reporter, add)).await?;
@@ -89,7 +96,8 @@ fn is_proven(report: &Report, message: &ReportedMessage, secret: &[u8]) -> bool 
         recipient: &report.reporter,
         enqueued_at_ms: message.enqueued_at_ms,
     };
-    delivery.has_tag(secret, &message.franking_tag)
+    let is_bound = |file| derive_franking_key(&derive_content_key(file)) == *key;
+    delivery.has_tag(secret, &message.franking_tag) && message.file.as_ref().is_none_or(is_bound)
 }
 
 const _: () = assert!(REPORT_BYTES_MAX == switchboard_engine::limits::REPORT_BYTES_MAX);

@@ -34,7 +34,7 @@ fn files_below(directory: &Path) -> Vec<PathBuf> {
 
 impl LinkedDevices {
     /// Bob has logged in.
-    fn with_attachments(settings: &str) -> Self {
+    pub(crate) fn with_attachments(settings: &str) -> Self {
         let config = tempfile::NamedTempFile::with_suffix(".toml").unwrap();
         fs::write(&config, format!("[attachments]\n{settings}")).unwrap();
         let devices = Self::start_with(&["--config", config.path().to_str().unwrap()]);
@@ -42,15 +42,15 @@ impl LinkedDevices {
         devices
     }
 
-    fn path(&self, name: &str) -> String {
+    pub(crate) fn path(&self, name: &str) -> String {
         self.data.path().join(name).display().to_string()
     }
 
-    fn chunks(&self) -> Vec<PathBuf> {
+    pub(crate) fn chunks(&self) -> Vec<PathBuf> {
         files_below(&self.server_data.path().join("attachments"))
     }
 
-    fn lines(&self, device: &str, args: &[&str]) -> Vec<Value> {
+    pub(crate) fn lines(&self, device: &str, args: &[&str]) -> Vec<Value> {
         self.run(device, args).lines().map(parse_json).collect()
     }
 
@@ -61,12 +61,12 @@ impl LinkedDevices {
             .to_owned()
     }
 
-    fn send_file(&self, name: &str, content: &[u8]) -> String {
+    pub(crate) fn send_file(&self, name: &str, content: &[u8]) -> String {
         fs::write(self.path(name), content).unwrap();
         self.field("alice", &["send", "bob", "--file", &self.path(name)], "message_id")
     }
 
-    fn expect_error(&self, device: &str, args: &[&str], part: &str) {
+    pub(crate) fn expect_error(&self, device: &str, args: &[&str], part: &str) {
         let output = run(self.args(device, args));
         assert!(!output.status.success() && text(&output.stderr).contains(part), "{output:?}");
     }
@@ -149,14 +149,16 @@ fn files_arrive_whole_replace_nothing_and_go_with_their_user() {
 fn a_bad_chunk_saves_nothing_and_the_conversation_goes_on() {
     let devices = LinkedDevices::with_attachments("reserve_bytes = 0");
     devices.send_file("photo.png", &vec![7; 2 * CHUNK_BYTES]);
-    let (chunks, saved) = (devices.chunks(), devices.path("saved"));
-    let [first, last] = [0, 1].map(|it| fs::read(&chunks[it]).unwrap());
-    fs::remove_file(&chunks[1]).unwrap();
+    let (head, saved) = (devices.chunks().remove(0), devices.path("saved"));
+    let mut first = fs::read(&head).unwrap();
+    let last = first.split_off(SEALED_CHUNK_BYTES);
+    // Each chunk becomes an object of its own, as release 0.3 stores them.
+    fs::write(&head, &first).unwrap();
     devices.run("alice", &["send", "bob", "after it"]);
     let output = text(&run(devices.args("bob", &["recv", "--save-to", &saved])).stdout);
     assert!(output.contains("not at the server") && output.contains("after it"), "{output}");
     for bad in [first, [&[!last[0]], &last[1..]].concat(), last.repeat(3), last[..16].to_vec()] {
-        fs::write(&chunks[1], bad).unwrap();
+        fs::write(head.with_file_name("1"), bad).unwrap();
         devices.expect_error(
             "bob",
             &["history", "alice", "--save-to", &saved],
@@ -164,6 +166,9 @@ fn a_bad_chunk_saves_nothing_and_the_conversation_goes_on() {
         );
     }
     assert!(files_below(saved.as_ref()).is_empty());
+    fs::write(head.with_file_name("1"), last).unwrap();
+    devices.run("bob", &["history", "alice", "--save-to", &saved]);
+    assert!(fs::read(devices.path("saved/photo.png")).unwrap() == [7; 2 * CHUNK_BYTES]);
 }
 
 #[test]

@@ -9,6 +9,7 @@ mod encrypted_devices;
 mod encrypted_kills;
 mod encrypted_traffic;
 mod failover;
+mod files;
 mod home_redirects;
 mod key_service;
 mod linearizability;

@@ -27,7 +27,8 @@ const RECORD_PREFIX: &str = "report-";
 pub struct ReportSummary {
     /// The report discloses these messages.
     pub included: Vec<[u8; 16]>,
-    /// These are left out, because this device cannot prove that the user has sent them.
+    /// These are left out, because this device cannot prove that the user has sent them. A
+    /// message is in both lists if only its file is left out.
     pub unproven: Vec<[u8; 16]>,
 }
 
@@ -80,13 +81,17 @@ impl UnsentReports {
         let (mut summary, mut part_id) = (ReportSummary::default(), u128::from_be_bytes(id));
         for (message_id, stored) in messages {
             let proven = stored.as_ref().and_then(|(message, stamp)| {
-                message.content()?.to_reported(*message_id, &stamp.as_ref()?.proof)
+                message.content()?.to_reported(*message_id, stamp.as_ref()?)
             });
             let Some(proven) = proven else {
                 summary.unproven.push(*message_id);
                 continue;
             };
             summary.included.push(*message_id);
+            let has_file = stored.as_ref().is_some_and(|it| it.0.body.file().is_some());
+            if has_file && proven.file.is_none() {
+                summary.unproven.push(*message_id);
+            }
             part.messages.push(proven);
             if part.messages.len() > REPORT_MESSAGES_MAX || part.encoded_len() > REPORT_BYTES_MAX {
                 let last = part.messages.split_off(part.messages.len() - 1);

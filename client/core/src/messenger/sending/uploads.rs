@@ -68,9 +68,7 @@ impl Uploads {
         digest: [u8; 32],
         io: &mut MessengerIo,
     ) -> Result<Upload, ContentError> {
-        let file = extras.file.take().unwrap_or_default();
-        file.check()?;
-        let mut file = file.sanitize().ok_or(ContentError::InvalidFileName)?;
+        let mut file = extras.file.take().unwrap_or_default().prepare()?;
         file.reference = [&random_bytes()[..], &random_bytes()[..16], io.user()].concat();
         let is_same = |it: &&Upload| {
             it.digest == digest && it.message.conversation == to_user && it.file.name == file.name

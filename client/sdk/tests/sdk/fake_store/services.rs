@@ -445,5 +445,6 @@ fn shard_map_of(shared: &StoreState) -> ShardMapResponse {
         nodes,
         placement,
         other_cells: shared.cells.routes(),
+        format_active: 0,
     }
 }

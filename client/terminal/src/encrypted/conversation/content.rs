@@ -50,11 +50,12 @@ impl EncryptedConversation {
             ContentCommand::Delete => {
                 _ = messenger.delete_for_everyone(self.find_last(own).await?).await?
             }
-            ContentCommand::File => {
+            ContentCommand::File | ContentCommand::AsFile => {
+                let mut options = FileOptions::default();
+                options.as_file = command == ContentCommand::AsFile;
                 let path = parse_path(argument);
                 self.transfers.spawn(async move {
-                    match messenger.send_file(with, &path, FileOptions::default(), |_, _| {}).await
-                    {
+                    match messenger.send_file(with, &path, options, |_, _| {}).await {
                         Ok(_) => format!("uploaded {}", path.display()),
                         Err(error) => format!("{} was not sent: {error}", path.display()),
                     }

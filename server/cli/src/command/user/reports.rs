@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use clap::Args;
 use serde::Serialize;
-use switchboard_api::v1::{ListReportsRequest, RemoveReportRequest, Report};
+use switchboard_api::v1::{ListReportsRequest, RemoveReportRequest, Report, ReportedFile};
 use switchboard_output::format::{encode_base64, format_id, format_time, format_user, parse_user};
 use switchboard_output::{CommandError, OutputFormat, object};
 use uuid::Uuid;
@@ -73,8 +73,16 @@ fn describe(report: Report) -> (impl Serialize, String) {
         let body_base64 = text.is_none().then(|| encode_base64(&content.body));
         let shown = String::from_utf8_lossy(&content.body);
         lines += &format!("  {}  {shown:?}\n", format_time(sent_at_ms));
-        messages
-            .push(object! { id: format_id(&content.message_id), sent_at_ms, text, body_base64 });
+        let file = message.file.map(|it| {
+            let ReportedFile { name, media_type, bytes, .. } = it;
+            let sha256: String = it.sha256.iter().map(|byte| format!("{byte:02x}")).collect();
+            lines +=
+                &format!("    file {name:?}, {media_type:?}, {bytes} bytes, SHA-256 {sha256}\n");
+            let thumbnail_base64 = encode_base64(&it.thumbnail);
+            object! { name, media_type, bytes, sha256, thumbnail_base64 }
+        });
+        let id = format_id(&content.message_id);
+        messages.push(object! { id, sent_at_ms, text, body_base64, file });
     }
     (object! { id, reporter, reported_user, reason, received_at_ms, messages }, lines)
 }

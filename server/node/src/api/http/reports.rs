@@ -6,6 +6,7 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use futures::{StreamExt as _, stream};
 use serde_json::{Map, Value, json};
 use switchboard_api::{
+    files::FILE_BYTES_MAX,
     limits::{MESSAGE_ID_BYTES, REPORTS_PAGE_MAX, USER_BYTES_MAX},
     shard_of,
     v1::{self, ItemStatus, Report, ReportedMessage},
@@ -72,6 +73,15 @@ fn message_json(message: ReportedMessage) -> Value {
     match std::str::from_utf8(&content.body) {
         Ok(text) if content.is_text => object["text"] = text.into(),
         _ => object["body_base64"] = STANDARD.encode(&content.body).into(),
+    }
+    if let Some(file) = message.file {
+        object["file"] = json!({
+            "name": file.name,
+            "media_type": file.media_type,
+            "bytes": file.bytes.min(FILE_BYTES_MAX),
+            "sha256": hex(&file.sha256),
+            "thumbnail_base64": STANDARD.encode(&file.thumbnail),
+        });
     }
     object
 }

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 use switchboard_api::device::v1::error::Code;
-use switchboard_api::franking::{KEY_BYTES, append_commitment, commit};
-use switchboard_api::v1::{Report, ReportableContent, ReportedMessage};
+use switchboard_api::franking::{
+    KEY_BYTES, append_commitment, commit, derive_content_key, derive_franking_key,
+};
+use switchboard_api::v1::{Report, ReportableContent, ReportedFile, ReportedMessage};
 use uuid::Uuid;
 
 use super::frame_device::{FrameDevice, message, new_id};
@@ -28,6 +30,7 @@ fn receive_proof(bob: &mut FrameDevice, content: ReportableContent) -> ReportedM
         franking_key: KEY.to_vec().into(),
         enqueued_at_ms: received.enqueued_at_ms,
         franking_tag: received.franking_tag,
+        file: None,
     }
 }
 
@@ -60,6 +63,36 @@ fn a_report_with_a_forged_text_sender_time_or_recipient_is_refused() {
     assert_eq!(system.log_in("carol").report(&in_name_of_bob), Err(Code::Invalid));
     assert_eq!(system.call("GET /v1/reports", "")["reports"], json!([]));
     bob.report(&real).unwrap();
+}
+
+#[test]
+fn a_report_with_another_file_than_the_sent_one_is_refused() {
+    let system = TestSystem::start(SystemSettings::default());
+    let file = ReportedFile { name: "a.png".into(), seed: KEY.to_vec().into(), ..<_>::default() };
+    let key = derive_franking_key(&derive_content_key(&file));
+    let content = ReportableContent { message_id: new_id(), body: "hi".into(), is_text: true };
+    let mut envelope = b"\xffSBE\x01ciphertext".to_vec();
+    append_commitment(&mut envelope, &commit(&key, &content));
+    system.log_in("mallory").send(&message("bob", envelope)).unwrap();
+    let mut bob = system.log_in("bob");
+    let mut proof = receive_proof(&mut bob, content);
+    (proof.franking_key, proof.file) = (key.to_vec().into(), Some(file));
+    let changes: [fn(&mut ReportedFile); 6] = [
+        |it| it.name.push('x'),
+        |it| it.media_type.push('x'),
+        |it| it.bytes += 1,
+        |it| it.thumbnail = "x".into(),
+        |it| it.sha256 = "x".into(),
+        |it| it.seed.clear(),
+    ];
+    for change in changes {
+        let mut changed = proof.clone();
+        change(changed.file.as_mut().unwrap());
+        assert_eq!(bob.report(&build_report(vec![changed])), Err(Code::Invalid));
+    }
+    bob.report(&build_report(vec![proof])).unwrap();
+    let listed = system.call("GET /v1/reports", "");
+    assert_eq!(listed["reports"][0]["messages"][0]["file"]["name"], "a.png");
 }
 
 #[test]

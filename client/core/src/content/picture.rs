@@ -1,0 +1,132 @@
+//! Removes the location and other metadata from a picture. The pixels are not encoded again, and the
+//! rotation and the colour profile stay.
+//!
+//! The result depends only on the input, so an interrupted upload finds the same bytes again.
+
+mod heif;
+mod streams;
+#[cfg(test)]
+mod tests;
+mod tiff;
+
+use super::ContentError;
+use crate::limits::PICTURE_BYTES_MAX;
+
+/// [`is_picture`] needs this much of a file.
+pub const SIGNATURE_BYTES: usize = 64;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PictureFormat {
+    Jpeg,
+    Png,
+    WebP,
+    Gif,
+    /// HEIC and AVIF.
+    Heif,
+    Tiff,
+}
+
+fn detect_format(file: &[u8]) -> Option<PictureFormat> {
+    Some(match file {
+        [0xff, 0xd8, 0xff, ..] => PictureFormat::Jpeg,
+        [0x89, b'P', b'N', b'G', ..] => PictureFormat::Png,
+        [b'R', b'I', b'F', b'F', _, _, _, _, b'W', b'E', b'B', b'P', ..] => PictureFormat::WebP,
+        [b'G', b'I', b'F', b'8', ..] => PictureFormat::Gif,
+        [b'I', b'I', 42, 0, ..] | [b'M', b'M', 0, 42, ..] => PictureFormat::Tiff,
+        [_, _, _, _, b'f', b't', b'y', b'p', brands @ ..] => {
+            let is_heif = |it: &[u8]| matches!(it, b"mif1" | b"msf1" | b"heic" | b"avif" | b"avis");
+            brands.chunks(4).take(12).any(is_heif).then_some(PictureFormat::Heif)?
+        }
+        _ => return None,
+    })
+}
+
+/// The media type that the extension of `name` stands for.
+#[must_use]
+pub fn guess_media_type(name: &str) -> &'static str {
+    match name.rsplit_once('.').unwrap_or_default().1.to_ascii_lowercase().as_str() {
+        "png" | "apng" => "image/png",
+        "jpg" | "jpeg" | "jpe" | "jfif" => "image/jpeg",
+        "gif" => "image/gif",
+        "webp" => "image/webp",
+        "avif" => "image/avif",
+        "heic" => "image/heic",
+        "heif" | "hif" => "image/heif",
+        "tif" | "tiff" => "image/tiff",
+        "mp3" => "audio/mpeg",
+        "ogg" | "opus" => "audio/ogg",
+        "m4a" => "audio/mp4",
+        "mp4" => "video/mp4",
+        "webm" => "video/webm",
+        "pdf" => "application/pdf",
+        "txt" => "text/plain",
+        _ => "application/octet-stream",
+    }
+}
+
+/// Whether a file that begins with `start` needs [`remove_metadata`]. Its name or type must say that
+/// it is a picture. The content gives the format, because extensions are often wrong.
+///
+/// # Errors
+/// When it is a picture, and its size `bytes` is too large for the memory.
+pub fn is_picture(
+    name: &str,
+    media_type: &str,
+    start: &[u8],
+    bytes: u64,
+) -> Result<bool, ContentError> {
+    let guessed = guess_media_type(name);
+    let is_picture = match detect_format(start) {
+        // The raw files of cameras begin like a TIFF, and cannot be read without their metadata.
+        Some(PictureFormat::Tiff) => guessed == "image/tiff",
+        Some(_) => guessed.starts_with("image/") || media_type.starts_with("image/"),
+        None => false,
+    };
+    if is_picture && bytes > PICTURE_BYTES_MAX {
+        return Err(ContentError::UncleanablePicture);
+    }
+    Ok(is_picture)
+}
+
+/// Returns the picture without its metadata. Any other file stays as it is.
+///
+/// # Errors
+/// When the picture is damaged, and has signs of Exif or XMP.
+pub fn remove_metadata(file: Vec<u8>) -> Result<Vec<u8>, ContentError> {
+    let cleaned = match detect_format(&file) {
+        Some(PictureFormat::Jpeg) => streams::clean_jpeg(&file),
+        Some(PictureFormat::Png) => streams::clean_png(&file),
+        Some(PictureFormat::WebP) => streams::clean_webp(&file),
+        Some(PictureFormat::Gif) => streams::clean_gif(&file),
+        Some(PictureFormat::Heif) => heif::clean(&file),
+        Some(PictureFormat::Tiff) => tiff::clean(&file),
+        None => return Ok(file),
+    };
+    let signs: [&[u8]; 4] = [b"Exif\0", b"MM\0*\0", b"II*\0", b"xmpmeta"];
+    let has_sign = |sign: &&[u8]| file.windows(sign.len()).any(|it| it == *sign);
+    match cleaned {
+        Some(cleaned) => Ok(cleaned),
+        None if signs.iter().any(has_sign) => Err(ContentError::UncleanablePicture),
+        None => Ok(file),
+    }
+}
+
+/// The unread part of a picture.
+struct PictureReader<'a>(&'a [u8]);
+
+impl<'a> PictureReader<'a> {
+    fn take(&mut self, length: usize) -> Option<&'a [u8]> {
+        self.0.split_off(..length)
+    }
+
+    /// Reads a big-endian number of `length` bytes.
+    fn number(&mut self, length: usize) -> Option<usize> {
+        let add = |sum: usize, byte: &u8| Some(sum.checked_mul(256)? | usize::from(*byte));
+        self.take(length)?.iter().try_fold(0, add)
+    }
+
+    /// The bytes that were read since this reader had `earlier`.
+    fn read_since(&self, earlier: &'a [u8]) -> &'a [u8] {
+        &earlier[..earlier.len() - self.0.len()]
+    }
+}

@@ -1,0 +1,149 @@
+//! Holds chunks in memory until their [pack](super::packs) is complete.
+//!
+//! A device knows that a held chunk is not durable, so losing one is harmless. A chunk is stored by
+//! itself if there is no room for it, or if the rest of its pack does not come.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
+use parking_lot::Mutex;
+use tokio::{sync::Notify, time::Instant};
+
+use super::{
+    FileRequestError, FileService,
+    name::FileName,
+    packs::{OTHER_CONTENT, head_of},
+};
+use crate::limits::{
+    HELD_PACK_IDLE_MAX, HELD_PACKS_MAX, HELD_PACKS_PER_USER_MAX, IDLE_PACK_WRITES_MAX, PACK_CHUNKS,
+};
+
+struct HeldPack {
+    name: FileName,
+    head: u32,
+    chunks: BTreeMap<u32, Bytes>,
+    /// A complete pack stays until it is durable, so that a failed write can be repeated.
+    is_complete: bool,
+    changed_at: Instant,
+}
+
+enum HoldOutcome {
+    Held,
+    Complete(Vec<(u32, Bytes)>),
+    /// There will be room when a pack of this user is written.
+    Wait,
+    NoRoom,
+}
+
+#[derive(Default)]
+pub(super) struct HeldPacks {
+    packs: Mutex<Vec<HeldPack>>,
+    /// Notified when packs are removed.
+    freed: Notify,
+}
+
+impl HeldPacks {
+    /// `count` is the number of chunks of the file.
+    fn hold(
+        &self,
+        name: &FileName,
+        index: u32,
+        count: u32,
+        data: &[u8],
+    ) -> Result<HoldOutcome, FileRequestError> {
+        let (mut packs, head) = (self.packs.lock(), head_of(index));
+        let position = packs.iter().position(|it| it.head == head && it.name == *name);
+        let position = position.unwrap_or(packs.len());
+        if position == packs.len() {
+            let own = || packs.iter().filter(|it| it.name.owner == name.owner);
+            if packs.len() >= HELD_PACKS_MAX || own().count() >= HELD_PACKS_PER_USER_MAX {
+                let is_writing = own().any(|it| it.is_complete);
+                return Ok(if is_writing { HoldOutcome::Wait } else { HoldOutcome::NoRoom });
+            }
+            let (name, chunks, changed_at) = (name.clone(), BTreeMap::new(), Instant::now());
+            packs.push(HeldPack { name, head, chunks, is_complete: false, changed_at });
+        }
+        let pack = &mut packs[position];
+        pack.changed_at = Instant::now();
+        // The copy frees the larger buffer into which the frame was read.
+        if pack.chunks.entry(index).or_insert_with(|| Bytes::copy_from_slice(data))[..] != *data {
+            return Err(OTHER_CONTENT);
+        }
+        pack.is_complete = pack.chunks.keys().copied().eq(head..count.min(head + PACK_CHUNKS));
+        Ok(match pack.is_complete {
+            true => HoldOutcome::Complete(pack.chunks.clone().into_iter().collect()),
+            false => HoldOutcome::Held,
+        })
+    }
+
+    fn take(&self, is_taken: impl Fn(&HeldPack) -> bool) -> Vec<HeldPack> {
+        let taken = self.packs.lock().extract_if(.., |it| is_taken(it)).collect();
+        self.freed.notify_waiters();
+        taken
+    }
+
+    pub(super) fn forget(&self, name: &FileName) {
+        self.take(|it| it.name == *name);
+    }
+}
+
+impl FileService {
+    /// The request that completes a pack writes it, and so gets the error of the storage.
+    pub(super) async fn hold_chunk(
+        &self,
+        name: &FileName,
+        index: u32,
+        count: u32,
+        data: Bytes,
+    ) -> Result<(), FileRequestError> {
+        loop {
+            let freed = self.held.freed.notified();
+            let outcome = self.held.hold(name, index, count, &data)?;
+            match outcome {
+                HoldOutcome::Held => return Ok(()),
+                HoldOutcome::Wait => freed.await,
+                HoldOutcome::NoRoom => return self.chunks.store_chunk(name, index, data).await,
+                HoldOutcome::Complete(chunks) => {
+                    self.chunks.store_pack(name, head_of(index), chunks).await?;
+                    self.held.take(|it| it.head == head_of(index) && it.name == *name);
+                    return Ok(());
+                }
+            }
+        }
+    }
+
+    async fn store_held(&self, pack: HeldPack) -> Result<(), FileRequestError> {
+        let chunks = pack.chunks.into_iter().collect();
+        match pack.is_complete {
+            true => self.chunks.store_pack(&pack.name, pack.head, chunks).await,
+            false => self.chunks.store_each(&pack.name, chunks).await,
+        }
+    }
+
+    pub(super) async fn store_held_of(&self, name: &FileName) -> Result<(), FileRequestError> {
+        for pack in self.held.take(|it| it.name == *name) {
+            self.store_held(pack).await?;
+        }
+        Ok(())
+    }
+
+    /// Stores the packs that have got no chunk since `idle_since`.
+    pub(super) async fn store_idle(&self, idle_since: Instant) {
+        let store = |pack| async {
+            if let Err(error) = self.store_held(pack).await {
+                tracing::debug!(%error, "held chunks not stored: the device sends them again");
+            }
+        };
+        let idle = self.held.take(|it| it.changed_at <= idle_since);
+        stream::iter(idle).for_each_concurrent(IDLE_PACK_WRITES_MAX, store).await;
+    }
+
+    pub(crate) async fn store_idle_regularly(self: Arc<Self>) {
+        loop {
+            let idle_since = Instant::now();
+            tokio::time::sleep(HELD_PACK_IDLE_MAX).await;
+            self.store_idle(idle_since).await;
+        }
+    }
+}

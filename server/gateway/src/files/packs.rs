@@ -1,0 +1,102 @@
+//! How the chunks of a file lie in objects, and why none can be replaced (ADR 0061).
+//!
+//! Chunks form groups of [`PACK_CHUNKS`]. The object with the index of a group's first chunk is its
+//! *head*. The head has either the whole group, a *pack*, or only that chunk. In the second case,
+//! each other chunk is an object of its own.
+//!
+//! No object is ever overwritten, and no chunk can be read before its head exists. So each chunk
+//! that is read once stays the same.
+
+use std::io;
+
+use bytes::Bytes;
+use futures::future::try_join_all;
+use switchboard_api::{device::v1::file_response::Outcome, files::SEALED_CHUNK_BYTES};
+
+use super::{FileRequestError, chunks::ChunkStore, name::FileName};
+use crate::limits::PACK_CHUNKS;
+
+const SEALED_BYTES: u64 = SEALED_CHUNK_BYTES as u64;
+
+pub(super) const OTHER_CONTENT: FileRequestError =
+    FileRequestError::Invalid("the chunk is stored already, with other content");
+
+pub(super) fn head_of(index: u32) -> u32 {
+    index - index % PACK_CHUNKS
+}
+
+impl ChunkStore {
+    /// Reads the place of a chunk in its head. `None` without a head, and empty if that has only the
+    /// first chunk.
+    async fn read_from_head(&self, name: &FileName, index: u32) -> io::Result<Option<Bytes>> {
+        let start = u64::from(index % PACK_CHUNKS) * SEALED_BYTES;
+        self.read_object(name, head_of(index), start..start + SEALED_BYTES).await
+    }
+
+    pub(super) async fn read(
+        &self,
+        name: &FileName,
+        index: u32,
+    ) -> Result<Bytes, FileRequestError> {
+        let packed = self.read_from_head(name, index).await?.ok_or(Outcome::NotFound)?;
+        if !packed.is_empty() || head_of(index) == index {
+            return Ok(packed);
+        }
+        // With the byte above the limit, the device reports an oversized chunk as damaged.
+        Ok(self.read_object(name, index, 0..SEALED_BYTES + 1).await?.ok_or(Outcome::NotFound)?)
+    }
+
+    /// The indexes of the durable chunks.
+    pub(super) async fn list_chunks(&self, name: &FileName) -> io::Result<Vec<usize>> {
+        let chunks_of = |(index, bytes): (u32, u64)| {
+            let most = if head_of(index) == index { PACK_CHUNKS } else { 1 };
+            (index as usize..).take(bytes.div_ceil(SEALED_BYTES).clamp(1, most.into()) as usize)
+        };
+        Ok(self.list_objects(name).await?.into_iter().flat_map(chunks_of).collect())
+    }
+
+    /// Stores a chunk as an object of its own, unless it is stored already.
+    pub(super) async fn store_chunk(
+        &self,
+        name: &FileName,
+        index: u32,
+        data: Bytes,
+    ) -> Result<(), FileRequestError> {
+        let mut stored = None;
+        if head_of(index) != index {
+            stored = self.read_from_head(name, index).await?.filter(|it| !it.is_empty());
+        }
+        if stored.is_none() {
+            if self.create_object(name, index, data.clone()).await? {
+                return Ok(());
+            }
+            stored = self.read_object(name, index, 0..SEALED_BYTES).await?;
+        }
+        let stored =
+            stored.ok_or_else(|| io::Error::other("a concurrent write is not finished"))?;
+        (stored == data).then_some(()).ok_or(OTHER_CONTENT)
+    }
+
+    pub(super) async fn store_each(
+        &self,
+        name: &FileName,
+        chunks: Vec<(u32, Bytes)>,
+    ) -> Result<(), FileRequestError> {
+        let writes = chunks.into_iter().map(|(index, data)| self.store_chunk(name, index, data));
+        try_join_all(writes).await.map(drop)
+    }
+
+    /// Stores all chunks of one group, which come in their order.
+    pub(super) async fn store_pack(
+        &self,
+        name: &FileName,
+        head: u32,
+        chunks: Vec<(u32, Bytes)>,
+    ) -> Result<(), FileRequestError> {
+        let pack = chunks.iter().map(|it| &it.1[..]).collect::<Vec<_>>().concat();
+        if self.create_object(name, head, pack.into()).await? {
+            return Ok(());
+        }
+        self.store_each(name, chunks).await
+    }
+}
