@@ -4,7 +4,10 @@
 
 use std::time::SystemTime;
 
-use switchboard_core::api;
+use switchboard_core::{
+    api,
+    text_ids::{format_message_id, format_user},
+};
 use switchboard_messenger::{self as native, LocalMessage, Update};
 
 /// Like `Into`, also for a generated type in an `Option` or a `Vec`.
@@ -83,6 +86,11 @@ impl Event {
             Update::Drained => Self::Drained,
             Update::Changed => Self::Changed,
             Update::StorageFailed { reason } => Self::StorageFailed { reason },
+            Update::FileFailed(file) => Self::NotSent {
+                conversation: format_user(&file.to_user),
+                id: format_message_id(file.message_id),
+                reason: file.failure.unwrap_or_default(),
+            },
             _ => return None,
         })
     }

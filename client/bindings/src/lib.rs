@@ -25,7 +25,7 @@ pub use event::{
     HistoryPage, Message, MessageState, Reaction, RecoveryStatus, ReportSummary, Upload,
 };
 pub use known_answers::decrypt_known_answers;
-pub use messenger::{FileOptions, Messenger, TransferProgress};
+pub use messenger::{FileOptions, Messenger, QueuedFile, TransferProgress};
 pub use options::{MessengerOptions, TokenProvider, create_database_key};
 pub use runtime::stop_threads;
 

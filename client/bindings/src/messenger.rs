@@ -11,7 +11,7 @@ use switchboard_device::{Offline, new_message_id};
 use switchboard_messenger::{self as native, Update};
 use tokio::sync::{Mutex as AsyncMutex, mpsc};
 
-pub use self::files::{FileOptions, TransferProgress};
+pub use self::files::{FileOptions, QueuedFile, TransferProgress};
 use crate::{
     error::{MessengerError, TransferError, parse_user},
     event::{
@@ -105,7 +105,8 @@ impl Messenger {
     }
 
     /// Turns recovery on, or brings the backup up to date. Returns the recovery key when the server has
-    /// the backup. With `new_key`, the previous key no longer opens it.
+    /// the backup. With `new_key`, the previous key no longer opens it. Without, the call fails rather
+    /// than replace a backup whose key this device has never had: see `has_other_backup`.
     #[uniffi::method(default(new_key = false))]
     pub async fn back_up(&self, new_key: bool) -> Result<String, TransferError> {
         match new_key {

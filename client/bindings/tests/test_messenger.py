@@ -92,6 +92,20 @@ class MessengerTest(unittest.IsolatedAsyncioTestCase):
         await new.save_file(message.file, str(saved))
         self.assertEqual(saved.read_bytes(), source.read_bytes())
 
+    async def test_a_queued_file_leaves_after_a_restart(self) -> None:
+        sender, recipient = await self.introduce("traveller", "at-home")
+        source = server.directory / "ticket.txt"
+        source.write_text("the ticket")
+        await sender.disconnect()
+        await expect(sender, Event.OFFLINE)
+        queued = await sender.queue_file("at-home", str(source), FileOptions(caption="Look"))
+        source.unlink()
+        self.assertEqual([(it.id, it.name) for it in await sender.queued_files()], [(queued, "ticket.txt")])
+        await sender.shutdown()
+        await self.open("traveller")
+        message = (await expect(recipient, Event.MESSAGE)).message
+        self.assertEqual((message.id, message.text), (queued, "Look"))
+
     def test_known_envelopes_are_decrypted(self) -> None:
         file = Path(os.environ["CHECKOUT"], "client/core/tests/known_answers.json")
         answers = json.loads(file.read_bytes())

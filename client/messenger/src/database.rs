@@ -4,6 +4,7 @@
 
 mod error;
 mod queries;
+mod queued_files;
 mod rows;
 
 use std::{
@@ -23,14 +24,15 @@ use switchboard_core::{
 
 pub use error::DatabaseError;
 pub use queries::{ConversationSummary, HistoryPage, Timeline, decompose};
+pub(crate) use queued_files::FileDescription;
 use rows::create_tables;
 pub(crate) use rows::{SqliteRows, complete};
 
 use crate::limits::DATABASE_BUSY_TIMEOUT;
 
-/// The version of the database, in `PRAGMA user_version`. Version 2 has the tables of version 1,
-/// and more kinds of records.
-const VERSION: i64 = 2;
+/// The version of the database, in `PRAGMA user_version`. Each version has more kinds of records,
+/// and version 3 has the tables of queued files.
+const VERSION: i64 = 3;
 /// The name of a record that shows whether the database is opened with the right key.
 const KEY_CHECK: &str = "key-check";
 
@@ -84,8 +86,9 @@ impl Database {
         database.begin()?;
         match database.connection.pragma_query_value(None, "user_version", |row| row.get(0))? {
             0 => database.create()?,
-            1 => {
+            1 | 2 => {
                 database.check_key()?;
+                queued_files::create_tables(&database.connection)?;
                 database.connection.pragma_update(None, "user_version", VERSION)?;
             }
             VERSION => database.check_key()?,
@@ -97,6 +100,7 @@ impl Database {
 
     fn create(&self) -> Result<(), DatabaseError> {
         create_tables(&self.connection)?;
+        queued_files::create_tables(&self.connection)?;
         self.connection.pragma_update(None, "user_version", VERSION)?;
         let record = StoredRecord { name: KEY_CHECK.to_owned(), value: Vec::new() };
         complete(self.store().put_record(&record))

@@ -39,4 +39,4 @@ pub use switchboard_core::{
     store::{Mark, MarkKind},
 };
 pub use switchboard_device::DeviceOptions;
-pub use update::Update;
+pub use update::{QueuedFile, Update};

@@ -16,3 +16,8 @@ pub(crate) const LOOK_UP_TIMEOUT: std::time::Duration = std::time::Duration::fro
 pub(crate) const LOOK_UP_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_millis(20);
 /// How often a call checks whether its backup or restore has ended.
 pub(crate) const RECOVERY_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Files that wait on a device.
+pub(crate) const QUEUED_FILES_MAX: usize = 256;
+/// The largest queued file of which the database gets a copy. The copy passes through memory.
+pub(crate) const COPIED_FILE_BYTES_MAX: u64 = 32 << 20;

@@ -6,6 +6,7 @@
 
 mod account;
 mod content;
+mod file_queue;
 mod files;
 
 use std::{
@@ -29,6 +30,7 @@ use tokio::{
     task::{JoinHandle, spawn_blocking},
 };
 
+use self::file_queue::{FileQueue, FileSender};
 pub use self::files::FileOptions;
 use crate::{
     database::{
@@ -65,9 +67,10 @@ pub struct Messenger {
     /// Sending on this channel stops the worker. The channel closes when the worker has ended.
     stop: watch::Sender<()>,
     device: Device,
-    /// A second database connection, which can read while the worker writes. Locked during a query.
-    /// `None` after [`Self::wipe`].
+    /// A second database connection, which can read while the worker writes. It also keeps the
+    /// queued files. Locked during a query. `None` after [`Self::wipe`].
     reader: Arc<Mutex<Option<Database>>>,
+    file_queue: Arc<FileQueue>,
 }
 
 impl Messenger {
@@ -174,11 +177,15 @@ impl Messenger {
         let (calls, queued_calls) = mpsc::channel(CALLS_QUEUED_MAX);
         let (update_sender, updates) = mpsc::channel(EVENTS_MAX);
         let (stop, stop_request) = watch::channel(());
+        let (reader, file_queue) =
+            (Arc::new(Mutex::new(Some(reader))), Arc::<FileQueue>::default());
+        let is_online = file_queue.is_online.clone();
+        let messenger = Self { user, calls, stop, device: connection.clone(), reader, file_queue };
+        tokio::spawn(FileSender::new(&messenger, update_sender.clone()).run());
         let worker =
-            Worker::new(connection.clone(), events, queued_calls, update_sender, stop_request);
+            Worker::new(connection, events, queued_calls, update_sender, is_online, stop_request);
         tokio::spawn(worker.run(state));
-        let reader = Arc::new(Mutex::new(Some(reader)));
-        Ok((Self { user, calls, stop, device: connection, reader }, updates))
+        Ok((messenger, updates))
     }
 
     /// The user of this device.
@@ -381,6 +388,12 @@ impl Messenger {
     /// Received messages that were not shown. See [`Database::unread`].
     pub async fn unread(&self) -> Result<Vec<LocalMessage>, MessengerError> {
         self.read_database(Database::unread).await
+    }
+
+    /// The messages that have not left this device, oldest first. They include those that carry an
+    /// edit, a deletion or another change.
+    pub async fn unsent_messages(&self) -> Result<Vec<LocalMessage>, MessengerError> {
+        self.read_database(Database::unsent).await
     }
 
     /// A message that this user has sent.

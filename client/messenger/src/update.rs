@@ -3,6 +3,8 @@
 use switchboard_core::{messenger::MessengerEvent, runtime::RuntimeEvent};
 use switchboard_device::{Code, Event};
 
+use crate::database::FileDescription;
+
 /// An event for the application.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -39,12 +41,42 @@ pub enum Update {
         /// The reason as text.
         reason: String,
     },
+    /// A queued file was not sent.
+    FileFailed(QueuedFile),
     /// The login token was not renewed. The device asks for another one until the current one
     /// expires.
     RenewalFailed {
         /// The reason as text.
         reason: String,
     },
+}
+
+/// A file that waits on this device.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct QueuedFile {
+    /// The id that its message will have.
+    pub message_id: [u8; 16],
+    /// The recipient.
+    pub to_user: Vec<u8>,
+    /// The name of the file.
+    pub name: String,
+    /// The text of its message.
+    pub caption: String,
+    /// The size.
+    pub bytes: u64,
+    /// How much this process has uploaded.
+    pub sent_bytes: u64,
+    /// Why the file was not sent. It stays in the queue until it is retried or cancelled.
+    pub failure: Option<String>,
+}
+
+impl QueuedFile {
+    pub(crate) fn new(message_id: [u8; 16], description: FileDescription, sent_bytes: u64) -> Self {
+        let FileDescription { to_user, file, caption, failure, .. } = description;
+        let (name, bytes) = (file.name, file.bytes);
+        Self { message_id, to_user, name, caption, bytes, sent_bytes, failure }
+    }
 }
 
 impl Update {

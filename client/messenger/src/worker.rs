@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 
 use switchboard_core::{
     limits::INPUTS_PER_TRANSACTION_MAX,
-    runtime::{Input, Runtime},
+    runtime::{Input, Runtime, RuntimeEvent},
 };
 use switchboard_device::{Device, Event};
 use tokio::{
@@ -33,6 +33,8 @@ pub(crate) struct Worker {
     /// Updates that wait for room in the channel to the application. While any wait, no event is
     /// taken from the device.
     queued: VecDeque<Update>,
+    /// For the sender of queued files. It is also told when another process may have queued one.
+    is_online: watch::Sender<bool>,
     /// Dropped after the database is closed.
     stop: watch::Receiver<()>,
 }
@@ -43,11 +45,12 @@ impl Worker {
         events: mpsc::Receiver<Event>,
         calls: mpsc::Receiver<QueuedCall>,
         updates: mpsc::Sender<Update>,
+        is_online: watch::Sender<bool>,
         stop: watch::Receiver<()>,
     ) -> Self {
         let (response_sender, responses) = mpsc::unbounded_channel();
         let queued = VecDeque::new();
-        Self { device, events, calls, responses, response_sender, updates, queued, stop }
+        Self { device, events, calls, responses, response_sender, updates, queued, is_online, stop }
     }
 
     /// Runs until the device is shut down, or until the application has dropped its handles.
@@ -73,6 +76,9 @@ impl Worker {
                     let responses = self.response_sender.clone();
                     let on_input = move |input| drop(responses.send(input));
                     let events = self.device.with_protocol(|it| effects.execute(it, &on_input));
+                    if events.contains(&RuntimeEvent::Changed) {
+                        self.is_online.send_modify(|_| {});
+                    }
                     self.queued.extend(events.into_iter().filter_map(Update::from_runtime));
                 }
                 Err(_) if self.updates.is_closed() => return,
@@ -135,6 +141,9 @@ impl Worker {
     }
 
     fn take_event(&mut self, event: Event) -> Input {
+        if matches!(event, Event::Online { .. } | Event::Offline { .. }) {
+            self.is_online.send_replace(matches!(event, Event::Online { .. }));
+        }
         self.queued.extend(Update::from_connection(&event));
         self.device.to_input(event)
     }

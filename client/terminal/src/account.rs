@@ -28,7 +28,8 @@ pub(super) struct DeviceRemoveArgs {
 
 /// Start a new account with this device only, after all other devices were lost
 ///
-/// Everybody who writes to this user is told that the key has changed.
+/// Everybody who writes to this user is told that the key has changed. If the user has a backup,
+/// `restore` is the better way: the command warns of that, and on a terminal it asks first.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   switchboard device --as alice --data ./alice reset")]
@@ -71,7 +72,7 @@ pub(super) struct DeviceSearchArgs {
 #[command(after_help = "Examples:
   switchboard device --as alice --data ./alice backup")]
 pub(super) struct DeviceBackupArgs {
-    /// Replace the recovery key; the previous one no longer opens the backup
+    /// Replace the recovery key, also one that this device has never had, and its backup
     #[arg(long)]
     pub(super) new_key: bool,
     /// Turn recovery off, and delete the backup

@@ -79,6 +79,11 @@ pub(super) trait Conversation {
         user: Option<Bytes>,
     ) -> Result<String, CommandError>;
 
+    /// Whether anything has yet to leave that has no mark on the console, such as a deletion.
+    async fn has_unsent(&mut self) -> Result<bool, CommandError> {
+        Ok(false)
+    }
+
     /// When to stop waiting for unsent messages, if the user has quit at `quit_at`.
     fn give_up_at(&self, quit_at: Instant) -> Option<Instant>;
 
@@ -108,8 +113,14 @@ async fn converse<C: Conversation>(
     conversation.show_start(console).await?;
     let (mut quit_at, mut has_skipped_line) = (None, false);
     // After the last line, the command waits until everything is sent.
-    while quit_at.is_none() || console.shown().count_waiting() > 0 {
+    while quit_at.is_none()
+        || conversation.has_unsent().await?
+        || console.shown().count_waiting() > 0
+    {
         let give_up_at = quit_at.and_then(|quit_at| conversation.give_up_at(quit_at));
+        if give_up_at.is_some_and(|at| at <= Instant::now()) {
+            break;
+        }
         tokio::select! {
             input = console.next_input() => {
                 let has_quit = match input? {
@@ -131,9 +142,7 @@ async fn converse<C: Conversation>(
                 }
             }
             event = conversation.next_event() => conversation.show_event(event?, console).await?,
-            () = sleep_until(give_up_at.unwrap_or_else(Instant::now)), if give_up_at.is_some() => {
-                break;
-            }
+            () = sleep_until(give_up_at.unwrap_or_else(Instant::now)), if give_up_at.is_some() => {}
         }
     }
     match has_skipped_line {

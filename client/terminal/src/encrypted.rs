@@ -12,6 +12,7 @@ mod files;
 mod key_file;
 mod messages;
 mod notice;
+mod queued_files;
 mod recovery;
 
 use std::{
@@ -20,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-use switchboard_messenger::{Messenger, Update};
+use switchboard_messenger::{Messenger, MessengerEvent, Update};
 use switchboard_output::CommandError;
 use switchboard_process::telemetry;
 use tokio::{sync::mpsc, time::timeout};
@@ -48,7 +49,8 @@ pub(super) struct EncryptedDevice {
     turn: ConnectionLock,
     /// Whether the device connects again after a failure. Otherwise, the command fails.
     reconnects: bool,
-    is_restoring: bool,
+    /// Whether the command itself brings this device into an account.
+    is_joining: bool,
     /// Attachments that were damaged or gone.
     unsaved_files: usize,
     connection_notice: ConnectionNotice,
@@ -75,7 +77,7 @@ impl EncryptedDevice {
             data: data.to_owned(),
             turn,
             reconnects: false,
-            is_restoring: false,
+            is_joining: false,
             unsaved_files: 0,
             connection_notice: ConnectionNotice::default(),
             last_notice: String::new(),
@@ -134,6 +136,11 @@ impl EncryptedDevice {
                 self.notices.extend(self.connection_notice.disconnected(reason));
             }
             Update::StorageFailed { reason } => self.notify(format!("not stored: {reason}")),
+            Update::Messenger(MessengerEvent::BackupFound { has_devices: false })
+                if !self.is_joining =>
+            {
+                return Err(self.backup_found_error());
+            }
             Update::Messenger(event) => {
                 if let Some(notice) = self.format_notice(event) {
                     self.notify(notice);

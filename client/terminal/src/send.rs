@@ -29,7 +29,7 @@ pub(super) struct DeviceSendArgs {
     /// Text of the message
     #[arg(value_name = "TEXT", required_unless_present = "file")]
     pub(super) text: Option<String>,
-    /// Attach a file of up to 2 GiB; needs --data. The same command resumes an interrupted upload
+    /// Attach a file of up to 2 GiB; needs --data. It waits on this device until it is sent
     #[arg(long, value_name = "PATH")]
     pub(super) file: Option<PathBuf>,
     /// Send a picture unchanged, with its location and other metadata

@@ -141,7 +141,7 @@ test("a photo leaves without its location and keeps its rotation, unless it goes
   await expectEqual(() => items.getByAltText("cleaned.jpg").evaluate(measure), [48, 64]);
 });
 
-test("files are chosen, pasted and dropped; one beyond the quota returns to the draft", async (t) => {
+test("files are chosen, pasted and dropped; one beyond the quota is named", async (t) => {
   const erin = await meet(t, "erin");
   await chat.attach({ name: "chosen.png", mimeType: "image/png", buffer: PICTURE });
   await field.evaluate((field) => {
@@ -171,11 +171,12 @@ test("files are chosen, pasted and dropped; one beyond the quota returns to the 
   await page.getByText(/Not sent.*quota/).waitFor();
   await chat.checkAccessibility();
   await chat.press("Remove large");
+  await expectEqual(() => field.inputValue(), "too much");
   await chat.press("Send");
   await chat.expect(["caption", "", "", "too much"]);
 });
 
-test("an upload is stopped, and one that a reload has interrupted continues", async (t) => {
+test("an upload is stopped, and files that a reload has interrupted leave by themselves", async (t) => {
   const ivan = await meet(t, "ivan");
   const file = { name: "notes.txt", mimeType: "text/plain", buffer: Buffer.from("notes") };
   const countUploads = () =>
@@ -192,22 +193,21 @@ test("an upload is stopped, and one that a reload has interrupted continues", as
     WebSocket.prototype.send = () => undefined;
   });
   await chat.attach(file);
-  for (const [name, count] of [
-    ["Send", 1],
-    ["Stop", 0],
-    ["Send", 1],
-  ]) {
-    if (name === "Send") await button("Remove notes.txt").waitFor();
-    await chat.press(name);
-    await expectEqual(countUploads, count);
-  }
-  page.once("dialog", (dialog) => dialog.accept());
-  await page.reload();
-  await page.getByText("Unfinished").waitFor();
-  await chat.attach(file);
+  await chat.write("please sign");
+  await expectEqual(countUploads, 1);
+  await chat.press("Stop");
+  await expectEqual(countUploads, 0);
+  await button("Remove notes.txt").waitFor();
+  await chat.attach({ ...file, name: "second.txt" }, { ...file, name: "third.txt" });
   await chat.press("Send");
-  await expectEqual(() => fileNamesOf(ivan), ["notes.txt"]);
-  await page.getByText("Unfinished").waitFor({ state: "hidden" });
+  const listCopies = async () => (await window.shared.queuedFiles()).map((it) => it.copy);
+  await expectEqual(() => page.evaluate(listCopies), ["kept", "kept", "kept"]);
+  await page.getByText("please sign").waitFor();
+  await chat.checkAccessibility();
+  await page.reload();
+  await expectEqual(() => fileNamesOf(ivan), ["notes.txt", "second.txt", "third.txt"]);
+  await chat.expect(["please sign", "", ""]);
+  await button("Stop").waitFor({ state: "hidden" });
 });
 
 test("SVG and HTML can only be saved, whichever type they claim", async (t) => {

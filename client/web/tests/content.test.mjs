@@ -1,7 +1,9 @@
 /** Kinds of content, attachments and recovery in the package. */
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import { openAsBlob, utimesSync, writeFileSync } from "node:fs";
 import { readdir, readFile } from "node:fs/promises";
+import { createServer } from "node:net";
 import { after, test } from "node:test";
 import { expectHistory, openDevice } from "./node_device.mjs";
 import { eventually, newDirectory, Server } from "./server.mjs";
@@ -44,6 +46,34 @@ test("a message is edited, gets a reaction, and leaves the files when it is dele
   );
   await bob.deleteConversation("ada");
   assert.deepEqual(await bob.conversations(), []);
+});
+
+test("queued files leave in order after a restart, and one that fails is named", async (t) => {
+  const [directory, fay] = [newDirectory(), await openDevice(t, server, "fay")];
+  const closed = createServer((socket) => socket.destroy()).listen(0, "127.0.0.1");
+  await once(closed.unref(), "listening");
+  const gateways = [`ws://127.0.0.1:${closed.address().port}`];
+  const offline = await openDevice(t, { gateways }, "gus", { directory });
+  const bytes = Buffer.alloc(5_000_000, "two pieces");
+  const queue = (name, content) =>
+    offline.queueFile("fay", new File([content], name), { caption: `see ${name}` });
+  const ids = await Promise.all(
+    [["a", bytes], ["../b", "x"], ["c", ""], ["d", "QzXjWvKp"]].map((it) => queue(...it)),
+  );
+  await offline.cancelFile(ids[3]);
+  await offline.close();
+  for (const name of await readdir(directory))
+    assert.ok(!(await readFile(`${directory}/${name}`)).includes("QzXjWvKp"));
+
+  const gus = await openDevice(t, server, "gus", { directory });
+  await expectHistory(fay, "gus", ["see a", "see c"]);
+  const saved = await fay.downloadFile((await fay.message("gus", ids[0])).file);
+  assert.ok(bytes.equals(Buffer.from(await saved.arrayBuffer())));
+  await eventually(async () => {
+    const [{ id, caption, failure }, ...others] = await gus.queuedFiles();
+    assert.deepEqual([id, caption, others], [ids[1], "see ../b", []]);
+    assert.match(failure, /invalid file name/);
+  });
 });
 
 test("an upload resumes after a restart, and a restored device reads the file", async (t) => {

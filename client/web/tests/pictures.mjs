@@ -24,6 +24,7 @@ try {
   const context = await browser.newContext({ viewport: SCREENS.desktop, locale: "en-GB" });
   const alice = await Chat.open(context, `${server.url}?as=Alice&to=Bob`);
   const bob = await Chat.open(context, `${server.url}?as=Bob&to=Alice`);
+  for (const chat of [alice, bob]) await chat.press("Not now");
   const { page } = alice;
   const { gateways } = server;
   for (const [user, text] of Object.entries(OTHERS)) {

@@ -23,7 +23,7 @@ async function readDatabase(name) {
   const database = await result(indexedDB.open(name));
   const store = (name) => database.transaction(name).objectStore(name);
   const rows = [];
-  for (const name of ["records", "messages"]) {
+  for (const name of ["records", "messages", "files"]) {
     rows.push(await result(store(name).getAllKeys()), await result(store(name).getAll()));
   }
   const key = await result(store("settings").get("key"));
@@ -63,16 +63,48 @@ test("databases of release 0.2 open whole, and their sessions continue", async (
   assert.doesNotMatch(text, /first|Grüße|alice|account/);
 });
 
+test("databases of release 0.3 open whole, and what has waited leaves", async (t) => {
+  // That release wrote Kim's LevelDB and Lee's IndexedDB, whose key consists of zeros.
+  const file = `${process.env.CHECKOUT}/client/web/tests/devices-0.3.json.gz`;
+  const { levelDb, indexedDB } = JSON.parse(gunzipSync(await readFile(file)));
+  const directory = newDirectory();
+  for (const [name, bytes] of Object.entries(levelDb)) {
+    await writeFile(`${directory}/${name}`, bytes, "base64");
+  }
+  const storageState = { cookies: [], origins: [{ origin, localStorage: [], indexedDB }] };
+  const page = await openPage(t, await browser.newContext({ storageState }), origin);
+  await page.evaluate(async () => {
+    const algorithm = { name: "HMAC", hash: "SHA-256" };
+    const key = await crypto.subtle.importKey("raw", new Uint8Array(64), algorithm, false, ["sign"]);
+    const request = window.indexedDB.open("switchboard/lee/1", 2);
+    await new Promise((resolve) => request.addEventListener("success", resolve));
+    request.result.transaction("settings", "readwrite").objectStore("settings").put(key, "key");
+    request.result.close();
+  });
+
+  const lee = await openMessenger(page, { user: "lee", gateways });
+  const [first] = (await lee.history("kim")).messages;
+  assert.deepEqual([first.text, first.reactions], ["at eight", [{ user: "lee", emoji: "👍" }]]);
+  const kim = await openDevice(t, server, "kim", { directory });
+  await expectHistory(lee, "kim", ["at nine", "from lee"]);
+  await page.evaluate(() => messenger.queueFile("kim", new File(["QzXjWvKp"], "a.txt")));
+  await expectHistory(kim, "lee", ["at nine", "from lee", "(file: a.txt)"]);
+});
+
 test("the database of a page is encrypted with a key that scripts cannot export", async (t) => {
   const page = await openPage(t, await browser.newContext(), origin);
   const carol = await openMessenger(page, { user: "carol", gateways });
   await carol.send("dorothy", "a secret");
+  await page.evaluate(() => {
+    WebSocket.prototype.send = () => undefined;
+    return messenger.queueFile("dorothy", new File(["a secret"], "secret.txt"));
+  });
   const { text, exported } = await page.evaluate(readDatabase, "switchboard/carol/1");
   assert.doesNotMatch(text, /secret|carol|dorothy|account/);
   assert.equal(exported, "InvalidAccessError");
   await page.reload();
   await openMessenger(page, { user: "carol", gateways });
-  assert.equal((await carol.search("SECRET"))[0].text, "a secret");
+  assert.equal((await carol.search("A SECRET"))[0].text, "a secret");
 });
 
 test("a wipe closes all tabs, and deletes the database", async (t) => {

@@ -9,6 +9,7 @@ import {
   OwnerChangedError,
   reasonOf,
 } from "./errors.js";
+import { FileQueue } from "./file_queue.js";
 import { type AnyEvent, fromCoreEvent } from "./listeners.js";
 import { DeviceCore, type Task } from "./switchboard_web.js";
 import type { MessengerOptions, Status, Upload } from "./types.js";
@@ -46,6 +47,7 @@ export class Device {
   readonly #database: Database;
   readonly #connection: Connection;
   readonly #onEvent: (event: AnyEvent) => void;
+  readonly #files: FileQueue;
   readonly #watched = new WatchedUsers();
   #timer: ReturnType<typeof setTimeout> | undefined;
   #isTimerDue = false;
@@ -85,6 +87,11 @@ export class Device {
       },
       onEvent: (event) => this.#emit(event),
     });
+    this.#files = new FileQueue(database, {
+      user: options.user,
+      call: (name, args) => this.call(name, args),
+      onChange: (files) => onEvent({ type: "queuedFilesChanged", detail: { files } }),
+    });
     database.onLost = (reason) => {
       onEvent({ type: "storageFailed", detail: { reason } });
       this.#end(new Error(reason));
@@ -106,6 +113,7 @@ export class Device {
       });
       const device = new Device(core, platform, options, onEvent);
       if (pushToken !== undefined) device.#usePushToken(pushToken);
+      await device.#files.start();
       device.#connection.reconnect();
       return device;
     } catch (error) {
@@ -132,6 +140,7 @@ export class Device {
   close(): Promise<void> {
     this.#isClosed = true;
     clearTimeout(this.#timer);
+    this.#files.close();
     this.#connection.close();
     for (const call of this.#calls.splice(0)) call.reject(new OwnerChangedError());
     for (const settle of this.#transfers.values()) settle(new OwnerChangedError());
@@ -182,6 +191,10 @@ export class Device {
         this.#core.transfer(number, file, operation, index, chunk, mayHold);
         this.#connection.flush();
       }),
+    queueFile: (...args) => this.#files.add(...args),
+    queuedFiles: () => this.#files.list(),
+    retryFile: (id) => this.#files.retry(id),
+    cancelFile: (id) => this.#files.cancel(id),
     ask: (name, args) => this.#read(() => this.#core.call(name, args, "")),
     read: (name, args) =>
       this.#database.read((rows) => runTask(this.#core.call(name, args, "") as Task, rows)),

@@ -1,5 +1,6 @@
 import type { CoreChanges, CoreQueries, CoreReads } from "./api.js";
-import type { Activity, Attachment, Status, Upload } from "./types.js";
+import type { QueueOptions } from "./files.js";
+import type { Activity, Attachment, QueuedFile, Status, Upload } from "./types.js";
 
 export type StepName = "beginUpload" | "finishUpload" | "backUp" | "deleteBackup" | "restore";
 export type FileReference = Pick<Attachment, "reference" | "bytes">;
@@ -23,6 +24,11 @@ export interface DeviceCalls {
     chunk?: Uint8Array,
     mayHold?: boolean,
   ): Uint8Array<ArrayBuffer>;
+  /** Returns the id, which is that of a failed file if this one replaces it. */
+  queueFile(id: string, to: string, blob: Blob, options: QueueOptions & { name: string }): string;
+  queuedFiles(): QueuedFile[];
+  retryFile(id: string): void;
+  cancelFile(id: string): void;
   status(): Status;
   unlinkedDevices(): number[];
   safetyNumber(user: string): string | undefined;

@@ -5,6 +5,6 @@ export {
   TransferError,
   type TransferErrorCode,
 } from "./errors.js";
-export type { FileOptions, TransferOptions } from "./files.js";
+export type { FileOptions, QueueOptions, TransferOptions } from "./files.js";
 export { qrCode } from "./qr_code.js";
 export type * from "./types.js";

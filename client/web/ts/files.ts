@@ -2,7 +2,7 @@
 import type { DeviceCalls, FileReference, Promised } from "./device_calls.js";
 import { MessengerError, reasonOf, TransferError, toMessengerError } from "./errors.js";
 import { FileHasher, hashChunk, isPicture, removeMetadata } from "./switchboard_web.js";
-import type { MessageDetails } from "./types.js";
+import type { MessageDetails, Upload } from "./types.js";
 
 // Numbers of the device protocol.
 const FILE_BYTES_MAX = 2 ** 31;
@@ -30,6 +30,8 @@ export interface FileOptions extends TransferOptions {
   /** Sends a picture unchanged. By default it loses its location and other metadata. */
   asFile?: boolean | undefined;
 }
+
+export type QueueOptions = Omit<FileOptions, keyof TransferOptions>;
 
 export interface BlobDigests {
   /** Of the whole content, in hexadecimal. */
@@ -95,14 +97,14 @@ async function readBlob(blob: Blob): Promise<Uint8Array> {
 const readChunk = (blob: Blob, index: number) =>
   readBlob(blob.slice(index * CHUNK_BYTES, (index + 1) * CHUNK_BYTES));
 
-function checkBlob(blob: Blob): void {
+export function checkBlob(blob: Blob): void {
   if (!(blob instanceof Blob) || blob.size > FILE_BYTES_MAX) {
     throw new MessengerError("invalid", "invalid file: use a Blob of up to 2 GiB");
   }
 }
 
 /** Returns a picture without its metadata, and any other file as it is. */
-export async function cleanPicture(blob: Blob, name: string): Promise<Blob> {
+async function cleanPicture(blob: Blob, name: string): Promise<Blob> {
   checkBlob(blob);
   try {
     if (!isPicture(String(name), blob.type, await readChunk(blob, 0), blob.size)) return blob;
@@ -113,7 +115,7 @@ export async function cleanPicture(blob: Blob, name: string): Promise<Blob> {
   }
 }
 
-export async function hashBlob(blob: Blob, signal: AbortSignal | undefined): Promise<BlobDigests> {
+async function hashBlob(blob: Blob, signal: AbortSignal | undefined): Promise<BlobDigests> {
   checkBlob(blob);
   let [digest, bytes]: [Uint8Array, number] = [new Uint8Array(32), 0];
   const [chain, hasher] = [[digest], new FileHasher()];
@@ -132,7 +134,7 @@ export async function hashBlob(blob: Blob, signal: AbortSignal | undefined): Pro
 }
 
 /** All chunks are durable when this resolves. */
-export async function upload(
+async function upload(
   transfer: Transfer,
   file: FileReference,
   blob: Blob,
@@ -156,6 +158,39 @@ export async function upload(
   await writeMissing(mayHold, { signal, onProgress });
   // A gateway loses the chunks that it holds if it stops.
   if (mayHold) await writeMissing(false, { signal });
+}
+
+export function nameOf(blob: Blob, options: QueueOptions): string {
+  return options.name ?? (blob as File | undefined)?.name ?? "file";
+}
+
+/** Returns the id of the message: `newId`, unless an unfinished upload is resumed. */
+export async function sendFile(
+  device: { call(name: keyof DeviceCalls, args: unknown[]): Promise<unknown> },
+  newId: string,
+  to: string,
+  blob: Blob,
+  options: FileOptions,
+): Promise<string> {
+  const { signal, onProgress, asFile, ...fields } = options;
+  const name = nameOf(blob, options);
+  const content = asFile ? blob : await cleanPicture(blob, name);
+  const digests = await hashBlob(content, signal);
+  const [{ digest, sha256 }, bytes] = [digests, content.size];
+  const mediaType = blob.type || "application/octet-stream";
+  const begin = { ...fields, to, name, mediaType, digest, sha256, bytes };
+  const { id, file } = (await device.call("step", ["beginUpload", begin, newId])) as Upload;
+  const transfer = ((...args) => device.call("transfer", args)) as Transfer;
+  try {
+    const reference = { reference: file.reference, bytes: file.bytes };
+    await upload(transfer, reference, content, digests, { signal, onProgress });
+  } catch (error) {
+    if (signal?.aborted || error instanceof FileChangedError)
+      await device.call("change", ["cancelUpload", [id], id]);
+    throw error;
+  }
+  await device.call("step", ["finishUpload", undefined, id]);
+  return id;
 }
 
 export async function* download(

@@ -3,15 +3,15 @@ import type { CoreChanges, CoreQueries, CoreReads } from "./api.js";
 import type { DeviceCalls, Promised, StepName } from "./device_calls.js";
 import { MessengerError, TransferError, toMessengerError } from "./errors.js";
 import {
-  cleanPicture,
+  checkBlob,
   download,
-  FileChangedError,
   type FileOptions,
-  hashBlob,
+  nameOf,
   passiveType,
+  type QueueOptions,
+  sendFile,
   type Transfer,
   type TransferOptions,
-  upload,
 } from "./files.js";
 import type { Listeners } from "./listeners.js";
 import init from "./switchboard_web.js";
@@ -29,6 +29,7 @@ import type {
   MessengerEvents,
   MessengerOptions,
   Page,
+  QueuedFile,
   RecoveryStatus,
   ReportSummary,
   Status,
@@ -38,7 +39,8 @@ import { WATCHED_USERS_MAX } from "./watched_users.js";
 
 /** The limit of the gateway. */
 const PUSH_TOKEN_BYTES_MAX = 4_096;
-const RECOVERY_CHECK_INTERVAL_MS = 50;
+/** How often a long call asks whether its work has ended. */
+const CHECK_INTERVAL_MS = 50;
 
 /** Passes calls to a device, which may run in another tab. */
 export interface DeviceHost {
@@ -211,22 +213,38 @@ export class BaseMessenger implements CoreMethods {
    * a restart, a call with the same recipient, name and content resumes the upload.
    */
   async sendFile(to: string, blob: Blob, options: FileOptions = {}): Promise<string> {
-    const { signal, onProgress, details, asFile, ...fields } = options;
-    const name = fields.name ?? (blob as File | undefined)?.name ?? "file";
-    const content = asFile ? blob : await cleanPicture(blob, name);
-    const digests = await hashBlob(content, signal);
-    const [{ digest, sha256 }, bytes] = [digests, content.size];
-    const mediaType = blob.type || "application/octet-stream";
-    const begin = { ...fields, details: withoutProxies(details), to, name, mediaType, digest, sha256, bytes };
-    const { id, file } = (await this.#host.call("step", ["beginUpload", begin, newMessageId()])) as Upload;
-    try {
-      await upload(this.#transfer, file, content, digests, { signal, onProgress });
-    } catch (error) {
-      if (signal?.aborted || error instanceof FileChangedError) await this.cancelUpload(id);
-      throw error;
-    }
-    await this.#call("step", "finishUpload", undefined, id);
+    const details = withoutProxies(options.details) as MessageDetails | undefined;
+    return sendFile(this.#host, newMessageId(), to, blob, { ...options, details });
+  }
+
+  /**
+   * Like `send`, for a file of up to 2 GiB. Resolves with the id of its message when it is stored on
+   * this device. It is sent as soon as possible, also after a restart.
+   */
+  async queueFile(to: string, blob: Blob, options: QueueOptions = {}): Promise<string> {
+    checkUser(to);
+    checkBlob(blob);
+    const fields = { ...options, name: nameOf(blob, options), details: withoutProxies(options.details) };
+    const id = (await this.#host.call("queueFile", [newMessageId(), to, blob, fields])) as string;
+    // One long call would make this tab replace the one that runs the device.
+    while ((await this.queuedFiles()).some((it) => it.id === id && it.copy === "storing"))
+      await new Promise((resolve) => setTimeout(resolve, CHECK_INTERVAL_MS));
     return id;
+  }
+
+  /** The files that wait on this device, oldest first. See the event `queuedFilesChanged`. */
+  queuedFiles(): Promise<QueuedFile[]> {
+    return this.#call("queuedFiles");
+  }
+
+  /** Sends a queued file again that has failed. */
+  retryFile(id: string): Promise<void> {
+    return this.#call("retryFile", id);
+  }
+
+  /** Removes a file from the queue. Does nothing if its message is written already. */
+  cancelFile(id: string): Promise<void> {
+    return this.#call("cancelFile", id);
   }
 
   /** The files that are being uploaded, or whose upload was interrupted. */
@@ -263,7 +281,8 @@ export class BaseMessenger implements CoreMethods {
 
   /**
    * Turns recovery on, or brings the backup up to date. Resolves with the recovery key when the
-   * server has the backup. With `newKey`, the previous key no longer opens it.
+   * server has the backup. With `newKey`, the previous key no longer opens it. Without, the call
+   * fails rather than replace a backup whose key this device has never had.
    */
   async backUp({ newKey = false } = {}): Promise<string> {
     const key = await this.#recover("backUp", newKey);
@@ -310,7 +329,7 @@ export class BaseMessenger implements CoreMethods {
       const { busy, failure, key } = await this.recoveryStatus();
       if (failure) throw new TransferError("recovery", failure);
       if (!busy) return key;
-      await new Promise((resolve) => setTimeout(resolve, RECOVERY_CHECK_INTERVAL_MS));
+      await new Promise((resolve) => setTimeout(resolve, CHECK_INTERVAL_MS));
     }
   }
 

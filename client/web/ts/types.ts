@@ -40,6 +40,25 @@ export interface Activity {
   present: boolean;
 }
 
+/** A file that waits on this device. */
+export interface QueuedFile {
+  /** The id that its message will have. */
+  id: string;
+  to: string;
+  name: string;
+  caption: string;
+  bytes: number;
+  /** How much the server has. */
+  sentBytes: number;
+  /**
+   * Whether the database has the content. With `none`, the file is too large for that, and fails if
+   * the tab or the process that runs the device ends first.
+   */
+  copy: "storing" | "kept" | "none";
+  /** Why the file was not sent. It stays in the queue until it is retried or cancelled. */
+  failure?: string;
+}
+
 export interface Status {
   connection: ConnectionState;
   /** The code that links this device, if it does not belong to the account yet. */
@@ -56,6 +75,8 @@ export interface MessengerEvents
   wiped: Record<never, never>;
   /** `allowPresence` was called, in any tab. */
   presenceAllowed: { allowed: boolean };
+  /** A file was queued, has made progress, has failed, or has left the queue. */
+  queuedFilesChanged: { files: QueuedFile[] };
   /** The database can be written again. */
   storageRecovered: Record<never, never>;
   /** The browser does not promise to keep the database. Ask with `navigator.storage.persist()`. */

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use switchboard_core::text_ids::format_message_id;
+use switchboard_core::text_ids::{format_message_id, format_user, parse_message_id};
 use switchboard_messenger as native;
 
 use super::Messenger;
 use crate::{
-    error::{TransferError, parse_user},
+    error::{MessengerError, TransferError, parse_user},
     event::{Attachment, Convert as _, MessageDetails},
-    runtime::run_transfer,
+    runtime::{run_transfer, with_runtime},
 };
 
 /// What a message says about its file.
@@ -40,6 +40,52 @@ pub struct FileOptions {
     /// Sends a picture unchanged. By default it loses its location and other metadata.
     #[uniffi(default = false)]
     pub as_file: bool,
+}
+
+fn to_native(options: Option<FileOptions>) -> native::FileOptions {
+    let FileOptions { name, media_type, caption, details, thumbnail, width, height, as_file } =
+        options.unwrap_or_default();
+    let mut options = native::FileOptions::default();
+    (options.name, options.media_type, options.caption) = (name, media_type, caption);
+    (options.details, options.thumbnail) = (details.convert(), thumbnail.unwrap_or_default());
+    (options.width, options.height, options.as_file) = (width, height, as_file);
+    options
+}
+
+/// A file that waits on this device.
+#[derive(uniffi::Record)]
+pub struct QueuedFile {
+    /// The id that its message will have.
+    pub id: String,
+    /// The recipient.
+    pub to: String,
+    /// The name of the file.
+    pub name: String,
+    /// The text of its message.
+    pub caption: String,
+    /// The size.
+    pub bytes: u64,
+    /// How much this process has uploaded.
+    pub sent_bytes: u64,
+    /// Why the file was not sent. It stays in the queue until it is retried or cancelled.
+    pub failure: Option<String>,
+}
+
+impl From<native::QueuedFile> for QueuedFile {
+    fn from(file: native::QueuedFile) -> Self {
+        let native::QueuedFile {
+            message_id,
+            to_user,
+            name,
+            caption,
+            bytes,
+            sent_bytes,
+            failure,
+            ..
+        } = file;
+        let (id, to) = (format_message_id(message_id), format_user(&to_user));
+        Self { id, to, name, caption, bytes, sent_bytes, failure }
+    }
 }
 
 /// The progress of an upload or a download. Any thread may read it meanwhile.
@@ -82,15 +128,43 @@ impl Messenger {
         options: Option<FileOptions>,
         progress: Option<Arc<TransferProgress>>,
     ) -> Result<String, TransferError> {
-        let FileOptions { name, media_type, caption, details, thumbnail, width, height, as_file } =
-            options.unwrap_or_default();
-        let mut options = native::FileOptions::default();
-        (options.name, options.media_type, options.caption) = (name, media_type, caption);
-        (options.details, options.thumbnail) = (details.convert(), thumbnail.unwrap_or_default());
-        (options.width, options.height, options.as_file) = (width, height, as_file);
+        let options = to_native(options);
         run_transfer(self.native()?.send_file(parse_user(&to)?, path, options, report_to(progress)))
             .await
             .map(format_message_id)
+    }
+
+    /// Like `send`, for a file of up to 2 GiB. Returns the id of its message when the file is stored
+    /// on this device. It is sent as soon as possible, also after a restart. The event `NotSent`
+    /// reports a failure. A file of more than 32 MiB has to stay at `path`, unchanged.
+    #[uniffi::method(default(options = None))]
+    pub async fn queue_file(
+        &self,
+        to: String,
+        path: String,
+        options: Option<FileOptions>,
+    ) -> Result<String, TransferError> {
+        run_transfer(self.native()?.queue_file(parse_user(&to)?, path, to_native(options)))
+            .await
+            .map(format_message_id)
+    }
+
+    /// The files that wait on this device, oldest first.
+    pub async fn queued_files(&self) -> Result<Vec<QueuedFile>, MessengerError> {
+        let files = with_runtime(self.native()?.queued_files()).await?;
+        Ok(files.into_iter().map(QueuedFile::from).collect())
+    }
+
+    /// Sends a queued file again that has failed.
+    pub async fn retry_file(&self, id: String) -> Result<(), MessengerError> {
+        let id = parse_message_id(&id).map_err(MessengerError::InvalidArgument)?;
+        with_runtime(self.native()?.retry_file(id)).await
+    }
+
+    /// Removes a file from the queue. Does nothing if its message is written already.
+    pub async fn cancel_file(&self, id: String) -> Result<(), MessengerError> {
+        let id = parse_message_id(&id).map_err(MessengerError::InvalidArgument)?;
+        with_runtime(self.native()?.cancel_file(id)).await
     }
 
     /// Downloads an attachment. It replaces `path` when it is whole and authentic. After an

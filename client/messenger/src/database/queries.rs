@@ -51,6 +51,11 @@ impl Database {
         complete(self.store().unfinished(&[MessageState::Unread]))
     }
 
+    /// Oldest first, with edits, deletions and other messages that no page has.
+    pub(crate) fn unsent(&self) -> Result<Vec<LocalMessage>, DatabaseError> {
+        complete(self.store().unfinished(&[MessageState::Waiting]))
+    }
+
     /// The message with this key.
     ///
     /// # Errors

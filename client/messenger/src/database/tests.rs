@@ -306,10 +306,10 @@ fn a_file_that_cannot_be_used_is_refused_with_the_reason() {
     let wrong_key = Database::open(&path, &DatabaseKey::create());
     assert!(matches!(wrong_key, Err(DatabaseError::WrongKey)));
     let connection = Connection::open(&path).unwrap();
-    connection.pragma_update(None, "user_version", 3).unwrap();
+    connection.pragma_update(None, "user_version", 4).unwrap();
     drop(connection);
     let too_new = Database::open(&path, &DatabaseKey::from_bytes(KEY));
-    assert!(matches!(too_new, Err(DatabaseError::TooNew { found: 3 })));
+    assert!(matches!(too_new, Err(DatabaseError::TooNew { found: 4 })));
     std::fs::write(&path, "this is not a database, but a text of some length".repeat(50)).unwrap();
     let other_file = Database::open(&path, &DatabaseKey::from_bytes(KEY));
     assert!(matches!(other_file, Err(DatabaseError::Damaged { .. })), "{other_file:?}");

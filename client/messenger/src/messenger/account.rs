@@ -174,6 +174,9 @@ impl Messenger {
 
     /// Turns recovery on, or brings the backup up to date. Returns the recovery key when the server
     /// has the backup. From then on, all devices of the user keep it up to date.
+    ///
+    /// It fails with [`RecoveryError::BackupExists`] rather than replace a backup whose key this
+    /// device has never had. Warn the user, and call [`Self::back_up_with_new_key`].
     pub async fn back_up(&self) -> Result<String, ConversationError> {
         Ok(self
             .run_recovery_call(ContentCall::BackUp { new_key: false })
@@ -203,6 +206,12 @@ impl Messenger {
     /// Whether recovery is on, and how the last backup or restore has ended.
     pub async fn recovery_status(&self) -> Result<RecoveryStatus, MessengerError> {
         self.read_state(MessengerState::recovery_status).await
+    }
+
+    /// Whether this device is new, and its user has a backup. Then ask for the recovery key before
+    /// [`Self::reset_account`]. [`MessengerEvent::BackupFound`](crate::MessengerEvent) reports it.
+    pub async fn has_backup_to_restore(&self) -> Result<bool, MessengerError> {
+        self.read_state(MessengerState::has_backup_to_restore).await
     }
 
     /// Returns the recovery key.

@@ -44,6 +44,17 @@ pub struct FileOptions {
 /// Gets the finished bytes and all bytes.
 type OnProgress<'a> = &'a mut (dyn FnMut(u64, u64) + Send);
 
+/// An attachment without its size, its digest and its reference.
+pub(super) fn describe_file(path: &Path, options: &FileOptions) -> Attachment {
+    let FileOptions { name, media_type, thumbnail, width, height, .. } = options.clone();
+    let mut file = Attachment::default();
+    file.name =
+        name.unwrap_or_else(|| path.file_name().unwrap_or_default().to_string_lossy().into());
+    file.media_type = media_type.unwrap_or_else(|| guess_media_type(&file.name).to_owned());
+    (file.thumbnail, file.width, file.height) = (thumbnail, width, height);
+    file
+}
+
 impl Messenger {
     /// Uploads a file of up to 2 GiB, and then writes its message. Returns the id of that.
     /// `on_progress` gets the finished bytes and all bytes.
@@ -77,23 +88,28 @@ impl Messenger {
         options: FileOptions,
         on_progress: OnProgress<'_>,
     ) -> Result<[u8; 16], ConversationError> {
-        let FileOptions { name, media_type, caption, details, thumbnail, width, height, as_file } =
-            options;
-        let mut file = Attachment::default();
-        file.name =
-            name.unwrap_or_else(|| path.file_name().unwrap_or_default().to_string_lossy().into());
-        file.media_type = media_type.unwrap_or_else(|| guess_media_type(&file.name).to_owned());
+        let file = describe_file(path, &options);
+        let FileOptions { caption, details, as_file, .. } = options;
         let (path, described) = (path.to_owned(), file.clone());
         let source = spawn_blocking(move || FileSource::open(&path, &described, as_file));
         let source = source.await.map_err(io::Error::from)??;
-        (file.bytes, file.digest) = (source.bytes, source.digest.into());
-        (file.thumbnail, file.width, file.height) = (thumbnail, width, height);
-        let digest = source.resume_digest();
-        let begin =
-            ContentCall::BeginUpload(NewUpload { to_user, file, caption, details, digest }.into());
-        let begun = self.call_checked(Call::Content(new_message_id(), begin)).await?;
+        let new = NewUpload { to_user, file, caption, details, digest: source.resume_digest() };
+        self.upload_source(new_message_id(), new, &source, on_progress).await
+    }
+
+    /// Returns the id of the message: `new_id`, unless an unfinished upload is resumed.
+    pub(super) async fn upload_source(
+        &self,
+        new_id: [u8; 16],
+        mut new: NewUpload,
+        source: &FileSource,
+        on_progress: OnProgress<'_>,
+    ) -> Result<[u8; 16], ConversationError> {
+        (new.file.bytes, new.file.digest) = (source.bytes, source.digest.into());
+        let begun =
+            self.call_checked(Call::Content(new_id, ContentCall::BeginUpload(new.into()))).await?;
         let (id, upload) = (begun.message_id, begun.upload.ok_or(ContentError::Cancelled)?);
-        let uploaded = self.upload_chunks(&upload.file, &source, on_progress).await;
+        let uploaded = self.upload_chunks(&upload.file, source, on_progress).await;
         if let Err(ConversationError::FileChanged) = uploaded {
             self.cancel_upload(id).await?;
         }

@@ -56,7 +56,12 @@ impl EncryptedDevice {
     }
 
     pub(crate) async fn reset(mut self, output: OutputFormat) -> Result<(), CommandError> {
+        self.is_joining = true;
+        let was_linked = self.messenger.is_linked().await?;
         self.connect().await?;
+        if !was_linked {
+            self.warn_of_backup().await?;
+        }
         self.messenger.reset_account().await?;
         let reset = async {
             loop {
@@ -119,6 +124,13 @@ impl EncryptedDevice {
     /// Waits until the change has been sent to the user's other devices, then disconnects. If
     /// sending fails, they learn of the change when they connect.
     pub(super) async fn finish(&mut self) {
+        self.wait_until_sent().await;
+        self.update_backup().await;
+        self.messenger.shutdown().await;
+    }
+
+    /// Waits for a limited time until the device has sent all that it can send.
+    pub(super) async fn wait_until_sent(&mut self) {
         let sent = async {
             while self.messenger.is_sending().await? {
                 if let Ok(update) = timeout(SENT_CHECK_INTERVAL, self.next_update()).await {
@@ -128,8 +140,6 @@ impl EncryptedDevice {
             Ok::<(), CommandError>(())
         };
         let _ = timeout(STORE_TIMEOUT, sent).await;
-        self.update_backup().await;
-        self.messenger.shutdown().await;
     }
 
     /// Connects. Fails if another command stays connected, or if the first attempt fails.

@@ -13,6 +13,7 @@ use switchboard_output::{
     format::{format_user, parse_user},
     object, print_json_line,
 };
+use switchboard_process::telemetry;
 
 use super::{EncryptedDevice, messages::state_name};
 use crate::{access::STORE_TIMEOUT, recv::PrintedMessage};
@@ -186,6 +187,12 @@ impl EncryptedDevice {
                 messenger.delete_conversation(&user[..]).await?;
                 self.try_to_catch_up().await;
                 self.finish().await;
+                let unsent = self.messenger.unsent_messages().await?;
+                if unsent.iter().any(|it| it.conversation == self.messenger.user()) {
+                    telemetry::print(
+                        "  not sent yet: your other devices learn of it when this one connects",
+                    );
+                }
                 let user = format_user(&user);
                 let text = format!("deleted the conversation with {user}");
                 return output.print(&object! { user }, |_| text);

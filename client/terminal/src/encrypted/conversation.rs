@@ -6,6 +6,7 @@
 mod content;
 mod details;
 mod typed_path;
+mod unsent;
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -22,8 +23,8 @@ use super::{
     super::access::{AccessAction, AccessCommand},
     super::chat::{ChatMessage, Console, Conversation, DatabaseCommand},
     EncryptedDevice,
-    messages::WAITING_ADVICE,
     notice::key_changed_notice,
+    queued_files::describe_unsent,
 };
 
 /// Number of messages shown at the start and by each `/history`.
@@ -49,7 +50,11 @@ pub(crate) struct EncryptedConversation {
     progress_at: Instant,
     /// Whether the user has changed a block or made a report in this chat.
     has_protected: bool,
-    /// Uploads and downloads. Each ends with a notice.
+    /// The files that the user has sent in this chat.
+    own_files: Vec<[u8; 16]>,
+    /// The progress of uploads, as of `progress_at`.
+    sent_bytes: u64,
+    /// Downloads. Each ends with a notice.
     transfers: JoinSet<String>,
     /// Whether a command has written a message.
     has_changed: bool,
@@ -71,6 +76,8 @@ impl EncryptedDevice {
             earlier: None,
             is_stalled: false,
             has_protected: false,
+            own_files: Vec::new(),
+            sent_bytes: 0,
             transfers: JoinSet::new(),
             has_changed: false,
             progress_at: Instant::now(),
@@ -110,6 +117,9 @@ impl Conversation for EncryptedConversation {
             self.device.notify(key_changed_notice(&self.with));
         }
         self.notify_of_similar_name().await?;
+        for file in self.queued_files().await? {
+            self.device.notify(describe_unsent(&file));
+        }
         self.notify_of_block().await?;
         self.show_notices(console)?;
         console.greet(&format!("type a line to write to {}, or /help", format_user(&self.with)))
@@ -137,6 +147,10 @@ impl Conversation for EncryptedConversation {
             Update::Changed => {
                 let unread = self.messenger().unread().await?;
                 self.load_newest_messages(unread, console).await?.messages
+            }
+            Update::FileFailed(file) => {
+                self.device.notify(describe_unsent(&file));
+                Vec::new()
             }
             _ => Vec::new(),
         };
@@ -183,9 +197,18 @@ impl Conversation for EncryptedConversation {
                 for id in &failed {
                     self.messenger().retry(*id).await?;
                 }
-                vec![format!("  messages that are sent again: {}", failed.len())]
+                let mut files = self.queued_files().await?;
+                files.retain(|it| it.failure.is_some());
+                for file in &files {
+                    self.messenger().retry_file(file.message_id).await?;
+                    self.own_files.push(file.message_id);
+                }
+                vec![format!("  messages that are sent again: {}", failed.len() + files.len())]
             }
             DatabaseCommand::Cancel => {
+                for file in self.queued_files().await? {
+                    self.messenger().cancel_file(file.message_id).await?;
+                }
                 for id in self.find_recent(MessageState::Waiting).await? {
                     self.messenger().cancel(id).await?;
                 }
@@ -216,11 +239,15 @@ impl Conversation for EncryptedConversation {
         Ok(command.format(&command.store(self.messenger()).await?))
     }
 
+    async fn has_unsent(&mut self) -> Result<bool, CommandError> {
+        self.find_unsent().await
+    }
+
     fn give_up_at(&self, quit_at: Instant) -> Option<Instant> {
         Some(if self.is_stalled { quit_at } else { self.progress_at.max(quit_at) + END_TIMEOUT })
     }
 
-    async fn close(mut self, unsent: usize) -> Result<(), CommandError> {
+    async fn close(mut self, _: usize) -> Result<(), CommandError> {
         if self.has_protected {
             self.device.reconnects = false;
             for is_report in [false, true] {
@@ -229,11 +256,7 @@ impl Conversation for EncryptedConversation {
         }
         self.finish_content_commands().await?;
         self.messenger().shutdown().await;
-        match unsent {
-            0 => Ok(()),
-            count => Err(CommandError::new(format!("messages that were not sent: {count}"))
-                .with_help(WAITING_ADVICE)),
-        }
+        self.check_all_sent().await
     }
 }
 

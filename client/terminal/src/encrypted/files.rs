@@ -1,4 +1,4 @@
-//! `send --file` and `--save-to`.
+//! `--save-to`, and the progress of transfers.
 
 use std::{
     path::{Path, PathBuf},
@@ -6,7 +6,7 @@ use std::{
 };
 
 use indicatif::ProgressBar;
-use switchboard_messenger::{ConversationError, FileOptions, LocalMessage};
+use switchboard_messenger::{ConversationError, LocalMessage};
 use switchboard_output::{CommandError, ErrorContext as _, progress_style};
 use switchboard_process::telemetry;
 use tokio::{sync::watch, time::timeout};
@@ -30,7 +30,10 @@ pub(super) fn unused_path(directory: &Path, name: &str) -> Result<PathBuf, Comma
 }
 
 /// Shows the progress on a terminal. Returns when a transfer that has begun stalls.
-async fn show_until_stalled(mut progress: watch::Receiver<(u64, u64)>, stall_max: Duration) {
+pub(super) async fn show_until_stalled(
+    mut progress: watch::Receiver<(u64, u64)>,
+    stall_max: Duration,
+) {
     let bar =
         ProgressBar::no_length().with_style(progress_style("{wide_bar} {bytes} of {total_bytes}"));
     let mut is_moving = progress.changed().await.is_ok();
@@ -43,24 +46,6 @@ async fn show_until_stalled(mut progress: watch::Receiver<(u64, u64)>, stall_max
 }
 
 impl EncryptedDevice {
-    pub(super) async fn upload(
-        &mut self,
-        to: Vec<u8>,
-        path: &Path,
-        options: FileOptions,
-        stall_max: Duration,
-    ) -> Result<[u8; 16], CommandError> {
-        let (messenger, (progress, shown)) = (self.messenger.clone(), watch::channel((0, 0)));
-        let upload =
-            messenger.send_file(to, path, options, |done, total| _ = progress.send((done, total)));
-        match self.transfer(Box::pin(upload), shown, stall_max).await? {
-            Err(ConversationError::Io(error)) => {
-                Err(error).context(format!("cannot read {}", path.display()))
-            }
-            result => Ok(result?),
-        }
-    }
-
     /// A bad file does not hold up later messages. Any other failure leaves its message unread.
     pub(super) async fn save_attachment(
         &mut self,
@@ -105,7 +90,7 @@ impl EncryptedDevice {
     ) -> Result<T, CommandError> {
         if !self.wait_for_turn().await {
             return Err(CommandError::new("another command with this directory is connected")
-                .with_help("end it first; an open chat has the commands /file and /save"));
+                .with_help("end it first; an open chat has the command /save"));
         }
         self.reconnects |= self.messenger.connection().number() != 0;
         tokio::select! {

@@ -18,6 +18,7 @@ use super::{
         send::DeviceSendArgs,
     },
     EncryptedDevice,
+    queued_files::describe_unsent,
 };
 
 /// Advice shown when a message was stored locally but not sent.
@@ -120,13 +121,14 @@ impl EncryptedDevice {
     pub(crate) async fn receive(mut self, receive: DeviceRecvArgs) -> Result<(), CommandError> {
         let save_to = receive.save_to.as_deref();
         self.print_unread(save_to).await?;
-        let result = if receive.follow || self.wait_for_turn().await {
+        let mut result = if receive.follow || self.wait_for_turn().await {
             self.receive_until_done(receive.follow, save_to).await
         } else {
             telemetry::print("  another command with this directory receives the messages");
             self.print_unread(save_to).await
         };
         if result.is_ok() && !receive.follow {
+            result = self.send_queued_files().await;
             self.update_backup().await;
         }
         self.messenger.shutdown().await;
@@ -149,6 +151,9 @@ impl EncryptedDevice {
             match update {
                 Update::Online => self.reconnects = follow,
                 Update::Drained => is_mailbox_read = true,
+                Update::FileFailed(file) if follow => {
+                    telemetry::print(&format!("  {}", describe_unsent(&file)));
+                }
                 Update::StorageFailed { .. } if !follow => {
                     return Err(CommandError::new("the database cannot be written").with_help(
                         "your messages wait at the server: remove the cause, and try again",

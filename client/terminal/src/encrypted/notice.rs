@@ -34,9 +34,15 @@ impl EncryptedDevice {
             MessengerEvent::UpdateNeeded { from_user } => {
                 format!("a message from {} needs a newer release", format_user(from_user))
             }
-            MessengerEvent::NotLinked { code, is_number_taken } if !self.is_restoring => {
+            MessengerEvent::NotLinked { code, is_number_taken } if !self.is_joining => {
                 let user = self.messenger.user();
                 not_linked_notice(user, self.device, &self.data, code, *is_number_taken)
+            }
+            MessengerEvent::BackupFound { .. } if !self.is_joining => {
+                format!(
+                    "{} has a backup, which the recovery key opens",
+                    format_user(self.messenger.user())
+                )
             }
             MessengerEvent::Linked => "this device belongs to the account".to_owned(),
             MessengerEvent::Removed => "this device was removed from the account".to_owned(),

@@ -1,11 +1,17 @@
 //! `device --data DIR backup|restore`.
 
-use switchboard_output::{CommandError, OutputFormat, object};
-use tokio::time::timeout;
+use std::io::{self, IsTerminal as _};
+
+use switchboard_messenger::{ConversationError, MessengerEvent, RecoveryError, Update};
+use switchboard_output::{
+    CommandError, ErrorContext as _, OutputFormat, format::format_user, object,
+};
+use switchboard_process::telemetry;
+use tokio::{task::spawn_blocking, time::timeout};
 
 use super::{
     super::{
-        access::STORE_TIMEOUT,
+        access::{STORE_TIMEOUT, no_answer_error},
         account::{DeviceBackupArgs, DeviceRestoreArgs},
     },
     EncryptedDevice,
@@ -26,7 +32,12 @@ impl EncryptedDevice {
             (true, _) => self.drive(messenger.delete_backup()).await?.map(|()| None),
             (_, true) => self.drive(messenger.back_up_with_new_key()).await?.map(Some),
             _ => self.drive(messenger.back_up()).await?.map(Some),
-        }?;
+        }
+        .map_err(|error| match error {
+            ConversationError::Recovery(RecoveryError::BackupExists) => CommandError::new(error)
+                .with_help("`backup --new-key` deletes that backup and its conversations for good"),
+            error => error.into(),
+        })?;
         self.finish().await;
         let text = match &recovery_key {
             Some(key) => {
@@ -42,7 +53,7 @@ impl EncryptedDevice {
         restore: DeviceRestoreArgs,
         output: OutputFormat,
     ) -> Result<(), CommandError> {
-        self.is_restoring = true;
+        self.is_joining = true;
         let messenger = self.messenger.clone();
         let mut restored = Box::pin(messenger.restore(restore.recovery_key));
         // The call must precede the login: a device that finds no other one starts a new account.
@@ -63,6 +74,55 @@ impl EncryptedDevice {
         output.print(&object! { device, other_devices }, |_| text)
     }
 
+    pub(super) fn backup_found_error(&self) -> CommandError {
+        CommandError::new(format!(
+            "{} has no device, but a backup: `restore --recovery-key KEY` brings the account back, \
+             and `reset` starts a new one without its conversations",
+            format_user(self.messenger.user())
+        ))
+    }
+
+    /// Warns before a reset on a new device whose user has a backup. On a terminal, it also asks.
+    pub(super) async fn warn_of_backup(&mut self) -> Result<(), CommandError> {
+        let user = self.messenger.user().to_vec();
+        // The device looks for a backup before it reports its place in the account.
+        let known = async {
+            loop {
+                match self.next_update().await? {
+                    Update::Messenger(
+                        MessengerEvent::Linked | MessengerEvent::NotLinked { .. },
+                    ) => break,
+                    Update::Messenger(MessengerEvent::InvalidKeys { user: of, .. })
+                        if of == user =>
+                    {
+                        break;
+                    }
+                    _ => {}
+                }
+            }
+            Ok::<(), CommandError>(())
+        };
+        timeout(STORE_TIMEOUT, known).await.map_err(|_| no_answer_error())??;
+        if !self.messenger.has_backup_to_restore().await? {
+            return Ok(());
+        }
+        telemetry::print(&format!(
+            "warning: {} has a backup. `restore --recovery-key KEY` brings the account back, but \
+             not after a reset.",
+            format_user(&user)
+        ));
+        if io::stdin().is_terminal() {
+            telemetry::print("Start a new account without the conversations? [y/N]");
+            let answer = self.drive(spawn_blocking(|| io::stdin().lines().next())).await?;
+            let answer =
+                answer.ok().flatten().transpose().context("cannot ask for confirmation")?;
+            if !["y", "yes"].contains(&answer.unwrap_or_default().trim().to_lowercase().as_str()) {
+                return Err(CommandError::new("the account was not reset"));
+            }
+        }
+        Ok(())
+    }
+
     /// A short command ends before the device would update the backup by itself.
     pub(super) async fn update_backup(&mut self) {
         let messenger = self.messenger.clone();
@@ -72,9 +132,7 @@ impl EncryptedDevice {
             && let Ok(Ok(Err(error))) =
                 timeout(STORE_TIMEOUT, self.drive(messenger.back_up())).await
         {
-            switchboard_process::telemetry::print(&format!(
-                "  the backup was not updated: {error}"
-            ));
+            telemetry::print(&format!("  the backup was not updated: {error}"));
         }
     }
 }

@@ -50,7 +50,6 @@ export async function startDevices({ messenger }) {
   });
   onClick("open-link", () => openDialog("new-device"));
   onClick("copy-code", () => navigator.clipboard.writeText(find("own-code").textContent));
-  onClick("reset", () => messenger.resetAccount());
   onClick("keep-storage", async () => {
     find("storage-hint").textContent = (await navigator.storage?.persist())
       ? "The browser keeps your messages."

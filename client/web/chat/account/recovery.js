@@ -1,4 +1,5 @@
 /** The recovery key, and the restore of a new device from it. */
+/** @import { Messenger } from "../client/index.js" */
 /** @import { Session } from "../session.js" */
 import { ask, find, onClick, onSubmit, openDialog, showingErrors } from "../page.js";
 
@@ -14,7 +15,15 @@ async function whileDisabled(id, action) {
 }
 
 /** @param {Session} session */
-export function startRecovery({ messenger }) {
+export function startRecovery(session) {
+  startBackup(session);
+  startRestore(session.messenger);
+}
+
+/** @param {Session} session */
+function startBackup({ messenger, name, signOutSteps }) {
+  const offerKey = `recovery was offered to ${name}`;
+  signOutSteps.push(() => localStorage.removeItem(offerKey));
   const update = showingErrors(async () => {
     const { key = "", busy, failure } = await messenger.recoveryStatus();
     if (find("recovery-key").textContent !== key) find("recovery-key").textContent = key;
@@ -22,10 +31,26 @@ export function startRecovery({ messenger }) {
     find("back-up").hidden = Boolean(key);
     const state = busy ? "Saving the backup…" : `Recovery is ${key ? "on" : "off"}.`;
     find("recovery-state").textContent = failure ? `The backup has failed: ${failure}` : state;
+    // A user who turns recovery off later knows of it.
+    if (key) localStorage.setItem(offerKey, "yes");
+    const isLinked = await messenger.isLinked();
+    find("recovery-offer").hidden = !isLinked || localStorage.getItem(offerKey) !== null;
   });
+  const backUp = () => whileDisabled("back-up", () => createKey(messenger).finally(update));
   messenger.on("recoveryChanged", update);
+  messenger.on("linked", update);
+  messenger.on("removed", update);
+  void update();
+  onClick("accept-offer", () => {
+    openDialog("recovery");
+    return backUp();
+  });
+  onClick("decline-offer", () => {
+    localStorage.setItem(offerKey, "yes");
+    return update();
+  });
   onClick("open-recovery", () => update().then(() => openDialog("recovery")));
-  onClick("back-up", () => whileDisabled("back-up", () => messenger.backUp().finally(update)));
+  onClick("back-up", backUp);
   onClick("copy-key", () => navigator.clipboard.writeText(find("recovery-key").textContent));
   onClick("replace-key", async () => {
     if (await ask("Replace the key?", "The present key stops working.", "Replace it"))
@@ -36,7 +61,45 @@ export function startRecovery({ messenger }) {
     if (await ask("Turn recovery off?", effect, "Delete the backup"))
       await messenger.deleteBackup().finally(update);
   });
+}
 
+/** @param {Messenger} messenger */
+async function createKey(messenger) {
+  try {
+    await messenger.backUp();
+  } catch (error) {
+    if (!(await messenger.hasOtherBackup())) throw error;
+    const warning = `There is a backup from before this device started anew. A new key deletes it,
+      and its conversations are lost, even if you find the old key.`;
+    if (await ask("Replace your earlier backup?", warning, "Delete it and continue"))
+      await messenger.backUp({ newKey: true });
+  }
+}
+
+/** @param {Messenger} messenger */
+function startRestore(messenger) {
+  const update = showingErrors(async () => {
+    const hasBackup = await messenger.hasBackupToRestore();
+    find("backup-found").hidden = !hasBackup;
+    find("open-link").hidden = hasBackup && !(await messenger.canBeLinked());
+  });
+  messenger.on("recoveryChanged", update);
+  messenger.on("notLinked", update);
+  // A restore may still fail after the device is linked, so it closes the dialog itself.
+  messenger.on("linked", () => {
+    if (!find("accept-restore", "button").disabled) find("restore", "dialog").close();
+  });
+  void update();
+  const startAnew = async () => {
+    const warning = `Your conversations have a backup, and your recovery key brings them back. If
+      you start anew, that key no longer opens your account.`;
+    const isConfirmed =
+      !(await messenger.hasBackupToRestore()) ||
+      (await ask("Start without your backup?", warning, "Start anew"));
+    if (isConfirmed) await messenger.resetAccount();
+  };
+  onClick("reset", startAnew);
+  onClick("start-anew", startAnew);
   onClick("open-restore", () => openDialog("restore"));
   onSubmit("restore-form", async () => {
     await whileDisabled("accept-restore", () =>

@@ -32,6 +32,8 @@ export class Composer {
   constructor(session, uploads) {
     this.#uploads = uploads;
     this.#session = session;
+    uploads.onReturn = (to, caption, file) =>
+      this.#takeBack(this.#draftFor(to), caption, file ? [file] : []);
     this.#keepTexts(`drafts of ${session.name}`);
     session.onOpen(() => {
       void this.#recorder.stop();
@@ -81,8 +83,13 @@ export class Composer {
   }
 
   get #draft() {
-    const draft = this.#drafts.get(this.#session.recipient) ?? { text: "" };
-    this.#drafts.set(this.#session.recipient, draft);
+    return this.#draftFor(this.#session.recipient);
+  }
+
+  /** @param {string} recipient */
+  #draftFor(recipient) {
+    const draft = this.#drafts.get(recipient) ?? { text: "" };
+    this.#drafts.set(recipient, draft);
     return draft;
   }
 
@@ -176,25 +183,32 @@ export class Composer {
   /** The first file gets the text and the quote. What fails returns to the draft. @param {Draft} draft */
   async #send(draft) {
     const { messenger, recipient } = this.#session;
-    let { quoted, files = [] } = draft;
-    let text = field.value;
+    const { quoted, files = [] } = draft;
+    const text = field.value;
     if (!text.trim() && files.length === 0) return;
     this.#change({ text: "", quoted: undefined, files: [] });
-    try {
-      do {
-        const details = quoted && { reply: { user: quoted.from, id: quoted.id } };
-        const asFile = picturesAsFiles.has(files[0]);
-        if (files.length > 0)
-          await this.#uploads.send(recipient, files[0], { caption: text, details, asFile });
-        else await messenger.send(recipient, text, { details });
-        [text, quoted, files] = ["", undefined, files.slice(1)];
-      } while (files.length > 0);
-    } catch (error) {
-      draft.text = [text, draft.text].filter(Boolean).join("\n");
-      draft.quoted ??= quoted;
-      this.#attach(draft, files);
-      const isStopped = error instanceof Error && error.name === "AbortError";
-      if (!isStopped) showNotice(`Not sent: ${reasonOf(error)}`);
+    const details = quoted && { reply: { user: quoted.from, id: quoted.id } };
+    // All files are stored at once, because the page may close at any time.
+    const stored = files.map((file, at) =>
+      this.#uploads.send(recipient, file, {
+        ...(at === 0 && { caption: text, details }),
+        asFile: picturesAsFiles.has(file),
+      }),
+    );
+    const results = await Promise.allSettled(
+      files.length > 0 ? stored : [messenger.send(recipient, text, { details })],
+    );
+    for (const [at, result] of results.entries()) {
+      if (result.status === "fulfilled") continue;
+      if (at === 0) draft.quoted ??= quoted;
+      this.#takeBack(draft, at === 0 ? text : "", files.slice(at, at + 1));
+      showNotice(`Not sent: ${reasonOf(result.reason)}`);
     }
+  }
+
+  /** @param {Draft} draft @param {string} text @param {File[]} files */
+  #takeBack(draft, text, files) {
+    draft.text = [text, draft.text].filter(Boolean).join("\n");
+    this.#attach(draft, files);
   }
 }

@@ -101,6 +101,7 @@ export class Forwarding {
       .load(message, file, { signal: new AbortController().signal, onProgress })
       .finally(() => removeEventListener("beforeunload", warn));
     const copy = new File([blob], file.name, { type: file.mediaType });
-    await this.#uploads.send(user, copy, { caption: file.caption, details: FORWARDED });
+    const options = { caption: file.caption, details: FORWARDED, asFile: true };
+    await this.#uploads.send(user, copy, options);
   }
 }

@@ -3,8 +3,8 @@ import { type Database, type MessageRow, runTask, type Transaction } from "../da
 import { OwnerChangedError } from "../errors.js";
 import { encryptPlainRows } from "../switchboard_web.js";
 
-/** Version 2 encrypts the rows, so a release that knows only version 1 must not open it. */
-const VERSION = 2;
+/** Version 2 encrypts the rows. Version 3 has the store `files`, and more kinds of records. */
+const VERSION = 3;
 /** A cursor refuses larger steps. */
 const ADVANCE_MAX = 2 ** 32 - 1;
 
@@ -66,6 +66,7 @@ export class IndexedDatabase implements Database {
     const request = indexedDB.open(name, VERSION);
     request.onupgradeneeded = ({ oldVersion }) => {
       if (oldVersion === 0) createStores(request.result);
+      if (oldVersion < 3) request.result.createObjectStore("files");
     };
     const database = new IndexedDatabase(await result(request));
     try {
@@ -111,7 +112,7 @@ export class IndexedDatabase implements Database {
   }
 
   #begin(mode: IDBTransactionMode): IDBTransaction {
-    const stores = ["records", "messages", "settings"];
+    const stores = ["records", "messages", "settings", "files"];
     try {
       return this.#database.transaction(stores, mode, { durability: "strict" });
     } catch {
@@ -155,11 +156,13 @@ class IndexedTransaction implements Transaction {
   readonly #records: IDBObjectStore;
   readonly #messages: IDBObjectStore;
   readonly #settings: IDBObjectStore;
+  readonly #files: IDBObjectStore;
 
   constructor(transaction: IDBTransaction) {
     this.#records = transaction.objectStore("records");
     this.#messages = transaction.objectStore("messages");
     this.#settings = transaction.objectStore("settings");
+    this.#files = transaction.objectStore("files");
   }
 
   async records(): Promise<{ name: string; value: Uint8Array }[]> {
@@ -186,6 +189,22 @@ class IndexedTransaction implements Transaction {
 
   async putSetting(name: string, value: string): Promise<void> {
     this.#settings.put(value, name);
+  }
+
+  async fileRowNames(): Promise<string[]> {
+    return (await result(this.#files.getAllKeys())).map(String);
+  }
+
+  fileRow(name: string): Promise<Uint8Array | undefined> {
+    return result(this.#files.get(name));
+  }
+
+  async putFileRow(name: string, value: Uint8Array): Promise<void> {
+    this.#files.put(value, name);
+  }
+
+  async deleteFileRow(name: string): Promise<void> {
+    this.#files.delete(name);
   }
 
   findMessage(key: string): Promise<MessageRow | undefined> {

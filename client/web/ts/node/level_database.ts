@@ -6,7 +6,8 @@ import type { Database, Transaction } from "../database.js";
 import { OwnerChangedError, reasonOf } from "../errors.js";
 import { LevelTransaction, type Level } from "./level_transaction.js";
 
-const VERSION = "1";
+/** Version 2 has files, and more kinds of records. */
+const VERSION = "2";
 
 /** Opens a directory for syncing. Windows cannot sync directories. */
 async function openDirectory(path: string): Promise<FileHandle | undefined> {
@@ -47,7 +48,8 @@ export class LevelDatabase implements Database {
       await database.write(async (transaction) => {
         for (const [name, value] of Object.entries({ version: VERSION, device })) {
           const found = await transaction.setting(name);
-          if (found === undefined) await transaction.putSetting(name, value);
+          const isOlder = name === "version" && found === "1";
+          if (found === undefined || isOlder) await transaction.putSetting(name, value);
           else if (found !== value) throw new Error(`${path} has ${name} ${found}, not ${value}`);
         }
       });

@@ -4,6 +4,7 @@
  *
  * ```text
  *  record/NAME, setting/NAME   the value
+ *  file/NAME                   the bytes
  *  message/ID                  JSON with key, conversation and state; a newline; the content
  *  key/KEY                     ID
  *  conversation/USER/ID, unread/USER/ID, unfinished/STATE/ID, user/USER      empty
@@ -42,6 +43,7 @@ export class LevelTransaction implements Transaction {
   readonly #changes = new Map<string, Buffer | undefined>();
 
   #purged: [first: number, last: number] | undefined;
+  #hasDeletedFile = false;
 
   constructor(level: Level) {
     this.#level = level;
@@ -64,6 +66,7 @@ export class LevelTransaction implements Transaction {
   }
 
   async #compactPurged(): Promise<void> {
+    if (this.#hasDeletedFile) await this.#level.compactRange("file/", `file/${AFTER_ALL_KEYS}`);
     if (!this.#purged) return;
     const [first, last] = this.#purged;
     await this.#level.compactRange(`message/${encodeId(first)}`, `message/${encodeId(last + 1)}`);
@@ -96,6 +99,23 @@ export class LevelTransaction implements Transaction {
 
   async putSetting(name: string, value: string): Promise<void> {
     this.#changes.set(`setting/${encodeName(name)}`, Buffer.from(value));
+  }
+
+  async fileRowNames(): Promise<string[]> {
+    return (await this.#list("file/")).map(decodeURIComponent);
+  }
+
+  async fileRow(name: string): Promise<Uint8Array | undefined> {
+    return this.#get(`file/${encodeName(name)}`);
+  }
+
+  async putFileRow(name: string, value: Uint8Array): Promise<void> {
+    this.#changes.set(`file/${encodeName(name)}`, Buffer.from(value));
+  }
+
+  async deleteFileRow(name: string): Promise<void> {
+    this.#changes.set(`file/${encodeName(name)}`, undefined);
+    this.#hasDeletedFile = true;
   }
 
   async findMessage(key: string): Promise<MessageRow | undefined> {

@@ -54,7 +54,7 @@ impl LinkedDevices {
         self.run(device, args).lines().map(parse_json).collect()
     }
 
-    fn field(&self, device: &str, args: &[&str], name: &str) -> String {
+    pub(crate) fn field(&self, device: &str, args: &[&str], name: &str) -> String {
         parse_json(&self.run(device, &[args, &["--output", "json"]].concat()))[name]
             .as_str()
             .unwrap()

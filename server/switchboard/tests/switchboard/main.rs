@@ -30,6 +30,7 @@ mod terminal_chat;
 mod tls_proxy;
 mod top;
 mod traces;
+mod unsent;
 mod usage;
 mod values;
 mod web_chat;

@@ -2,7 +2,7 @@
 //! again when it is read.
 
 use std::{
-    fs::File,
+    fs::{File, Metadata},
     io::{self, Read, Seek as _, SeekFrom},
     path::{Path, PathBuf},
 };
@@ -37,6 +37,18 @@ fn read_up_to(reader: impl Read, bytes: u64) -> io::Result<Vec<u8>> {
 }
 
 impl FileSource {
+    /// Refuses what is too large, or no regular file.
+    pub(crate) fn check_path(path: &Path) -> Result<Metadata, ConversationError> {
+        let metadata = std::fs::metadata(path)?;
+        if !metadata.is_file() {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file").into());
+        }
+        if metadata.len() > FILE_BYTES_MAX {
+            return Err(ContentError::FileTooLarge.into());
+        }
+        Ok(metadata)
+    }
+
     /// A picture loses its metadata, unless `as_file` is set. `file` has the name and the type. This
     /// function blocks.
     pub(crate) fn open(
@@ -44,14 +56,8 @@ impl FileSource {
         file: &Attachment,
         as_file: bool,
     ) -> Result<Self, ConversationError> {
-        let metadata = std::fs::metadata(path)?;
-        if !metadata.is_file() {
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file").into());
-        }
-        let (mut opened, bytes) = (File::open(path)?, metadata.len());
-        if bytes > FILE_BYTES_MAX {
-            return Err(ContentError::FileTooLarge.into());
-        }
+        let bytes = Self::check_path(path)?.len();
+        let mut opened = File::open(path)?;
         let start = read_up_to(&opened, SIGNATURE_BYTES as u64)?;
         opened.rewind()?;
         if !as_file && is_picture(&file.name, &file.media_type, &start, bytes)? {

@@ -53,13 +53,8 @@ impl EncryptedConversation {
             ContentCommand::File | ContentCommand::AsFile => {
                 let mut options = FileOptions::default();
                 options.as_file = command == ContentCommand::AsFile;
-                let path = parse_path(argument);
-                self.transfers.spawn(async move {
-                    match messenger.send_file(with, &path, options, |_, _| {}).await {
-                        Ok(_) => format!("uploaded {}", path.display()),
-                        Err(error) => format!("{} was not sent: {error}", path.display()),
-                    }
-                });
+                let id = self.device.queue_file(with, &parse_path(argument), options).await?;
+                self.own_files.push(id);
             }
             ContentCommand::Save => {
                 let file = self.find_last(|it| it.body.file()).await?;
@@ -75,7 +70,7 @@ impl EncryptedConversation {
         Ok(())
     }
 
-    /// Waits for the transfers, and for the messages that commands have written.
+    /// Waits for the downloads, and for the messages that commands have written.
     pub(super) async fn finish_content_commands(&mut self) -> Result<(), CommandError> {
         self.device.reconnects = false;
         while !self.transfers.is_empty() {
