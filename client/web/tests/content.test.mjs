@@ -61,6 +61,8 @@ test("queued files leave in order after a restart, and one that fails is named",
     [["a", bytes], ["../b", "x"], ["c", ""], ["d", "QzXjWvKp"]].map((it) => queue(...it)),
   );
   await offline.cancelFile(ids[3]);
+  await offline.queueFile("ida", new File(["QzXjWvKp"], "e"));
+  await offline.deleteConversation("ida");
   await offline.close();
   for (const name of await readdir(directory))
     assert.ok(!(await readFile(`${directory}/${name}`)).includes("QzXjWvKp"));

@@ -182,12 +182,13 @@ export class BaseMessenger implements CoreMethods {
     return this.#change("deleteForMe", author, id);
   }
 
-  /** Like `deleteForMe`, for all messages that this device has with `user`. */
-  deleteConversation(user: string): Promise<void> {
+  /** Like `deleteForMe`, for all messages that this device has with `user`, and queued files. */
+  async deleteConversation(user: string): Promise<void> {
+    for (const { id, to } of await this.queuedFiles()) if (to === user) await this.cancelFile(id);
     return this.#change("deleteConversation", user);
   }
 
-  /** Lets new messages of both users disappear this long after they were written; 0: never. */
+  /** Lets new messages of both users disappear this long after they were sent or shown; 0: never. */
   async setTimer(user: string, seconds: number): Promise<string> {
     if (seconds !== seconds >>> 0) throw new MessengerError("invalid", "invalid timer: use whole seconds");
     return this.#change("setTimer", user, seconds);

@@ -112,6 +112,7 @@ impl ConversationHistory {
         let (to, text) = (USERS[1 - side], self.new_text());
         let life_ms = u64::from(self.world.settings(device, to).timer_seconds) * 1_000;
         let (how, message_id) = match self.world.rng.random_range(0..8) {
+            0 if may_close => ("with a queued file", self.world.queue_file(device, to, &text)),
             0 | 1 => ("with a file", self.world.send_file(device, to, &text)),
             2 if may_close => {
                 let (message_id, world) = (self.world.new_message_id(), &mut self.world);

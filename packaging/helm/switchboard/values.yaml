@@ -42,8 +42,16 @@ gateway:
 # Where attachments and the backups for recovery lie. Without a bucket or a claim, both are refused.
 # All cells need the same.
 attachments:
-  # The secret of the access key is the file s3-secret in the gateways' Secret.
-  s3: { url: "", bucket: "", region: us-east-1, accessKeyId: "" }
+  s3:
+    url: ""
+    bucket: ""
+    region: us-east-1
+    # The secret of this access key is the file s3-secret in the gateways' Secret.
+    accessKeyId: ""
+    # Or true, if that Secret has the file s3-credentials, in the format of ~/.aws/credentials.
+    credentialsFile: false
+    # Or a role, which the gateways assume with a token of an existing service account.
+    webIdentity: { roleArn: "", stsUrl: "", serviceAccount: default, audience: sts.amazonaws.com }
   # Or the name of a PersistentVolumeClaim with the mode ReadWriteMany.
   claim: ""
 

@@ -400,6 +400,33 @@ mod tests {
     }
 
     #[test]
+    fn a_bucket_needs_exactly_one_whole_kind_of_credentials() {
+        let (key, file) = ("ACCESS_KEY_ID SECRET_FILE", "CREDENTIALS_FILE");
+        let identity = "WEB_IDENTITY_FILE ROLE_ARN STS_URL";
+        let load = |kinds: &[&str]| {
+            let names =
+                ["URL", "BUCKET"].into_iter().chain(kinds.iter().flat_map(|it| it.split(' ')));
+            let variables = names.map(|name| {
+                let value = if name.ends_with("URL") { "https://s3.example.org" } else { "x" };
+                (format!("SWITCHBOARD_ATTACHMENTS__S3_{name}"), value.to_owned())
+            });
+            ConfigSources::new().environment(variables).load::<GatewayConfig>()
+        };
+        for kind in [key, file, identity] {
+            assert_eq!(describe_faults(&load(&[kind]).unwrap()), "");
+        }
+        for (kinds, named) in [
+            (&[][..], "s3_access_key_id"),
+            (&[key, file], "s3_secret_file"),
+            (&[file, identity], "s3_web_identity_file"),
+            (&["WEB_IDENTITY_FILE"], "s3_role_arn"),
+        ] {
+            let text = load(kinds).map_or_else(|it| it.to_string(), |it| describe_faults(&it));
+            assert!(text.contains(named), "{kinds:?}: {text}");
+        }
+    }
+
+    #[test]
     fn proxies_are_networks_or_addresses() {
         let load = |value: &str| {
             let variable = ("SWITCHBOARD_TRUSTED_PROXIES".to_owned(), value.to_owned());

@@ -22,6 +22,9 @@ impl Messenger {
     /// Like [`Self::call_with_output`], but refused content is an error too.
     #[doc(hidden)]
     pub async fn call_checked(&self, call: Call) -> Result<CallOutput, ConversationError> {
+        if let Call::Content(_, ContentCall::DeleteConversation(user)) = &call {
+            self.cancel_files_to(user).await?;
+        }
         let output = self.call_with_output(call).await?;
         output.refusal.map_or(Ok(output), |error| Err(error.into()))
     }

@@ -159,4 +159,16 @@ impl Messenger {
         self.file_queue.is_online.send_modify(|_| {});
         self.cancel_upload(message_id).await
     }
+
+    pub(super) fn cancel_files_to<'a>(
+        &'a self,
+        user: &'a [u8],
+    ) -> BoxFuture<'a, Result<(), MessengerError>> {
+        Box::pin(async move {
+            for file in self.queued_files().await?.iter().filter(|it| it.to_user == user) {
+                self.cancel_file(file.message_id).await?;
+            }
+            Ok(())
+        })
+    }
 }

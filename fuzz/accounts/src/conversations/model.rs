@@ -164,8 +164,10 @@ impl ConversationModel {
             if shown.as_ref() != expected {
                 return Err(format!("shows {} as {shown:?}, not {expected:?}", message.name));
             }
-            // An edit that is sent after a block waits unseen for its message.
-            let count = if self.is_blocked_for(side, key) { 1 } else { usize::MAX };
+            // An edit that is sent after a block waits unseen for its message, until the author
+            // deletes that.
+            let has_waiting_edit = self.is_blocked_for(side, key) && message.shown.text.is_some();
+            let count = if has_waiting_edit { 1 } else { usize::MAX };
             let mut texts = self.texts.iter().filter(|it| it.0 == *key).take(count);
             if expected.is_none_or(|it| it.text.is_none())
                 && let Some((_, text)) = texts.find(|(_, text)| world.stores(device, text))

@@ -32,6 +32,29 @@ impl World {
 
     /// Sends a file whose chunks count as uploaded. Returns the id of the message.
     pub fn send_file(&mut self, from: DeviceIndex, to: &'static str, caption: &str) -> [u8; 16] {
+        let (id, begin) = self.choose_file(from, to, caption);
+        self.call(from, Call::Content(id, begin));
+        self.call(from, Call::Content(id, ContentCall::FinishUpload));
+        id
+    }
+
+    /// Like [`Self::send_file`], with the calls of a queue whose application closes twice: during
+    /// the upload, and before the message has left.
+    pub fn queue_file(&mut self, from: DeviceIndex, to: &'static str, caption: &str) -> [u8; 16] {
+        let (id, begin) = self.choose_file(from, to, caption);
+        self.call_and_close(from, Call::Content(id, begin.clone()));
+        self.call(from, Call::Content(id, begin));
+        self.call_and_close(from, Call::Content(id, ContentCall::FinishUpload));
+        id
+    }
+
+    /// Returns the id of the message, and the call that begins its upload.
+    fn choose_file(
+        &mut self,
+        from: DeviceIndex,
+        to: &'static str,
+        caption: &str,
+    ) -> ([u8; 16], ContentCall) {
         let (id, mut file) = (self.new_message_id(), Attachment::default());
         (file.name, file.media_type, file.bytes) = ("a.txt".into(), "text/plain".into(), 1);
         let mut digest = [0; 32];
@@ -39,9 +62,7 @@ impl World {
         let upload =
             NewUpload { to_user: to.into(), file, caption: caption.into(), details: None, digest };
         self.oracle.add_message(id, from, &self.devices[from], to, caption);
-        self.call(from, Call::Content(id, ContentCall::BeginUpload(upload.into())));
-        self.call(from, Call::Content(id, ContentCall::FinishUpload));
-        id
+        (id, ContentCall::BeginUpload(upload.into()))
     }
 
     /// Whether the servers still have a file.

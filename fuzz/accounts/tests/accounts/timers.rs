@@ -186,3 +186,72 @@ fn a_wrong_clock_brings_no_message_through_a_block() {
     assert_eq!(world.texts(bob, "alice")[2..], ["sorry"]);
     assert_eq!(world.page(bob, "alice").marks, []);
 }
+
+/// oxen-io/session-ios#515
+#[test]
+fn a_timer_that_is_set_before_the_first_message_holds_for_both() {
+    let (mut world, _, bob) = quick_friends(1, 100);
+    let carol = world.install("carol", None);
+    world.change(carol, ContentCall::SetTimer("bob".into(), 3_600));
+    world.send(carol, "bob", "a secret");
+    world.send(bob, "carol", "another secret");
+    world.read(bob, "carol");
+    world.read(carol, "bob");
+    assert_lives_an_hour(&mut world, &[bob, carol], "secret");
+}
+
+/// signalapp/Signal-iOS#2284
+#[test]
+fn a_device_that_knows_no_timer_does_not_turn_it_off() {
+    let (mut world, alice, bob) = friends_with_timer();
+    world.lose(alice);
+    let alice = world.reset("alice", None);
+    world.send(alice, "bob", "a new phone");
+    world.confirm(bob, "alice");
+    for (device, user) in [(alice, "bob"), (bob, "alice")] {
+        assert_eq!(world.settings(device, user).timer_seconds, 3_600);
+    }
+}
+
+/// signalapp/Signal-Android#7562
+#[test]
+fn a_message_that_crosses_the_end_of_the_timer_still_disappears() {
+    let (mut world, alice, bob) = friends_with_timer();
+    world.disconnect(alice);
+    world.send(alice, "bob", "a secret");
+    world.change(bob, ContentCall::SetTimer("alice".into(), 0));
+    world.connect(alice);
+    world.read(bob, "alice");
+    assert_lives_an_hour(&mut world, &[alice, bob], "a secret");
+}
+
+/// session-foundation/session-desktop#764
+#[test]
+fn a_device_that_was_away_starts_the_timer_of_what_another_one_has_shown() {
+    let (mut world, alice, phone) = friends_with_timer();
+    let laptop = world.link(phone);
+    world.disconnect(laptop);
+    world.send(alice, "bob", "a secret");
+    world.read(phone, "alice");
+    world.wait(DAY_MS);
+    world.connect(laptop);
+    assert_lives_an_hour(&mut world, &[laptop], "a secret");
+}
+
+#[test]
+fn a_later_edit_of_a_blocked_message_is_not_shown_and_goes_with_its_deletion() {
+    let (mut world, alice, bob) = quick_friends(1, 100);
+    world.call(bob, Call::ChangeAccess(AccessChange::Block("alice".into())));
+    let id = world.send(alice, "bob", "an insult");
+    world.wait(MINUTE_MS);
+    world.call(bob, Call::ChangeAccess(AccessChange::Unblock("alice".into())));
+    world.wait(MINUTE_MS);
+    let (events, wake_ups) = (world.events(bob).len(), world.count_wake_ups(bob));
+    world.change(alice, ContentCall::Edit(id, "a worse insult".into()));
+    world.wait(DAY_MS);
+    assert_eq!(world.texts(bob, "alice"), ["hello", "hi"]);
+    assert!(!format!("{:?}", &world.events(bob)[events..]).contains("insult"));
+    assert_eq!(world.count_wake_ups(bob), wake_ups);
+    world.change(alice, ContentCall::DeleteForEveryone(id));
+    assert!(!world.stores(bob, "insult"));
+}

@@ -1,4 +1,5 @@
 {{- $labels := include "switchboard.labels" (list . "gateway") -}}
+{{- $identity := .Values.attachments.s3.webIdentity | default dict -}}
 # A gateway keeps its name over restarts, so that the sessions of its old process end at once.
 apiVersion: apps/v1
 kind: StatefulSet
@@ -24,6 +25,13 @@ spec:
         - name: attachments
           persistentVolumeClaim: { claimName: {{ quote . }} }
         {{- end }}
+      {{- if $identity.roleArn }}
+        - name: s3-identity
+          projected:
+            sources:
+              - serviceAccountToken: { path: token, audience: {{ quote $identity.audience }} }
+      serviceAccountName: {{ quote $identity.serviceAccount }}
+      {{- end }}
       tolerations: {{ toJson .Values.gateway.tolerations }}
       topologySpreadConstraints:
         - topologyKey: topology.kubernetes.io/zone
@@ -36,6 +44,9 @@ spec:
           {{- include "switchboard.container" . | nindent 10 }}
             {{- if .Values.attachments.claim }}
             - { name: attachments, mountPath: /var/lib/switchboard }
+            {{- end }}
+            {{- if $identity.roleArn }}
+            - { name: s3-identity, mountPath: /run/s3-identity, readOnly: true }
             {{- end }}
           args:
             - gateway
@@ -65,8 +76,16 @@ spec:
             - { name: SWITCHBOARD_ATTACHMENTS__S3_URL, value: {{ quote .s3.url }} }
             - { name: SWITCHBOARD_ATTACHMENTS__S3_BUCKET, value: {{ quote .s3.bucket }} }
             - { name: SWITCHBOARD_ATTACHMENTS__S3_REGION, value: {{ quote .s3.region }} }
+            {{- if $identity.roleArn }}
+            - { name: SWITCHBOARD_ATTACHMENTS__S3_WEB_IDENTITY_FILE, value: /run/s3-identity/token }
+            - { name: SWITCHBOARD_ATTACHMENTS__S3_ROLE_ARN, value: {{ quote $identity.roleArn }} }
+            - { name: SWITCHBOARD_ATTACHMENTS__S3_STS_URL, value: {{ quote $identity.stsUrl }} }
+            {{- else if .s3.credentialsFile }}
+            - { name: SWITCHBOARD_ATTACHMENTS__S3_CREDENTIALS_FILE, value: /run/switchboard/s3-credentials }
+            {{- else }}
             - { name: SWITCHBOARD_ATTACHMENTS__S3_ACCESS_KEY_ID, value: {{ quote .s3.accessKeyId }} }
             - { name: SWITCHBOARD_ATTACHMENTS__S3_SECRET_FILE, value: /run/switchboard/s3-secret }
+            {{- end }}
             {{- else if .claim }}
             - { name: SWITCHBOARD_ATTACHMENTS__DIRECTORY, value: /var/lib/switchboard/attachments }
             {{- else }}

@@ -99,6 +99,18 @@ fn a_file_that_was_sent_offline_leaves_once_with_its_caption() {
 }
 
 #[test]
+fn a_deleted_conversation_takes_its_queued_files_along() {
+    let devices = LinkedDevices::introduced();
+    let path = devices.path("regret.txt");
+    fs::write(&path, "regret").unwrap();
+    run(devices.offline_args("alice", &["send", "bob", "--file", &path, "--timeout=0"]));
+    run(devices.offline_args("alice", &["clear", "bob"]));
+    devices.receive("alice");
+    assert_eq!(devices.receive("bob"), [""; 0]);
+    assert!(devices.chunks().is_empty());
+}
+
+#[test]
 fn after_the_removal_of_the_last_device_only_a_reset_starts_anew() {
     let devices = LinkedDevices::introduced();
     let key = devices.field("bob", &["backup"], "recovery_key");
