@@ -268,6 +268,8 @@ impl Runtime {
             for action in actions {
                 let output = match action {
                     Action::LoadSent { request_id, message_id } => {
+                        // After a sleep, the request may come in the same transaction as the expiry.
+                        self.remove_expired(store).await?;
                         let from_user = self.messenger.user().to_vec();
                         let sent =
                             store.find_stamped(&MessageKey { from_user, message_id }).await?;

@@ -18,6 +18,8 @@ export type MessageState =
 export interface MessageDetails {
     /** An answer to the message `id`, which `user` has written in this conversation. */
     reply?: { user: string; id: string };
+    /** A copy of another message. It does not say who has written that one. */
+    forwarded?: Record<never, never>;
 }
 /** A reaction to a message. */
 export interface Reaction {
@@ -42,7 +44,7 @@ export interface Attachment {
     width: number;
     /** Like `width`. */
     height: number;
-    /** Secret: it finds and decrypts the file. */
+    /** Secret: it finds, decrypts and checks the file. */
     reference: string;
 }
 /** Content of a kind that the application defines. */
@@ -65,8 +67,15 @@ export interface Upload {
 export interface ConversationSettings {
     /** Whether the application should show no notifications. */
     muted: boolean;
-    /** New messages disappear this long after they were written; 0: never. */
+    /** New messages disappear this long after they were sent or shown; 0: never. */
     timerSeconds: number;
+}
+/** The name that a user has given to one of their devices. */
+export interface DeviceName {
+    /** The number of the device. */
+    device: number;
+    /** Only the devices of this user know it. */
+    name: string;
 }
 /** The state of recovery on this device. */
 export interface RecoveryStatus {
@@ -107,7 +116,7 @@ export interface Message {
     deleted?: boolean;
     /** At most one of each user. Unset if there are none. */
     reactions?: Reaction[];
-    /** When the message disappears. */
+    /** When the message disappears. Until it is sent or shown, it stays, and this is only the earliest time. */
     expiresAt?: number;
     /** The message says that its sender has set the timer to this; 0: off. */
     timerSeconds?: number;
@@ -163,7 +172,7 @@ export interface AccessList {
 export interface ReportSummary {
     /** The report discloses these messages. */
     included: string[];
-    /** These are left out, because this device cannot prove that the user has sent them. */
+    /** These are left out, because this device cannot prove that the user has sent them. A message is in both lists if only its file is left out. */
     unproven: string[];
 }
 /** The events that the clients of all platforms share. */
@@ -240,7 +249,7 @@ export interface CoreEvents {
     messageChanged: { message: Message };
     /** A message was deleted for this user, or has disappeared. */
     messageRemoved: { conversation: string; from: string; id: string };
-    /** The timer or the muting of a conversation may have changed. */
+    /** The timer or the muting of a conversation may have changed. If `conversation` is this user, so may the read receipts and the names of devices. */
     settingsChanged: { conversation: string };
     /** Content of the application that is not stored. */
     transient: { message: Message };
@@ -271,6 +280,10 @@ export interface CoreChanges {
     setTimer(user: string, seconds: number): string;
     /** Mutes a conversation on all devices of this user, or ends that. */
     setMuted(user: string, muted: boolean): void;
+    /** Sets whether senders learn that this user has read their messages, on all devices of this user. */
+    setReadReceipts(enabled: boolean): void;
+    /** Names a linked device of this user, with up to 64 bytes. An empty name removes the name. */
+    setDeviceName(device: number, name: string): void;
     /** Gives up on an upload, and frees its quota. */
     cancelUpload(id: string): void;
     /** Sends a failed message again. Does nothing for any other message. */
@@ -279,6 +292,8 @@ export interface CoreChanges {
     cancel(id: string): void;
     /** Marks messages from `user` as shown. Their sender sees them as read. */
     markShown(user: string, ids: string[]): void;
+    /** The user has passed these messages without seeing them. They are no longer unread, and their sender is not told. */
+    markSkipped(user: string, ids: string[]): void;
     /** Tells a user whether this user is typing. Call it at every key press. Typing ends by itself after 6 seconds, and with the next message. */
     setTyping(to: string, typing: boolean): void;
     /** Sets whether this device shows its presence and sees that of others. The setting is stored. */
@@ -312,6 +327,12 @@ export interface CoreQueries {
     isPresenceAllowed(): boolean;
     /** Whether a user has a new key that was not confirmed. */
     hasChangedKey(user: string): boolean;
+    /** Whether the server has named the key of a user since the last request for the safety number. Otherwise the number may be that of a replaced key. */
+    hasCurrentKey(user: string): boolean;
+    /** Whether senders learn that this user has read their messages. It is on by default. */
+    sendsReadReceipts(): boolean;
+    /** The linked devices of this user that have a name. */
+    deviceNames(): DeviceName[];
     /** The known devices of a user. */
     devices(user: string): number[];
     /** The number of this device; 0 until the gateway has given it one. */
@@ -324,6 +345,12 @@ export interface CoreQueries {
     uploads(): Upload[];
     /** Whether recovery is on, and how the last backup or restore has ended. */
     recoveryStatus(): RecoveryStatus;
+    /** Whether this device is new, and its user has a backup. Then ask for the recovery key before `reset_account`. The event `RecoveryChanged` says when to ask again. */
+    hasBackupToRestore(): boolean;
+    /** Whether `back_up` has failed because the user has a backup with an unknown key. */
+    hasOtherBackup(): boolean;
+    /** Whether this device is new, and the account has a device that could link it. */
+    canBeLinked(): boolean;
     /** The number of reports that the server does not have yet. */
     unsentReports(): number;
 }
@@ -337,6 +364,8 @@ export interface CoreReads {
     message(author: string, id: string): Message | undefined;
     /** The settings of the conversation with `user`. */
     conversationSettings(user: string): ConversationSettings;
-    /** The newest messages that contain a text in any letter case, newest first. */
+    /** The other users of the conversations whose names contain a text. Letter case and accents do not matter. */
+    searchContacts(text: string): string[];
+    /** The newest messages that contain a text, also in the name of their file, newest first. Letter case and accents do not matter. */
     search(text: string, count: number): Message[];
 }

@@ -5,6 +5,7 @@
  *  records    name ─▶ value                        keys, sessions, devices of other users
  *  messages   id │ key │ conversation │ state │ content
  *  settings   name ─▶ text                         choices of the application
+ *  files      name ─▶ bytes                        files that wait to be sent
  * ```
  */
 import type { Task } from "./switchboard_web.js";
@@ -26,12 +27,16 @@ export interface Database {
     onLost?: (reason: string) => void;
 }
 /**
- * The trait `Rows` of client/core, which describes the methods, and the settings. A transaction
- * must not wait for anything but its own methods.
+ * The trait `Rows` of client/core, which describes the methods, the settings and the files. A
+ * transaction must not wait for anything but its own methods.
  */
 export interface Transaction {
     setting(name: string): Promise<string | undefined>;
     putSetting(name: string, value: string): Promise<void>;
+    fileRowNames(): Promise<string[]>;
+    fileRow(name: string): Promise<Uint8Array | undefined>;
+    putFileRow(name: string, value: Uint8Array): Promise<void>;
+    deleteFileRow(name: string): Promise<void>;
     records(): Promise<{
         name: string;
         value: Uint8Array;

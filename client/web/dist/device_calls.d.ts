@@ -1,5 +1,6 @@
 import type { CoreChanges, CoreQueries, CoreReads } from "./api.js";
-import type { Activity, Attachment, Status, Upload } from "./types.js";
+import type { QueueOptions } from "./files.js";
+import type { Activity, Attachment, QueuedFile, Status, Upload } from "./types.js";
 export type StepName = "beginUpload" | "finishUpload" | "backUp" | "deleteBackup" | "restore";
 export type FileReference = Pick<Attachment, "reference" | "bytes">;
 /**
@@ -14,7 +15,14 @@ export interface DeviceCalls {
     /** A change that is a part of a longer call. */
     step(name: StepName, argument: unknown, id: string): Upload | undefined;
     /** A `FileRequest` of the device protocol. The core encrypts and decrypts the chunk. */
-    transfer(file: FileReference, operation: number, index: number, chunk?: Uint8Array): Uint8Array<ArrayBuffer>;
+    transfer(file: FileReference, operation: number, index: number, chunk?: Uint8Array, mayHold?: boolean): Uint8Array<ArrayBuffer>;
+    /** Returns the id, which is that of a failed file if this one replaces it. */
+    queueFile(id: string, to: string, blob: Blob, options: QueueOptions & {
+        name: string;
+    }): string;
+    queuedFiles(): QueuedFile[];
+    retryFile(id: string): void;
+    cancelFile(id: string): void;
     status(): Status;
     unlinkedDevices(): number[];
     safetyNumber(user: string): string | undefined;

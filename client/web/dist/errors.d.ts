@@ -8,7 +8,7 @@ export type MessengerErrorCode = "storage" | "invalid" | "closed";
 /**
  * - `quota`: the user's quota for attachments, or the disk of the server, is full.
  * - `notFound`: the file has expired or was deleted.
- * - `damaged`: a chunk of the file is not authentic.
+ * - `damaged`: a chunk is not authentic, or the file has another digest than its message.
  * - `refused`: the server has refused the file.
  * - `recovery`: the backup was not written or restored, for example because the key is wrong.
  */

@@ -1,5 +1,6 @@
-/** Moves attachments between blobs and the gateway, a few chunks at a time. */
+/** Moves attachments between blobs and the gateway, several chunks at a time. */
 import type { DeviceCalls, FileReference, Promised } from "./device_calls.js";
+import { MessengerError } from "./errors.js";
 import type { MessageDetails } from "./types.js";
 export interface TransferOptions {
     signal?: AbortSignal | undefined;
@@ -14,9 +15,28 @@ export interface FileOptions extends TransferOptions {
     thumbnail?: Uint8Array | undefined;
     width?: number | undefined;
     height?: number | undefined;
+    /** Sends a picture unchanged. By default it loses its location and other metadata. */
+    asFile?: boolean | undefined;
+}
+export type QueueOptions = Omit<FileOptions, keyof TransferOptions>;
+export interface BlobDigests {
+    /** Of the whole content, in hexadecimal. */
+    sha256: string;
+    /** For each chunk, the hash of the previous link and the chunk. The first link is zeros. */
+    chain: Uint8Array[];
+    /** The last link, which finds an unfinished upload. */
+    digest: Uint8Array;
+}
+/** The file has changed since it was chosen or hashed. */
+export declare class FileChangedError extends MessengerError {
+    constructor();
 }
 export type Transfer = Promised<DeviceCalls>["transfer"];
 export declare function passiveType(mediaType: string): string;
-export declare function hashBlob(blob: Blob, signal: AbortSignal | undefined): Promise<Uint8Array>;
-export declare function upload(transfer: Transfer, file: FileReference, blob: Blob, options: TransferOptions): Promise<void>;
+export declare function checkBlob(blob: Blob): void;
+export declare function nameOf(blob: Blob, options: QueueOptions): string;
+/** Returns the id of the message: `newId`, unless an unfinished upload is resumed. */
+export declare function sendFile(device: {
+    call(name: keyof DeviceCalls, args: unknown[]): Promise<unknown>;
+}, newId: string, to: string, blob: Blob, options: FileOptions): Promise<string>;
 export declare function download(transfer: Transfer, file: FileReference, offset: number, options: TransferOptions): AsyncGenerator<Uint8Array<ArrayBuffer>>;

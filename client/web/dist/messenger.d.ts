@@ -1,9 +1,9 @@
 /** The methods that an application calls, on all platforms. */
 import type { CoreChanges, CoreQueries, CoreReads } from "./api.js";
 import type { DeviceCalls, Promised } from "./device_calls.js";
-import { type FileOptions, type TransferOptions } from "./files.js";
+import { type FileOptions, type QueueOptions, type TransferOptions } from "./files.js";
 import type { Listeners } from "./listeners.js";
-import type { AccessList, AccessPolicy, Activity, Attachment, Conversation, ConversationSettings, Listener, Message, MessageDetails, MessengerEvents, MessengerOptions, Page, RecoveryStatus, ReportSummary, Status, Upload } from "./types.js";
+import type { AccessList, AccessPolicy, Activity, Attachment, Conversation, ConversationSettings, DeviceName, Listener, Message, MessageDetails, MessengerEvents, MessengerOptions, Page, QueuedFile, RecoveryStatus, ReportSummary, Status, Upload } from "./types.js";
 /** Passes calls to a device, which may run in another tab. */
 export interface DeviceHost {
     call(name: keyof DeviceCalls, args: unknown[]): Promise<unknown>;
@@ -53,9 +53,9 @@ export declare class BaseMessenger implements CoreMethods {
     deleteForEveryone(id: string): Promise<string>;
     /** Deletes a message of `author` on all devices of this user. */
     deleteForMe(author: string, id: string): Promise<void>;
-    /** Like `deleteForMe`, for all messages that this device has with `user`. */
+    /** Like `deleteForMe`, for all messages that this device has with `user`, and queued files. */
     deleteConversation(user: string): Promise<void>;
-    /** Lets new messages of both users disappear this long after they were written; 0: never. */
+    /** Lets new messages of both users disappear this long after they were sent or shown; 0: never. */
     setTimer(user: string, seconds: number): Promise<string>;
     /** Mutes a conversation on all devices of this user, or ends that. */
     setMuted(user: string, muted: boolean): Promise<void>;
@@ -68,11 +68,25 @@ export declare class BaseMessenger implements CoreMethods {
      * a restart, a call with the same recipient, name and content resumes the upload.
      */
     sendFile(to: string, blob: Blob, options?: FileOptions): Promise<string>;
+    /**
+     * Like `send`, for a file of up to 2 GiB. Resolves with the id of its message when it is stored on
+     * this device. It is sent as soon as possible, also after a restart.
+     */
+    queueFile(to: string, blob: Blob, options?: QueueOptions): Promise<string>;
+    /** The files that wait on this device, oldest first. See the event `queuedFilesChanged`. */
+    queuedFiles(): Promise<QueuedFile[]>;
+    /** Sends a queued file again that has failed. */
+    retryFile(id: string): Promise<void>;
+    /** Removes a file from the queue. Does nothing if its message is written already. */
+    cancelFile(id: string): Promise<void>;
     /** The files that are being uploaded, or whose upload was interrupted. */
     uploads(): Promise<Upload[]>;
     /** Gives up on an upload, and frees its quota. */
     cancelUpload(id: string): Promise<void>;
-    /** Yields the authentic bytes of an attachment from `offset` on. It waits for a connection. */
+    /**
+     * Yields the authentic bytes of an attachment from `offset` on. It waits for a connection. Without
+     * an offset, it checks the file's digest before the last bytes.
+     */
     readFile(file: Attachment, options?: TransferOptions & {
         offset?: number;
     }): AsyncGenerator<Uint8Array<ArrayBuffer>>;
@@ -80,7 +94,8 @@ export declare class BaseMessenger implements CoreMethods {
     downloadFile(file: Attachment, options?: TransferOptions): Promise<Blob>;
     /**
      * Turns recovery on, or brings the backup up to date. Resolves with the recovery key when the
-     * server has the backup. With `newKey`, the previous key no longer opens it.
+     * server has the backup. With `newKey`, the previous key no longer opens it. Without, the call
+     * fails rather than replace a backup whose key this device has never had.
      */
     backUp({ newKey }?: {
         newKey?: boolean | undefined;
@@ -89,6 +104,15 @@ export declare class BaseMessenger implements CoreMethods {
     deleteBackup(): Promise<void>;
     /** Joins the account without another device. Resolves when this one has the history. */
     restore(recoveryKey: string): Promise<void>;
+    /**
+     * Whether this device is new, and its user has a backup. Then ask for the recovery key before
+     * `resetAccount`. The event `recoveryChanged` says when to ask again.
+     */
+    hasBackupToRestore(): Promise<boolean>;
+    /** Whether this device is new, and the account has a device that could link it. */
+    canBeLinked(): Promise<boolean>;
+    /** Whether `backUp` has failed because the user has a backup with an unknown key. */
+    hasOtherBackup(): Promise<boolean>;
     /** The event `recoveryChanged` says when to ask again. */
     recoveryStatus(): Promise<RecoveryStatus>;
     /** Sends a failed message again. Does nothing for any other message. */
@@ -97,6 +121,12 @@ export declare class BaseMessenger implements CoreMethods {
     cancel(id: string): Promise<void>;
     /** The application has shown these messages of a user. The user sees them as read. */
     markShown(from: string, ids: string[]): Promise<void>;
+    /** The user has passed these messages without seeing them. Their sender is not told. */
+    markSkipped(from: string, ids: string[]): Promise<void>;
+    /** Sets whether senders learn that this user has read their messages, on all devices. */
+    setReadReceipts(enabled: boolean): Promise<void>;
+    /** On by default. The event `settingsChanged` says when to ask again. */
+    sendsReadReceipts(): Promise<boolean>;
     /** The newest messages of a conversation, or those before an earlier page. */
     history(user: string, { before, count }?: {
         before?: number | undefined;
@@ -104,7 +134,12 @@ export declare class BaseMessenger implements CoreMethods {
     }): Promise<Page>;
     /** All conversations, the one with the newest message first. */
     conversations(): Promise<Conversation[]>;
-    /** The newest messages that contain a text in any letter case, newest first. */
+    /** Like `search`, for the names of the users in `conversations`. */
+    searchContacts(text: string): Promise<string[]>;
+    /**
+     * The newest messages that contain a text, also in the name of their file, newest first. Letter
+     * case and accents do not matter.
+     */
     search(text: string, count?: number): Promise<Message[]>;
     /**
      * Call it at every key press, and with `false` when the text is removed. Typing ends by itself
@@ -123,9 +158,15 @@ export declare class BaseMessenger implements CoreMethods {
     activity(user: string): Promise<Activity>;
     /**
      * The number that two users compare, to make sure that nobody reads their messages. A connected
-     * device first asks for the present key of the user.
+     * or starting device first asks for the present key of the user.
      */
     safetyNumber(user: string): Promise<string | undefined>;
+    /** False if the last `safetyNumber` got no answer, so that it may be that of a replaced key. */
+    hasCurrentKey(user: string): Promise<boolean>;
+    /** Names a linked device of this user, with up to 64 bytes. An empty name removes the name. */
+    setDeviceName(device: number, name: string): Promise<void>;
+    /** The event `settingsChanged` says when to ask again. */
+    deviceNames(): Promise<DeviceName[]>;
     /** The known devices of a user. */
     devices(user: string): Promise<number[]>;
     /** The devices of this user that have logged in, but do not belong to the account. */

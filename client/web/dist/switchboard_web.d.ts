@@ -99,12 +99,26 @@ export class DeviceCore {
     /**
      * Sends a request about a file. `takeTransfer` returns its result with the same `number`.
      */
-    transfer(number: number, file: any, operation: number, index: number, chunk: Uint8Array | number[]): void;
+    transfer(number: number, file: any, operation: number, index: number, chunk: Uint8Array | number[], may_hold: boolean): void;
     unlinkedDevices(): Uint16Array;
     /**
      * When the next command is due, on the scale of `elapsed_ms`.
      */
     wakeAt(): number | undefined;
+}
+
+/**
+ * SHA-256 of a whole file.
+ */
+export class FileHasher {
+    free(): void;
+    [Symbol.dispose](): void;
+    /**
+     * In hexadecimal.
+     */
+    digest(): string;
+    constructor();
+    update(chunk: Uint8Array | number[]): void;
 }
 
 /**
@@ -137,17 +151,22 @@ export function encryptPlainRows(key: Uint8Array | number[]): Task;
  */
 export function hashChunk(digest: Uint8Array | number[], chunk: Uint8Array | number[]): Uint8Array;
 
+export function isPicture(name: string, media_type: string, start: Uint8Array | number[], bytes: number): boolean;
+
 /**
  * Returns the content of an envelope. `records` are those of the recipient. `from_keys` is the
  * agreement key of the sending device, followed by its signing key.
  */
 export function openEnvelope(records: any[], to_user: string, from_user: string, from_device: number, from_keys: Uint8Array | number[], message_id: Uint8Array | number[], body: Uint8Array | number[]): any;
 
+export function removeMetadata(file: Uint8Array | number[]): Uint8Array;
+
 export type InitInput = RequestInfo | URL | Response | BufferSource | WebAssembly.Module;
 
 export interface InitOutput {
     readonly memory: WebAssembly.Memory;
     readonly __wbg_devicecore_free: (a: number, b: number) => void;
+    readonly __wbg_filehasher_free: (a: number, b: number) => void;
     readonly __wbg_task_free: (a: number, b: number) => void;
     readonly devicecore_call: (a: number, b: number, c: number, d: any, e: number, f: number) => [number, number, number];
     readonly devicecore_commit: (a: number) => any;
@@ -172,13 +191,18 @@ export interface InitOutput {
     readonly devicecore_takeConnectionEvents: (a: number) => any;
     readonly devicecore_takeTransfer: (a: number) => any;
     readonly devicecore_transact: (a: number) => number;
-    readonly devicecore_transfer: (a: number, b: number, c: any, d: number, e: number, f: number, g: number) => void;
+    readonly devicecore_transfer: (a: number, b: number, c: any, d: number, e: number, f: number, g: number, h: number) => void;
     readonly devicecore_unlinkedDevices: (a: number) => [number, number];
     readonly devicecore_wakeAt: (a: number) => [number, number];
     readonly encodeQrCode: (a: number, b: number) => [number, number, number, number];
     readonly encryptPlainRows: (a: number, b: number) => number;
+    readonly filehasher_digest: (a: number) => [number, number];
+    readonly filehasher_new: () => number;
+    readonly filehasher_update: (a: number, b: number, c: number) => void;
     readonly hashChunk: (a: number, b: number, c: number, d: number) => [number, number];
+    readonly isPicture: (a: number, b: number, c: number, d: number, e: number, f: number, g: number) => [number, number, number];
     readonly openEnvelope: (a: number, b: number, c: number, d: number, e: number, f: number, g: number, h: number, i: number, j: number, k: number, l: number, m: number) => [number, number, number];
+    readonly removeMetadata: (a: number, b: number) => [number, number, number, number];
     readonly task_resume: (a: number, b: any) => [number, number, number];
     readonly __wbindgen_malloc: (a: number, b: number) => number;
     readonly __wbindgen_realloc: (a: number, b: number, c: number, d: number) => number;

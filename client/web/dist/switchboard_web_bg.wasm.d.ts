@@ -2,6 +2,7 @@
 /* eslint-disable */
 export const memory: WebAssembly.Memory;
 export const __wbg_devicecore_free: (a: number, b: number) => void;
+export const __wbg_filehasher_free: (a: number, b: number) => void;
 export const __wbg_task_free: (a: number, b: number) => void;
 export const devicecore_call: (a: number, b: number, c: number, d: any, e: number, f: number) => [number, number, number];
 export const devicecore_commit: (a: number) => any;
@@ -26,13 +27,18 @@ export const devicecore_stop: (a: number) => void;
 export const devicecore_takeConnectionEvents: (a: number) => any;
 export const devicecore_takeTransfer: (a: number) => any;
 export const devicecore_transact: (a: number) => number;
-export const devicecore_transfer: (a: number, b: number, c: any, d: number, e: number, f: number, g: number) => void;
+export const devicecore_transfer: (a: number, b: number, c: any, d: number, e: number, f: number, g: number, h: number) => void;
 export const devicecore_unlinkedDevices: (a: number) => [number, number];
 export const devicecore_wakeAt: (a: number) => [number, number];
 export const encodeQrCode: (a: number, b: number) => [number, number, number, number];
 export const encryptPlainRows: (a: number, b: number) => number;
+export const filehasher_digest: (a: number) => [number, number];
+export const filehasher_new: () => number;
+export const filehasher_update: (a: number, b: number, c: number) => void;
 export const hashChunk: (a: number, b: number, c: number, d: number) => [number, number];
+export const isPicture: (a: number, b: number, c: number, d: number, e: number, f: number, g: number) => [number, number, number];
 export const openEnvelope: (a: number, b: number, c: number, d: number, e: number, f: number, g: number, h: number, i: number, j: number, k: number, l: number, m: number) => [number, number, number];
+export const removeMetadata: (a: number, b: number) => [number, number, number, number];
 export const task_resume: (a: number, b: any) => [number, number, number];
 export const __wbindgen_malloc: (a: number, b: number) => number;
 export const __wbindgen_realloc: (a: number, b: number, c: number, d: number) => number;

@@ -1,6 +1,6 @@
 /** Types of the public API. */
 import type { CoreEvents, Message } from "./api.js";
-export type { AccessList, AccessPolicy, Attachment, Conversation, ConversationSettings, CustomContent, HistoryPage as Page, Message, MessageDetails, MessageState, Reaction, RecoveryStatus, ReportSummary, Upload, } from "./api.js";
+export type { AccessList, AccessPolicy, Attachment, Conversation, ConversationSettings, CustomContent, DeviceName, HistoryPage as Page, Message, MessageDetails, MessageState, Reaction, RecoveryStatus, ReportSummary, Upload, } from "./api.js";
 export type ConnectionState = {
     online: true;
 } | {
@@ -19,6 +19,24 @@ export interface Activity {
     typing: boolean;
     present: boolean;
 }
+/** A file that waits on this device. */
+export interface QueuedFile {
+    /** The id that its message will have. */
+    id: string;
+    to: string;
+    name: string;
+    caption: string;
+    bytes: number;
+    /** How much the server has. */
+    sentBytes: number;
+    /**
+     * Whether the database has the content. With `none`, the file is too large for that, and fails if
+     * the tab or the process that runs the device ends first.
+     */
+    copy: "storing" | "kept" | "none";
+    /** Why the file was not sent. It stays in the queue until it is retried or cancelled. */
+    failure?: string;
+}
 export interface Status {
     connection: ConnectionState;
     /** The code that links this device, if it does not belong to the account yet. */
@@ -34,6 +52,10 @@ export interface MessengerEvents extends Omit<CoreEvents, "message" | "online" |
     /** `allowPresence` was called, in any tab. */
     presenceAllowed: {
         allowed: boolean;
+    };
+    /** A file was queued, has made progress, has failed, or has left the queue. */
+    queuedFilesChanged: {
+        files: QueuedFile[];
     };
     /** The database can be written again. */
     storageRecovered: Record<never, never>;

@@ -95,6 +95,7 @@ impl ConversationHistory {
     /// Connects all devices, and gives them the time to repair their losses.
     fn settle(&mut self) -> Result<(), String> {
         self.model.all_devices().for_each(|(_, device)| self.world.connect(device));
+        self.model.away_in_block.clear();
         (0..2).try_for_each(|_| self.wait(2 * HOUR_MS))?;
         self.screens.check_unread(&self.model)
     }
@@ -175,10 +176,8 @@ impl ConversationHistory {
                 format!("gets a clock that is {days} days ahead")
             }
             61..64 => {
-                self.world.disconnect(device);
-                self.world.purge(device);
-                self.model.note_loss(side);
-                "is purged".to_owned()
+                self.purge(side, device);
+                return Ok(());
             }
             64..67 => return self.recover(side, device),
             67..69 => return self.block(side, device),
@@ -190,6 +189,19 @@ impl ConversationHistory {
 
     fn random_device(&mut self, side: Side) -> DeviceIndex {
         *self.model.devices[side].choose(&mut self.world.rng).expect("a user has a device")
+    }
+
+    fn purge(&mut self, side: Side, device: DeviceIndex) {
+        self.describe(side, device, "is purged");
+        self.world.disconnect(device);
+        self.world.purge(device);
+        self.model.note_loss(side);
+        // The notice of the unblock may be lost. Only another device of the user can repeat it.
+        if self.model.away_in_block.remove(&device) {
+            let others = self.model.devices[side].iter().filter(|it| **it != device);
+            others.chain([&device]).for_each(|it| self.world.connect(*it));
+            self.describe(side, device, "connects after its user's other devices");
+        }
     }
 
     fn recover(&mut self, side: Side, device: DeviceIndex) -> Result<(), String> {
@@ -219,6 +231,7 @@ impl ConversationHistory {
         let (bystander, writer) = (self.random_device(side), self.random_device(other_side));
         if bystander != device {
             self.world.disconnect(bystander);
+            self.model.away_in_block.insert(bystander);
             self.describe(side, bystander, "is away");
         }
         self.world.call(device, Call::ChangeAccess(AccessChange::Block(other.into())));
@@ -238,7 +251,10 @@ impl ConversationHistory {
         self.wait(MINUTE_MS)?;
         let (next_side, next) =
             if self.world.rng.random() { (side, device) } else { (other_side, writer) };
+        // The answer to an outdated timer is not stored. After a kill, it takes a further message.
+        let kill_probability = std::mem::take(&mut self.world.kill_probability);
         self.write(next_side, next, false);
+        self.world.kill_probability = kill_probability;
         let seconds = self.world.settings(device, other).timer_seconds;
         if seconds != self.model.timer_seconds {
             return Err(format!("device {device} has a timer of {seconds} s after a message"));
@@ -294,7 +310,8 @@ impl ConversationHistory {
         let key = shown.choose(&mut self.world.rng)?.0.key.clone();
         let (is_author, message) = (key.from_user == user, self.model.messages.get_mut(&key)?);
         Some(match choice {
-            0..14 if is_author => {
+            // If a deletion for this user is still on its way here, it may drop the edit unsent.
+            0..14 if is_author && !self.model.removed[side].contains(&key) => {
                 message.shown.text = message.shown.text.take().and(Some(text.clone()));
                 self.model.texts.push((key.clone(), text.clone()));
                 ContentCall::Edit(key.message_id, text)

@@ -3,10 +3,15 @@
 //! The format is DEFLATE (RFC 1951) with a dictionary of frequent phrases in several languages.
 //! With it, most short messages get shorter. The padding hides the exact length afterwards.
 
-use std::cell::RefCell;
+#[cfg(any(target_arch = "wasm32", test))]
+mod compact;
+#[cfg(not(target_arch = "wasm32"))]
+mod fast;
 
-use zlib_rs::{Deflate, DeflateFlush, Inflate, InflateFlush, Status};
-
+#[cfg(target_arch = "wasm32")]
+use self::compact::{deflate, inflate};
+#[cfg(not(target_arch = "wasm32"))]
+use self::fast::{deflate, inflate};
 use crate::limits::MESSAGE_BYTES_MAX;
 
 /// Every device needs the same bytes to read a text, so this file must never change.
@@ -15,46 +20,21 @@ const DICTIONARY: &[u8] = include_bytes!("dictionary.txt");
 /// The highest level: a message is too short for the difference in time to matter.
 const LEVEL: i32 = 9;
 
-/// Base-2 logarithm of the size of the DEFLATE window. The whole dictionary fits into the window.
-const WINDOW_BITS: u8 = 13;
-
 /// The initial size of the buffer for a decompressed text. Most texts are shorter.
 const TEXT_BYTES_USUAL: usize = 1_024;
-
-thread_local! {
-    /// Used for all messages, because allocating its tables takes longer than compressing a text.
-    /// Its window keeps the last text in memory until the next text overwrites it.
-    static DEFLATE: RefCell<Deflate> = RefCell::new(Deflate::new(LEVEL, false, WINDOW_BITS));
-}
 
 /// Returns `None` if the text would not get shorter.
 pub(crate) fn compress(text: &str) -> Option<Vec<u8>> {
     if text.len() > MESSAGE_BYTES_MAX {
         return None;
     }
-    DEFLATE.with_borrow_mut(|deflate| {
-        deflate.reset();
-        deflate.set_dictionary(DICTIONARY).ok()?;
-        let mut output = vec![0; zlib_rs::compress_bound(text.len())];
-        let status = deflate.compress(text.as_bytes(), &mut output, DeflateFlush::Finish).ok()?;
-        output.truncate(usize::try_from(deflate.total_out()).ok()?);
-        (status == Status::StreamEnd && output.len() < text.len()).then_some(output)
-    })
+    deflate(text.as_bytes()).filter(|it| it.len() < text.len())
 }
 
 /// Returns `None` if the bytes are not a compressed text, or if the text is too long.
 pub(crate) fn decompress(compressed: &[u8]) -> Option<String> {
     let text = inflate(compressed, TEXT_BYTES_USUAL);
     String::from_utf8(text.or_else(|| inflate(compressed, MESSAGE_BYTES_MAX))?).ok()
-}
-
-fn inflate(compressed: &[u8], bytes_max: usize) -> Option<Vec<u8>> {
-    let mut inflate = Inflate::new(false, WINDOW_BITS);
-    inflate.set_dictionary(DICTIONARY).ok()?;
-    let mut output = vec![0; bytes_max];
-    let status = inflate.decompress(compressed, &mut output, InflateFlush::Finish).ok()?;
-    let text = output.get(..usize::try_from(inflate.total_out()).ok()?)?;
-    (status == Status::StreamEnd).then(|| text.to_vec())
 }
 
 #[cfg(test)]
@@ -115,13 +95,25 @@ mod tests {
         assert_eq!(decompress(&compressed), Some(longest));
         assert_eq!(compress(&"a".repeat(MESSAGE_BYTES_MAX + 1)), None);
 
-        let mut deflate = Deflate::new(LEVEL, false, WINDOW_BITS);
-        let mut bomb = vec![0; 100_000];
-        let zeros = vec![0; 10_000_000];
-        let status = deflate.compress(&zeros, &mut bomb, DeflateFlush::Finish);
-        assert_eq!(status, Ok(Status::StreamEnd));
-        bomb.truncate(usize::try_from(deflate.total_out()).expect("a length"));
+        let bomb = deflate(&vec![0; 10_000_000]).expect("a compressed text");
         assert_eq!(decompress(&bomb), None);
+        assert_eq!(compact::inflate(&bomb, MESSAGE_BYTES_MAX), None);
+    }
+
+    #[test]
+    fn both_libraries_read_what_the_other_has_written() {
+        let numbers: String = (0..5_000).map(|it| format!("{} ", it * 7_919 % 10_007)).collect();
+        // Its repeats lie beyond the window of `fast`.
+        let long = format!("{numbers}{numbers}What are you up to?");
+        for text in ["What are you up to?", "Привет, как дела?", &long].map(str::as_bytes)
+        {
+            let [by_fast, by_compact] = [deflate, compact::deflate].map(|it| it(text).unwrap());
+            assert!(by_compact.len() * 2 <= text.len(), "{} bytes", by_compact.len());
+            assert_eq!(inflate(&by_compact, text.len()).as_deref(), Some(text));
+            assert_eq!(compact::inflate(&by_fast, text.len()).as_deref(), Some(text));
+            assert_eq!(compact::inflate(&by_fast, text.len() - 1), None);
+            assert_eq!(compact::inflate(&by_fast[..by_fast.len() - 1], text.len()), None);
+        }
     }
 
     /// Texts that were compressed with another dictionary could not be read any more.

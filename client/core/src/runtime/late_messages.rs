@@ -1,6 +1,6 @@
 //! Collects the late messages of a transaction, so that each conversation is sorted once.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::HashSet;
 
 use super::Runtime;
 use crate::{
@@ -11,11 +11,15 @@ use crate::{
 
 /// By conversation.
 #[derive(Debug, Default)]
-pub(super) struct LateMessages(BTreeMap<Vec<u8>, HashSet<MessageKey>>);
+pub(super) struct LateMessages(Vec<(Vec<u8>, HashSet<MessageKey>)>);
 
 impl LateMessages {
     pub(super) fn add(&mut self, conversation: &[u8], key: &MessageKey) {
-        let keys = self.0.entry(conversation.to_vec()).or_default();
+        let found = self.0.iter().rposition(|it| it.0 == conversation);
+        let keys = match found {
+            Some(at) => &mut self.0[at].1,
+            None => &mut self.0.push_mut((conversation.to_vec(), HashSet::new())).1,
+        };
         if keys.len() < SORTED_ROWS_MAX {
             keys.insert(key.clone());
         }

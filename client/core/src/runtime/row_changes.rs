@@ -1,7 +1,5 @@
 //! What follows from the rows that a transaction has written: events, expiries and the backup.
 
-use std::collections::BTreeMap;
-
 use super::{Runtime, RuntimeEvent};
 use crate::{
     messenger::{MessageKey, MessengerEvent, PartRows},
@@ -9,25 +7,36 @@ use crate::{
 };
 
 impl Runtime {
+    pub(super) async fn remove_expired<R: Rows>(
+        &mut self,
+        store: &Store<'_, R>,
+    ) -> Result<(), R::Error> {
+        for key in self.messenger.take_expired() {
+            store.expire(&key).await?;
+        }
+        Ok(())
+    }
+
     pub(super) async fn follow_row_changes<R: Rows>(
         &mut self,
         store: &Store<'_, R>,
     ) -> Result<(), R::Error> {
         let mut amended = Vec::new();
         loop {
-            for key in self.messenger.take_expired() {
-                store.expire(&key).await?;
-            }
+            self.remove_expired(store).await?;
             let changes = store.take_changes();
             if changes.is_empty() {
                 break;
             }
-            let mut timers = BTreeMap::new();
+            let mut timers = Vec::<(Vec<u8>, bool)>::new();
             for change in changes {
                 match change {
                     RowChange::Written(id) => self.messenger.note_written_row(id),
                     RowChange::Timer { conversation, is_changed } => {
-                        *timers.entry(conversation).or_insert(false) |= is_changed;
+                        match timers.iter_mut().find(|it| it.0 == conversation) {
+                            Some((_, was_changed)) => *was_changed |= is_changed,
+                            None => timers.push((conversation, is_changed)),
+                        }
                     }
                     RowChange::TimerStarts(key) => {
                         let now_ms = self.messenger.server_time_ms();

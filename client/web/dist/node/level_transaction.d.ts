@@ -4,6 +4,7 @@
  *
  * ```text
  *  record/NAME, setting/NAME   the value
+ *  file/NAME                   the bytes
  *  message/ID                  JSON with key, conversation and state; a newline; the content
  *  key/KEY                     ID
  *  conversation/USER/ID, unread/USER/ID, unfinished/STATE/ID, user/USER      empty
@@ -27,6 +28,10 @@ export declare class LevelTransaction implements Transaction {
     deleteRecord(name: string): Promise<void>;
     setting(name: string): Promise<string | undefined>;
     putSetting(name: string, value: string): Promise<void>;
+    fileRowNames(): Promise<string[]>;
+    fileRow(name: string): Promise<Uint8Array | undefined>;
+    putFileRow(name: string, value: Uint8Array): Promise<void>;
+    deleteFileRow(name: string): Promise<void>;
     findMessage(key: string): Promise<MessageRow | undefined>;
     putMessage(row: MessageRow, isUnfinished: boolean, isUnread: boolean): Promise<void>;
     countMessages(): Promise<number>;

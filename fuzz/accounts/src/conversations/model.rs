@@ -44,6 +44,8 @@ pub(super) struct ConversationModel {
     pub(super) timer_seconds: u32,
     /// The messages that were sent during a block.
     pub(super) blocked: BTreeSet<MessageKey>,
+    /// The devices that have missed a whole block, and may not have connected since.
+    pub(super) away_in_block: BTreeSet<DeviceIndex>,
     pub(super) removed: [BTreeSet<MessageKey>; 2],
     has_cleared: [bool; 2],
     pub(super) is_muted: [bool; 2],
