@@ -23,8 +23,8 @@ pub(crate) use self::{
     amendment::{Amendment, Amendments},
     kinds::{
         AmendmentDraft, AmendmentKind, DELETED_TEXT, DELETION_TEXT, EDIT_PREFIX, Scope, Target,
+        describe_timer,
     },
-    timer::describe_timer,
 };
 pub use self::{
     attachment::Attachment,

@@ -78,7 +78,11 @@ impl Device {
     }
 
     pub(crate) fn page(&self, user: &str) -> Page {
-        complete(Store::new(&self.rows, None).page(user.as_bytes(), None, usize::MAX))
+        self.newest(user, usize::MAX)
+    }
+
+    pub(crate) fn newest(&self, user: &str, count: usize) -> Page {
+        complete(Store::new(&self.rows, None).page(user.as_bytes(), None, count))
     }
 
     pub(crate) fn settings(&self, user: &str) -> ConversationSettings {

@@ -1,10 +1,7 @@
 //! All that differs between kinds of content: the call that writes each, its rules, and what the
 //! application sees of it. `docs/content.md` says how to add a kind.
 
-use super::{
-    Attachment, ContentError, CustomContent, InvalidDetails, MessageDetails, MessageKey,
-    describe_timer,
-};
+use super::{Attachment, ContentError, CustomContent, InvalidDetails, MessageDetails, MessageKey};
 use crate::{
     limits::REACTION_BYTES_MAX,
     text_ids::{format_message_id, format_user, parse_message_id, parse_valid_user},
@@ -144,6 +141,14 @@ pub(crate) struct AmendmentDraft {
 
 /// The text of a deletion, for clients that do not know the kind.
 pub(crate) const DELETION_TEXT: &str = "(deleted a message)";
+
+/// The text of a message that changes the timer.
+pub(crate) fn describe_timer(seconds: u32) -> String {
+    match seconds {
+        0 => "(turned disappearing messages off)".to_owned(),
+        _ => format!("(set messages to disappear after {seconds} s)"),
+    }
+}
 
 impl ContentCall {
     /// The amendment that the call writes. `None` for the calls that the runtime handles one by

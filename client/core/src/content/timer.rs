@@ -35,14 +35,6 @@ impl TimerSetting {
     }
 }
 
-/// The text of a message that changes the timer.
-pub(crate) fn describe_timer(seconds: u32) -> String {
-    match seconds {
-        0 => "(turned disappearing messages off)".to_owned(),
-        _ => format!("(set messages to disappear after {seconds} s)"),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use prost::Message as _;

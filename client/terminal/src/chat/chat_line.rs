@@ -205,6 +205,7 @@ mod tests {
             Database(Content(ContentCommand::Edit, "TEXT")),
             Database(Content(ContentCommand::Delete, "")),
             Database(Content(ContentCommand::File, "PATH")),
+            Database(Content(ContentCommand::AsFile, "PATH")),
             Database(Content(ContentCommand::Save, "DIR")),
             Database(Safety),
             Database(Confirm),

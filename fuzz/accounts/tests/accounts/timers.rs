@@ -193,11 +193,11 @@ fn a_timer_that_is_set_before_the_first_message_holds_for_both() {
     let (mut world, _, bob) = quick_friends(1, 100);
     let carol = world.install("carol", None);
     world.change(carol, ContentCall::SetTimer("bob".into(), 3_600));
-    world.send(carol, "bob", "a secret");
-    world.send(bob, "carol", "another secret");
+    world.send(carol, "bob", "a rumour");
+    world.send(bob, "carol", "another rumour");
     world.read(bob, "carol");
     world.read(carol, "bob");
-    assert_lives_an_hour(&mut world, &[bob, carol], "secret");
+    assert_lives_an_hour(&mut world, &[bob, carol], "rumour");
 }
 
 /// signalapp/Signal-iOS#2284

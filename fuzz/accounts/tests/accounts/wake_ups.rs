@@ -76,3 +76,19 @@ fn the_servers_learn_a_mute_that_they_have_lost_and_forget_one_that_the_user_has
     world.send(alice, "bob", "for a new account");
     assert_eq!(world.count_wake_ups(bob), before + 1);
 }
+
+#[test]
+fn a_late_answer_to_a_request_wakes_no_device_that_has_the_message() {
+    let (mut world, alice, bob) = quick_friends(1, 100);
+    let laptop = world.link(alice);
+    world.link(bob);
+    world.disconnect(bob);
+    world.send(alice, "bob", "lost and repeated");
+    world.disconnect(laptop);
+    world.purge(bob);
+    world.connect(bob);
+    assert_eq!(world.texts(bob, "alice")[2..], ["lost and repeated"]);
+    let before = world.count_wake_ups(bob);
+    world.connect(laptop);
+    assert_eq!(world.count_wake_ups(bob), before);
+}

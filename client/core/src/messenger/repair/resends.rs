@@ -59,12 +59,13 @@ fn record_name(request_id: [u8; 16]) -> String {
     format!("{RECORD_PREFIX}{}", uuid::Uuid::from_bytes(request_id))
 }
 
-/// Whether a repeat of a message gives its recipient something new to read.
-fn has_news(message: &LocalMessage) -> bool {
+/// Whether a repeat of a message gives its recipient something new to read. All devices of the
+/// sender are asked, and may answer late. Only the one that waits for the receipt can tell.
+fn has_news(message: &LocalMessage, undelivered: &UndeliveredMessages) -> bool {
     let id = message.key.message_id;
     silent_message::mark(id) != id
         && message.amendment().is_none()
-        && message.state != MessageState::Read
+        && undelivered.stamp(&message.conversation, id).is_some()
 }
 
 /// See the module documentation.
@@ -218,7 +219,7 @@ impl ResendRequests {
             return outbox.queue_request(for_user, for_device, Vec::new(), Some(notice), stamp, io);
         }
         let for_user = for_user.clone();
-        let request_id = match has_news(message) {
+        let request_id = match has_news(message, undelivered) {
             true => request_id,
             false => self.silence(request_id, io),
         };
