@@ -78,11 +78,7 @@ impl Device {
     }
 
     pub(crate) fn page(&self, user: &str) -> Page {
-        self.newest(user, usize::MAX)
-    }
-
-    pub(crate) fn newest(&self, user: &str, count: usize) -> Page {
-        complete(Store::new(&self.rows, None).page(user.as_bytes(), None, count))
+        complete(Store::new(&self.rows, None).page(user.as_bytes(), None, usize::MAX))
     }
 
     pub(crate) fn settings(&self, user: &str) -> ConversationSettings {

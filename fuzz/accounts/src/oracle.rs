@@ -36,6 +36,8 @@ struct DeviceFacts {
     /// The users that the device did not know when it said that it may have missed messages.
     unknown_at_loss: BTreeSet<&'static str>,
     has_seen_restore: bool,
+    /// Whether a receipt has come since the device last had nothing to send.
+    has_new_receipt: bool,
     has_reported_old_copy: bool,
     /// Whether the device was started from a backup, or another one from a backup of it.
     has_copy: bool,
@@ -177,6 +179,7 @@ impl Oracle {
                     self.shown.insert((device.user, message.key.message_id));
                 }
                 MessengerEvent::State { message_id, state: MessageState::Delivered, .. } => {
+                    facts.has_new_receipt = true;
                     let message = self.messages.iter().find(|it| it.id == *message_id);
                     let early = message.filter(|it| !self.shown.contains(&(it.to, it.id)));
                     self.early_receipt =
@@ -185,6 +188,7 @@ impl Oracle {
                 _ => {}
             }
         }
+        facts.has_new_receipt &= device.state().is_sending();
         facts.events.extend(events);
     }
 

@@ -101,7 +101,7 @@ impl World {
         };
         self.oracle.observe(index, device);
         for wake_up in std::mem::take(&mut self.server.wake_ups) {
-            self.oracle.observe_wake_up(&wake_up, &self.devices[index], &self.devices);
+            self.oracle.observe_wake_up(&wake_up, index, &self.devices);
         }
         if is_busy && self.turn_rng.random_bool(self.kill_probability) {
             self.restart(index);

@@ -12,12 +12,12 @@ use crate::{
     server::WakeUp,
 };
 
-/// The newest messages are searched first, so that a long conversation is rarely read whole.
-const SEARCHED_MESSAGES: [usize; 2] = [4, usize::MAX];
+/// Each check reads whole conversations. So a situation with more texts only counts its wake-ups.
+const CHECKED_TEXTS_MAX: usize = 300;
 
-/// The texts of a device's user among the newest `count` messages with `user`.
-fn read_own_texts(device: &Device, user: &str, count: usize) -> Vec<LocalMessage> {
-    let page = device.newest(user, count);
+/// The messages of a device's user to `user` that the device shows with their text.
+fn read_own_texts(device: &Device, user: &str) -> Vec<LocalMessage> {
+    let page = device.page(user);
     let is_text = |(message, annotations): &(LocalMessage, Annotations)| {
         let id = message.key.message_id;
         message.key.from_user == device.user.as_bytes()
@@ -29,31 +29,35 @@ fn read_own_texts(device: &Device, user: &str, count: usize) -> Vec<LocalMessage
 
 impl Oracle {
     /// `sender` has just sent the message. The oracle cannot open a repeat, so it accepts any text
-    /// that the woken device lacks, or whose receipt `sender` waits for.
+    /// that the woken device lacks, or whose receipt had not come when `sender` queued the repeat.
     pub(crate) fn observe_wake_up(
         &mut self,
         wake_up: &WakeUp,
-        sender: &Device,
+        sender: DeviceIndex,
         devices: &[Device],
     ) {
+        let (has_new_receipt, sender) = (self.devices[sender].has_new_receipt, &devices[sender]);
         let woken = || devices.iter().enumerate().filter(|(_, it)| it.id() == wake_up.device);
         let Some((index, device)) = woken().next_back() else { return };
         *self.wake_ups.entry(index).or_default() += 1;
+        if self.messages.len() > CHECKED_TEXTS_MAX {
+            return;
+        }
+        let texts = read_own_texts(sender, device.user);
         let is_lacking = |text: &LocalMessage| {
             woken().any(|(_, it)| it.page(sender.user).messages.iter().all(|it| it.key != text.key))
         };
         let awaits_receipt = |text: &LocalMessage| {
-            text.from_device == sender.number && text.state < MessageState::Delivered
+            [0, sender.number].contains(&text.from_device) && text.state < MessageState::Delivered
         };
-        let is_repeat = !self.messages.iter().rev().any(|it| it.id == wake_up.message_id);
-        let has_news = |count| {
-            let texts = read_own_texts(sender, device.user, count);
-            match is_repeat {
-                true => texts.iter().any(awaits_receipt) || texts.iter().rev().any(is_lacking),
-                false => texts.iter().any(|it| it.key.message_id == wake_up.message_id),
-            }
+        let has_news = if self.messages.iter().any(|it| it.id == wake_up.message_id) {
+            texts.iter().any(|it| it.key.message_id == wake_up.message_id)
+        } else {
+            has_new_receipt
+                || texts.iter().any(awaits_receipt)
+                || texts.iter().rev().any(is_lacking)
         };
-        if !SEARCHED_MESSAGES.into_iter().any(has_news) {
+        if !has_news {
             self.empty_wake_up.get_or_insert_with(|| {
                 let (user, written) = (sender.user, self.messages.len());
                 format!("{user} wakes device {index} with nothing to show, after {written} texts")
