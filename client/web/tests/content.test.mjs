@@ -58,7 +58,12 @@ test("queued files leave in order after a restart, and one that fails is named",
   const queue = (name, content) =>
     offline.queueFile("fay", new File([content], name), { caption: `see ${name}` });
   const ids = await Promise.all(
-    [["a", bytes], ["../b", "x"], ["c", ""], ["d", "QzXjWvKp"]].map((it) => queue(...it)),
+    [
+      ["a", bytes],
+      ["../b", "x"],
+      ["c", ""],
+      ["d", "QzXjWvKp"],
+    ].map((it) => queue(...it)),
   );
   await offline.cancelFile(ids[3]);
   await offline.queueFile("ida", new File(["QzXjWvKp"], "e"));

@@ -75,7 +75,9 @@ test("databases of release 0.3 open whole, and what has waited leaves", async (t
   const page = await openPage(t, await browser.newContext({ storageState }), origin);
   await page.evaluate(async () => {
     const algorithm = { name: "HMAC", hash: "SHA-256" };
-    const key = await crypto.subtle.importKey("raw", new Uint8Array(64), algorithm, false, ["sign"]);
+    const key = await crypto.subtle.importKey("raw", new Uint8Array(64), algorithm, false, [
+      "sign",
+    ]);
     const request = window.indexedDB.open("switchboard/lee/1", 2);
     await new Promise((resolve) => request.addEventListener("success", resolve));
     request.result.transaction("settings", "readwrite").objectStore("settings").put(key, "key");

@@ -85,7 +85,10 @@ export class FileQueue {
       const earlier = this.#entries.find(
         ({ description: it }) =>
           it.id === id ||
-          (it.failure && it.to === to && it.options.name === options.name && it.bytes === blob.size),
+          (it.failure &&
+            it.to === to &&
+            it.options.name === options.name &&
+            it.bytes === blob.size),
       );
       if (earlier && !earlier.description.failure) return id;
       if (!earlier && this.#entries.length >= QUEUED_FILES_MAX)
@@ -179,7 +182,10 @@ export class FileQueue {
     const { description } = entry;
     try {
       // The last run may have ended after it had written the message.
-      const isWritten = await this.#host.call("read", ["message", [this.#host.user, description.id]]);
+      const isWritten = await this.#host.call("read", [
+        "message",
+        [this.#host.user, description.id],
+      ]);
       if (!isWritten) await this.#upload(entry);
       await this.#remove(entry);
     } catch (error) {

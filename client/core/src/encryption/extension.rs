@@ -79,10 +79,14 @@ pub(crate) struct TimerSetting {
 }
 
 impl Stamp {
+    /// `None` unless the message disappears.
+    pub(crate) fn life_ms(&self) -> Option<u64> {
+        self.timer.as_ref().map(|it| u64::from(it.seconds) * 1_000).filter(|ms| *ms > 0)
+    }
+
     /// The life of a disappearing message whose timer has not started.
     pub(crate) fn unstarted_life_ms(&self) -> Option<u64> {
-        let timer = self.timer.as_ref().filter(|it| it.seconds > 0 && !self.has_timer_started)?;
-        Some(u64::from(timer.seconds) * 1_000)
+        self.life_ms().filter(|_| !self.has_timer_started)
     }
 
     /// Stops the timer, so that the next device gives the message its whole life.

@@ -44,7 +44,12 @@ impl Runtime {
                             self.messenger.start_timer(key, life_ms);
                         }
                     }
-                    RowChange::Expires(key, at_ms) => self.messenger.resume_timer(key, at_ms),
+                    RowChange::Expires { key, at_ms, life_ms } => {
+                        // The other device may have started the timer by a wrong clock.
+                        let now_ms = self.messenger.server_time_ms();
+                        let latest_ms = now_ms.saturating_add(life_ms.unwrap_or(u64::MAX));
+                        self.messenger.resume_timer(key, at_ms.min(latest_ms));
+                    }
                     RowChange::Mute(user) => self.share_mute(store, &user).await?,
                     RowChange::Unsent(tombstone) => self.messenger.replace_unsent(&tombstone),
                     RowChange::FileDeleted(file) => self.messenger.delete_file(&file),

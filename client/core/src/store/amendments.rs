@@ -15,6 +15,7 @@ use crate::{
         Amendment, AmendmentKind, Amendments, Attachment, ConversationSettings, DELETED_TEXT,
         EDIT_PREFIX, Extras, Scope,
     },
+    encryption::Stamp,
     messenger::{LocalMessage, MessageBody, MessageKey, MessageState},
 };
 
@@ -32,7 +33,12 @@ pub(crate) enum RowChange {
     /// A disappearing message was sent or shown.
     TimerStarts(MessageKey),
     /// A message has come with a running timer, which ends at this time of the servers.
-    Expires(MessageKey, u64),
+    Expires {
+        key: MessageKey,
+        at_ms: u64,
+        /// The whole time of the timer. `None` for a message that release 0.3 has stored.
+        life_ms: Option<u64>,
+    },
     /// This device, or another one of its user, has changed whether a conversation is muted.
     Mute(Vec<u8>),
     /// A waiting message has become this tombstone.
@@ -117,7 +123,8 @@ impl<R: Rows> Store<'_, R> {
             self.put(note_id, &note).await?;
         }
         if let Some(at_ms) = new.expires_at_ms().filter(|_| new.unstarted_life_ms().is_none()) {
-            self.record(RowChange::Expires(key.clone(), at_ms));
+            let life_ms = new.stamp.as_ref().and_then(Stamp::life_ms);
+            self.record(RowChange::Expires { key: key.clone(), at_ms, life_ms });
         }
         if new.expires_at_ms().is_some() || !new.amendments.0.is_empty() {
             self.record(RowChange::Amended(conversation.clone(), key.clone()));
@@ -196,7 +203,12 @@ impl<R: Rows> Store<'_, R> {
     /// Removes a message whose time has come. Its file stays at the servers, because the timer on
     /// another device may end later.
     pub(crate) async fn expire(&self, key: &MessageKey) -> Result<(), R::Error> {
-        let Some((_, stored)) = self.find_stored(key).await? else { return Ok(()) };
+        let Some((id, mut stored)) = self.find_stored(key).await? else { return Ok(()) };
+        if let Some(stamp) = &mut stored.stamp {
+            // The history and the backup carry only this time, which a wrong clock may have set.
+            stamp.expires_at_ms = 1;
+            self.put(id, &stored).await?;
+        }
         self.amend(
             &stored.message.conversation,
             key,

@@ -58,7 +58,8 @@ list.addEventListener("keydown", (event) => {
   const columns = getComputedStyle(list).gridTemplateColumns.split(" ").length;
   const step = { ArrowLeft: -1, ArrowRight: 1, ArrowUp: -columns, ArrowDown: columns }[event.key];
   const buttons = [...list.querySelectorAll("button")];
-  const next = step && buttons[buttons.findIndex((it) => it === event.target) + step];
+  const focused = /** @type {HTMLButtonElement} */ (event.target);
+  const next = step && buttons[buttons.indexOf(focused) + step];
   if (!next) return;
   event.preventDefault();
   for (const button of buttons) button.tabIndex = button === next ? 0 : -1;

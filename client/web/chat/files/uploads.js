@@ -88,7 +88,10 @@ export class Uploads {
     const rows = files.map((file) => {
       const key = JSON.stringify([file.id, file.caption, file.copy === "none", file.failure]);
       const row = this.#rows.get(key) ?? this.#createRow(file);
-      Object.assign(row.querySelector("progress") ?? {}, { max: file.bytes, value: file.sentBytes });
+      Object.assign(row.querySelector("progress") ?? {}, {
+        max: file.bytes,
+        value: file.sentBytes,
+      });
       return /** @type {const} */ ([key, row]);
     });
     this.#rows = new Map(rows);

@@ -255,3 +255,16 @@ fn a_later_edit_of_a_blocked_message_is_not_shown_and_goes_with_its_deletion() {
     world.change(alice, ContentCall::DeleteForEveryone(id));
     assert!(!world.stores(bob, "insult"));
 }
+
+#[test]
+fn a_timer_that_a_wrong_clock_has_started_ends_on_a_new_device_too() {
+    let (mut world, alice, bob) = friends_with_timer();
+    world.send(alice, "bob", "a secret");
+    world.disconnect(bob);
+    world.set_clock(bob, 400);
+    world.read(bob, "alice");
+    let laptop = world.link(bob);
+    assert_lives_an_hour(&mut world, &[bob, laptop], "a secret");
+    let tablet = world.link(bob);
+    assert_eq!(world.texts(tablet, "alice"), ["hello", "hi", ONE_HOUR]);
+}
